@@ -268,7 +268,7 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     let (unreachable, others): (Vec<_>, Vec<_>) =
         of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
     let (of_entrance, others): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|finding| finding.kind() == Kind::Entrance);
+        others.into_iter().partition(|finding| matches!(finding.kind(), Kind::Entrance | Kind::GroupEntrance));
     all.extend(others);
 
     // Each gateway misses one that is down. One of them is enough, and none if the cause is known.
@@ -278,19 +278,22 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
         }
     }
 
-    // Those checks pass any gateway and member, so their silence points to the site's router only if these work.
-    if !all.counts().into_keys().any(may_fail_clients) {
-        all.extend(of_entrance);
-    }
+    // These checks pass any gateway, and some a member. So their silence points to the site's router only if those work.
+    let known: Vec<_> = all.counts().into_keys().chain(of_entrance.iter().map(Finding::kind)).collect();
+    let is_explained = |finding: &Finding| known.iter().any(|cause| explains_silence(*cause, finding.kind()));
+    all.extend(of_entrance.into_iter().filter(|finding| !is_explained(finding)).collect());
     all.into_list()
 }
 
-/// Whether a finding of this kind can be why a client gets no answer.
-fn may_fail_clients(kind: Kind) -> bool {
-    let of_gateways = [Kind::ControllerSilent, Kind::SwitchDown, Kind::SwitchRefuses, Kind::TableFull, Kind::Port];
-    let of_routes = [Kind::NextHop, Kind::NotAnnounced, Kind::NoGateway, Kind::GatewayUnreachable, Kind::Tunnel];
-    let of_groups = [Kind::NoMember, Kind::MemberFailing, Kind::GroupUnserved];
-    of_gateways.contains(&kind) || of_routes.contains(&kind) || of_groups.contains(&kind)
+/// Whether a finding can be why a check of the entrance gets no answer.
+fn explains_silence(cause: Kind, silence: Kind) -> bool {
+    match cause {
+        Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses | Kind::Port => true,
+        Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
+        Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => silence == Kind::GroupEntrance,
+        Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => silence == Kind::GroupEntrance,
+        _ => false,
+    }
 }
 
 /// The critical findings about the clients of a gateway that announces, for simulated clusters.
@@ -343,7 +346,14 @@ mod tests {
 
     #[test]
     fn the_entrance_is_blamed_only_if_nothing_else_explains_its_silence() {
-        assert_eq!(kinds_after_merge([Kind::Entrance, Kind::MemberFailing]), [Kind::MemberFailing]);
-        assert!(kinds_after_merge([Kind::Entrance, Kind::Certificate]).contains(&Kind::Entrance));
+        assert_eq!(kinds_after_merge([Kind::Entrance, Kind::NextHop]), [Kind::NextHop]);
+        assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::MemberFailing]), [Kind::MemberFailing]);
+        assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::Entrance]), [Kind::Entrance]);
+        assert!(kinds_after_merge([Kind::GroupEntrance, Kind::Certificate]).contains(&Kind::GroupEntrance));
+    }
+
+    #[test]
+    fn members_that_miss_the_prefix_too_do_not_hide_that_it_is_not_routed() {
+        assert!(kinds_after_merge([Kind::Entrance, Kind::MemberFailing]).contains(&Kind::Entrance));
     }
 }

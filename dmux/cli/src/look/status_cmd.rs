@@ -158,9 +158,12 @@ fn text(report: &StatusReport, summary: Vec<String>) -> String {
     let findings = &report.findings;
     let problems = counted(findings.iter().map(|finding| finding.more.saturating_add(1)).sum::<u64>(), "problem");
     let has_unknown = findings.iter().any(|finding| finding.severity() == Severity::Unknown);
+    let is_entrance_silent =
+        findings.iter().any(|finding| matches!(finding.kind(), FindingKind::Entrance | FindingKind::GroupEntrance));
     let mut lines = vec![match findings.first().map(Finding::severity) {
         None => "all is well".to_owned(),
         Some(Severity::Critical) => format!("clients are affected: {problems}"),
+        Some(Severity::Warning) if is_entrance_silent => format!("clients may be affected: {problems}"),
         Some(Severity::Warning) if has_unknown => format!("there are warnings, and not all is known: {problems}"),
         Some(Severity::Warning) => format!("clients are served, but there are warnings: {problems}"),
         Some(_) => "the state is unknown".to_owned(),

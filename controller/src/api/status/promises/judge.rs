@@ -10,7 +10,7 @@ use super::{AgentState, Facts, Failure, Promise, Queues, Verdict, is_cut_off};
 use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::{Offer, Supply};
 use crate::disk::WriteTest;
-use crate::entrance::{Passage, Route};
+use crate::entrance::{Passage, Route, Target};
 use crate::internal::path_checks::tunnels::Tunnel;
 use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
@@ -234,14 +234,18 @@ fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
             by_age(Sign::Seen { what: "the gateway's machine has got an answer as a client", age }, FRESH_FOR)
         }
         Passage::Awaited => Verdict::NotSeen(None),
-        // Only a warning, because a firewall may admit the real clients.
-        Passage::Blocked => failing(
-            Severity::Warning,
-            Kind::Entrance,
-            format!("its machine ({from}) gets no answer as a client of {to}"),
-            "let the site's router and firewall pass that, both ways; if only other clients may, set `site.check_entrance = false`"
-                .to_owned(),
-        ),
+        Passage::Blocked => {
+            let (kind, step) = match to {
+                Target::Registration(_) => (Kind::Entrance, "route the prefix to a gateway, and pass that port"),
+                Target::Group(_) => (Kind::GroupEntrance, "pass that port"),
+            };
+            let cause = format!("its machine ({from}) gets no answer as a client of {to}");
+            let remedy = format!(
+                "let the site's router {step} both ways; if it admits only other clients, set `site.check_entrance = false`"
+            );
+            // Only a warning, because a firewall may admit the real clients.
+            failing(Severity::Warning, kind, cause, remedy)
+        }
     }
 }
 

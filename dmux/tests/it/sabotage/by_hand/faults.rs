@@ -94,7 +94,9 @@ impl Block {
             ("members", _) | (_, "members") => &["member 10.1.2.2", "(10.1.2.2:51700)"],
             ("IPvN routers", _) | (_, "IPvN routers") => &["has no live router"],
             ("site's router", _) | (_, "site's router") => &["BGP", "BFD"],
-            ("any", "anycast prefix") if self.protocol == "TCP" => &["client of 198.51.100.20:7/tcp"],
+            ("any", "anycast prefix") if self.protocol == "TCP" => {
+                &["client of 198.51.100.20:7/tcp", "(198.51.100.20:7/tcp) get no answer"]
+            }
             ("any", "IPv6 prefix") if self.protocol == "TCP" => &["client of [2001:db8::20]:7/tcp"],
             ("any", "anycast prefix") => &["has no live router", "has no members", ":51700/udp"],
             ("any", "any") => &["next hop"],
