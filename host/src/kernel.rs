@@ -28,13 +28,35 @@ pub fn ethernet_interfaces() -> io::Result<Vec<(String, MacAddr)>> {
     Ok(names.filter_map(|name| Some((name.to_owned(), hardware_address(&socket, name)?))).collect())
 }
 
-fn hardware_address(socket: &UdpSocket, interface: &str) -> Option<MacAddr> {
+/// An ioctl's argument that names an interface (netdevice(7)).
+fn request_for(interface: &str) -> libc::ifreq {
     // SAFETY: a plain C structure for which all-zero bytes are valid.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
     // The zeroed rest terminates the name.
     for (to, from) in request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1).zip(interface.bytes()) {
         *to = from as libc::c_char;
     }
+    request
+}
+
+/// The interface of the default route, if that has no carrier.
+#[doc(hidden)]
+pub fn uplink_without_carrier() -> Option<String> {
+    let interface = dmux_kernel::link::Uplink::to(&Netlink::open(libc::NETLINK_ROUTE).ok()?, NOWHERE)?.link.name;
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    let mut request = request_for(&interface);
+    // SAFETY: the request is live and has a terminated name; the kernel fills in the flags, which are read after.
+    let flags = unsafe {
+        if libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS, &raw mut request) < 0 {
+            return None;
+        }
+        request.ifr_ifru.ifru_flags
+    };
+    if i32::from(flags) & libc::IFF_RUNNING == 0 { Some(interface) } else { None }
+}
+
+fn hardware_address(socket: &UdpSocket, interface: &str) -> Option<MacAddr> {
+    let mut request = request_for(interface);
     // SAFETY: the request is live and has a terminated name; the kernel fills in the address, which is read after.
     let address = unsafe {
         if libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFHWADDR, &raw mut request) < 0 {

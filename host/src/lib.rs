@@ -79,6 +79,7 @@ pub use compat::*;
 pub mod internal {
     /// The packets of `dmux agent`.
     pub mod agent {
+        pub use crate::agent::core::port_tests::{PortTest, TestNews, TestOrders, TestedPort};
         pub use crate::agent::device::DEVICE;
         pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
         pub use crate::agent::kept_listeners::KeptListeners;

@@ -147,7 +147,7 @@ states! {
     PromiseKind {
         CpuPort = "cpu-port", Queues = "queues", Uplink = "uplink", Announcement = "announcement", Path = "path",
         Tunnel = "tunnel", Protocol = "protocol", Group = "group", Servers = "servers", Lan = "lan", Agent = "agent",
-        Entrance = "entrance", Disk = "disk",
+        Entrance = "entrance", Disk = "disk", PublicPort = "public-port", Endpoints = "endpoints",
     }
     /// What a gateway has seen of a promise, from the worst to the best.
     PromiseState { Failing = "failing", NotSeen = "not seen", Unchecked = "unchecked", Working = "working" }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
+use super::access::endpoint_watch::EndpointFault;
 use crate::internal::path_checks::tunnels::Tunnel;
-use crate::model::{Destination, GroupAddress};
+use crate::model::{Destination, Endpoint, GroupAddress};
 
 /// The most recent sign that something works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -58,4 +59,5 @@ pub(crate) struct Evidence {
     pub groups: BTreeMap<GroupAddress, Sign>,
     /// The ports at which endpoints have spoken.
     pub lan_ports: BTreeMap<u16, Sign>,
+    pub endpoint_faults: Vec<(Endpoint, EndpointFault)>,
 }

@@ -72,6 +72,7 @@ impl Actor {
             next_hops: of_next_hops("it has answered ARP", self.next_hops.contacts(), now),
             ipv6_next_hops: of_next_hops("it has answered a neighbour solicitation", ipv6_contacts, now),
             tunnels: self.tunnel_evidence(now),
+            endpoint_faults: self.attachment.watch.faults(),
             ..Evidence::default()
         };
 

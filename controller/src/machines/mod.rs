@@ -33,7 +33,7 @@ use crate::peering::tls::{Identity, Tls};
 
 /// For the crates of dmux: any release may change it.
 pub mod internal {
-    pub use super::additions::{Additions, AgentFinding};
+    pub use super::additions::{Additions, AgentFinding, PortReport};
     pub use super::authority_files::merge_authorities;
     pub use super::caller::{ask_with, identify, is_removal};
     pub use super::decision::{

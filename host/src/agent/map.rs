@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
 
+use super::core::port_tests::TestOrders;
 use super::packet::{Content, Packet};
 
 /// The ports of a group.
@@ -130,11 +131,12 @@ pub struct Directions {
     pub own_ports: Option<OwnPorts>,
     /// At a site whose switch has no port but the cable, so that all its packets return to the agent.
     pub is_only_port: bool,
+    pub tests: TestOrders,
 }
 
 impl From<Map> for Directions {
     fn from(map: Map) -> Self {
-        Self { map, over_ipv6: BTreeMap::new(), own_ports: None, is_only_port: false }
+        Self { map, over_ipv6: BTreeMap::new(), own_ports: None, is_only_port: false, tests: TestOrders::default() }
     }
 }
 

@@ -31,7 +31,7 @@
 mod batch;
 mod cable;
 mod compat;
-mod core;
+pub(crate) mod core;
 pub(crate) mod device;
 pub(crate) mod drops;
 mod guard;

@@ -97,10 +97,11 @@ impl Relay {
         Ok(relay)
     }
 
-    fn follow(&mut self, Directions { map, over_ipv6, own_ports, is_only_port }: Directions) -> io::Result<()> {
+    fn follow(&mut self, Directions { map, over_ipv6, own_ports, is_only_port, tests }: Directions) -> io::Result<()> {
         self.is_only_port = is_only_port;
         self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
         self.core.set_map(map);
+        self.core.order_tests(tests);
         self.core.over_ipv6 = over_ipv6;
         self.core.own_ports = own_ports;
         // The next upkeep tries again, and reports the failure.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use dmux_wire::internal::PortRange;
 
+use super::core::port_tests::TestNews;
 use super::drops::{DropCause, DropCount};
 
 /// The state of a machine's tunnels.
@@ -21,6 +22,7 @@ pub struct RelayStatus {
     pub ipv6_ports: Option<(Ipv6Addr, Vec<PortRange>)>,
     pub tunnels: Vec<TunnelStatus>,
     pub drops: Vec<DropCount<DropCause>>,
+    pub tests: TestNews,
 }
 
 /// The tunnel to another machine.

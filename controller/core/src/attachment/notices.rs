@@ -82,7 +82,6 @@ impl Attachments {
         if self.flights.is_busy(before.endpoint, before.metanet, mli) {
             return None;
         }
-        let place = self.ports.get(&before.endpoint.port)?;
         let current = current.filter(|metalink| metalink.endpoint == before.endpoint);
         let notice = Notice {
             mli: mli.0,
@@ -91,8 +90,29 @@ impl Attachments {
             lease_ms: current.map_or(0, |metalink| metalink.until.saturating_sub(now.unix_ms())),
             yields: current.is_some_and(|metalink| metalink.yields),
         };
+        self.send_notice(before.endpoint, notice)
+    }
+
+    /// A notice without a change, which the endpoint answers with a renewal. `None` while it has a request under way.
+    #[doc(hidden)]
+    pub fn reminder(&self, now: Now, metalink: &Metalink) -> Option<Effect> {
+        if self.flights.is_busy(metalink.endpoint, metalink.metanet, metalink.mli) {
+            return None;
+        }
+        let notice = Notice {
+            mli: metalink.mli.0,
+            metanet: metanet_id(metalink.metanet),
+            rate: self.current_rate(metalink),
+            lease_ms: metalink.until.saturating_sub(now.unix_ms()),
+            yields: metalink.yields,
+        };
+        self.send_notice(metalink.endpoint, notice)
+    }
+
+    fn send_notice(&self, endpoint: Endpoint, notice: Notice) -> Option<Effect> {
+        let place = self.ports.get(&endpoint.port)?;
         let message = metalink::encode(0, &Kind::Notice(notice)).ok()?;
         let vlan = Some(frames::provisioned(place));
-        Some(Effect::Send(frames::outgoing(place, before.endpoint.mac, vlan, CONTROL_MLI, &message)))
+        Some(Effect::Send(frames::outgoing(place, endpoint.mac, vlan, CONTROL_MLI, &message)))
     }
 }

@@ -1,12 +1,15 @@
 //! Attachment of endpoints on access LANs, and their metalinks: frames, proposals, decisions of metanet owners, and
 //! provisioning.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tables::PortId;
-use dmux_wire::PuntReason;
+use dmux_wire::checksum::crc32c;
+use dmux_wire::{Ethernet, PuntReason};
 
+use super::endpoint_watch::{self, EndpointWatch};
 use super::metanet_owners::{MetanetOwnerId, MetanetOwners, OwnerMessage};
 use super::provisioning::{Caller, Provisioning};
 use super::renewals::LeaseRenewals;
@@ -15,6 +18,7 @@ use crate::actor::inbox::Input;
 use crate::attachment::{Attachments, AttachmentsConfig, Effect, Token};
 use crate::internal::model::Reply;
 use crate::lending::Loans;
+use crate::model::Endpoint;
 use crate::plan::SiteConfig;
 use crate::registration::{Now, ProposalFailed};
 
@@ -32,6 +36,8 @@ pub(crate) struct EndpointAttachment {
     /// Claims and replies that wait for the switch.
     pub provisioning: Provisioning,
     next_authority_check: Duration,
+    pub watch: EndpointWatch,
+    next_watch_round: Duration,
 }
 
 impl EndpointAttachment {
@@ -42,6 +48,8 @@ impl EndpointAttachment {
             renewals,
             provisioning: Provisioning::default(),
             next_authority_check: Duration::ZERO,
+            watch: EndpointWatch::default(),
+            next_watch_round: Duration::ZERO,
         }
     }
 
@@ -50,9 +58,43 @@ impl EndpointAttachment {
         self.endpoints.set_quorum(cx.store.has_quorum());
         let answer = cx.store.read(|r| self.endpoints.handle(now, r, reason, port, frame));
         match answer {
-            Ok(effects) => self.perform(cx, effects),
+            Ok(effects) => {
+                self.note_frame(now, reason, port, frame);
+                self.perform(cx, effects);
+            }
             Err(why) => tracing::debug!(%why, %port, "an endpoint's frame is not answered"),
         }
+    }
+
+    fn note_frame(&mut self, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
+        let Ok((Ethernet { src, .. }, _)) = Ethernet::parse(frame) else { return };
+        let endpoint = Endpoint { port: port.get(), mac: src };
+        if reason == PuntReason::Discovery {
+            self.watch.on_discovery(now.mono, endpoint);
+        } else {
+            self.watch.on_request(now.mono, endpoint, crc32c(frame));
+        }
+    }
+
+    /// Sends notices to quiet holders of leases. Returns when to call again.
+    fn watch_endpoints(&mut self, cx: &mut Context, now: Now) -> Option<Duration> {
+        if self.watch.is_idle() {
+            return None;
+        }
+        if now.mono < self.next_watch_round {
+            return Some(self.next_watch_round);
+        }
+        self.next_watch_round = now.mono + endpoint_watch::ROUND;
+
+        let notices = cx.store.read(|r| {
+            // An endpoint does not renew a lease that yields.
+            let renewable = r.metalinks_of(cx.gateway()).filter(|metalink| !metalink.yields);
+            let leases: BTreeMap<_, _> = renewable.map(|metalink| (metalink.endpoint, metalink)).collect();
+            let due = self.watch.round(now.mono, |endpoint| leases.contains_key(endpoint));
+            due.iter().filter_map(|endpoint| self.endpoints.reminder(now, leases.get(endpoint)?)).collect()
+        });
+        self.perform(cx, notices);
+        Some(self.next_watch_round)
     }
 
     /// Handles the outcome of an endpoint's proposal, with its log index, which this replica may not have applied yet.
@@ -117,7 +159,7 @@ impl EndpointAttachment {
             cx.replan(|planner, _| planner.update_attached(changes));
         }
         self.follow_authorities(cx, now);
-        due
+        due.into_iter().chain(self.watch_endpoints(cx, now)).min()
     }
 
     /// Has the cluster record the CAs of this gateway's metalinks, and release those of CAs that have left the files.

@@ -1,6 +1,7 @@
 //! Access LANs: endpoints and their metalinks.
 
 pub(crate) mod attachment;
+pub(crate) mod endpoint_watch;
 pub(crate) mod leases;
 pub(crate) mod lending;
 pub(crate) mod mac_learning;

@@ -16,6 +16,7 @@ use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
 use crate::internal::Ipv6View;
 use crate::internal::{NOT_EXPIRED, Server};
+use crate::machines::JOIN_PORT;
 use crate::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::problem::Problem;
 
@@ -190,7 +191,7 @@ impl Clients<'_> {
         let (cause, remedy) = match (fault, refused) {
             (None, None) if has_gateways_of_up(self.model) => (
                 format!("group {name} ({address}) has no members"),
-                format!("let a server join by `dmux invite member --group {address}`; if one has joined, see `dmux status` there"),
+                format!("let a server join by `dmux invite member --group {address}`; if that fails, check that TCP {JOIN_PORT} reaches this gateway; if one has joined, see `dmux status` there"),
             ),
             (None, None) => (format!("group {name} ({address}) has no members"), format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server")),
             (None, Some((member, why))) => (format!("group {name} ({address}) has no members: {own} refuses {member}: {why}"), AFTER_REFUSAL.to_owned()),

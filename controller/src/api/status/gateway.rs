@@ -16,12 +16,13 @@ use super::clients::Clients;
 use super::findings::Findings;
 use super::own::OwnChecks;
 use super::promises::{Facts, Ledger, Queues, is_cut_off};
+use super::tunnels::Servers;
 use super::{priorities, services, versions};
 use crate::actor::client_view::ClientView;
 use crate::actor::evidence::Evidence;
 use crate::actor::groups::membership::Membership;
 use crate::actor::inbox::Input;
-use crate::agent_hop::agent_port;
+use crate::agent_hop::{agent_port, has_one_address};
 use crate::api::backend;
 use crate::api::names::GatewayNames;
 use crate::api::services::DmuxService;
@@ -127,12 +128,20 @@ impl DmuxService {
         let announcement = self.announcement.to_message(gateway, &self.wall).state();
         let speaks_bgp = self.announcement.via == Some(AnnounceVia::Bgp);
         let entrance = self.status.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
+        let from_agent = self.status.agent_additions.lock().clone();
         let ledger = self.state.read(|model| {
             let mut of_clients = Findings::default();
             let clients = Clients { model, view: &view, names, outage };
             let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
             if !is_cut_off(is_switch_down, &evidence) {
                 findings.extend(of_clients.into_list());
+            }
+
+            let servers = Servers { gateway, name: &name, offers: &offers, members: &members };
+            for machine in
+                model.trusted_machines().filter(|machine| from_agent.silent_servers.contains(&machine.address()))
+            {
+                servers.check_silent(&mut findings, machine);
             }
 
             services::groups_at_peers(&mut findings, model);
@@ -164,6 +173,8 @@ impl DmuxService {
                 announcement,
                 entrance,
                 agent,
+                public_groups: if has_one_address(&file.site) { Some(model.public_group_address()) } else { None },
+                port_tests: &from_agent.port_tests,
                 disk,
                 is_disk_failing,
             };

@@ -11,6 +11,7 @@
 //! | `priorities` | ports that cannot keep the rates of metalinks |
 //! | `kernel_queues` | for `priorities`: the queues of `dmux site queues` |
 //! | `services` | routers, groups and peers of the whole cluster |
+//! | `tunnels` | joined servers that do not answer |
 //! | `versions` | programs that an upgrade has not reached |
 //! | `findings` | the list |
 
@@ -25,6 +26,7 @@ mod own;
 mod priorities;
 mod promises;
 mod services;
+mod tunnels;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -303,6 +303,7 @@ impl OwnChecks<'_> {
             let (fault, remedy) = match status.state {
                 MemberState::Failing if has_joined => ("fails its health checks", ASK_THE_SERVER),
                 MemberState::Silent if has_joined && refusal.is_none() => ("has stopped its renewals", ASK_THE_SERVER),
+                MemberState::Unreachable if has_joined => ("fails the gateway's checks", ASK_THE_SERVER),
                 MemberState::Failing => ("fails its health checks", "the log of its `dmux member` has the reason"),
                 MemberState::Unreachable => ("fails the gateway's checks", "check its firewall, and its route back"),
                 MemberState::Silent if let Some(refusal) = &refusal => (refusal.as_str(), AFTER_REFUSAL),

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 
+use super::local_disks;
 use crate::api_client::{ApiArgs, Format, status_error, to_json};
 use crate::input::unix_now;
 use crate::listing::{Listing, Resource};
@@ -92,6 +93,15 @@ struct Outcome {
 
 impl Outcome {
     async fn read(api: &ApiArgs, with_promises: bool) -> Self {
+        let mut outcome = Self::ask(api, with_promises).await;
+        let has_failed_here = api.is_default() && outcome.report.nodes == 0 && !outcome.report.findings.is_empty();
+        if has_failed_here {
+            outcome.report.findings.extend(local_disks::findings());
+        }
+        outcome
+    }
+
+    async fn ask(api: &ApiArgs, with_promises: bool) -> Self {
         if api.is_default()
             && let Some(machine) = MachineStatus::of_this_machine().await
         {

@@ -4,9 +4,11 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, MachineStatus, State};
-use dmux_controller::machines::internal::{Additions, AgentFinding, FilteredGroups, PERSISTENT_DROPS, is_removal};
+use dmux_controller::machines::internal::{
+    Additions, AgentFinding, FilteredGroups, PERSISTENT_DROPS, PortReport, is_removal,
+};
 use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
-use dmux_host::internal::agent::{DropCount, DropLog, OwnPorts, RelayStatus};
+use dmux_host::internal::agent::{DropCount, DropLog, OwnPorts, RelayStatus, TestOrders, TestedPort};
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::units::counted;
 
@@ -25,6 +27,8 @@ pub(super) const MAX_INTERVAL: Duration = Duration::from_mins(5);
 const QUESTIONS_IN_A_LIFETIME: u32 = 20;
 /// Time without any site that is logged. It is also the interval of questions then, because an answer may explain it.
 pub(super) const WITHOUT_SITE: Duration = Duration::from_secs(5);
+/// Minimum interval at which a site has its servers test its public ports, because their lines may be metered.
+pub(super) const TESTS_AT_MOST_EVERY: Duration = Duration::from_secs(10);
 /// Maximum causes of drops in `dmux status`. `dmux agent status` lists all.
 const MAX_REPORTED_DROPS: usize = 8;
 
@@ -80,6 +84,7 @@ pub(super) struct View {
     pub own_ports: OwnPorts,
     /// At a site behind a NAT: the addresses at which the tunnels of joined machines arrive.
     pub arrivals: Vec<Ipv4Addr>,
+    pub tests: TestOrders,
 }
 
 #[derive(Debug)]
@@ -91,6 +96,8 @@ pub(super) enum Event {
     Checked(Round),
     /// A user wants the machine's status, and the last results are old.
     StatusWanted,
+    /// A user of a gateway wants its status.
+    TestsWanted,
     Deadline,
 }
 
@@ -147,6 +154,8 @@ pub(super) struct Core {
     answered_after: u64,
     /// The last results of the checks.
     round: Option<Round>,
+    tests: TestOrders,
+    next_tests: Duration,
 }
 
 impl Core {
@@ -161,7 +170,8 @@ impl Core {
             Event::Loaded(stored) => self.on_loaded(now, stored, &mut actions),
             Event::Relay(status) => self.on_relay(now, status, &mut actions),
             Event::Answered(outcome) => self.on_answered(now, outcome, &mut actions),
-            Event::Checked(round) => self.round = Some(round),
+            Event::Checked(round) => self.on_checked(round, &mut actions),
+            Event::TestsWanted => self.request_tests(now, &mut actions),
             Event::StatusWanted if self.asking != Asking::UnderWay => self.asking = Asking::AtOnce,
             Event::StatusWanted | Event::Deadline => {}
         }
@@ -229,6 +239,30 @@ impl Core {
             has_tunnel: self.site_in_use().is_some(),
             own_ports: daemons::own_ports(&daemons::of_grants(network, &self.stored.settings, &self.host_daemons)),
             arrivals: of_machines.filter_map(local_address::behind_nat).collect(),
+            tests: self.tests.clone(),
+        }
+    }
+
+    fn update_view(&self, actions: &mut Vec<Action>) {
+        if let Some(network) = self.network() {
+            actions.push(Action::SetView(self.view(network)));
+        }
+    }
+
+    fn on_checked(&mut self, round: Round, actions: &mut Vec<Action>) {
+        if !round.tests.is_empty() {
+            self.tests.rounds += 1;
+            self.tests.results.clone_from(&round.tests);
+            self.update_view(actions);
+        }
+        self.round = Some(round);
+    }
+
+    fn request_tests(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        if now >= self.next_tests {
+            self.next_tests = now + TESTS_AT_MOST_EVERY;
+            self.tests.requests += 1;
+            self.update_view(actions);
         }
     }
 
@@ -278,9 +312,7 @@ impl Core {
         }
 
         // Also after a refusal, because the map has addresses of this machine and from the DNS, which may have changed.
-        if let Some(network) = self.network() {
-            actions.push(Action::SetView(self.view(network)));
-        }
+        self.update_view(actions);
     }
 
     fn reconcile_daemons(&mut self, actions: &mut Vec<Action>) {
@@ -438,8 +470,14 @@ impl Core {
             is_checking: self.round.is_none(),
             notes: notes.map(Check::sentence).collect(),
             ipv6_ports: self.relay.ipv6_ports.clone(),
+            port_tests: self.relay.tests.results.iter().map(|tested| self.port_report(*tested)).collect(),
+            silent_servers: self.relay.tests.silent_servers.clone(),
             ..Additions::default()
         }
+    }
+
+    fn port_report(&self, TestedPort { server, protocol, port, misses, age }: TestedPort) -> PortReport {
+        PortReport { server: self.name_of(server), protocol, port, misses, age }
     }
 
     /// What a site's controller cannot find by itself.

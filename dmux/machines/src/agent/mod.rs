@@ -108,6 +108,7 @@ async fn run_with_one_key(
         hurry: &hurry,
         checked_at: Instant::now(),
         is_hurried: false,
+        test_requests: 0,
         caller: None,
         question: JoinSet::new(),
         cannot_store: false,
@@ -161,6 +162,8 @@ struct Agent<'a> {
     checked_at: Instant,
     /// `dmux status` has asked for a round since then.
     is_hurried: bool,
+    /// How often sites have asked this machine to test their ports.
+    test_requests: u64,
     /// Has the machine's key, from the first question on.
     caller: Option<Caller>,
     /// At most one.
@@ -190,7 +193,7 @@ impl Agent<'_> {
                 changed = self.relay_status.changed() => match changed {
                     Ok(()) => {
                         let status = self.relay_status.borrow_and_update().clone();
-                        self.handle(Event::Relay(status))?
+                        self.on_relay(status)?
                     }
                     // The relay has failed, and returns the cause.
                     Err(_) => Some(End::Stopped),
@@ -203,6 +206,14 @@ impl Agent<'_> {
                 }
             };
         }
+    }
+
+    fn on_relay(&mut self, status: RelayStatus) -> anyhow::Result<Option<End>> {
+        if status.tests.requests != self.test_requests && self.checked_at.elapsed() > FRESH_FOR {
+            self.hurry.notify_waiters();
+        }
+        self.test_requests = status.tests.requests;
+        self.handle(Event::Relay(status))
     }
 
     fn on_round(&mut self) -> anyhow::Result<Option<End>> {
@@ -218,9 +229,13 @@ impl Agent<'_> {
         let status = self.core.machine_status();
         // A gateway shows its controller's status instead.
         let is_checking = !status.is_gateway && (is_old || !self.question.is_empty());
+        let is_gateway = status.is_gateway;
         // The command may have been interrupted.
         let _ = reply.send(MachineStatus { is_checking, ..status });
 
+        if is_gateway && let Some(end) = self.handle(Event::TestsWanted)? {
+            return Ok(Some(end));
+        }
         if !is_old || self.is_hurried {
             return Ok(None);
         }

@@ -67,6 +67,7 @@ impl Mapper<'_> {
 
         let mut directions = Directions::from(map_of(&view));
         directions.own_ports = Some(view.own_ports.clone());
+        directions.tests = view.tests.clone();
         let addresses = self.locator.locate(&view.network, view.has_tunnel).await;
         for (site, address) in directions.map.sites.iter_mut().zip(addresses) {
             match address {

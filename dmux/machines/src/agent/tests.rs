@@ -8,7 +8,7 @@ use dmux_controller::machines::{Grant, Issue, Machine, Network, Refused, Site};
 use dmux_controller::model::Fingerprint;
 use dmux_host::internal::agent::{DropCause, DropCount, DropReason, OwnServer};
 
-use super::core::{MAX_INTERVAL, MIN_INTERVAL, WITHOUT_SITE, Whom};
+use super::core::{MAX_INTERVAL, MIN_INTERVAL, TESTS_AT_MOST_EVERY, WITHOUT_SITE, Whom};
 use super::*;
 use crate::options::Options;
 use crate::settings::Settings;
@@ -215,8 +215,9 @@ fn a_further_grant_changes_no_running_daemon() {
 #[test]
 fn a_command_gets_no_results_from_before_its_reload() {
     let mut core = connected(laptop());
-    let checked =
-        |core: &Core| Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")] });
+    let checked = |core: &Core| {
+        Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")], tests: Vec::new() })
+    };
     core.on_event(START, checked(&core));
     assert_eq!(core.status(START).checks, Some(vec![Check::works("IPv6")]));
 
@@ -229,7 +230,10 @@ fn a_command_gets_no_results_from_before_its_reload() {
 #[test]
 fn a_lost_tunnel_hides_the_earlier_successes() {
     let mut core = connected(laptop());
-    core.on_event(START, Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")] }));
+    core.on_event(
+        START,
+        Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")], tests: Vec::new() }),
+    );
     core.on_event(START, Event::Relay(RelayStatus::default()));
 
     let [check] = &core.machine_status().checks[..] else { panic!() };
@@ -317,4 +321,16 @@ fn the_switches_reach_a_router_at_the_port_that_its_owner_has_chosen() {
     join(&mut settings, "router 41:2", "--port 7000");
     let daemons = daemons::of_grants(&answer(machine("server", 3, &["router 41:2"])).network, &settings, &[]);
     assert_eq!(daemons::own_ports(&daemons).routers, [7000]);
+}
+
+#[test]
+fn a_flood_of_status_commands_makes_servers_test_only_now_and_then() {
+    let mut core = connected(laptop());
+    let mut orders_at = |now| {
+        let actions = core.on_event(now, Event::TestsWanted);
+        actions.iter().filter(|action| matches!(action, Action::SetView(_))).count()
+    };
+    assert_eq!(orders_at(START), 1);
+    assert_eq!(orders_at(START + TESTS_AT_MOST_EVERY / 2), 0);
+    assert_eq!(orders_at(START + TESTS_AT_MOST_EVERY), 1);
 }

@@ -3,12 +3,14 @@
 //! ```text
 //!   packet ─▶ parse ─┬─▶ `flows`: an answer? ─▶ `routes`: where to? ─▶ `policy`: allowed? ─▶ `flows`: note it
 //!                    └─▶ `probe` ─┬─▶ `sites`: which site is the nearest?
-//!                                 └─▶ `mtus`: how long may a tunnel's packets be?
+//!                                 ├─▶ `mtus`: how long may a tunnel's packets be?
+//!                                 └─▶ `port_tests`: do servers reach the public ports?
 //! ```
 
 mod flows;
 mod mtus;
 mod policy;
+pub(crate) mod port_tests;
 mod probe;
 mod routes;
 mod sites;
@@ -25,6 +27,7 @@ use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
 use self::flows::Flows;
 use self::mtus::{MtuProbe, Mtus};
 use self::policy::{Crossing, Permit};
+use self::port_tests::{PortTests, TestOrders};
 pub(super) use self::probe::Probe;
 use self::probe::{PROBE_PROTOCOL, Sender};
 pub(super) use self::routes::Hop;
@@ -103,6 +106,7 @@ pub(super) struct Core {
     pub instance: u64,
     sites: Sites,
     mtus: Mtus,
+    port_tests: PortTests,
     /// The flows from visitors to services and groups.
     visits: Flows,
     /// The flows from this machine's programs. They have their own table, so that no flood of visitors evicts them.
@@ -133,6 +137,7 @@ impl Core {
             instance: 0,
             sites,
             mtus: Mtus::default(),
+            port_tests: PortTests::default(),
             visits: Flows::default(),
             own_flows: Flows::default(),
             low_rate: SourceLimiter::new(LOW_RATE, LOW_RATE_OF_ALL),
@@ -155,8 +160,14 @@ impl Core {
     pub fn set_map(&mut self, map: Map) {
         self.sites.set_map(&map);
         self.mtus.set_map(&map);
+        self.port_tests.set_map(&map);
         self.drops.retain(|cause| cause.machine.is_none_or(|machine| map.peers.contains_key(&machine)));
         self.map = map;
+    }
+
+    /// The next tick sends what is new in the orders.
+    pub fn order_tests(&mut self, orders: TestOrders) {
+        self.port_tests.follow(&self.map, orders);
     }
 
     /// Decides about a received packet. The caller passes an error on to [`on_drop`](Self::on_drop).
@@ -186,6 +197,11 @@ impl Core {
             self.mtus.restart(now, machine);
         }
         self.mtus.on_probe(now, &self.map, machine, probe);
+        if probe.is_answer {
+            self.port_tests.on_answer(machine);
+        } else if let Some(message) = probe.test {
+            self.port_tests.on_message(now, &self.map, machine, message);
+        }
 
         let answer = self.sites.on_probe(now, machine, probe).map(|answer| self.with_sender(machine, answer));
         Verdict::Probe { machine, instance: probe.sender.map(|sender| sender.instance), answer }
@@ -384,6 +400,11 @@ impl Core {
             actions.push(Action::Probe { machine: site, probe: self.with_sender(site, probe) });
         }
 
+        for (machine, message) in self.port_tests.take_due(now) {
+            let probe = Probe { test: Some(message), health: self.sites.own_health, ..self.sites.request(now) };
+            actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
+        }
+
         for (machine, probe) in self.sites.requests(now, &self.map) {
             actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
             if let Some(outer) = self.outer_address(machine)
@@ -428,6 +449,7 @@ impl Core {
             nearest: self.site_in_use(now),
             is_map_disputed: self.sites.is_map_disputed(now),
             drops: self.drops.counts(now),
+            tests: self.port_tests.news(now),
             ..RelayStatus::default()
         }
     }

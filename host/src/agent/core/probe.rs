@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   IPv4, protocol 253 │ flags (1) │ time of the request in µs (8) │ digest of the sender's sites (8)
-//!                      │ instance (8) │ MTU (2) │ padding
+//!                      │ instance (8) │ MTU (2) │ padding, or the result of a test: IP protocol (1) │ port (2) │ answered (1)
 //! ```
 //!
 //! An agent of 0.1.1 omits the second line, and ignores it.
@@ -13,6 +13,7 @@ use std::time::Duration;
 use dmux_wire::Ipv4;
 use dmux_wire::ipv4::IPV4_LEN;
 
+use super::port_tests::{PortTest, TestMessage};
 use crate::agent::drops::DropReason;
 
 /// The IP protocol of probes, one for experiments (RFC 3692).
@@ -23,6 +24,10 @@ const FORWARDS: u8 = 2;
 const UNDRAINED: u8 = 4;
 const CONTROLLED: u8 = 8;
 const ECHO: u8 = 16;
+const TEST_REQUEST: u8 = 32;
+const TEST_RESULT: u8 = 64;
+/// Bytes of a [`Sender`].
+const SENDER_LEN: usize = 10;
 
 /// What a site can do at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -72,6 +77,8 @@ pub(in crate::agent) struct Probe {
     pub sender: Option<Sender>,
     /// For a probe of the MTU: the length of its packet, which its answer has, too.
     pub echo_length: Option<u16>,
+    /// Only in a request that has a sender. Releases before 0.1.3 ignore it.
+    pub(super) test: Option<TestMessage>,
 }
 
 impl Probe {
@@ -91,6 +98,7 @@ impl Probe {
             digest: u64::from_be_bytes(*digest),
             sender: Sender::parse(rest),
             echo_length: if flags & ECHO == 0 { None } else { u16::try_from(IPV4_LEN + payload.len()).ok() },
+            test: parse_test(*flags, rest),
         })
     }
 
@@ -100,7 +108,9 @@ impl Probe {
             | flag(FORWARDS, self.health.forwards)
             | flag(UNDRAINED, self.health.is_undrained)
             | flag(CONTROLLED, self.health.has_controller)
-            | flag(ECHO, self.echo_length.is_some());
+            | flag(ECHO, self.echo_length.is_some())
+            | flag(TEST_REQUEST, self.test == Some(TestMessage::Request))
+            | flag(TEST_RESULT, matches!(self.test, Some(TestMessage::Result(_))));
 
         let mut payload = vec![flags];
         payload.extend((self.requested_at.as_micros() as u64).to_be_bytes());
@@ -109,11 +119,28 @@ impl Probe {
             payload.extend(sender.instance.to_be_bytes());
             payload.extend(sender.mtu.unwrap_or(0).to_be_bytes());
         }
+        if let Some(TestMessage::Result(test)) = self.test {
+            payload.push(test.protocol);
+            payload.extend(test.port.to_be_bytes());
+            payload.push(test.is_answered.into());
+        }
         if let Some(length) = self.echo_length {
             payload.resize(payload.len().max(usize::from(length).saturating_sub(IPV4_LEN)), 0);
         }
         Ok(Ipv4::new(from, to, PROBE_PROTOCOL).packet(&payload)?)
     }
+}
+
+/// `bytes` begin with the sender.
+fn parse_test(flags: u8, bytes: &[u8]) -> Option<TestMessage> {
+    if flags & TEST_REQUEST != 0 {
+        return Some(TestMessage::Request);
+    }
+    if flags & TEST_RESULT == 0 {
+        return None;
+    }
+    let &[protocol, high, low, answered] = bytes.get(SENDER_LEN..)?.first_chunk()?;
+    Some(TestMessage::Result(PortTest { protocol, port: u16::from_be_bytes([high, low]), is_answered: answered != 0 }))
 }
 
 fn flag(bit: u8, is_set: bool) -> u8 {

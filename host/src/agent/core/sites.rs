@@ -107,7 +107,7 @@ impl Sites {
             site.disagrees = probe.digest != self.digest;
         }
         if !probe.is_answer {
-            return Some(Probe { is_answer: true, health: self.own_health, digest: self.digest, ..probe });
+            return Some(Probe { is_answer: true, health: self.own_health, digest: self.digest, test: None, ..probe });
         }
 
         if let Some(site) = self.others.get_mut(&from) {

@@ -6,7 +6,7 @@ use dmux_api::states::{AnnouncementState, FindingKind as Kind, NextHopState, Sev
 use dmux_api::v1::NextHop;
 use dmux_wire::{DMUX_PORT, GatewayId};
 
-use super::{AgentState, Facts, Failure, Promise, Queues, Verdict, is_cut_off};
+use super::{AgentState, Facts, Failure, Promise, Queues, Verdict, endpoints, is_cut_off, public_ports};
 use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::{Offer, Supply};
 use crate::disk::WriteTest;
@@ -47,6 +47,8 @@ impl Facts<'_> {
             Promise::Group(offer) => self.group(offer),
             Promise::Servers => Verdict::Unchecked("the servers' programs, beyond their members' --check"),
             Promise::Lan(lan) => self.lan(lan),
+            Promise::Endpoints(lan) => endpoints::judge(lan, &self.evidence.endpoint_faults),
+            Promise::PublicPort(offer) => public_ports::judge(offer, self.port_tests, self.outage),
             Promise::Agent(AgentState::Failing) => Verdict::Failing(None),
             Promise::Agent(AgentState::Checking) => Verdict::NotSeen(None),
             Promise::Agent(AgentState::Reporting(age)) => {

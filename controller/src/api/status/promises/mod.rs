@@ -9,11 +9,14 @@
 //! "All is well" means that there is no finding, and each promise without fresh evidence has one. So a fault that nobody has
 //! thought of shows as a promise that is not seen.
 
+mod endpoints;
 mod judge;
 mod ledger;
+mod public_ports;
 #[cfg(test)]
 mod tests;
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_api::states::{AnnouncementState, FindingKind, PromiseKind, PromiseState, Severity};
@@ -27,6 +30,7 @@ use crate::api::names::GatewayNames;
 use crate::disk::WriteTest;
 use crate::entrance::{Passage, Route};
 use crate::internal::path_checks::tunnels::Tunnel;
+use crate::machines::internal::PortReport;
 use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
 use crate::site::{AccessLan, SiteConfig};
@@ -63,6 +67,9 @@ pub(super) struct Facts<'a> {
     pub entrance: Vec<(Route, Passage)>,
     /// `None` if the gateway has none.
     pub agent: Option<AgentState>,
+    /// At a gateway with one address: the address of the groups whose ports it opens there, and the tests of those.
+    pub public_groups: Option<Ipv4Addr>,
+    pub port_tests: &'a [PortReport],
     pub disk: WriteTest,
     /// The disk has a finding.
     pub is_disk_failing: bool,
@@ -115,7 +122,10 @@ pub(super) enum Promise<'a> {
     Group(Offer<GroupAddress>),
     /// The programs behind the members here answer. A kernel accepts connections for one that hangs.
     Servers,
+    /// Visitors reach this group at the address of the gateway's machine.
+    PublicPort(Offer<GroupAddress>),
     Lan(&'a AccessLan),
+    Endpoints(&'a AccessLan),
     Agent(AgentState),
     Disk,
 }
@@ -133,10 +143,14 @@ impl<'a> Promise<'a> {
         all.extend(facts.agent.map(Self::Agent));
         all.extend(facts.next_hops.iter().map(Self::Uplink));
         all.extend(facts.site.access_links.iter().map(Self::Lan));
+        all.extend(facts.site.access_links.iter().map(Self::Endpoints));
         all.extend(facts.probed.iter().copied().map(Self::Path));
         all.extend(facts.evidence.tunnels.keys().copied().map(Self::Tunnel));
         all.extend(facts.offers.protocols.iter().copied().map(Self::Protocol));
         all.extend(facts.offers.groups.iter().copied().map(Self::Group));
+        let public =
+            facts.offers.groups.iter().filter(|offer| Some(*offer.service.address.ip()) == facts.public_groups);
+        all.extend(public.copied().map(Self::PublicPort));
         if facts.members > 0 {
             all.push(Self::Servers);
         }
@@ -156,6 +170,8 @@ impl<'a> Promise<'a> {
             Self::Group(_) => PromiseKind::Group,
             Self::Servers => PromiseKind::Servers,
             Self::Lan(_) => PromiseKind::Lan,
+            Self::Endpoints(_) => PromiseKind::Endpoints,
+            Self::PublicPort(_) => PromiseKind::PublicPort,
             Self::Agent(_) => PromiseKind::Agent,
             Self::Disk => PromiseKind::Disk,
         }
@@ -181,7 +197,8 @@ impl<'a> Promise<'a> {
             }
             Self::Protocol(Offer { service, .. }) => format!("{} of provider {}", service.protocol, service.provider),
             Self::Group(offer) => offer.service.to_string(),
-            Self::Lan(lan) => lan.name.clone(),
+            Self::PublicPort(offer) => public_ports::name(offer.service),
+            Self::Lan(lan) | Self::Endpoints(lan) => lan.name.clone(),
         }
     }
 
@@ -190,6 +207,7 @@ impl<'a> Promise<'a> {
         match self {
             Self::Queues | Self::Uplink(_) | Self::Path(_) | Self::Tunnel(_) => true,
             Self::Protocol(_) | Self::Group(_) | Self::Lan(_) | Self::EntranceFromSite(..) => true,
+            Self::PublicPort(_) | Self::Endpoints(_) => true,
             Self::CpuPort | Self::Announcement(_) | Self::Entrance | Self::Servers | Self::Agent(_) | Self::Disk => {
                 false
             }

@@ -3,13 +3,14 @@ use dmux_wire::MacAddr;
 
 use super::judge::{DISK_HANGS_AFTER, FRESH_FOR};
 use super::*;
+use crate::actor::access::endpoint_watch::EndpointFault;
 use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::Supply;
 use crate::api::status::findings::Findings;
 use crate::config::ConfigBuilder;
 use crate::entrance::Target;
 use crate::internal::path_checks::tunnels::Encapsulation;
-use crate::model::Model;
+use crate::model::{Endpoint, Model};
 
 const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 const OTHER: GatewayId = GatewayId(2);
@@ -35,6 +36,7 @@ fn fresh_evidence() -> Evidence {
         protocols: [(ipv6(), FRESH)].into(),
         groups: [(web(), FRESH)].into(),
         lan_ports: [(LAN_PORT, FRESH)].into(),
+        endpoint_faults: Vec::new(),
     }
 }
 
@@ -74,6 +76,8 @@ fn judged(
         announcement: AnnouncementState::Announced,
         entrance: Vec::new(),
         agent: Some(AgentState::Reporting(Duration::ZERO)),
+        public_groups: None,
+        port_tests: &[],
         disk: WriteTest { succeeded_ago: Some(Duration::ZERO), ..WriteTest::default() },
         is_disk_failing: false,
     };
@@ -95,7 +99,7 @@ fn fresh_evidence_for_all_promises_leaves_no_finding() {
     assert_eq!(findings, []);
 
     let not_working = ledger.listed.iter().filter(|promise| promise.state() != PromiseState::Working);
-    assert_eq!(not_working.map(v1::Promise::kind).collect::<Vec<_>>(), [PromiseKind::Entrance]);
+    assert_eq!(not_working.map(v1::Promise::kind).collect::<Vec<_>>(), [PromiseKind::Entrance, PromiseKind::Endpoints]);
 }
 
 #[test]
@@ -162,7 +166,7 @@ fn what_cannot_be_checked_is_said_and_is_no_finding() {
     };
     let (findings, ledger) = judged(unknowable, |_| {});
     assert_eq!(findings, []);
-    assert_eq!(ledger.unchecked.len(), 3, "{:?}", ledger.unchecked);
+    assert_eq!(ledger.unchecked.len(), 4, "{:?}", ledger.unchecked);
 }
 
 #[test]
@@ -170,6 +174,14 @@ fn a_slow_disk_is_no_fault_but_a_hanging_one_is() {
     let after = |time| judged(|_| {}, |facts| facts.disk.running_for = Some(time));
     assert_eq!(after(DISK_HANGS_AFTER / 2).0, []);
     assert_eq!(only_finding(after(DISK_HANGS_AFTER)).kind(), FindingKind::Disk);
+}
+
+#[test]
+fn a_silent_holder_of_a_lease_is_a_warning_although_others_speak() {
+    let silent = (Endpoint { port: LAN_PORT, mac: MAC }, EndpointFault::Silent);
+    let finding = only_finding(judged(|evidence| evidence.endpoint_faults.push(silent), |_| {}));
+    assert_eq!(finding.severity(), Severity::Warning);
+    assert!(finding.cause.contains(&MAC.to_string()), "{finding:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::replace_file;
+use dmux_host::kernel;
 
 use super::Plan;
 use crate::address::{Destination, wrong_address};
@@ -11,6 +12,19 @@ use crate::files::Files;
 
 /// The file with the host that a gateway had when its first machine joined, in the machine's directory.
 const CONFIRMED: &str = "confirmed-address";
+
+/// The switch of a gateway with one address has no port on that interface, so its controller cannot see this.
+pub(super) fn link(plan: &Plan) -> Option<Check> {
+    let own = plan.network.sites.iter().find(|site| site.machine == plan.network.own)?;
+    if !own.has_one_address {
+        return None;
+    }
+    let interface = kernel::uplink_without_carrier()?;
+    Some(Check::failing(
+        format!("{interface}, the interface of its default route, has no link"),
+        "check its cable, or ask the provider",
+    ))
+}
 
 pub(super) async fn check(files: &Files, plan: &Plan) -> Option<Check> {
     let own = plan.network.sites.iter().find(|site| site.machine == plan.network.own)?;

@@ -16,7 +16,7 @@ use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::internal::public_group_address;
 use dmux_controller::machines::{JOIN_PORT, Network};
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::internal::agent::PortState;
+use dmux_host::internal::agent::{PortState, PortTest};
 use dmux_host::internal::member::{MemberStatus, MembershipStatus, memberships};
 use dmux_host::kernel;
 use dmux_host::member::check::{Check as HealthCheck, Exchange};
@@ -53,6 +53,8 @@ pub(super) struct Entrance {
     host: String,
     /// Where this machine reaches it.
     address: IpAddr,
+    /// The inner address of its machine.
+    machine: Ipv4Addr,
     /// The address of its switch, at which servers join.
     gateway: Ipv4Addr,
     answers_questions: bool,
@@ -74,9 +76,25 @@ impl Entrance {
             let Some(address) = address else { continue };
             let name = site.machine.name.clone();
             let answers_questions = is_own || plan.answering_sites.contains(&name);
-            all.push(Self { name, host: site.host.clone(), address, gateway: site.gateway, answers_questions, is_own });
+            all.push(Self {
+                name,
+                host: site.host.clone(),
+                address,
+                machine: site.machine.address(),
+                gateway: site.gateway,
+                answers_questions,
+                is_own,
+            });
         }
         all
+    }
+
+    /// What this gateway is told about a visit. `None` if the visit has not passed its firewalls.
+    fn test_of(&self, group: GroupAddress, is_answered: bool) -> Option<(Ipv4Addr, PortTest)> {
+        if self.is_own || !self.answers_questions {
+            return None;
+        }
+        Some((self.machine, PortTest { protocol: group.transport.number(), port: group.address.port(), is_answered }))
     }
 }
 
@@ -85,7 +103,13 @@ pub(super) fn port_of(group: GroupAddress) -> String {
     format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
 }
 
-pub(super) async fn check(member: &Member, plan: &Plan, entrances: &[Entrance]) -> Vec<Check> {
+/// Adds the results of its visits to `tests`.
+pub(super) async fn check(
+    member: &Member,
+    plan: &Plan,
+    entrances: &[Entrance],
+    tests: &mut Vec<(Ipv4Addr, PortTest)>,
+) -> Vec<Check> {
     let network = &plan.network;
     let group = member.group;
     let Ok(statuses) = memberships(&group.to_string(), member.server).await else {
@@ -112,6 +136,7 @@ pub(super) async fn check(member: &Member, plan: &Plan, entrances: &[Entrance]) 
             Ok(Visit::Answered) => {
                 reached.push(format!("{}:{}", entrance.host, port_of(group)));
                 notes.extend(untested_part(entrance, group));
+                tests.extend(entrance.test_of(group, true));
             }
             Ok(Visit::Impossible) => {
                 unvisited.push(entrance.name.as_str());
@@ -125,7 +150,10 @@ pub(super) async fn check(member: &Member, plan: &Plan, entrances: &[Entrance]) 
                     "the group denies some clients, and this machine gets no answer",
                 ));
             }
-            Ok(Visit::Unanswered) => checks.push(unanswered(entrance, group)),
+            Ok(Visit::Unanswered) => {
+                checks.push(unanswered(entrance, group));
+                tests.extend(entrance.test_of(group, false));
+            }
             Err(check) => checks.push(check),
         }
     }

@@ -14,12 +14,13 @@ mod member;
 mod notes;
 mod router;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::internal::FilteredGroups;
 use dmux_controller::machines::{Grant, Network};
+use dmux_host::internal::agent::PortTest;
 use dmux_host::internal::firewall::{FirewallFault, Needs};
 use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
@@ -76,6 +77,8 @@ impl Plan {
 pub(super) struct Round {
     pub plan: Plan,
     pub checks: Vec<Check>,
+    /// The visits to public ports, each with the inner address of its site.
+    pub tests: Vec<(Ipv4Addr, PortTest)>,
 }
 
 /// Runs until the sender of the plans is dropped. `hurry` starts a round before its time.
@@ -104,16 +107,16 @@ async fn repeat(
         let plan = plans.borrow_and_update().clone();
         let mut interval = ROUTINE;
         if let Some(plan) = plan {
-            let mut checks = round(files, &plan).await;
+            let mut round = round(files, plan).await;
             // `dmux status` asks the gateway while the round runs, and may learn why a visit has failed.
-            if plans.borrow().as_ref().is_some_and(|latest| latest.filtered != plan.filtered) {
+            if plans.borrow().as_ref().is_some_and(|latest| latest.filtered != round.plan.filtered) {
                 continue;
             }
-            checks.extend(firewall::check(&faults.borrow_and_update()));
-            if checks.iter().any(|check| check.state >= State::Warning) {
+            round.checks.extend(firewall::check(&faults.borrow_and_update()));
+            if round.checks.iter().any(|check| check.state >= State::Warning) {
                 interval = if changed_at.elapsed() < EAGER_FOR { EAGER } else { AFTER_FAILURE };
             }
-            rounds.send_replace(Some(Round { plan, checks }));
+            rounds.send_replace(Some(round));
         }
 
         tokio::select! {
@@ -128,16 +131,21 @@ async fn repeat(
     }
 }
 
-async fn round(files: &Files, plan: &Plan) -> Vec<Check> {
+async fn round(files: &Files, plan: Plan) -> Round {
     let addresses = SiteAddresses::read(files);
-    let entrances = Entrance::all(files, plan, &addresses);
-    let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, plan, &entrances)));
-    let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, plan), of_daemons);
+    let entrances = Entrance::all(files, &plan, &addresses);
+    let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, &plan, &entrances)));
+    let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, &plan), of_daemons);
 
-    let mut checks: Vec<_> = of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect();
+    let mut checks: Vec<_> = gateway::link(&plan).into_iter().chain(of_gateway).collect();
+    let mut tests = Vec::new();
+    for (own_checks, own_tests) in of_daemons {
+        checks.extend(own_checks);
+        tests.extend(own_tests);
+    }
     checks.extend(missing_ipv6_addresses(&plan.network, &addresses));
-    checks.extend(notes::all(files, plan));
-    checks
+    checks.extend(notes::all(files, &plan));
+    Round { plan, checks, tests }
 }
 
 /// The gateways that a machine without IPv4 reaches only through others.
@@ -159,7 +167,8 @@ fn missing_ipv6_addresses(network: &Network, addresses: &SiteAddresses) -> Optio
     Some(Check::new(State::Note, text, "give each address with `dmux up --gateway ADDRESS`"))
 }
 
-async fn check_daemon(daemon: &Daemon, plan: &Plan, entrances: &[Entrance]) -> Vec<Check> {
+async fn check_daemon(daemon: &Daemon, plan: &Plan, entrances: &[Entrance]) -> (Vec<Check>, Vec<(Ipv4Addr, PortTest)>) {
+    let mut tests = Vec::new();
     let (grant, mut checks) = match daemon {
         Daemon::Client { settings, .. } => {
             (Grant::Client, client::check(settings, &plan.network).await.into_iter().collect())
@@ -167,13 +176,15 @@ async fn check_daemon(daemon: &Daemon, plan: &Plan, entrances: &[Entrance]) -> V
         Daemon::Router(own) => {
             (Grant::Router { protocol: own.protocol, provider: own.provider }, router::check(own).await)
         }
-        Daemon::Member(own) => (Grant::Member { group: own.group }, member::check(own, plan, entrances).await),
-        Daemon::Switch(_) | Daemon::Controller { .. } | Daemon::Endpoint { .. } => return Vec::new(),
+        Daemon::Member(own) => {
+            (Grant::Member { group: own.group }, member::check(own, plan, entrances, &mut tests).await)
+        }
+        Daemon::Switch(_) | Daemon::Controller { .. } | Daemon::Endpoint { .. } => return (Vec::new(), tests),
     };
     for check in &mut checks {
         check.grant = Some(grant.to_string());
     }
-    checks
+    (checks, tests)
 }
 
 /// The result for a daemon that does not answer at its socket.

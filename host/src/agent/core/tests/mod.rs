@@ -1,6 +1,7 @@
 //! A network of two sites and a machine of each kind, for the tests of the core.
 
 mod policy;
+mod port_tests;
 mod sites;
 mod visitors;
 

@@ -1,0 +1,44 @@
+//! The joined servers that do not answer in their tunnels. Pure.
+
+use dmux_api::states::{FindingKind, Severity};
+use dmux_wire::GatewayId;
+use dmux_wire::internal::AGENT_PORT;
+
+use super::clients::{Offers, Supply};
+use super::findings::Findings;
+use crate::internal::statistics::ListedMember;
+use crate::machines::{Grant, Machine};
+use crate::problem::Problem;
+
+/// One gateway's view of its servers.
+pub(super) struct Servers<'a> {
+    pub gateway: GatewayId,
+    /// The gateway as commands name it.
+    pub name: &'a str,
+    pub offers: &'a Offers,
+    pub members: &'a [ListedMember],
+}
+
+impl Servers<'_> {
+    /// A server whose groups have other members may have been retired, which is no fault.
+    fn is_missed(&self, machine: &Machine) -> bool {
+        let mut unserved = self.offers.groups.iter().filter(|offer| matches!(offer.state, Supply::Failing));
+        self.members.iter().any(|listed| *listed.member.ip() == machine.address())
+            || unserved.any(|offer| machine.grants.contains(&Grant::Member { group: offer.service }))
+    }
+
+    pub fn check_silent(&self, findings: &mut Findings, machine: &Machine) {
+        if !self.is_missed(machine) {
+            return;
+        }
+        findings.add(Severity::Warning, FindingKind::MemberFailing, Some(self.gateway), || {
+            Problem::new(
+                format!("{}: machine {} does not answer in its tunnel", self.name, machine.name),
+                format!(
+                    "check that it runs, that it reaches this gateway, and that UDP port {AGENT_PORT} is open in both \
+                     directions; `dmux status` there says more"
+                ),
+            )
+        });
+    }
+}
