@@ -4,7 +4,9 @@
 //! and the daemons' options, so they include some that no check was written for.
 
 mod by_hand;
+mod lan;
 mod mistakes;
+mod up;
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
