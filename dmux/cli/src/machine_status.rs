@@ -14,6 +14,13 @@ pub const ETC: &str = "/etc/dmux";
 /// The two parts of the name of the agent's socket.
 const KIND: &str = "agent";
 const NAME: &str = "status";
+const STOPPED: &str = "this machine's agent is stopped, or still runs an earlier release";
+const START_AGENT: &str = "`sudo dmux up` starts it; after an upgrade, run `sudo dmux down` first";
+
+/// The directory of this machine's configuration and keys, for a command without `--dir`.
+pub(crate) fn directory() -> PathBuf {
+    std::env::var_os("DMUX_DIR").map_or(PathBuf::from(ETC), PathBuf::from)
+}
 
 /// How a check has ended, from the best result to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -104,15 +111,27 @@ impl MachineStatus {
             return if status.is_gateway { None } else { Some(status) };
         }
 
-        let dir = std::env::var_os("DMUX_DIR").map_or(PathBuf::from(ETC), PathBuf::from);
+        let dir = directory();
         if !dir.join("machine").exists() || dir.join("controller.toml").exists() {
             return None;
         }
-        let stopped = Check::failing(
-            "this machine's agent is stopped, or still runs an earlier release",
-            "`sudo dmux up` starts it; after an upgrade, run `sudo dmux down` first",
-        );
-        Some(Self { checks: vec![stopped], ..Self::default() })
+        Some(Self { checks: vec![Check::failing(STOPPED, START_AGENT)], ..Self::default() })
+    }
+
+    /// For a gateway whose controller does not answer: whether its agent is missing, too, as after `dmux down`.
+    pub(crate) async fn missing_agent_of_gateway() -> Option<Finding> {
+        let dir = directory();
+        let is_gateway = dir.join("machine").exists() && dir.join("controller.toml").exists();
+        if !is_gateway || status::query_as::<Self>(KIND, NAME).await.is_ok() {
+            return None;
+        }
+        Some(Finding {
+            kind: FindingKind::Agent.into(),
+            severity: Severity::Unknown.into(),
+            cause: STOPPED.to_owned(),
+            remedy: START_AGENT.to_owned(),
+            ..Finding::default()
+        })
     }
 
     /// The problems, in the form that a controller reports its own. The worst is the first.

@@ -1,6 +1,6 @@
 //! The directories of this machine that keep its daemons from starting. No daemon is there to report those.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_api::v1::Finding;
@@ -8,11 +8,11 @@ use dmux_controller::config::ConfigFile;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::gateway_backup::NETWORK;
-use crate::machine_status::ETC;
+use crate::machine_status;
 
 /// For a status that no controller has answered.
 pub(super) fn findings() -> Vec<Finding> {
-    let dir = std::env::var_os("DMUX_DIR").map_or(PathBuf::from(ETC), PathBuf::from);
+    let dir = machine_status::directory();
     let mut needed = Vec::new();
     // An agent that has joined does without writing there.
     if !dir.join(NETWORK).exists() {

@@ -97,6 +97,7 @@ impl Outcome {
         let has_failed_here = api.is_default() && outcome.report.nodes == 0 && !outcome.report.findings.is_empty();
         if has_failed_here {
             outcome.report.findings.extend(local_disks::findings());
+            outcome.report.findings.extend(MachineStatus::missing_agent_of_gateway().await);
         }
         outcome
     }

@@ -104,7 +104,10 @@ impl Facts<'_> {
             let cause = format!("IPv6 next hop {name} ({address}) does not answer");
             (cause, "check that router, and its address in [site.ipv6.next_hops]")
         } else if hop.state() == NextHopState::NoLink {
-            (format!("port {port} of next hop {name} has no link"), "check its cable")
+            (
+                format!("port {port} of next hop {name} has no link"),
+                "check its cable, and that the switch has that port",
+            )
         } else {
             let cause = format!("next hop {name} ({address}) does not answer ARP");
             (cause, "check that router, and its address in [site.next_hops]")
@@ -192,7 +195,10 @@ impl Facts<'_> {
         if lan.ports.iter().all(|port| self.ports_down.contains(port)) {
             let severity = if self.has_metalinks { Severity::Critical } else { Severity::Warning };
             let cause = format!("no port of access link {} has a link", lan.name);
-            return failing(severity, Kind::Port, cause, "check the cables; `dmux get ports` lists them".to_owned());
+            let ports: Vec<_> = lan.ports.iter().map(|port| format!("port {port}")).collect();
+            let remedy =
+                format!("check the cables, and that the switch has {}; see `dmux get ports`", ports.join(", "));
+            return failing(severity, Kind::Port, cause, remedy);
         }
 
         // Nothing makes the hosts of a LAN answer, so silence is no fault.

@@ -118,7 +118,7 @@ pub fn wrong_keys(network: &Network) -> Vec<Case> {
 fn names_of(daemon: Daemon) -> Vec<String> {
     match daemon {
         Daemon::Switch => vec!["its switch".into()],
-        Daemon::Controller => vec!["the controller at".into()],
+        Daemon::Controller => vec!["the controller at".into(), "no controller answers".into()],
         Daemon::Router => vec!["protocol 41 has no live router".into()],
         Daemon::Alice | Daemon::Bob => vec![ALICE.to_string()],
     }
@@ -157,7 +157,7 @@ impl Breakage<Network> for Case {
             Fault::Options { daemon: Daemon::Switch, what, .. } if what.starts_with("lacks") => vec!["port 2".into()],
             Fault::Stopped(daemon) | Fault::Frozen(daemon) | Fault::Options { daemon, .. } => names_of(*daemon),
             // The controller refuses to start with most of them, and says why.
-            Fault::Key { .. } => vec!["access link lan".into(), "the controller at".into()],
+            Fault::Key { .. } => vec!["access link lan".into(), "no controller answers".into()],
         }
     }
 

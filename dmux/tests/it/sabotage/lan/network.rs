@@ -157,7 +157,8 @@ impl Network {
     }
 
     fn command(&self, machine: &NetNamespace, arguments: &[String]) -> Command {
-        let mut command = machine.command(&self.dmux);
+        // Bob needs `--identity`, which 0.1.2 lacks.
+        let mut command = machine.command(if std::ptr::eq(machine, &self.bob) { DMUX } else { &self.dmux });
         command.args(arguments).current_dir(&self.folder).env_remove("DMUX_API");
         command.env("XDG_CONFIG_HOME", self.folder.path()).env("XDG_STATE_HOME", self.folder.path());
         command

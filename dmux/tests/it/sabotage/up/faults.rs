@@ -132,6 +132,7 @@ fn set_link(network: &Network, link: Link, state: &str) {
 fn set_options(network: &mut Network, program: Program, options: &[String]) {
     network.options.insert(program, options.to_vec());
     network.end(program);
+    network.forget_tokens();
 }
 
 impl Breakage<Network> for Fault {
@@ -146,7 +147,7 @@ impl Breakage<Network> for Fault {
             Self::Stopped(target) | Self::Frozen(target) => match target.name {
                 "berlin's agent" => &["agent"],
                 "the switch" => &["its switch"],
-                "the controller" => &["the controller at"],
+                "the controller" => &["the controller at", "no controller answers"],
                 "the router" => &["router of protocol 41", "protocol 41 has no live router"],
                 _ => &SERVER,
             },
@@ -167,6 +168,8 @@ impl Breakage<Network> for Fault {
             Self::LinkDown(Link::Beyond("laptop")) => Some("between clients and gateways"),
             // No datagram gets an answer from every UDP server, and the kernel takes them for one that hangs.
             Self::Frozen(Target { program: Program::UdpServer, .. }) => Some("the servers' programs"),
+            // A network without IPv6 may be its operator's choice, and its laptops ask for IPv6 all the same.
+            Self::Options { what, .. } if what == "lacks --ipv6" => Some("clients ask for protocol 41"),
             _ => None,
         }
     }

@@ -101,6 +101,10 @@ impl Network {
         let provider = machines.cloud.machines["berlin"].nat.as_ref().unwrap();
         provider.run(|| fs::write("/proc/sys/net/ipv6/conf/all/keep_addr_on_down", "1")).unwrap().unwrap();
 
+        // A closed connection from one of dmux's ports would keep the next first start waiting for a minute.
+        let reserve = || fs::write("/proc/sys/net/ipv4/ip_local_reserved_ports", "51700-51799");
+        machines.cloud.on("berlin").run(reserve).unwrap().unwrap();
+
         let folder = &machines.cloud.dir;
         let mut disks = BTreeMap::new();
         for directory in DIRECTORIES {
@@ -120,6 +124,11 @@ impl Network {
         for daemon in daemons {
             wait("an agent's daemon has ended", || command_line(daemon).is_empty().then_some(()));
         }
+    }
+
+    /// A token has the gateway's address, so another address needs new ones.
+    pub fn forget_tokens(&self) {
+        self.progress.borrow_mut().tokens.clear();
     }
 
     /// Sends a signal now, or else when the target has started. It replaces one that still waits.
@@ -169,6 +178,13 @@ impl Network {
         self.progress.borrow_mut().processes.insert(program, Process::spawn(folder, &name, command).unwrap());
     }
 
+    fn up(&self) {
+        if self.is_due(Program::Up) {
+            let line = format!("up --foreground --name berlin {}", self.options[&Program::Up].join(" "));
+            self.spawn(Program::Up, &self.machines.cloud.dmux("berlin", &line));
+        }
+    }
+
     /// `None` while berlin issues none.
     fn token(&self, program: Program, invitation: &str) -> Option<String> {
         if let Some(token) = self.progress.borrow().tokens.get(&program) {
@@ -215,10 +231,7 @@ impl Setup for Network {
                 self.spawn(program, &command);
             }
         }
-        if self.is_due(Program::Up) {
-            let line = format!("up --foreground --name berlin {}", self.options[&Program::Up].join(" "));
-            self.spawn(Program::Up, &self.machines.cloud.dmux("berlin", &line));
-        }
+        self.up();
         self.deliver_signal();
     }
 
@@ -233,8 +246,9 @@ impl Setup for Network {
         }
     }
 
-    /// Invites the machines, and repeats each `dmux join` that has failed.
+    /// Invites the machines, and repeats each command that has failed.
     fn complete(&self) {
+        self.up();
         self.deliver_signal();
         let has_tokens = self.progress.borrow().tokens.contains_key(&Program::JoinUdp);
         if has_tokens || self.has_controller() {
