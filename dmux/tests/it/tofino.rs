@@ -10,13 +10,13 @@ use crate::support::manual;
 const PAGE: &str = "guide/tofino.md";
 
 /// The guide's command that begins with these words, without its prompt.
-fn guide_command(start: &str) -> &'static str {
+pub(crate) fn guide_command(start: &str) -> &'static str {
     let mut commands = manual(PAGE).lines().filter_map(|line| Some(line.split_once("# ")?.1));
     commands.find(|command| command.starts_with(start)).unwrap_or_else(|| panic!("the guide has no `{start}`"))
 }
 
 /// The guide's `controller.toml`.
-fn guide_configuration() -> &'static str {
+pub(crate) fn guide_configuration() -> &'static str {
     toml_example(0)
 }
 
@@ -33,7 +33,7 @@ fn toml_example(number: usize) -> &'static str {
 }
 
 /// Copies the compiled program to `dir/tofino-configs`.
-fn copy_program(dir: &Path) {
+pub(crate) fn copy_program(dir: &Path) {
     let copies = dir.join("tofino-configs");
     std::fs::create_dir(&copies).unwrap();
     for extension in ["p4info.txtpb", "bfrt.json", "context.json", "tofino.bin"] {

@@ -6,6 +6,7 @@
 mod by_hand;
 mod lan;
 mod mistakes;
+mod tofino;
 mod up;
 
 use std::fmt::Display;

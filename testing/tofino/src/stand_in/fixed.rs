@@ -1,6 +1,8 @@
 //! The stand-in's fixed tables, with only the fields that the adapter and its tests use. Their ids are not the real
 //! driver's, because the adapter must go by names.
 
+use std::collections::BTreeSet;
+
 use dmux_tofino_adapter::bfrt::proto::key_field::MatchType;
 use dmux_tofino_adapter::bfrt::schema::{Schema, Table};
 use dmux_tofino_adapter::bfrt::{Value, number_field, proto};
@@ -140,6 +142,20 @@ pub(super) fn new_entry(table: &Table, key: &proto::TableEntry) -> Result<proto:
     let entry =
         table.with_data(key.clone(), None, &[("$PORT_UP", Value::Flag(true)), ("$TX_MTU", Value::Number(10_240))]);
     entry.map_err(|error| Status::internal(error.to_string()))
+}
+
+/// An entry as it is read. That of an unplugged port says that it is down.
+pub(super) fn with_link(schema: &Schema, mut entry: proto::TableEntry, unplugged: &BTreeSet<u32>) -> proto::TableEntry {
+    let ports = schema.table("$PORT").expect("it is a fixed table");
+    if entry.table_id != ports.id || !first_key(ports, &entry).is_some_and(|port| unplugged.contains(&port)) {
+        return entry;
+    }
+
+    let link = ports.data().find(|field| field.name == "$PORT_UP").expect("it is a fixed field");
+    for field in entry.data.iter_mut().flat_map(|data| &mut data.fields).filter(|field| field.field_id == link.id) {
+        field.value = Some(proto::data_field::Value::BoolVal(false));
+    }
+    entry
 }
 
 fn with_zeros(table: &Table, key: &proto::TableEntry) -> proto::TableEntry {

@@ -72,6 +72,16 @@ impl StandIn {
         self.service.frozen.send_replace(is_frozen);
     }
 
+    /// Plugs or pulls the cable of a port, given by its number in the chip. A restart plugs all.
+    pub fn set_link(&self, port: u32, is_up: bool) {
+        let unplugged = &mut self.service.state.lock().unplugged;
+        if is_up {
+            unplugged.remove(&port);
+        } else {
+            unplugged.insert(port);
+        }
+    }
+
     /// The number of programs that it has been asked to load since its start.
     pub fn loads(&self) -> usize {
         self.service.state.lock().loads

@@ -1,6 +1,6 @@
 //! The stand-in's RPCs, and its clients.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use dmux_tofino_adapter::bfrt::proto::bf_runtime_server::BfRuntime;
@@ -34,11 +34,19 @@ pub(super) struct State {
     /// The client that is bound to the program.
     owner: Option<u32>,
     pub(super) loads: usize,
+    /// The ports without a cable.
+    pub(super) unplugged: BTreeSet<u32>,
 }
 
 impl Default for State {
     fn default() -> Self {
-        Self { chip: Some(Chip::without_program()), clients: HashMap::new(), owner: None, loads: 0 }
+        Self {
+            chip: Some(Chip::without_program()),
+            clients: HashMap::new(),
+            owner: None,
+            loads: 0,
+            unplugged: BTreeSet::new(),
+        }
     }
 }
 
@@ -124,6 +132,7 @@ impl BfRuntime for Service {
         let reports_errors = request.metadata().contains_key("error_in_resp");
         let request = request.into_inner();
         let mut state = self.state.lock();
+        let unplugged = state.unplugged.clone();
         let chip = state.chip(&request.p4_name)?;
 
         let mut response = proto::ReadResponse::default();
@@ -133,6 +142,7 @@ impl BfRuntime for Service {
                 response.status.push(error_of(&found));
             }
             for entry in if reports_errors { found.unwrap_or_default() } else { found? } {
+                let entry = fixed::with_link(&chip.schema, entry, &unplugged);
                 response.entities.push(proto::Entity { entity: Some(proto::entity::Entity::TableEntry(entry)) });
             }
         }

@@ -1,18 +1,19 @@
 //! The things that can be broken, and the words by which a status names each.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::process::Command;
 
 use rustix::process::Signal;
-use toml::{Table, Value};
 
-use super::network::{GUIDE, Machine, Network};
-use crate::sabotage::mistakes::{mistype, spoilt_values};
+use super::disks::Defect;
+use super::network::{DIRECTORIES, GUIDE, Machine, Network};
+use crate::sabotage::mistakes::{SpoiltFile, files_with_a_wrong_key, files_without_a_key, spoilt_options};
 use crate::sabotage::{Breakage, Setup};
 
 /// The site whose file is spoilt.
-const SPOILT_SITE: usize = 1;
+pub const SPOILT_SITE: usize = 1;
 /// Keys and tables whose faults a repair of the file does not undo. With another `data`, the node begins again without its
 /// votes. A new cluster takes its addresses from `dmux`, so other values make another network.
 const IRREPARABLE_KEYS: [&str; 2] = ["data", "dmux"];
@@ -41,6 +42,38 @@ pub enum Fault {
         right: String,
         wrong: String,
     },
+    /// The first nodes of the cluster disagree about its addresses. The first proposal wins, which may be a wrong one.
+    Founders {
+        what: String,
+        files: Vec<FounderFile>,
+    },
+    /// The disk of one of [`DIRECTORIES`].
+    Disk {
+        index: usize,
+        defect: Defect,
+    },
+    /// A change of the kernel's settings that concerns the spoilt site.
+    Commands {
+        what: String,
+        place: Place,
+        cause: String,
+        repair: String,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct FounderFile {
+    site: usize,
+    right: String,
+    wrong: String,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Place {
+    /// The upstream router.
+    Router,
+    /// The gateway of the spoilt site.
+    Gateway,
 }
 
 #[derive(Debug, Clone)]
@@ -155,44 +188,84 @@ pub fn links_and_processes(network: &Network) -> Vec<Fault> {
     faults
 }
 
+pub fn daemon_named(network: &Network, name: &str) -> DaemonRef {
+    daemons(network).into_iter().find(|daemon| daemon.name == name).unwrap()
+}
+
 /// Each option of each kind of daemon: missing, and with another value.
 pub fn wrong_options(network: &Network) -> Vec<Fault> {
+    let mut daemons = daemons(network);
+    daemons.retain(|daemon| daemon.machine != Machine::Gateway(2) && daemon.name != "the server");
+    daemons.iter().flat_map(|daemon| options_of(network, daemon)).collect()
+}
+
+pub fn options_of(network: &Network, daemon: &DaemonRef) -> Vec<Fault> {
+    let right = &network.daemons[daemon.index].arguments;
     let mut faults = Vec::new();
-    for daemon in daemons(network).into_iter().filter(|daemon| daemon.machine != Machine::Gateway(2)) {
-        let right = &network.daemons[daemon.index].arguments;
-        for (at, option) in right.iter().enumerate().filter(|(_, argument)| argument.starts_with("--")) {
-            let value = right.get(at + 1).filter(|next| !next.starts_with("--"));
-            let mut add = |what, wrong| {
-                faults.push(Fault::Options { daemon: daemon.clone(), what, right: right.clone(), wrong });
-            };
+    for line in spoilt_options(right) {
+        let daemon = daemon.clone();
+        faults.push(Fault::Options { daemon, what: line.what, right: right.clone(), wrong: line.arguments });
+    }
+    faults
+}
 
-            let mut without = right.clone();
-            without.drain(at..=at + usize::from(value.is_some()));
-            add(format!("lacks {option}"), without);
+pub fn file_of(network: &Network, site: usize) -> String {
+    fs::read_to_string(network.sites.path(site, "dmux/controller.toml")).unwrap()
+}
 
-            if let Some(value) = value {
-                let mut mistyped = right.clone();
-                mistyped[at + 1] = mistype(value);
-                add(format!("has {option} {}", mistyped[at + 1]), mistyped);
+/// The spoilt site with each of the files that `spoil` makes, if the key is wanted.
+fn keys(network: &Network, spoil: fn(&str) -> Vec<SpoiltFile>, is_wanted: fn(&str) -> bool) -> Vec<Fault> {
+    let right = file_of(network, SPOILT_SITE);
+    let files = spoil(&right).into_iter().filter(|file| is_wanted(&file.key));
+    files.map(|file| Fault::Key { what: file.what, right: right.clone(), wrong: file.text }).collect()
+}
+
+fn is_of_the_cluster(key: &str) -> bool {
+    key.starts_with("dmux.")
+}
+
+/// Each key of a controller's file with another value.
+pub fn wrong_keys(network: &Network) -> Vec<Fault> {
+    keys(network, files_with_a_wrong_key, |key| !IRREPARABLE_KEYS.contains(&key.split('.').next().unwrap()))
+}
+
+/// Each key of a controller's file missing, except for those of `[dmux]`.
+pub fn missing_keys(network: &Network) -> Vec<Fault> {
+    keys(network, files_without_a_key, |key| !is_of_the_cluster(key))
+}
+
+fn files_with_a_mistake(text: &str) -> Vec<SpoiltFile> {
+    files_with_a_wrong_key(text).into_iter().chain(files_without_a_key(text)).collect()
+}
+
+/// Each key of `[dmux]` wrong and missing, for a cluster that has its addresses already.
+pub fn changed_addresses(network: &Network) -> Vec<Fault> {
+    keys(network, files_with_a_mistake, is_of_the_cluster)
+}
+
+/// Each key of `[dmux]` wrong and missing, at one founder and at two.
+pub fn differing_founders(network: &Network) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for sites in [&[1][..], &[1, 2]] {
+        let mut by_mistake = BTreeMap::<String, Vec<FounderFile>>::new();
+        for &site in sites {
+            let right = file_of(network, site);
+            for file in files_with_a_mistake(&right).into_iter().filter(|file| is_of_the_cluster(&file.key)) {
+                let files = by_mistake.entry(file.what).or_default();
+                files.push(FounderFile { site, right: right.clone(), wrong: file.text });
             }
+        }
+        for (what, files) in by_mistake {
+            faults.push(Fault::Founders { what: format!("{what} at the sites {sites:?}"), files });
         }
     }
     faults
 }
 
-/// Each key of a controller's file with another value.
-pub fn wrong_keys(network: &Network) -> Vec<Fault> {
-    let right = fs::read_to_string(network.sites.path(SPOILT_SITE, "dmux/controller.toml")).unwrap();
-    let file = Value::Table(right.parse::<Table>().unwrap());
-    let mut faults = Vec::new();
-    for (key, value, spoilt) in spoilt_values(&file) {
-        let key = key.trim_start_matches('.');
-        if !IRREPARABLE_KEYS.contains(&key.split('.').next().unwrap()) {
-            let wrong = toml::to_string(&spoilt).unwrap();
-            faults.push(Fault::Key { what: format!("{key} is {value}"), right: right.clone(), wrong });
-        }
-    }
-    faults
+/// Each directory full, and read-only.
+pub fn broken_disks(network: &Network) -> Vec<Fault> {
+    let defects = |index| [Defect::Full, Defect::ReadOnly].map(|defect| Fault::Disk { index, defect });
+    (0..network.disks.len()).flat_map(defects).collect()
 }
 
 fn names_of(machine: Machine) -> Vec<String> {
@@ -216,7 +289,10 @@ impl Breakage<Network> for Fault {
             Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address") => {
                 vec!["next hop upstream".into()]
             }
-            Self::Key { .. } => names_of(Machine::Gateway(SPOILT_SITE)),
+            Self::Key { .. } | Self::Commands { .. } => names_of(Machine::Gateway(SPOILT_SITE)),
+            // A founder that refuses its file never joins.
+            Self::Founders { .. } => vec!["[dmux]".into(), "waits for node 1".into(), "waits for node 2".into()],
+            Self::Disk { index, .. } => names_of(DIRECTORIES[*index].0),
         }
     }
 
@@ -258,7 +334,14 @@ impl Breakage<Network> for Fault {
                 network.daemons[daemon.index].process.as_ref().unwrap().signal(Signal::STOP).unwrap();
             }
             Self::Options { daemon, wrong, .. } => set_arguments(network, daemon, wrong),
-            Self::Key { wrong, .. } => set_file(network, wrong),
+            Self::Key { wrong, .. } => set_file(network, SPOILT_SITE, wrong),
+            Self::Founders { files, .. } => {
+                for file in files {
+                    set_file(network, file.site, &file.wrong);
+                }
+            }
+            Self::Disk { index, defect } => network.disks[*index].cause(*defect),
+            Self::Commands { place, cause, .. } => drop(network.shell(*place, cause)),
         }
     }
 
@@ -271,7 +354,16 @@ impl Breakage<Network> for Fault {
                 network.daemons[daemon.index].process.as_ref().unwrap().signal(Signal::CONT).unwrap();
             }
             Self::Options { daemon, right, .. } => set_arguments(network, daemon, right),
-            Self::Key { right, .. } => set_file(network, right),
+            Self::Key { right, .. } => set_file(network, SPOILT_SITE, right),
+            Self::Founders { files, .. } => {
+                for file in files {
+                    set_file(network, file.site, &file.right);
+                }
+                // No file changes the addresses of an existing cluster.
+                network.wipe();
+            }
+            Self::Disk { index, defect } => network.disks[*index].repair(*defect),
+            Self::Commands { place, repair, .. } => drop(network.shell(*place, repair)),
         }
     }
 }
@@ -281,9 +373,9 @@ fn set_arguments(network: &mut Network, daemon: &DaemonRef, arguments: &[String]
     network.daemons[daemon.index].process = None;
 }
 
-fn set_file(network: &mut Network, text: &str) {
-    network.sites.edit(SPOILT_SITE, |_| text.to_owned());
-    let name = format!("the controller of g{SPOILT_SITE}");
+fn set_file(network: &mut Network, site: usize, text: &str) {
+    network.sites.edit(site, |_| text.to_owned());
+    let name = format!("the controller of g{site}");
     network.daemons.iter_mut().find(|daemon| daemon.name == name).unwrap().process = None;
 }
 
@@ -299,7 +391,11 @@ impl fmt::Display for Fault {
             Self::Stopped(daemon) => write!(f, "{} is stopped", daemon.name),
             Self::Frozen(daemon) => write!(f, "{} is frozen", daemon.name),
             Self::Options { daemon, what, .. } => write!(f, "{} {what}", daemon.name),
-            Self::Key { what, .. } => f.write_str(what),
+            Self::Key { what, .. } | Self::Founders { what, .. } | Self::Commands { what, .. } => f.write_str(what),
+            Self::Disk { index, defect } => {
+                let (machine, directory) = DIRECTORIES[*index];
+                write!(f, "{directory} at {machine:?} is {defect}")
+            }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Gateways that are set up by hand.
 
+mod bmv2;
+mod disks;
 mod faults;
 mod network;
 
@@ -42,4 +44,37 @@ at_both_moments! {
     links_and_processes: faults::links_and_processes,
     wrong_options: faults::wrong_options,
     wrong_keys: faults::wrong_keys,
+    missing_keys: faults::missing_keys,
+}
+
+at_both_moments! {
+    Network::with_disks, "long, needs nft and bird",
+    broken_disks: faults::broken_disks,
+}
+
+mod addresses_of_the_cluster {
+    use super::*;
+
+    #[test]
+    #[ignore = "long, needs nft and bird"]
+    fn before_the_first_start() {
+        sabotage(Network::new, Moment::BeforeTheFirstStart, faults::differing_founders);
+    }
+
+    #[test]
+    #[ignore = "long, needs nft and bird"]
+    fn later() {
+        sabotage(Network::new, Moment::Later, faults::changed_addresses);
+    }
+}
+
+at_both_moments! {
+    bmv2::without_queues, "long, needs nft and bird and ethtool and simple_switch_grpc",
+    wrong_options_of_bmv2: bmv2::wrong_options,
+    keys_links_and_processes_of_bmv2: bmv2::keys_links_and_processes,
+}
+
+at_both_moments! {
+    bmv2::with_queues, "long, needs nft and bird and tc and ethtool and simple_switch_grpc",
+    broken_queues_of_bmv2: bmv2::broken_queues,
 }

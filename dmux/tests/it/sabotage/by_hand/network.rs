@@ -4,10 +4,12 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::faults::Fault;
+use super::disks::{Disk, keep_mounts_private};
+use super::faults::{Fault, Place, SPOILT_SITE};
 use crate::sabotage::{Setup, Status};
 use crate::support::bgp::{ROUTER_AS, SITE_AS};
 use crate::support::namespace::ip;
@@ -25,6 +27,17 @@ const SERVICES: [&str; 3] = [
 const FLOWS: usize = 12;
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const UNTOUCHED_SITE: usize = 3;
+/// What the daemons read and write. The gateway of site 2 also has the registrations.
+pub const DIRECTORIES: [(Machine, &str); 8] = [
+    (Machine::Gateway(1), "dmux/data"),
+    (Machine::Gateway(1), "switch-state"),
+    (Machine::Gateway(1), "own"),
+    (Machine::Gateway(1), "dmux/authority"),
+    (Machine::Gateway(2), "dmux/data"),
+    (Machine::Gateway(2), "switch-state"),
+    (Machine::Server, "member"),
+    (Machine::Server, "router"),
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Machine {
@@ -52,6 +65,8 @@ impl Daemon {
 
 pub struct Network {
     pub daemons: Vec<Daemon>,
+    /// Those of [`DIRECTORIES`], or none.
+    pub disks: Vec<Disk>,
     _bird: Process,
     pub sites: Sites,
 }
@@ -93,7 +108,32 @@ impl Network {
             arguments,
             ..daemon("the server".into(), Machine::Server, "")
         });
-        Self { daemons, _bird, sites }
+        Self { daemons, disks: Vec::new(), _bird, sites }
+    }
+
+    /// With a disk for each of [`DIRECTORIES`]. The switches save their registers, as the package's unit has them do.
+    pub fn with_disks() -> Self {
+        keep_mounts_private();
+        let mut network = Self::new();
+        for (machine, directory) in DIRECTORIES {
+            let site = if let Machine::Gateway(n) = machine { n } else { 2 };
+            network.disks.push(Disk::under(network.sites.path(site, directory)));
+        }
+        for switch in network.daemons.iter_mut().filter(|daemon| daemon.name.starts_with("the switch")) {
+            switch.arguments.push("--state-dir=switch-state".into());
+        }
+        network
+    }
+
+    /// Runs commands that must succeed, in the directory of the spoilt site. Returns their output.
+    pub fn shell(&self, place: Place, script: &str) -> String {
+        let mut shell = match place {
+            Place::Router => Command::new("sh"),
+            Place::Gateway => self.sites.gateways[SPOILT_SITE - 1].command("sh"),
+        };
+        let path = format!("{}:{}", Path::new(DMUX).parent().unwrap().display(), std::env::var("PATH").unwrap());
+        shell.args(["-ec", script]).env("PATH", path).current_dir(self.sites.path(SPOILT_SITE, ""));
+        dmux_lab::run(&mut shell).unwrap()
     }
 
     pub fn set_link(&self, interface: &str, state: &str) {
@@ -129,7 +169,7 @@ impl Setup for Network {
             daemon.process = None;
         }
         for n in ALL {
-            // It is missing before the first start.
+            // It is missing before the first start, and only emptied if it is a disk of its own.
             let _ = fs::remove_dir_all(self.sites.path(n, "dmux/data"));
         }
     }
