@@ -132,7 +132,7 @@ impl Adapter {
 
     fn open_cpu_port(&self) -> Result<CpuPort, Fault> {
         let interface = &self.settings.cpu_interface;
-        let cable = Cable::open(interface).map_err(Fault::CpuInterface)?;
+        let cable = Cable::open(interface).map_err(Fault::of_cpu_interface)?;
         if !cable.is_up() {
             return Err(Fault::CpuInterfaceDown(interface.device.interface().unwrap_or_default().to_owned()));
         }

@@ -32,11 +32,23 @@ pub(crate) enum Fault {
     PortRefused { name: PortName, gbit: u32, message: String },
     #[error("--cpu-interface cannot be opened: {0}")]
     CpuInterface(PortError),
+    #[error(
+        "the Tofino's CPU interface {0} does not exist: load the kernel module bf_kpkt, or correct --cpu-interface"
+    )]
+    NoCpuInterface(String),
     #[error("the Tofino's CPU interface {0} is down: run `ip link set {0} up`")]
     CpuInterfaceDown(String),
 }
 
 impl Fault {
+    /// The software switch's advice for a missing interface is to make a veth pair, which would lead to no chip.
+    pub(crate) fn of_cpu_interface(error: PortError) -> Self {
+        match error {
+            PortError::NoInterface { interface } => Self::NoCpuInterface(interface),
+            other => Self::CpuInterface(other),
+        }
+    }
+
     /// Whether this is what a connection finds after [`Fault::LostByLoad`], until the driver has restarted.
     pub(crate) fn follows_from_lost_chip(&self) -> bool {
         match self {
@@ -44,5 +56,16 @@ impl Fault {
             Self::Driver(error) => !matches!(error, DriverError::InUse(_) | DriverError::Lacks(_)),
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_cpu_interface_needs_the_kernel_module() {
+        let fault = Fault::of_cpu_interface(PortError::NoInterface { interface: "bf_pci0".into() });
+        assert!(fault.to_string().contains("bf_pci0 does not exist: load the kernel module"), "{fault}");
     }
 }

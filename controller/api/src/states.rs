@@ -162,7 +162,7 @@ states! {
         Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused", Port = "port",
         KernelForwards = "kernel-forwards", NoPriority = "no-priority", GroupUnserved = "group-unserved",
         Reload = "reload", Agent = "agent", RouterProblem = "router-problem", OldCluster = "old-cluster",
-        Tunnel = "tunnel", Entrance = "entrance", GroupEntrance = "group-entrance",
+        Tunnel = "tunnel", Entrance = "entrance", GroupEntrance = "group-entrance", Founders = "founders",
     }
 }
 

@@ -133,6 +133,7 @@ pub(crate) struct Snapshot {
     pub packet_ins: u64,
     /// Those of them with a wrong checksum.
     pub bad_checksums: u64,
+    pub last_bad_checksum: Option<tokio::time::Instant>,
     pub packet_outs: u64,
     /// Number of attached endpoints.
     pub attached: usize,
@@ -163,6 +164,7 @@ impl Snapshot {
             provisional: 0,
             packet_ins: 0,
             bad_checksums: 0,
+            last_bad_checksum: None,
             packet_outs: 0,
             attached: 0,
             endpoints: Arc::default(),

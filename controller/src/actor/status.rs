@@ -8,6 +8,7 @@ use dmux_api::v1::{EndpointCount, TableUse};
 use dmux_wire::GatewayId;
 use dmux_wire::control::RefusalCode;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::access::attachment::EndpointAttachment;
 use super::context::Context;
@@ -33,6 +34,7 @@ pub(super) struct StatusPublisher {
     pub packet_ins: u64,
     /// Those of them with a wrong checksum.
     pub bad_checksums: u64,
+    pub last_bad_checksum: Option<Instant>,
     /// Usage of the switch's tables.
     tables: Vec<TableUse>,
     /// The switch was written or read since `tables` was made.
@@ -58,6 +60,7 @@ impl StatusPublisher {
             provisional: 0,
             packet_ins: 0,
             bad_checksums: 0,
+            last_bad_checksum: None,
             tables: Vec::new(),
             table_use_dirty: true,
             peers: Arc::default(),
@@ -100,6 +103,7 @@ impl StatusPublisher {
             provisional: self.provisional,
             packet_ins: self.packet_ins,
             bad_checksums: self.bad_checksums,
+            last_bad_checksum: self.last_bad_checksum,
             packet_outs: cx.packet_outs,
             attached: attachment.endpoints.len(),
             endpoints: self.endpoints.clone(),

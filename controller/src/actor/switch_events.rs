@@ -61,6 +61,7 @@ impl Actor {
                     }
                     Err(PuntError::Frame(WireError::BadChecksum { .. })) => {
                         self.status.bad_checksums += 1;
+                        self.status.last_bad_checksum = Some(Instant::now());
                         self.punts.on_bad_checksum(now.mono, &packet.payload);
                     }
                     Err(error) => tracing::debug!(%error, "a punted frame cannot be decoded"),

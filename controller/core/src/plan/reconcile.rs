@@ -312,10 +312,8 @@ impl Reconciler {
         match (answer, self.pending_action.take()) {
             (Event::Pipeline(result), Some(PendingAction::Check)) => match result {
                 Ok(true) => self.enter(State::Reading),
-                Ok(false) => {
-                    self.set_pipeline = true;
-                    self.step = None;
-                }
+                // An earlier failure is kept, because a slow switch that refuses each load would otherwise seem to be loading.
+                Ok(false) => self.set_pipeline = true,
                 Err(why) => self.step_failed(now, format!("cannot read its pipeline: {why}")),
             },
             (Event::PipelineSet(result), Some(PendingAction::Set)) => {

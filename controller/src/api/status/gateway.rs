@@ -66,6 +66,8 @@ struct Observed {
 struct SwitchReport {
     port_faults: Option<BTreeMap<u32, PortFaults>>,
     release: Option<String>,
+    /// Whether each port has a link.
+    links: Option<BTreeMap<u32, bool>>,
 }
 
 impl DmuxService {
@@ -89,6 +91,7 @@ impl DmuxService {
         let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
         own.controller();
         own.access_links();
+        self.store.read(|model| own.founders(model.config()));
         own.kernel_rules();
         own.quorum(is_left_out, &disk);
         own.ports(&switch.port_faults.unwrap_or_default());
@@ -159,6 +162,7 @@ impl DmuxService {
                 evidence: &evidence,
                 is_switch_down,
                 ports_down: view.local.ports_down.iter().copied().collect(),
+                ports_of_switch: switch.links.as_ref().map(|links| links.keys().copied().collect()),
                 next_hops,
                 // Without [announce], the site's routers go on sending clients here.
                 keeps_ipv6_clients: Ipv6View(model).announced_prefix().is_some() && self.announcement.via.is_none(),
@@ -188,6 +192,11 @@ impl DmuxService {
             ledger
         });
 
+        // dmux's switch completes offloaded checksums, and a Tofino gets none.
+        if switch.links.is_none() && !is_switch_down {
+            OwnChecks { service: self, name: &name, findings: &mut findings }.checksums();
+        }
+
         let recent = self.status.protocols.lock();
         let is_unknown = |protocol: &ProtocolId| !recent.0.contains_key(&Destination::any(*protocol));
         let unknown_protocols = view.unrouted.into_iter().filter(is_unknown).take(MAX_UNKNOWN_PROTOCOLS).collect();
@@ -208,8 +217,13 @@ impl DmuxService {
 
     async fn ask_switch(&self) -> SwitchReport {
         let Some(session) = self.session() else { return SwitchReport::default() };
-        let (port_faults, release) = tokio::join!(session.read_port_faults(), session.read_release());
-        SwitchReport { port_faults: port_faults.ok().flatten(), release: release.ok().flatten() }
+        let (port_faults, release, links) =
+            tokio::join!(session.read_port_faults(), session.read_release(), session.read_port_states());
+        SwitchReport {
+            port_faults: port_faults.ok().flatten(),
+            release: release.ok().flatten(),
+            links: links.ok().flatten(),
+        }
     }
 
     /// Whether other voters have a quorum, and this node has none.

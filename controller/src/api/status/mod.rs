@@ -5,6 +5,8 @@
 //! | `gateway` | gathers the facts about this gateway, and runs the checks below |
 //! | `promises` | what a gateway has to do, and whether it has been seen to |
 //! | `own` | the causes that a controller can name: in itself, its switch, its announcement and its members |
+//! | `switch_advice` | the remedies for a switch that cannot be used |
+//! | `founders` | first nodes whose files disagree about the cluster's addresses |
 //! | `clients` | the routers and members that this gateway's clients get |
 //! | `entrance` | the checks that this machine makes as a client |
 //! | `features`, `ipv6` | settings that this gateway cannot carry out |
@@ -19,6 +21,7 @@ mod clients;
 mod entrance;
 mod features;
 mod findings;
+mod founders;
 mod gateway;
 mod ipv6;
 mod kernel_queues;
@@ -26,6 +29,7 @@ mod own;
 mod priorities;
 mod promises;
 mod services;
+mod switch_advice;
 mod tunnels;
 mod versions;
 

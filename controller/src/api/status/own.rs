@@ -11,8 +11,8 @@ use dmux_wire::units::counted;
 
 use super::clients::AFTER_REFUSAL;
 use super::findings::Findings;
-use super::has_gateways_of_up;
 use super::promises::AgentState;
+use super::{has_gateways_of_up, switch_advice};
 use crate::actor::inbox::Snapshot;
 use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
@@ -40,11 +40,10 @@ const BFD_WITHIN_MS: u64 = 5000;
 const AGENT_SILENCE: Duration = Duration::from_secs(10);
 const ASK_THE_SERVER: &str = "check that the server's machine runs; `dmux status` there has the reason";
 const WAIT_FOR_SWITCH: &str = "wait; if it lasts, read the controller's log";
-const START_SWITCH: &str = "start the switch (`systemctl restart dmux-switch`); if it runs, compare `switch.p4runtime` and \
-                            `switch.device_id` with its options";
 const COMPARE_SWITCH: &str =
     "compare `switch.device_id` with the switch's, and `switch.pipeline` with its kind; its log may say more";
-const RESTART_SWITCH: &str = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
+const RESTART_SWITCH: &str =
+    "restart the switch (for `dmux switch`: `systemctl restart dmux-switch`); its controller then programs it";
 
 /// Whether a BGP session is established without the BFD that is configured for it.
 fn lacks_bfd(session: &v1::RoutingSession, now_ms: u64) -> bool {
@@ -213,7 +212,12 @@ impl OwnChecks<'_> {
             _ if hangs => self.hung_switch(outage),
             State::Disconnected => {
                 let cause = format!("its switch at {at} is disconnected{detail}");
-                self.add(outage, Kind::SwitchDown, &cause, START_SWITCH);
+                self.add(
+                    outage,
+                    Kind::SwitchDown,
+                    &cause,
+                    switch_advice::for_disconnection(&switch.detail, self.service.is_tofino),
+                );
             }
             State::Pipeline => {
                 let cause = format!("its switch at {at} has not loaded the P4 program yet{detail}");
@@ -284,6 +288,14 @@ impl OwnChecks<'_> {
                      `journalctl -u dmux-switch` has other reasons",
                 );
             }
+        }
+    }
+
+    /// Call it after all other checks.
+    pub fn checksums(&mut self) {
+        let last_ago = self.service.snapshot.borrow().last_bad_checksum.map(|at| at.elapsed());
+        if let Some(problem) = switch_advice::for_bad_checksums(last_ago, !self.findings.is_empty()) {
+            self.warn(Kind::Port, &problem.cause, &problem.remedy);
         }
     }
 

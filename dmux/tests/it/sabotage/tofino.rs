@@ -272,7 +272,7 @@ fn wrong_keys(_: &Gateway) -> Vec<Fault> {
             "switch.p4runtime" => NO_ADAPTER,
             "switch.pipeline" => "`switch.pipeline`",
             "site.cpu_port" => "its CPU port is 320",
-            "site.ports[0].number" | "site.ports[1].number" | "site.next_hops.upstream.port" => "has no port",
+            "site.ports[0].number" | "site.ports[1].number" => "has no port",
             _ => continue,
         };
         faults.push(Fault::new(file.what, Change::File(file.text), name));

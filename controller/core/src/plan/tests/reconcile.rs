@@ -13,6 +13,23 @@ use crate::model::{Command, Destination, RouterIndex};
 use crate::selection::{LocalState, Selection};
 
 #[test]
+fn a_refused_load_stays_in_the_status_during_the_next_attempt() {
+    let plan = whole(&log());
+    let mut reconciler = Rig::new().reconciler;
+    reconciler.handle(Duration::ZERO, &plan, Event::Connected);
+    assert_eq!(reconciler.next_action(Duration::ZERO, &plan), Action::CheckPipeline);
+    reconciler.handle(Duration::ZERO, &plan, Event::Pipeline(Ok(false)));
+    assert_eq!(reconciler.next_action(Duration::ZERO, &plan), Action::SetPipeline);
+    reconciler.handle(Duration::ZERO, &plan, Event::PipelineSet(Err("no such device".into())));
+
+    let later = options().retry_max;
+    assert_eq!(reconciler.next_action(later, &plan), Action::CheckPipeline);
+    reconciler.handle(later, &plan, Event::Pipeline(Ok(false)));
+    assert_eq!(reconciler.next_action(later, &plan), Action::SetPipeline);
+    assert!(reconciler.status().detail.contains("no such device"));
+}
+
+#[test]
 fn an_empty_switch_is_programmed_and_verified() {
     let plan = whole(&log());
     let mut rig = Rig::new();

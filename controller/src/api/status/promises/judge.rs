@@ -27,10 +27,12 @@ const SLACK_FOR_A_SERVER: Duration = Duration::from_millis(6);
 const FRESH_KEEPALIVES: u32 = 3;
 /// Duration of a test write from which the disk counts as hanging, and no longer as slow.
 pub(super) const DISK_HANGS_AFTER: Duration = Duration::from_secs(10);
+const COMPARE_PORTS: &str =
+    "compare the numbers in `site.ports` with the switch's --port; `dmux get ports` lists its ports";
 
 impl Facts<'_> {
     pub(super) fn judge(&self, promise: Promise<'_>) -> Verdict {
-        if is_cut_off(self.is_switch_down, self.evidence) && promise.needs_switch() {
+        if is_cut_off(self.is_switch_down, self.evidence) && promise.needs_switch() && !self.has_no_link(promise) {
             return Verdict::Hidden;
         }
 
@@ -56,6 +58,20 @@ impl Facts<'_> {
             }
             Promise::Disk => self.disk(),
         }
+    }
+
+    /// The switch reports that by itself, so it is known even if no frame passes.
+    fn has_no_link(&self, promise: Promise<'_>) -> bool {
+        match promise {
+            _ if self.is_switch_down => false,
+            Promise::Uplink(hop) => hop.state() == NextHopState::NoLink,
+            Promise::Lan(lan) => lan.ports.iter().all(|port| self.ports_down.contains(port)),
+            _ => false,
+        }
+    }
+
+    fn lacks_port(&self, port: u32) -> bool {
+        self.ports_of_switch.as_ref().is_some_and(|ports| !ports.contains(&port))
     }
 
     fn cpu_port(&self) -> Verdict {
@@ -98,9 +114,15 @@ impl Facts<'_> {
         if !self.is_dead(hop) {
             return by_age(self.sign_of(hop), FRESH_FOR);
         }
+        if self.evidence.cpu_port == Sign::Awaited && hop.state() != NextHopState::NoLink {
+            // Its answers may be lost at the CPU port, whose verdict takes longer.
+            return Verdict::NotSeen(None);
+        }
 
         let NextHop { name, address, port, .. } = hop;
-        let (cause, remedy) = if hop.ipv6 {
+        let (cause, remedy) = if self.lacks_port(*port) {
+            (format!("its switch has no port {port}, which next hop {name} needs"), COMPARE_PORTS)
+        } else if hop.ipv6 {
             let cause = format!("IPv6 next hop {name} ({address}) does not answer");
             (cause, "check that router, and its address in [site.ipv6.next_hops]")
         } else if hop.state() == NextHopState::NoLink {
@@ -194,6 +216,10 @@ impl Facts<'_> {
     fn lan(&self, lan: &AccessLan) -> Verdict {
         if lan.ports.iter().all(|port| self.ports_down.contains(port)) {
             let severity = if self.has_metalinks { Severity::Critical } else { Severity::Warning };
+            if let Some(port) = lan.ports.iter().find(|port| self.lacks_port(u32::from(**port))) {
+                let cause = format!("its switch has no port {port}, which access link {} needs", lan.name);
+                return failing(severity, Kind::Port, cause, COMPARE_PORTS.to_owned());
+            }
             let cause = format!("no port of access link {} has a link", lan.name);
             let ports: Vec<_> = lan.ports.iter().map(|port| format!("port {port}")).collect();
             let remedy =

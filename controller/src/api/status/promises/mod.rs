@@ -46,7 +46,10 @@ pub(super) struct Facts<'a> {
     pub evidence: &'a Evidence,
     /// The switch has a finding that explains why nothing passes it.
     pub is_switch_down: bool,
+    /// With those that the switch lacks.
     pub ports_down: Vec<u16>,
+    /// `None` if the switch does not list them.
+    pub ports_of_switch: Option<Vec<u32>>,
     /// Without the cable to an agent.
     pub next_hops: Vec<v1::NextHop>,
     /// Whether IPv6 clients go on arriving when no IPv6 next hop answers.

@@ -60,6 +60,7 @@ fn judged(
         evidence: &evidence,
         is_switch_down: false,
         ports_down: Vec::new(),
+        ports_of_switch: None,
         next_hops: vec![hop("upstream"), hop("printer")],
         keeps_ipv6_clients: false,
         probed: vec![OTHER],
@@ -136,6 +137,38 @@ fn a_dead_cpu_port_is_the_only_finding_about_what_lies_behind_it() {
     };
     let finding = only_finding(judged(silence, |facts| facts.unreachable.push(OTHER)));
     assert_eq!((finding.kind(), finding.severity()), (FindingKind::SwitchDown, Severity::Critical));
+}
+
+#[test]
+fn a_silent_next_hop_is_not_blamed_before_any_frame_has_come_back() {
+    let silence = |evidence: &mut Evidence| {
+        evidence.cpu_port = Sign::Awaited;
+        evidence.next_hops.insert("upstream".into(), Sign::Missing);
+    };
+    let (findings, _) = judged(silence, |_| {});
+    let severities: Vec<_> = findings.iter().map(v1::Finding::severity).collect();
+    assert_eq!(severities, [Severity::Unknown; 2]);
+}
+
+#[test]
+fn a_dead_cpu_port_does_not_hide_a_port_without_a_link() {
+    let (findings, _) = judged(|evidence| evidence.cpu_port = Sign::Missing, |facts| facts.ports_down.push(LAN_PORT));
+    let kinds: Vec<_> = findings.iter().map(v1::Finding::kind).collect();
+    assert_eq!(kinds, [FindingKind::SwitchDown, FindingKind::Port]);
+}
+
+#[test]
+fn a_port_that_the_switch_lacks_is_not_blamed_on_a_cable() {
+    let without_uplink = |facts: &mut Facts<'_>| {
+        facts.next_hops[0] = v1::NextHop { port: 1, state: NextHopState::NoLink.into(), ..facts.next_hops[0].clone() };
+        facts.ports_of_switch = Some(vec![2, LAN_PORT.into()]);
+    };
+    let without_lan = |facts: &mut Facts<'_>| {
+        facts.ports_down.push(LAN_PORT);
+        facts.ports_of_switch = Some(vec![1, 2]);
+    };
+    assert!(only_finding(judged(|_| {}, without_uplink)).cause.contains("has no port 1"));
+    assert!(only_finding(judged(|_| {}, without_lan)).cause.contains("has no port 3"));
 }
 
 #[test]

@@ -289,6 +289,7 @@ impl Breakage<Network> for Fault {
             Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address") => {
                 vec!["next hop upstream".into()]
             }
+            Self::Commands { what, .. } if what.ends_with("checksums") => vec!["wrong checksums".into()],
             Self::Key { .. } | Self::Commands { .. } => names_of(Machine::Gateway(SPOILT_SITE)),
             // A founder that refuses its file never joins.
             Self::Founders { .. } => vec!["[dmux]".into(), "waits for node 1".into(), "waits for node 2".into()],
@@ -353,7 +354,13 @@ impl Breakage<Network> for Fault {
             Self::Frozen(daemon) => {
                 network.daemons[daemon.index].process.as_ref().unwrap().signal(Signal::CONT).unwrap();
             }
-            Self::Options { daemon, right, .. } => set_arguments(network, daemon, right),
+            Self::Options { daemon, right, .. } => {
+                set_arguments(network, daemon, right);
+                // After a series of slow restarts, the controller would hold its prefixes back, and no client would meet the next fault.
+                if network.daemons[daemon.index].program == dmux_lab::BMV2 {
+                    end_controller(network, SPOILT_SITE);
+                }
+            }
             Self::Key { right, .. } => set_file(network, SPOILT_SITE, right),
             Self::Founders { files, .. } => {
                 for file in files {
@@ -375,6 +382,10 @@ fn set_arguments(network: &mut Network, daemon: &DaemonRef, arguments: &[String]
 
 fn set_file(network: &mut Network, site: usize, text: &str) {
     network.sites.edit(site, |_| text.to_owned());
+    end_controller(network, site);
+}
+
+fn end_controller(network: &mut Network, site: usize) {
     let name = format!("the controller of g{site}");
     network.daemons.iter_mut().find(|daemon| daemon.name == name).unwrap().process = None;
 }
