@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_kernel::link;
+use dmux_kernel::link::{self, Link};
+use dmux_kernel::netlink::Netlink;
 use dmux_kernel::qdisc::RootQdisc;
 use dmux_wire::Rate;
 
@@ -21,6 +22,14 @@ pub(super) struct KernelQueues {
     metalinks_take_turns: bool,
     /// The ports whose frames the switch takes from the input queue.
     ports_behind_input: BTreeSet<u16>,
+    /// The names of all interfaces of this machine that are down.
+    interfaces_down: BTreeSet<String>,
+}
+
+/// The interfaces of `dmux site queues` that the frames of a port pass on their way to the switch.
+fn interfaces_of(port: u16) -> [String; 5] {
+    let own = |name| format!("dmux-{name}{port}");
+    [own("split"), own("parts"), own("pipe"), "dmux-input".to_owned(), switch_interface(port)]
 }
 
 impl KernelQueues {
@@ -29,10 +38,12 @@ impl KernelQueues {
         let qdiscs = RootQdisc::all().unwrap_or_default();
         let rate_of = |handle, class| qdiscs.iter().find(|qdisc| qdisc.handle == handle)?.htb_rate(class);
         let captured = link::with_packet_sockets().unwrap_or_default();
+        let links = Netlink::open(libc::NETLINK_ROUTE).and_then(|socket| Link::all(&socket)).unwrap_or_default();
 
         let mut queues = Self {
             input_rate: rate_of(INPUT_HANDLE, ROOT_CLASS),
             metalinks_take_turns: rate_of(INPUT_HANDLE, FIRST_METALINK_CLASS).is_some(),
+            interfaces_down: links.into_iter().filter(|link| !link.is_up).map(|link| link.name).collect(),
             ..Self::default()
         };
         for &port in ports {
@@ -70,6 +81,11 @@ impl KernelQueues {
             let cause = "its switch has a `max_packet_rate`, but the kernel has no queue that keeps it";
             return Some(Problem::new(cause.into(), "run `dmux site queues … | sh` after each boot".into()));
         };
+        let mut interfaces = ports.iter().flat_map(|port| interfaces_of(*port));
+        if let Some(name) = interfaces.find(|name| self.interfaces_down.contains(name)) {
+            let cause = format!("the interface {name} in front of its switch is down");
+            return Some(Problem::new(cause, RUN_AGAIN.into()));
+        }
         // Before the rate, which earlier releases calculate differently.
         if !self.metalinks_take_turns {
             let cause =
@@ -108,6 +124,7 @@ mod tests {
             input_rate: Some(packet_rate(2000).htb_rate() / 8),
             metalinks_take_turns: true,
             ports_behind_input: PORTS.into(),
+            interfaces_down: ["eth7".to_owned()].into(),
         }
     }
 
@@ -135,6 +152,13 @@ mod tests {
         let shared = KernelQueues { metalinks_take_turns: false, input_rate: Some(130_000_000), ..queues() };
         let problem = shared.input_problem(packet_rate(2000), &PORTS).unwrap();
         assert!(problem.cause.contains("one metalink can displace others"));
+    }
+
+    #[test]
+    fn an_interface_of_the_queues_that_is_down_is_named() {
+        let broken = KernelQueues { interfaces_down: ["dmux-pipe2".to_owned()].into(), ..queues() };
+        let problem = broken.input_problem(packet_rate(2000), &PORTS).unwrap();
+        assert!(problem.cause.contains("dmux-pipe2 in front of its switch is down"));
     }
 
     #[test]
