@@ -161,7 +161,7 @@ groups:
           action: "`dmux status` names them."
 
       - alert: DmuxPromiseFails
-        expr: dmux_promises{state="failing", kind=~"cpu-port|tunnel|lan|public-port|disk"} > 0
+        expr: dmux_promises{state="failing", kind=~"cpu-port|tunnel|lan|disk"} > 0
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -294,8 +294,8 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
 /// Whether a finding can be why a check of the entrance gets no answer.
 fn explains_silence(cause: Kind, silence: Kind) -> bool {
     match cause {
-        Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses | Kind::Port => true,
-        Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
+        Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses => true,
+        Kind::Founders | Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
         Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => silence == Kind::GroupEntrance,
         Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => silence == Kind::GroupEntrance,
         _ => false,

@@ -23,6 +23,9 @@ use crate::set_up::ca_cmd::write_new;
 
 /// Time after which the state counts as unknown. With its start, the command ends within 2 s.
 const DEADLINE: Duration = Duration::from_millis(1800);
+/// The warnings with which a gateway cannot tell whether clients fail.
+const MAY_AFFECT_CLIENTS: [FindingKind; 4] =
+    [FindingKind::Entrance, FindingKind::GroupEntrance, FindingKind::Port, FindingKind::Founders];
 /// Time for which a missing piece of evidence is awaited without --wait, and the pause between these queries.
 const EVIDENCE_WITHIN: Duration = Duration::from_millis(1500);
 const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -169,12 +172,11 @@ fn text(report: &StatusReport, summary: Vec<String>) -> String {
     let findings = &report.findings;
     let problems = counted(findings.iter().map(|finding| finding.more.saturating_add(1)).sum::<u64>(), "problem");
     let has_unknown = findings.iter().any(|finding| finding.severity() == Severity::Unknown);
-    let is_entrance_silent =
-        findings.iter().any(|finding| matches!(finding.kind(), FindingKind::Entrance | FindingKind::GroupEntrance));
+    let may_affect_clients = findings.iter().any(|finding| MAY_AFFECT_CLIENTS.contains(&finding.kind()));
     let mut lines = vec![match findings.first().map(Finding::severity) {
         None => "all is well".to_owned(),
         Some(Severity::Critical) => format!("clients are affected: {problems}"),
-        Some(Severity::Warning) if is_entrance_silent => format!("clients may be affected: {problems}"),
+        Some(Severity::Warning) if may_affect_clients => format!("clients may be affected: {problems}"),
         Some(Severity::Warning) if has_unknown => format!("there are warnings, and not all is known: {problems}"),
         Some(Severity::Warning) => format!("clients are served, but there are warnings: {problems}"),
         Some(_) => "the state is unknown".to_owned(),

@@ -50,7 +50,7 @@ impl Facts<'_> {
             Promise::Servers => Verdict::Unchecked("the servers' programs, beyond their members' --check"),
             Promise::Lan(lan) => self.lan(lan),
             Promise::Endpoints(lan) => endpoints::judge(lan, &self.evidence.endpoint_faults),
-            Promise::PublicPort(offer) => public_ports::judge(offer, self.port_tests, self.outage),
+            Promise::PublicPort(offer) => public_ports::judge(offer, self.port_tests),
             Promise::Agent(AgentState::Failing) => Verdict::Failing(None),
             Promise::Agent(AgentState::Checking) => Verdict::NotSeen(None),
             Promise::Agent(AgentState::Reporting(age)) => {
@@ -126,10 +126,7 @@ impl Facts<'_> {
             let cause = format!("IPv6 next hop {name} ({address}) does not answer");
             (cause, "check that router, and its address in [site.ipv6.next_hops]")
         } else if hop.state() == NextHopState::NoLink {
-            (
-                format!("port {port} of next hop {name} has no link"),
-                "check its cable, and that the switch has that port",
-            )
+            (format!("port {port} of next hop {name} has no link"), "check its cable")
         } else {
             let cause = format!("next hop {name} ({address}) does not answer ARP");
             (cause, "check that router, and its address in [site.next_hops]")
@@ -222,8 +219,7 @@ impl Facts<'_> {
             }
             let cause = format!("no port of access link {} has a link", lan.name);
             let ports: Vec<_> = lan.ports.iter().map(|port| format!("port {port}")).collect();
-            let remedy =
-                format!("check the cables, and that the switch has {}; see `dmux get ports`", ports.join(", "));
+            let remedy = format!("check the cables of {}; see `dmux get ports`", ports.join(", "));
             return failing(severity, Kind::Port, cause, remedy);
         }
 

@@ -23,7 +23,7 @@ pub(super) fn name(group: GroupAddress) -> String {
     format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
 }
 
-pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport], outage: Severity) -> Verdict {
+pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport]) -> Verdict {
     // A visit also needs a member, whose lack has a finding.
     if matches!(offer.state, Supply::Failing) {
         return Verdict::Failing(None);
@@ -52,7 +52,8 @@ pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport], outage: 
             "open it in the provider's firewall and in the gateway's own; if other hosts reach it, see `dmux status` on {server}"
         ),
     );
-    Verdict::Failing(Some(Failure { severity: outage, kind: FindingKind::Port, of: None, problem }))
+    // Only a warning, because a firewall or VPN at the server stops its tests, too.
+    Verdict::Failing(Some(Failure { severity: Severity::Warning, kind: FindingKind::Port, of: None, problem }))
 }
 
 #[cfg(test)]
@@ -67,7 +68,7 @@ mod tests {
 
     fn state(reports: &[PortReport]) -> PromiseState {
         let web = "198.51.100.3:80/tcp".parse().unwrap();
-        judge(Offer { service: web, state: Supply::By(web) }, reports, Severity::Critical).state()
+        judge(Offer { service: web, state: Supply::By(web) }, reports).state()
     }
 
     #[test]
