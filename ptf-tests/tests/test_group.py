@@ -479,6 +479,7 @@ class ARepeatedSynSelectsAMemberAgain(FlowTableTest):
     """A connection that was never established does not wait for a member that gets no new flows. An established one stays."""
 
     def runTest(self):
+        self.require_registers()
         SYN, ACK = 2, 16
         for sent_before, member in (([SYN], OTHER), ([SYN, ACK], MEMBER)):
             client, flow_port = self.unused(self.CLIENTS, tcp)
