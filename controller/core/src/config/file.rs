@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use dmux_tables::Dscp;
@@ -273,14 +272,21 @@ struct MetricsKeys {
 #[serde(try_from = "String")]
 struct Scraper(AnyPrefix);
 
-impl TryFrom<String> for Scraper {
-    type Error = <AnyPrefix as FromStr>::Err;
+#[derive(Debug, thiserror::Error)]
+#[error("metrics.allow: {text:?}: {why}")]
+struct InvalidScraper {
+    text: String,
+    why: String,
+}
 
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        match text.parse() {
-            Ok(address) => Ok(Self(AnyPrefix::containing(address, u8::MAX))),
-            Err(_) => text.parse().map(Self),
+impl TryFrom<String> for Scraper {
+    type Error = InvalidScraper;
+
+    fn try_from(text: String) -> Result<Self, InvalidScraper> {
+        if let Ok(address) = text.parse() {
+            return Ok(Self(AnyPrefix::containing(address, u8::MAX)));
         }
+        text.parse().map(Self).map_err(|why| InvalidScraper { text, why })
     }
 }
 
