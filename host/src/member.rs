@@ -6,7 +6,7 @@
 //! | [`check`] | the checks of an operator's choice, and their syntax (pure) |
 //! | [`health`] | the server's condition, from the results of its checks (pure) |
 //! | [`probe`] | runs one check |
-//! | `stall` | whether a server has stopped taking its clients, from its sockets' backlog (pure) |
+//! | `stall` | whether a TCP server has stopped accepting its clients (pure) |
 //! | [`monitor`] | runs checks periodically, and reports changes |
 //! | `daemon` | the daemon of `dmux member`: sockets, renewals and the lines that it prints |
 //! | `direct_return` | finds out whether the network passes answers with direct server return (pure) |

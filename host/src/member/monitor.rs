@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::health::{Condition, Health, HealthPolicy};
 use super::probe::{Failure, Probe};
-use super::stall::{READING_INTERVAL, STALLED_AFTER, Stall};
+use super::stall::{STALLED_AFTER, Stall};
 
 /// A server's condition, and the reason for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,8 +62,8 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
             result = probe.run() => result,
             () = reports.closed() => return,
         };
-        if result.is_ok() && stall.is_stalled() {
-            let why = format!("its program has taken none of its waiting clients for {STALLED_AFTER:?}");
+        if result.is_ok() && stall.on_reading(began.elapsed(), probe.unaccepted().await) {
+            let why = format!("its program has accepted none of its waiting clients for {STALLED_AFTER:?}");
             result = Err(Failure::unhealthy(why));
         }
 
@@ -77,41 +77,32 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
         }
 
         tokio::select! {
-            () = watch_backlog(&probe, &mut stall, next) => {}
+            () = sleep_until(next) => {}
             () = reports.closed() => return,
         }
     }
 }
 
-/// Reads the server's backlog once, and goes on while clients wait. Returns at `end`, or after the first reading if that is later.
-async fn watch_backlog(probe: &Probe, stall: &mut Stall, end: Instant) {
-    stall.on_reading(probe.backlog().unwrap_or_default());
-    while stall.has_waiting_clients() {
-        // Also if checks are more frequent, because the readings measure the time.
-        sleep(READING_INTERVAL).await;
-        if Instant::now() >= end {
-            return;
-        }
-        stall.on_reading(probe.backlog().unwrap_or_default());
-    }
-    sleep_until(end).await;
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::{SocketAddr, UdpSocket};
+    use std::net::{SocketAddr, TcpListener, TcpStream};
 
     use super::*;
     use crate::member::check::Check;
 
     #[tokio::test]
-    async fn a_server_that_reads_nothing_fails_the_default_check_until_it_reads() {
+    async fn a_server_that_accepts_nothing_fails_the_default_check_until_it_does() {
         const PATIENCE: Duration = Duration::from_secs(60);
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let SocketAddr::V4(server) = socket.local_addr().unwrap() else { panic!("no IPv4") };
-        let probe = Probe::new(Check::parse("udp", None, None).unwrap(), server, PATIENCE).unwrap();
-        let policy =
-            HealthPolicy { interval: READING_INTERVAL, fall: 1, rise: 1, refusal_ends_flows: true, is_local: true };
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let SocketAddr::V4(server) = listener.local_addr().unwrap() else { panic!("no IPv4") };
+        let probe = Probe::new(Check::parse("tcp", None, None).unwrap(), server, PATIENCE).unwrap();
+        let policy = HealthPolicy {
+            interval: Duration::from_millis(200),
+            fall: 1,
+            rise: 1,
+            refusal_ends_flows: false,
+            is_local: true,
+        };
         let (sender, mut reports) = watch::channel(HealthReport::UNCHECKED);
         tokio::spawn(monitor_health(probe, policy, sender));
         let mut until = async |condition| {
@@ -120,10 +111,10 @@ mod tests {
         };
         until(Condition::Healthy).await;
 
-        socket.send_to(b"question", server).unwrap();
+        let _client = TcpStream::connect(server).unwrap();
         assert!(until(Condition::Draining).await.contains("none of its waiting clients"));
 
-        socket.recv(&mut [0]).unwrap();
+        std::thread::spawn(move || listener.incoming().for_each(drop));
         until(Condition::Healthy).await;
     }
 

@@ -1,10 +1,11 @@
 //! Runs health checks: sockets and scripts.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_kernel::sock_diag::{self, Backlog};
+use dmux_kernel::sock_diag::{self, SocketCookie};
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -91,18 +92,18 @@ impl Probe {
         }
     }
 
-    /// What waits in the server's sockets, if the check asks the program nothing. `None` also if the server is on another
-    /// host, or the kernel does not tell.
-    pub(super) fn backlog(&self) -> Option<Backlog> {
-        let read = match &self.check {
-            Check::Tcp { port: None, exchange } if *exchange == Exchange::default() => sock_diag::tcp_backlog,
-            Check::Udp { port: None, exchange } if *exchange == Exchange::default() => sock_diag::udp_backlog,
-            _ => return None,
-        };
-        if !self.server.ip().is_loopback() && !kernel::has(*self.server.ip()) {
-            return None;
+    /// The connections that the server's program has not accepted, if the check asks that program nothing. There are none if
+    /// it runs in another network namespace, or the kernel does not tell.
+    pub(super) async fn unaccepted(&self) -> BTreeSet<SocketCookie> {
+        let server = self.server;
+        let is_default = self.check == Check::Tcp { port: None, exchange: Exchange::default() };
+        if !is_default || !sock_diag::has_backlog(server.port()).unwrap_or(false) {
+            return BTreeSet::new();
         }
-        read(self.server).ok()
+
+        // The kernel visits all connections for it, which must not delay renewals.
+        let read = tokio::task::spawn_blocking(move || sock_diag::unaccepted(server)).await;
+        read.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     fn late(&self, what: &str) -> Failure {

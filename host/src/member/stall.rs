@@ -1,83 +1,69 @@
-//! Whether a server's program has stopped taking its clients. Pure.
+//! Whether the program of a TCP server has stopped accepting its clients. Pure.
 //!
-//! The kernel passes the default checks for a program that hangs. But the clients of such a program pile up in its sockets,
-//! so `monitor` reads their backlog. A slow program makes the backlog shrink now and then, and one that hangs never does.
+//! The kernel passes the default check for a program that hangs, and queues its clients' connections. The length of that queue
+//! says nothing, because it can stay the same at a busy server. But only a program that accepts nothing leaves the very same
+//! connections in it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dmux_kernel::sock_diag::Backlog;
+use dmux_kernel::sock_diag::SocketCookie;
 
-/// Time for which a backlog has to last without shrinking.
+/// Time for which the same connections have to wait.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(6);
-/// Interval of the readings while clients wait. Chance would make a few readings of a busy server look like a stall.
-pub(super) const READING_INTERVAL: Duration = Duration::from_millis(200);
-/// The same time in readings. They are counted, so that a pause of the whole machine is no stall.
-const STALLED_AFTER_READINGS: u128 = STALLED_AFTER.as_millis() / READING_INTERVAL.as_millis();
 
 #[derive(Debug, Default)]
 pub(super) struct Stall {
-    last: Backlog,
-    /// The readings in which the program has evidently taken nothing, since it last has.
-    idle_readings: u128,
+    /// The connections that waited at `since`, and have waited in each reading after it.
+    waiting: BTreeSet<SocketCookie>,
+    since: Duration,
 }
 
 impl Stall {
-    pub fn on_reading(&mut self, backlog: Backlog) {
-        // A full socket stays full under a flood, however fast its program reads.
-        let overflows = backlog.drops != self.last.drops;
-        if backlog.waiting == 0 || backlog.waiting < self.last.waiting {
-            self.idle_readings = 0;
-        } else if !overflows {
-            self.idle_readings += 1;
+    /// Takes the connections that wait now. Returns whether the program is stalled.
+    pub fn on_reading(&mut self, now: Duration, waiting: BTreeSet<SocketCookie>) -> bool {
+        let has_moved = self.waiting.is_empty() || !self.waiting.is_subset(&waiting);
+        if has_moved {
+            self.waiting = waiting;
+            self.since = now;
         }
-        self.last = backlog;
-    }
-
-    pub fn has_waiting_clients(&self) -> bool {
-        self.last.waiting > 0
-    }
-
-    pub fn is_stalled(&self) -> bool {
-        self.idle_readings > STALLED_AFTER_READINGS
+        now >= self.since + STALLED_AFTER
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
-    const MANY: u64 = 3 * STALLED_AFTER_READINGS as u64;
+    const SECONDS: u64 = 3 * STALLED_AFTER.as_secs();
 
-    fn after(readings: impl IntoIterator<Item = Backlog>) -> Stall {
+    /// The verdicts of a reading in each second. `waiting` gives the numbers of the connections that wait in that second.
+    fn verdicts(waiting: impl Fn(u64) -> Range<u64>) -> Vec<bool> {
         let mut stall = Stall::default();
-        for backlog in readings {
-            stall.on_reading(backlog);
+        let mut verdicts = Vec::new();
+        for second in 0..SECONDS {
+            verdicts.push(stall.on_reading(Duration::from_secs(second), waiting(second).map(SocketCookie).collect()));
         }
-        stall
-    }
-
-    fn waiting(waiting: u64) -> Backlog {
-        Backlog { waiting, drops: 0 }
+        verdicts
     }
 
     #[test]
-    fn a_backlog_that_never_shrinks_is_a_stall_until_it_does() {
-        let mut stall = after((0..MANY).map(waiting));
-        assert!(stall.is_stalled());
-
-        stall.on_reading(Backlog { waiting: MANY, drops: 1 });
-        assert!(stall.is_stalled(), "the socket has filled up");
-        stall.on_reading(waiting(MANY - 1));
-        assert!(!stall.is_stalled());
+    fn a_program_is_stalled_until_it_accepts_a_connection() {
+        let last = SECONDS - 1;
+        let verdicts = verdicts(|second| u64::from(second == last)..second + 1);
+        assert_eq!(verdicts.iter().position(|is_stalled| *is_stalled), Some(STALLED_AFTER.as_secs() as usize));
+        assert!(verdicts.ends_with(&[true, false]));
     }
 
     #[test]
-    fn idle_slow_and_flooded_servers_are_not_stalled() {
-        let idle = after((0..MANY).map(|_| waiting(0)));
-        let slow = after((0..MANY).map(|reading| waiting(100 + reading % 20)));
-        let flooded = after((0..MANY).map(|drops| Backlog { waiting: 100, drops }));
-        assert!(!idle.is_stalled());
-        assert!(!slow.is_stalled());
-        assert!(!flooded.is_stalled());
+    fn idle_busy_and_overloaded_programs_are_not_stalled() {
+        let idle = verdicts(|_| 0..0);
+        let with_a_constant_queue = verdicts(|second| second..second + 3);
+        let with_a_growing_queue = verdicts(|second| second / 4..10 * second + 100);
+        assert!(!idle.contains(&true));
+        assert!(!with_a_constant_queue.contains(&true));
+        assert!(!with_a_growing_queue.contains(&true));
     }
 }

@@ -1,74 +1,69 @@
 //! What the kernel knows about the sockets of other programs in this thread's network namespace (sock_diag(7)).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
-use netlink_packet_core::{NetlinkSerializable, NlasIterator};
+use netlink_packet_core::NetlinkSerializable;
 
 use crate::netlink::Netlink;
 
 /// Of linux/sock_diag.h, linux/inet_diag.h and net/tcp_states.h.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const INET_DIAG_SKMEMINFO: u16 = 7;
-const SK_MEMINFO_DROPS: usize = 8;
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 pub(crate) const TCP_ESTABLISHED: u8 = 1;
-/// Also the state of a UDP socket that is not connected.
-const TCP_CLOSE: u8 = 7;
+const TCP_CLOSE_WAIT: u8 = 8;
 const TCP_LISTEN: u8 = 10;
 
 /// The length of `struct inet_diag_req_v2`.
 const QUERY_LEN: usize = 56;
-/// The length of `struct inet_diag_msg`, and the places of its fields.
-const ANSWER_LEN: usize = 72;
+/// The places of the fields of `struct inet_diag_msg`.
 const FAMILY_AT: usize = 0;
 const STATE_AT: usize = 1;
 const SOURCE_AT: usize = 8;
+const COOKIE_AT: usize = 44;
 const RQUEUE_AT: usize = 56;
 const UID_AT: usize = 64;
 const INODE_AT: usize = 68;
 
-/// What waits for a server's program to take it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Backlog {
-    /// Connections that it has not accepted, or bytes of datagrams that it has not read.
-    pub waiting: u64,
-    /// Packets that its sockets have dropped, mostly for lack of room.
-    pub drops: u64,
+/// Names one socket for as long as the machine runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SocketCookie(pub u64);
+
+/// Whether connections wait at some listener with this TCP port. It is much cheaper than [`unaccepted`].
+pub fn has_backlog(port: u16) -> io::Result<bool> {
+    let mut has_backlog = false;
+    for_each_at(port, 1 << TCP_LISTEN, |listener| has_backlog |= listener.queued > 0)?;
+    Ok(has_backlog)
 }
 
-/// The backlog of the sockets that accept connections to an address.
-pub fn tcp_backlog(server: SocketAddrV4) -> io::Result<Backlog> {
-    backlog(server, libc::IPPROTO_TCP as u8, TCP_LISTEN)
+/// The connections to an address that its program has not accepted yet.
+pub fn unaccepted(server: SocketAddrV4) -> io::Result<BTreeSet<SocketCookie>> {
+    let mut waiting = BTreeSet::new();
+    for_each_at(server.port(), 1 << TCP_ESTABLISHED | 1 << TCP_CLOSE_WAIT, |socket| {
+        // `accept` gives a socket its inode.
+        if socket.inode == 0 && socket.address == *server.ip() {
+            waiting.insert(socket.cookie);
+        }
+    })?;
+    Ok(waiting)
 }
 
-/// The backlog of the sockets that take anybody's datagrams to an address.
-pub fn udp_backlog(server: SocketAddrV4) -> io::Result<Backlog> {
-    backlog(server, libc::IPPROTO_UDP as u8, TCP_CLOSE)
-}
-
-fn backlog(server: SocketAddrV4, protocol: u8, state: u8) -> io::Result<Backlog> {
+/// Visits the TCP sockets with a local port. `states` has a bit for each state.
+fn for_each_at(port: u16, states: u32, mut visit: impl FnMut(SocketInfo)) -> io::Result<()> {
     let netlink = Netlink::open(libc::NETLINK_SOCK_DIAG)?;
-    let mut total = Backlog::default();
 
     // An IPv6 socket may get IPv4, too.
     for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)] {
-        let local = SocketAddr::new(any, server.port());
-        let query = Query { protocol, states: 1 << state, local, remote: SocketAddr::new(any, 0) };
-        netlink.dump(&query, |answer| {
-            let Some(socket) = SocketInfo::parse(answer) else { return };
-            if socket.address.is_unspecified() || socket.address == *server.ip() {
-                total.waiting += socket.backlog.waiting;
-                total.drops += socket.backlog.drops;
-            }
-        })?;
+        let query = Query { states, local: SocketAddr::new(any, port), remote: SocketAddr::new(any, 0) };
+        netlink.dump(&query, |answer| SocketInfo::parse(answer).into_iter().for_each(&mut visit))?;
     }
-    Ok(total)
+    Ok(())
 }
 
 /// The TCP socket with these ends, or else the one that listens at `local`.
 pub(crate) fn tcp_socket(local: SocketAddr, remote: SocketAddr) -> io::Result<SocketInfo> {
-    let query = Query { protocol: libc::IPPROTO_TCP as u8, states: u32::MAX, local, remote };
+    let query = Query { states: u32::MAX, local, remote };
     let answer = Netlink::open(libc::NETLINK_SOCK_DIAG)?.get(&query)?;
     SocketInfo::parse(&answer).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
@@ -80,30 +75,28 @@ pub(crate) struct SocketInfo {
     pub inode: u32,
     /// Its local address.
     address: IpAddr,
-    backlog: Backlog,
+    cookie: SocketCookie,
+    /// For a listener: the connections that wait.
+    queued: u32,
 }
 
 impl SocketInfo {
     fn parse(answer: &[u8]) -> Option<Self> {
-        let (fixed, attributes) = answer.split_first_chunk::<ANSWER_LEN>()?;
-        let source = &fixed[SOURCE_AT..];
-        let address = if i32::from(fixed[FAMILY_AT]) == libc::AF_INET {
+        let source = answer.get(SOURCE_AT..)?;
+        let address = if i32::from(*answer.get(FAMILY_AT)?) == libc::AF_INET {
             IpAddr::from(*source.first_chunk::<4>()?)
         } else {
             IpAddr::from(*source.first_chunk::<16>()?).to_canonical()
         };
 
-        let mut backlog = Backlog { waiting: number_at(fixed, RQUEUE_AT)?.into(), drops: 0 };
-        for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
-            if attribute.kind() == INET_DIAG_SKMEMINFO {
-                let drops = number_at(attribute.value(), SK_MEMINFO_DROPS * size_of::<u32>());
-                backlog.drops = drops.unwrap_or_default().into();
-            }
-        }
-
-        let uid = number_at(fixed, UID_AT)?;
-        let inode = number_at(fixed, INODE_AT)?;
-        Some(Self { state: fixed[STATE_AT], uid, inode, address, backlog })
+        Some(Self {
+            state: *answer.get(STATE_AT)?,
+            uid: number_at(answer, UID_AT)?,
+            inode: number_at(answer, INODE_AT)?,
+            address,
+            cookie: SocketCookie(u64::from_ne_bytes(*answer.get(COOKIE_AT..)?.first_chunk()?)),
+            queued: number_at(answer, RQUEUE_AT)?,
+        })
     }
 }
 
@@ -111,9 +104,8 @@ fn number_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk().copied().map(u32::from_ne_bytes)
 }
 
-/// `struct inet_diag_req_v2`. A dump ignores the addresses, and ports that are 0.
+/// `struct inet_diag_req_v2` for TCP. A dump ignores the addresses, and ports that are 0.
 struct Query {
-    protocol: u8,
     /// A bit for each state.
     states: u32,
     local: SocketAddr,
@@ -131,10 +123,9 @@ impl NetlinkSerializable for Query {
 
     fn serialize(&self, buffer: &mut [u8]) {
         let family = if self.local.ip().to_canonical().is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-        let extensions = 1 << (INET_DIAG_SKMEMINFO - 1);
         let any_interface = 0_u32;
 
-        let mut query = vec![family as u8, self.protocol, extensions, 0];
+        let mut query = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
         query.extend(self.states.to_ne_bytes());
         query.extend(self.local.port().to_be_bytes());
         query.extend(self.remote.port().to_be_bytes());
@@ -155,7 +146,7 @@ fn padded(address: IpAddr) -> [u8; 16] {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream, UdpSocket};
+    use std::net::{TcpListener, TcpStream};
     use std::time::{Duration, Instant};
 
     use super::*;
@@ -175,29 +166,18 @@ mod tests {
     fn a_connection_waits_until_it_is_accepted() {
         let listener = TcpListener::bind((ADDRESS, 0)).unwrap();
         let server = SocketAddrV4::new(ADDRESS, listener.local_addr().unwrap().port());
-        let _client = TcpStream::connect(server).unwrap();
-        until(|| tcp_backlog(server).unwrap().waiting == 1);
+        let client = TcpStream::connect(server).unwrap();
+        until(|| has_backlog(server.port()).unwrap());
+        let waiting = unaccepted(server).unwrap();
+        assert_eq!(waiting.len(), 1);
 
         let elsewhere = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 80), server.port());
-        assert_eq!(tcp_backlog(elsewhere).unwrap().waiting, 0);
+        assert!(unaccepted(elsewhere).unwrap().is_empty());
 
-        listener.accept().unwrap();
-        assert_eq!(tcp_backlog(server).unwrap().waiting, 0);
-    }
+        drop(client);
+        assert_eq!(unaccepted(server).unwrap(), waiting, "also if its client has given up");
 
-    #[test]
-    fn datagrams_wait_until_they_are_read_and_are_dropped_without_room() {
-        let socket = UdpSocket::bind((ADDRESS, 0)).unwrap();
-        socket2::SockRef::from(&socket).set_recv_buffer_size(1).unwrap();
-        let server = SocketAddrV4::new(ADDRESS, socket.local_addr().unwrap().port());
-        socket.send_to(b"one", server).unwrap();
-        until(|| udp_backlog(server).unwrap().waiting > 0);
-        socket.recv(&mut [0]).unwrap();
-        assert_eq!(udp_backlog(server).unwrap(), Backlog::default());
-
-        for _ in 0..100 {
-            socket.send_to(&[0; 1000], server).unwrap();
-        }
-        until(|| udp_backlog(server).unwrap().drops > 0);
+        let _accepted = listener.accept().unwrap();
+        assert!(unaccepted(server).unwrap().is_empty());
     }
 }
