@@ -16,6 +16,8 @@ use crate::agent::map::{Map, Ports};
 
 /// Pause before an unanswered request is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
+/// The same for a silent server, which may be off for weeks.
+const SILENT_REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// Unanswered requests after which a server counts as silent.
 const SILENT_AFTER: u32 = 3;
 
@@ -85,6 +87,13 @@ struct OpenRequest {
     next: Duration,
 }
 
+impl OpenRequest {
+    fn is_silent(&self) -> bool {
+        // The last one may still be under way.
+        self.sent > SILENT_AFTER
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PortTests {
     orders: TestOrders,
@@ -108,14 +117,14 @@ fn is_granted(map: &Map, Subject { server, protocol, port }: Subject) -> bool {
 impl PortTests {
     pub fn set_map(&mut self, map: &Map) {
         self.results.retain(|subject, _| is_granted(map, *subject));
-        self.open_requests.retain(|server, _| map.peers.contains_key(server));
+        self.open_requests.retain(|server, _| public_groups(map, *server).next().is_some());
     }
 
     pub fn follow(&mut self, map: &Map, orders: TestOrders) {
         if orders.requests != self.orders.requests && map.has_one_address() {
             for &machine in map.peers.keys() {
                 if machine != map.own && public_groups(map, machine).next().is_some() {
-                    self.open_requests.entry(machine).or_default();
+                    self.open_requests.entry(machine).or_default().next = Duration::ZERO;
                 }
             }
         }
@@ -154,7 +163,7 @@ impl PortTests {
         for (&server, request) in &mut self.open_requests {
             if now >= request.next {
                 request.sent = request.sent.saturating_add(1);
-                request.next = now + REPEAT_AFTER;
+                request.next = now + if request.is_silent() { SILENT_REPEAT_AFTER } else { REPEAT_AFTER };
                 due.push((server, TestMessage::Request));
             }
         }
@@ -163,14 +172,16 @@ impl PortTests {
 
     pub fn news(&self, now: Duration) -> TestNews {
         let mut news = TestNews { requests: self.received_requests, ..TestNews::default() };
-        for (&Subject { server, protocol, port }, last) in &self.results {
-            let age = now.saturating_sub(last.at);
-            news.results.push(TestedPort { server, protocol, port, misses: last.misses, age });
-        }
         for (&server, request) in &self.open_requests {
-            // The last one may still be under way.
-            if request.sent > SILENT_AFTER {
+            if request.is_silent() {
                 news.silent_servers.push(server);
+            }
+        }
+        for (&Subject { server, protocol, port }, last) in &self.results {
+            // Its last success would hide the misses of other servers.
+            if !news.silent_servers.contains(&server) {
+                let age = now.saturating_sub(last.at);
+                news.results.push(TestedPort { server, protocol, port, misses: last.misses, age });
             }
         }
         news

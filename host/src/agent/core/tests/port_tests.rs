@@ -70,6 +70,11 @@ fn a_server_is_asked_only_on_request_and_is_silent_until_it_answers() {
     }
     assert_eq!(news(&berlin).silent_servers, [MEMBER]);
 
+    berlin.now += Duration::from_secs(2);
+    assert_eq!(sent_by(&mut berlin), [], "a silent server is asked rarely");
+    berlin.core.order_tests(TestOrders { requests: 2, ..TestOrders::default() });
+    assert_eq!(sent_by(&mut berlin).len(), 1, "but at once for an operator");
+
     let mut server = Agent::of(MEMBER);
     let answer = deliver(&mut server, BERLIN, request).unwrap();
     deliver(&mut berlin, MEMBER, &answer);
