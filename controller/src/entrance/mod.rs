@@ -60,7 +60,7 @@ impl EntranceChecks {
         let began = self.started.elapsed();
         let result = match route.to {
             Target::Registration(address) => timeout(ANSWER_WITHIN, ask_gateway(address)).await,
-            Target::Group(address) => timeout(ANSWER_WITHIN, open_half(address)).await,
+            Target::Group { address, .. } => timeout(ANSWER_WITHIN, open_half(address)).await,
         };
         match result {
             Ok(Ok(())) => self.record.lock().on_answer(self.started.elapsed(), route),

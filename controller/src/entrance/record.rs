@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use dmux_wire::DMUX_PORT;
 
+use crate::model::GroupAddress;
+
 /// Time from an answer to the next check. An unanswered check is repeated in each round.
 const INTERVAL: Duration = Duration::from_secs(8);
 /// A way is blocked after so many unanswered checks, which have taken that long. Both are needed, because an error ends a
@@ -19,15 +21,15 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 pub(crate) enum Target {
     /// The address at which routers and members register. Its port is that of the tunnels, too.
     Registration(Ipv4Addr),
-    /// A TCP group.
-    Group(SocketAddr),
+    /// A TCP group, at its IPv4 or IPv6 address.
+    Group { address: SocketAddr, group: GroupAddress },
 }
 
 impl Target {
     pub fn address(self) -> IpAddr {
         match self {
             Self::Registration(address) => address.into(),
-            Self::Group(address) => address.ip(),
+            Self::Group { address, .. } => address.ip(),
         }
     }
 }
@@ -36,7 +38,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Registration(address) => write!(f, "{address}:{DMUX_PORT}/udp"),
-            Self::Group(address) => write!(f, "{address}/tcp"),
+            Self::Group { address, .. } => write!(f, "{address}/tcp"),
         }
     }
 }
@@ -55,6 +57,8 @@ pub(crate) enum Passage {
     Answered(Duration),
     Awaited,
     Blocked,
+    /// No check from this address has ever been answered, and that need not be a fault.
+    Inconclusive,
 }
 
 #[derive(Debug, Default)]
@@ -79,14 +83,14 @@ impl Checked {
 pub(super) struct Record {
     routes: BTreeMap<Route, Checked>,
     /// The own addresses from which some check has been answered. So the site's router does return packets to the network.
-    fit_sources: BTreeSet<IpAddr>,
+    answered_sources: BTreeSet<IpAddr>,
 }
 
 impl Record {
     /// Returns the routes that have to be checked now, and forgets those that are not given.
     pub fn due(&mut self, now: Duration, routes: &[Route]) -> Vec<Route> {
         self.routes.retain(|route, _| routes.contains(route));
-        self.fit_sources.retain(|source| routes.iter().any(|route| route.from == *source));
+        self.answered_sources.retain(|source| routes.iter().any(|route| route.from == *source));
 
         let mut due = Vec::new();
         for &route in routes {
@@ -100,7 +104,7 @@ impl Record {
 
     pub fn on_answer(&mut self, now: Duration, route: Route) {
         self.routes.insert(route, Checked { answered_at: Some(now), ..Checked::default() });
-        self.fit_sources.insert(route.from);
+        self.answered_sources.insert(route.from);
     }
 
     /// `began`: the start of the check that has got no answer.
@@ -110,13 +114,15 @@ impl Record {
         checked.unanswered = checked.unanswered.saturating_add(1);
     }
 
-    /// The routes whose checks show something.
-    ///
-    /// Those from an address that has never got an answer do so only with `is_announced`. Otherwise the operator may not have
-    /// routed the prefixes yet, or may route them where this machine's packets do not pass.
+    /// Without `is_announced`, silence counts only at an address that has got some answer. The operator may not have routed the
+    /// prefixes yet, or may route them where this machine's packets do not pass.
     pub fn passages(&self, now: Duration, is_announced: bool) -> Vec<(Route, Passage)> {
-        let telling = self.routes.iter().filter(|(route, _)| is_announced || self.fit_sources.contains(&route.from));
-        telling.map(|(route, checked)| (*route, checked.passage(now))).collect()
+        let mut passages = Vec::new();
+        for (route, checked) in &self.routes {
+            let is_telling = is_announced || self.answered_sources.contains(&route.from);
+            passages.push((*route, if is_telling { checked.passage(now) } else { Passage::Inconclusive }));
+        }
+        passages
     }
 }
 
@@ -125,11 +131,13 @@ mod tests {
     use std::net::SocketAddrV4;
 
     use super::*;
+    use crate::model::Transport;
 
     const OWN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 10));
     const ANYCAST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
     const REGISTRATION: Route = Route { from: OWN, to: Target::Registration(ANYCAST) };
-    const WEB: Route = Route { from: OWN, to: Target::Group(SocketAddr::V4(SocketAddrV4::new(ANYCAST, 80))) };
+    const GROUP: GroupAddress = GroupAddress { address: SocketAddrV4::new(ANYCAST, 80), transport: Transport::Tcp };
+    const WEB: Route = Route { from: OWN, to: Target::Group { address: SocketAddr::V4(GROUP.address), group: GROUP } };
     const START: Duration = Duration::ZERO;
 
     fn silent(checks: u32) -> Record {
@@ -154,7 +162,7 @@ mod tests {
     #[test]
     fn without_an_announcement_silence_counts_only_after_some_answer() {
         let mut record = silent(BLOCKED_AFTER_CHECKS);
-        assert_eq!(record.passages(BLOCKED_AFTER, false), []);
+        assert_eq!(record.passages(BLOCKED_AFTER, false), [(WEB, Passage::Inconclusive)]);
 
         record.on_answer(START, REGISTRATION);
         assert!(record.passages(BLOCKED_AFTER, false).contains(&(WEB, Passage::Blocked)));

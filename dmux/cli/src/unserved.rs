@@ -2,6 +2,7 @@
 //! may carry it out.
 
 use anyhow::bail;
+use dmux_api::states::FindingKind;
 use dmux_api::v1::{Finding, GetRequest};
 use dmux_wire::text::escaped;
 
@@ -27,7 +28,8 @@ async fn ask(api: &ApiArgs) -> Unserved {
         return Unserved { findings: Vec::new(), is_incomplete: true };
     };
 
-    let findings: Vec<_> = report.findings.into_iter().filter(|finding| !finding.service.is_empty()).collect();
+    let mut findings = report.findings;
+    findings.retain(|finding| finding.kind() == FindingKind::GroupUnserved && !finding.service.is_empty());
     let is_incomplete = report.answering < report.nodes || findings.iter().any(|finding| finding.more > 0);
     Unserved { findings, is_incomplete }
 }

@@ -69,6 +69,7 @@ impl EndpointWatch {
     pub(super) fn on_request(&mut self, now: Duration, endpoint: Endpoint, digest: u32) {
         let holder = self.holders.entry(endpoint).or_default();
         let is_repeated = holder.request == Some(digest);
+        // An endpoint that had to repeat a request may only have given it up.
         let has_got_answer = !is_repeated && !holder.has_repeated;
         *holder = Holder { heard_at: now, request: Some(digest), has_repeated: is_repeated, ..Holder::default() };
 

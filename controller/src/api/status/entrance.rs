@@ -47,33 +47,41 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
     let candidates = service.state.read(|model| candidates(model, &groups));
 
     let mut routes = Vec::new();
-    for (to, group) in candidates {
-        let Some(from) = source_to(to.address()).filter(|from| place.is_beside_gateway(*from)) else { continue };
-        let denial = group.and_then(|group| service.state.read(|model| model.denied_by(Service::Group(group), from)));
-        if denial.is_none() && !is_redirected(to.address()) {
-            routes.push(Route { from, to });
+    for to in candidates {
+        let Some(from) = source_to(to.address()) else { continue };
+        let route = Route { from, to };
+        let passes_router = place.is_beside_gateway(from) && !is_redirected(to.address());
+        if passes_router && !service.state.read(|model| is_denied(model, route)) {
+            routes.push(route);
         }
     }
     routes
 }
 
-/// The targets, each with its group if it has one.
-fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<(Target, Option<GroupAddress>)> {
-    let mut all = vec![(Target::Registration(model.config().registration), None)];
+fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<Target> {
+    let mut all = vec![Target::Registration(model.config().registration)];
     // The members may be joined machines, whose idle traffic has to stay low.
     if model.issuers().next().is_some() {
         return all;
     }
 
     for &group in groups {
+        // A group with only an IPv6 address has a hidden IPv4 one, which no network routes.
         if !twin::HIDDEN.contains(*group.address.ip()) {
-            all.push((Target::Group(group.address.into()), Some(group)));
+            all.push(Target::Group { address: group.address.into(), group });
         }
-        if let Some(address) = Ipv6View(model).given().get(group.address.ip()) {
-            all.push((Target::Group(SocketAddr::from((*address, group.address.port()))), Some(group)));
+        if let Some(ipv6) = Ipv6View(model).given().get(group.address.ip()) {
+            all.push(Target::Group { address: SocketAddr::from((*ipv6, group.address.port())), group });
         }
     }
     all
+}
+
+fn is_denied(model: &Model, route: Route) -> bool {
+    match route.to {
+        Target::Registration(_) => false,
+        Target::Group { group, .. } => model.denied_by(Service::Group(group), route.from).is_some(),
+    }
 }
 
 /// Where this machine is attached to the gateway's uplinks. Only from there does it stand for a client: a management network

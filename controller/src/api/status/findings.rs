@@ -26,7 +26,22 @@ impl Findings {
         at: Option<GatewayId>,
         problem: impl FnOnce() -> Problem,
     ) {
-        self.insert((severity, kind), 0, || finding(severity, kind, at, problem()));
+        self.add_about(None, severity, kind, at, problem);
+    }
+
+    /// The same with the field `service`.
+    pub fn add_about(
+        &mut self,
+        service: Option<Service>,
+        severity: Severity,
+        kind: FindingKind,
+        at: Option<GatewayId>,
+        problem: impl FnOnce() -> Problem,
+    ) {
+        self.insert((severity, kind), 0, || Finding {
+            service: service.map(|service| service.to_string()).unwrap_or_default(),
+            ..finding(severity, kind, at, problem())
+        });
     }
 
     /// Adds the finding that a gateway's switch cannot do what the settings of a service ask for.
@@ -37,11 +52,11 @@ impl Findings {
         service: Service,
         problem: impl FnOnce() -> Problem,
     ) {
-        let kind = FindingKind::GroupUnserved;
-        self.insert((severity, kind), 0, || Finding {
-            service: service.to_string(),
-            ..finding(severity, kind, Some(at), problem())
-        });
+        self.add_about(Some(service), severity, FindingKind::GroupUnserved, Some(at), problem);
+    }
+
+    pub fn listed(&self) -> impl Iterator<Item = &Finding> {
+        self.by_kind.values().flatten()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -10,8 +10,8 @@ use crate::model::Config;
 
 /// The version of the configuration that a founder has proposed. Later ones are an operator's choice.
 const FIRST_VERSION: u64 = 1;
-const REMEDY: &str = "if the cluster's value is right, correct the file, and restart the controller; otherwise correct the \
-                      files that have that value, and found the cluster again with empty data directories";
+const REMEDY: &str = "if the cluster's value is right, correct the file, and restart the controller; otherwise set the right \
+                      one by the API call `PutConfig`, or found the cluster again, which deletes its groups and other objects";
 
 impl OwnChecks<'_> {
     pub fn founders(&mut self, cluster: &Config) {

@@ -285,19 +285,22 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     }
 
     // These checks pass any gateway, and some a member. So their silence points to the site's router only if those work.
-    let known: Vec<_> = all.counts().into_keys().chain(of_entrance.iter().map(Finding::kind)).collect();
-    let is_explained = |finding: &Finding| known.iter().any(|cause| explains_silence(*cause, finding.kind()));
-    all.extend(of_entrance.into_iter().filter(|finding| !is_explained(finding)).collect());
+    let known: Vec<_> = all.listed().chain(&of_entrance).cloned().collect();
+    let is_explained = |silence: &Finding| known.iter().any(|other| explains(other, silence));
+    all.extend(of_entrance.into_iter().filter(|silence| !is_explained(silence)).collect());
     all.into_list()
 }
 
-/// Whether a finding can be why a check of the entrance gets no answer.
-fn explains_silence(cause: Kind, silence: Kind) -> bool {
-    match cause {
+/// Whether another finding can be why a check of the entrance gets no answer.
+fn explains(other: &Finding, silence: &Finding) -> bool {
+    let is_of_group = silence.kind() == Kind::GroupEntrance;
+    match other.kind() {
         Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses => true,
         Kind::Founders | Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
-        Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => silence == Kind::GroupEntrance,
-        Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => silence == Kind::GroupEntrance,
+        Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => is_of_group,
+        Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => {
+            is_of_group && other.cause.contains(&silence.service)
+        }
         _ => false,
     }
 }
@@ -356,6 +359,16 @@ mod tests {
         assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::MemberFailing]), [Kind::MemberFailing]);
         assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::Entrance]), [Kind::Entrance]);
         assert!(kinds_after_merge([Kind::GroupEntrance, Kind::Certificate]).contains(&Kind::GroupEntrance));
+    }
+
+    #[test]
+    fn the_member_of_one_group_does_not_explain_the_silence_of_another() {
+        let cause = "member 10.1.2.2:80 of 198.51.100.20:80/tcp fails its health checks".to_owned();
+        let member = Finding { kind: Kind::MemberFailing.into(), cause, ..Finding::default() };
+        let silence =
+            |group: &str| Finding { kind: Kind::GroupEntrance.into(), service: group.into(), ..Finding::default() };
+        assert!(explains(&member, &silence("198.51.100.20:80/tcp")));
+        assert!(!explains(&member, &silence("198.51.100.20:443/tcp")));
     }
 
     #[test]

@@ -20,15 +20,15 @@ pub(super) struct Servers<'a> {
 }
 
 impl Servers<'_> {
-    /// A server whose groups have other members may have been retired, which is no fault.
-    fn is_missed(&self, machine: &Machine) -> bool {
+    /// Whether it is still a member, or a group of it is unserved. Otherwise it may have been retired, which is no fault.
+    fn is_needed(&self, machine: &Machine) -> bool {
         let mut unserved = self.offers.groups.iter().filter(|offer| matches!(offer.state, Supply::Failing));
         self.members.iter().any(|listed| *listed.member.ip() == machine.address())
             || unserved.any(|offer| machine.grants.contains(&Grant::Member { group: offer.service }))
     }
 
     pub fn check_silent(&self, findings: &mut Findings, machine: &Machine) {
-        if !self.is_missed(machine) {
+        if !self.is_needed(machine) {
             return;
         }
         findings.add(Severity::Warning, FindingKind::MemberFailing, Some(self.gateway), || {

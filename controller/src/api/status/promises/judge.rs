@@ -264,14 +264,17 @@ fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
             by_age(Sign::Seen { what: "the gateway's machine has got an answer as a client", age }, FRESH_FOR)
         }
         Passage::Awaited => Verdict::NotSeen(None),
+        Passage::Inconclusive => {
+            Verdict::Unchecked("the route to the anycast prefix, where a gateway's machine has never got an answer")
+        }
         Passage::Blocked => {
             let (kind, step) = match to {
                 Target::Registration(_) => (Kind::Entrance, "route the prefix to a gateway, and pass that port"),
-                Target::Group(_) => (Kind::GroupEntrance, "pass that port"),
+                Target::Group { .. } => (Kind::GroupEntrance, "pass that port"),
             };
             let cause = format!("its machine ({from}) gets no answer as a client of {to}");
             let remedy = format!(
-                "let the site's router {step} both ways; if it admits only other clients, set `site.check_entrance = false`"
+                "let the site's router {step} both ways; if it admits only other clients, set `check_entrance = false` in the table [site]"
             );
             // Only a warning, because a firewall may admit the real clients.
             failing(Severity::Warning, kind, cause, remedy)

@@ -42,7 +42,7 @@ impl Ledger {
                 Verdict::Failing(Some(Failure { severity, kind, of, problem })) => {
                     let name = of.map_or_else(|| facts.name.to_owned(), |other| facts.names.name(other));
                     let problem = Problem { cause: format!("{name}: {}", problem.cause), ..problem };
-                    findings.add(severity, kind, of.or(Some(gateway)), || problem);
+                    findings.add_about(promise.service(), severity, kind, of.or(Some(gateway)), || problem);
                 }
                 // Another check has made their finding.
                 Verdict::Failing(None) | Verdict::Hidden if !findings.is_empty() => {}

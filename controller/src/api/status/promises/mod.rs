@@ -28,7 +28,8 @@ use super::clients::{Offer, Offers};
 use crate::actor::evidence::{Evidence, Sign};
 use crate::api::names::GatewayNames;
 use crate::disk::WriteTest;
-use crate::entrance::{Passage, Route};
+use crate::entrance::{Passage, Route, Target};
+use crate::internal::model::filters::Service;
 use crate::internal::path_checks::tunnels::Tunnel;
 use crate::machines::internal::PortReport;
 use crate::model::{Destination, GroupAddress};
@@ -202,6 +203,14 @@ impl<'a> Promise<'a> {
             Self::Group(offer) => offer.service.to_string(),
             Self::PublicPort(offer) => public_ports::name(offer.service),
             Self::Lan(lan) | Self::Endpoints(lan) => lan.name.clone(),
+        }
+    }
+
+    /// The service that its finding names in a field, so that the findings of other gateways can be matched with it.
+    fn service(self) -> Option<Service> {
+        match self {
+            Self::EntranceFromSite(Route { to: Target::Group { group, .. }, .. }, _) => Some(Service::Group(group)),
+            _ => None,
         }
     }
 

@@ -232,7 +232,8 @@ fn a_lan_without_a_link_is_critical_only_with_metalinks() {
 
 #[test]
 fn a_blocked_entrance_is_a_warning_with_both_ends() {
-    let route = Route { from: [10, 0, 1, 10].into(), to: Target::Group(web().address.into()) };
+    let route =
+        Route { from: [10, 0, 1, 10].into(), to: Target::Group { address: web().address.into(), group: web() } };
     let finding = only_finding(judged(|_| {}, |facts| facts.entrance.push((route, Passage::Blocked))));
     assert_eq!((finding.kind(), finding.severity()), (FindingKind::GroupEntrance, Severity::Warning));
     assert_eq!(finding.cause, "berlin: its machine (10.0.1.10) gets no answer as a client of 198.51.100.20:80/tcp");
