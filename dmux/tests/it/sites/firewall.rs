@@ -144,9 +144,14 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
 
         let errors = run(server.command("nstat"), dir, &words("-asz TcpInCsumErrors"));
         assert_eq!(errors.split_whitespace().nth(2), Some("0"), "{errors}");
-        // It waits until the checks of the new member have passed the firewall, too.
-        let status = sites.read(0, &["status", "--wait"]);
-        assert!(status.starts_with("all is well"), "{status}");
+        // The checks of the new member have to pass the firewall, too. This test's router lacks the page's BFD.
+        wait("a status without other findings", || {
+            let status = sites.read(0, &["status"]);
+            let mut findings = status.lines().filter(|line| line.contains(" ["));
+            let is_well =
+                status.contains("3 of 3 take clients") && findings.all(|finding| finding.contains("BFD with"));
+            is_well.then_some(())
+        });
     });
 }
 
