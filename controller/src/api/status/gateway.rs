@@ -93,6 +93,7 @@ impl DmuxService {
         own.access_links();
         self.store.read(|model| own.founders(model.config()));
         own.kernel_rules();
+        own.interfaces();
         own.quorum(is_left_out, &disk);
         own.ports(&switch.port_faults.unwrap_or_default());
         for problem in queue_problems.iter().flatten() {

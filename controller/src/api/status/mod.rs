@@ -10,6 +10,7 @@
 //! | `clients` | the routers and members that this gateway's clients get |
 //! | `entrance` | the checks that this machine makes as a client |
 //! | `features`, `ipv6` | settings that this gateway cannot carry out |
+//! | `interfaces` | interfaces of this machine whose MTU is too small |
 //! | `priorities` | ports that cannot keep the rates of metalinks |
 //! | `kernel_queues` | for `priorities`: the queues of `dmux site queues` |
 //! | `services` | routers, groups and peers of the whole cluster |
@@ -23,6 +24,7 @@ mod features;
 mod findings;
 mod founders;
 mod gateway;
+mod interfaces;
 mod ipv6;
 mod kernel_queues;
 mod own;
@@ -33,6 +35,7 @@ mod switch_advice;
 mod tunnels;
 mod versions;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -288,7 +291,11 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     let known: Vec<_> = all.listed().chain(&of_entrance).cloned().collect();
     let is_explained = |silence: &Finding| known.iter().any(|other| explains(other, silence));
     all.extend(of_entrance.into_iter().filter(|silence| !is_explained(silence)).collect());
-    all.into_list()
+
+    // Routers and members need the registration address, too, so their findings may only be its effects.
+    let mut list = all.into_list();
+    list.sort_by_key(|finding| (Reverse(finding.severity()), finding.kind() != Kind::Entrance));
+    list
 }
 
 /// Whether another finding can be why a check of the entrance gets no answer.
@@ -373,6 +380,6 @@ mod tests {
 
     #[test]
     fn members_that_miss_the_prefix_too_do_not_hide_that_it_is_not_routed() {
-        assert!(kinds_after_merge([Kind::Entrance, Kind::MemberFailing]).contains(&Kind::Entrance));
+        assert_eq!(kinds_after_merge([Kind::MemberFailing, Kind::Entrance]), [Kind::Entrance, Kind::MemberFailing]);
     }
 }
