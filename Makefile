@@ -78,7 +78,7 @@ fuzz:
 	    cargo run --quiet --release --bin dmux-conformance -- fuzz $$what $(ARGS) || exit 1; \
 	done
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-softswitch --test it p4runtime_oracle
-	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-host --lib secure::tests::fuzz
+	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-host-encryption --lib tests::fuzz
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-frm --test it fuzz
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-i3 --test it fuzz
 

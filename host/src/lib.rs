@@ -1,120 +1,146 @@
-//! End-host and IPvN router daemons.
+//! The daemons of hosts as a library: clients, protocol routers, endpoints of access LANs, and members of anycast groups.
 //!
-//! | module | content |
-//! | --- | --- |
-//! | [`router`] | the IPvN router adaptor: registers, sends keepalives, de-tunnels packets, sends answers |
-//! | [`endpoint`] | an endpoint on an access LAN: discovers, attaches, connects to metanets by metalinks |
-//! | [`sockets`] | sockets of metanets' protocols, whose packets the kernel moves |
-//! | [`member`] | a server's membership in an anycast group, and its health checks |
-//! | [`dsr`] | direct server return (DSR): a server with the group's own address |
-//! | [`tunnel`] | a client for the programs of this machine: tunnels what the kernel routes to a TUN device |
-//! | [`client`] | a client on a frame link: tunnels packets to the service address |
-//! | `agent` | the tunnels of machines that have joined, and the ports of a site with one address |
-//! | `nearest` | the choice among several gateways, in place of anycast |
-//! | `masquerade` | IPv6 for clients from a machine without a prefix |
-//! | `firewall` | the rules that let the packets of a joined machine pass its firewall |
-//! | `forwarding` | IPv6 forwarding for a router's clients alone |
-//! | [`ping`] | probes of the whole path, and their results (pure) |
-//! | [`privileges`] | capabilities that a running daemon drops |
-//! | `queue` | the short, fair queue in front of a metalink (pure) |
-//! | `ecn` | congestion marks through the tunnels (pure) |
-//! | [`secure`] | encryption between clients and routers |
-//! | [`silence_reports`] | reports that no gateway answers |
-//! | [`status`] | the status of running clients and routers, and the sockets that answer it |
-//! | [`station`] | Ethernet, ARP and IPv4 of a host (pure), for hosts without a kernel interface |
-//! | [`interface`] | substrate frames on a network interface |
-//! | [`kernel`] | addresses, neighbours and routes of this machine's kernel |
-//! | [`link`] | Ethernet frames in UDP datagrams |
-//! | [`namespace`] | network namespaces as machines of labs and tests |
-//! | [`loopback`] | free ports for daemons that a lab or a test starts later |
-//! | [`credentials`] | certificate chain and key of a router, an endpoint or a server |
+//! Programs depend on this crate, whose paths stay compatible. The code is in the crates below `host/`, one for each
+//! daemon, whose own paths may change in any release. Hidden items have the names of earlier releases.
 
-#[doc(hidden)]
-pub mod agent;
-pub mod client;
-mod compat;
-pub mod credentials;
-mod device;
-pub mod dsr;
-mod ecn;
-pub mod endpoint;
-mod file_limit;
-mod firewall;
-mod forwarding;
-mod gateway_check;
-pub mod interface;
-pub mod kernel;
-pub mod link;
-pub mod loopback;
-#[doc(hidden)]
-pub mod masquerade;
-pub mod member;
-pub mod namespace;
-mod narrow;
-#[doc(hidden)]
-pub mod nearest;
-mod nftables;
-pub mod ping;
-pub mod privileges;
-mod queue;
-mod retry_policy;
-pub mod router;
-mod rtnetlink;
-pub mod secure;
-pub mod silence_reports;
-pub mod sockets;
-mod source_rule;
-pub mod station;
-pub mod status;
-mod tickets;
-mod transport;
-pub mod tunnel;
-mod udp;
+/// The protocol router: registers, sends keepalives, passes its clients' packets to a [`Sink`](router::Sink), and
+/// returns the answers.
+pub mod router {
+    pub use dmux_host_base::retry_policy::RetryPolicy;
+    pub use dmux_host_base::transport::{FrameTransport, Transport};
+    #[doc(hidden)]
+    pub use dmux_host_router::PeersByProtocol;
+    pub use dmux_host_router::{
+        Action, Count, Delivery, Echo, EchoAny, EncryptedSink, Event, Outgoing, ReturnPath, RouterConfig, RouterCore,
+        RouterDaemon, Sink, SocketSink, Stats, UdpTransport, WAY_LEN, metalink,
+    };
+    pub use dmux_wire::Now;
 
-#[doc(hidden)]
-pub use compat::*;
+    #[doc(hidden)]
+    pub use self::{RetryPolicy as Timers, ReturnPath as Way};
 
-/// Items for the other crates of dmux. Any release may change them.
-#[doc(hidden)]
-pub mod internal {
-    /// The packets of `dmux agent`.
-    pub mod agent {
-        pub use crate::agent::core::port_tests::{PortTest, TestNews, TestOrders, TestedPort};
-        pub use crate::agent::device::DEVICE;
-        pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
-        pub use crate::agent::kept_listeners::KeptListeners;
-        pub use crate::agent::map::{Directions, OwnPorts, OwnServer};
-        pub use crate::agent::port_question::PortState;
-        pub use crate::agent::relay::run_relay;
-        pub use crate::agent::status::{RelayStatus, TunnelStatus};
+    /// A router of IPv6, which assigns a prefix to each client.
+    pub mod ipv6 {
+        pub use dmux_host_router::ipv6::*;
+
+        #[doc(hidden)]
+        pub use self::ClientLocation as Known;
     }
-
-    /// What `dmux endpoint` learns besides the events of its endpoint.
-    pub mod endpoint {
-        pub use crate::endpoint::daemon::LanReport;
-        pub use crate::interface::state::InterfaceFault;
-    }
-
-    /// dmux's rules in a host's firewall.
-    pub mod firewall {
-        pub use crate::agent::device::GROUP_DEVICES;
-        pub use crate::firewall::{Firewall, FirewallFault, Guard, Needs, guard, has_allow_list, remove_rules};
-    }
-
-    /// The daemon of `dmux member`.
-    pub mod member {
-        pub use crate::member::daemon::{
-            Addressing, Gateway, JoinError, Lease, MemberError, MemberStatus, MembershipStatus, Nearest,
-            NearestGateways, Notice, Server, Share, Stop, memberships, serve, serve_at_changing_gateways,
-        };
-    }
-
-    /// IPv6 forwarding for a router's clients alone.
-    pub mod forwarding {
-        pub use crate::forwarding::{ClientForwarding, restore};
-    }
-
-    pub use crate::file_limit::raise_file_limit;
-    pub use crate::status::denials::{Denial, Denials};
-    pub use crate::status::router::denied_client_packets;
 }
+
+/// An endpoint on an access LAN: finds the gateway, attaches, and connects to metanets by metalinks.
+pub mod endpoint {
+    pub use dmux_host_access::{
+        AccessPort, Action, ActiveMetalink, EndReason, EndpointConfig, EndpointCore, Event, MAX_CONNECTIONS,
+        MetalinkRequest, NotSent, Shaper, multipoint, shown,
+    };
+    pub use dmux_host_base::retry_policy::RetryPolicy;
+    pub use dmux_host_endpoint::{EndpointDaemon, MetaframeCounters, Tunnel};
+    pub use dmux_wire::Now;
+
+    #[doc(hidden)]
+    pub use self::{
+        ActiveMetalink as Held, EndReason as Gone, MetaframeCounters as Carried, MetalinkRequest as Wanted,
+        RetryPolicy as Timers,
+    };
+}
+
+/// The service behind the sockets of metanets' protocols, whose packets the kernel moves.
+pub mod sockets {
+    pub use dmux_host_endpoint::sockets::*;
+    pub use dmux_lab_hosts::sockets as lab;
+}
+
+/// A server's membership in an anycast group, and its health checks.
+pub mod member {
+    #[doc(hidden)]
+    pub use dmux_host_member::direct_return;
+    pub use dmux_host_member::{Answer, MemberConfig, MemberCore, check, health, monitor, mss_clamp, probe};
+}
+
+/// Direct server return (DSR): a server with the group's own address.
+pub mod dsr {
+    pub use dmux_host_member::dsr::{DsrInterface, Joins};
+
+    #[doc(hidden)]
+    pub use self::DsrInterface as Direct;
+}
+
+/// A client for the programs of this machine: tunnels what the kernel routes to a TUN device.
+pub mod tunnel {
+    pub use dmux_host_client::{DEFAULT_MTU, IPV6, IpPrefix, PacketCounters, Programs, Tunnel, TunnelConfig};
+    #[doc(hidden)]
+    pub use dmux_host_client::{MAX_OPEN_PORTS, OpenPorts};
+    pub use dmux_netdev::tun::DeviceConfig;
+
+    #[doc(hidden)]
+    pub use self::PacketCounters as Carried;
+}
+
+/// Encryption between clients and routers.
+pub mod secure {
+    pub use dmux_host_client::ClientEncryption;
+    pub use dmux_host_encryption::{CheckChain, HandshakeError};
+    pub use dmux_host_router::RouterEncryption;
+}
+
+/// The status of running clients and routers, and the sockets that answer it.
+pub mod status {
+    pub use dmux_host_base::status::{Daemon, PathReport, Status, StatusError, StatusRequests, listen, query, running};
+    #[doc(hidden)]
+    pub use dmux_host_base::status::{Json, listen_as, query_all, query_as};
+    pub use dmux_host_client::status::{ClientStatus, InboundStatus};
+    pub use dmux_host_encryption::{EncryptionStatus, RouterEncryptionStatus};
+    pub use dmux_host_router::status::{RegistrationStatus, RouterMonitor, RouterStatus};
+}
+
+/// The certificate chain and key of a router, an endpoint or a server.
+pub mod credentials {
+    pub use dmux_host_base::credentials::{
+        CERTIFICATE_FILE, Credentials, CredentialsError, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE, KEY_FILE,
+        MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE, fits,
+    };
+}
+
+/// Substrate frames on a network interface.
+pub mod interface {
+    pub use dmux_host_access::interface::Interface;
+}
+
+/// Addresses, neighbours and routes of this machine's kernel.
+pub mod kernel {
+    pub use dmux_netdev::kernel::{
+        Ipv6Uplink, default_router, ethernet_interfaces, forwards, has, is_wireless, neighbour, source_to,
+    };
+    #[doc(hidden)]
+    pub use dmux_netdev::kernel::{default_source, uplink_without_carrier};
+}
+
+/// Network namespaces as the machines of labs and tests.
+pub mod namespace {
+    pub use dmux_lab_hosts::namespace::*;
+
+    #[doc(hidden)]
+    pub use self::NetNamespace as Machine;
+}
+
+#[doc(hidden)]
+pub mod agent {
+    pub use dmux_host_agent::{AGENT_MAC, CABLE, Map, Peer, Ports, Relay, Site, State};
+}
+
+#[doc(hidden)]
+pub mod nearest {
+    pub use dmux_host_base::nearest::{ToNearest, follow};
+}
+
+// All public items of these modules stay compatible.
+pub use dmux_host_base::{link, ping, silence_reports, station};
+pub use dmux_host_client::frame_client as client;
+#[doc(hidden)]
+pub use dmux_host_router::masquerade;
+pub use dmux_kernel::privileges;
+pub use dmux_lab_hosts::loopback;
+
+#[doc(hidden)]
+pub use self::dsr as direct;

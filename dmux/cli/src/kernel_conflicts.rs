@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use dmux_controller::config::ConfigFile;
-use dmux_host::kernel;
+use dmux_netdev::kernel;
 use dmux_wire::MacAddr;
 
 /// State of this machine's kernel that can conflict with a gateway.

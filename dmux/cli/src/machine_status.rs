@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_api::v1::{Finding, StatusReport};
-use dmux_host::status::{self, Status, StatusRequests};
+use dmux_host_base::status::{self, Status, StatusRequests};
 use serde::{Deserialize, Serialize};
 
 /// The directory of a machine's configuration and keys, unless DMUX_DIR or `--dir` names another.

@@ -2,9 +2,7 @@
 
 use clap::Args;
 use dmux_api::v1::MetanetName;
-use dmux_host::endpoint;
-use dmux_wire::metalink;
-use dmux_wire::{ProtocolId, ProviderId};
+use dmux_wire::{ProtocolId, ProviderId, metalink};
 
 use crate::api_client::ApiArgs;
 use crate::names::{self, Named};
@@ -50,7 +48,7 @@ fn argument(text: &str) -> Result<Named<metalink::MetanetId>, &'static str> {
 pub fn shown(name: &MetanetName) -> String {
     let provider = if name.provider == 0 { ProviderId::ANY } else { ProviderId(name.provider) };
     match u16::try_from(name.protocol) {
-        Ok(protocol) => endpoint::shown(metalink::MetanetId { protocol: ProtocolId(protocol), provider }),
+        Ok(protocol) => dmux_host_access::shown(metalink::MetanetId { protocol: ProtocolId(protocol), provider }),
         Err(_) => name.protocol.to_string(),
     }
 }

@@ -8,19 +8,22 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
+use dmux_cli::input::Services;
+use dmux_cli::{key_file, signals};
 use dmux_controller::certificates::Holder;
 use dmux_frm::host::daemon::Daemon as MulticastDaemon;
 use dmux_frm::identity::Identity;
 use dmux_frm::scope::{MAX_NAMED_GROUPS, Scope};
-use dmux_host::credentials::{Credentials, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
-use dmux_host::endpoint::{AccessPort, EndpointConfig, EndpointCore, Event, MetalinkRequest, RetryPolicy};
-use dmux_host::interface::Interface;
-use dmux_host::privileges;
-use dmux_host::status::{self, Daemon};
-use dmux_host::tunnel::{
-    DEFAULT_MTU, DeviceConfig, IPV6, IpPrefix, MAX_OPEN_PORTS, OpenPorts, PacketCounters, Programs, Tunnel,
-    TunnelConfig,
+use dmux_host_access::interface::Interface;
+use dmux_host_access::{AccessPort, EndpointConfig, EndpointCore, Event, MetalinkRequest};
+use dmux_host_base::credentials::{Credentials, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
+use dmux_host_base::retry_policy::RetryPolicy;
+use dmux_host_base::status::{self, Daemon};
+use dmux_host_client::{
+    DEFAULT_MTU, IPV6, IpPrefix, MAX_OPEN_PORTS, OpenPorts, PacketCounters, Programs, Tunnel, TunnelConfig,
 };
+use dmux_kernel::privileges;
+use dmux_netdev::tun::DeviceConfig;
 use dmux_overlay::pipe::Pipe;
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
@@ -31,8 +34,6 @@ use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_client};
 use crate::endpoint_cmd;
 use crate::host_metrics::MetricsArgs;
-use dmux_cli::input::Services;
-use dmux_cli::{key_file, signals};
 
 /// Give this machine IPv6 through the dmux network. Address and route are configured automatically, and removed on
 /// exit.

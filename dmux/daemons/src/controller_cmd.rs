@@ -59,7 +59,7 @@ pub(crate) async fn run(args: ControllerArgs) -> anyhow::Result<()> {
         return check(&file, &config, &start, conflicts).await;
     }
     conflicts.log();
-    dmux_host::internal::raise_file_limit();
+    dmux_kernel::file_limit::raise_file_limit();
     let controller = Controller::start(config, start).await.context("the controller cannot start")?;
     tracing::info!(api = %controller.api(), gateway = controller.name(), "controller started");
     let (sender, files) = mpsc::channel(1);

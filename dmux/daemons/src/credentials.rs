@@ -4,12 +4,11 @@
 use std::future::ready;
 use std::path::{Path, PathBuf};
 
+use dmux_cli::input::{read_text, unix_now};
 use dmux_controller::certificates::{CertificateError, Expiry, Holder, OwnCertificate, Pem, check_holder, warn_daily};
-use dmux_host::credentials::Credentials;
+use dmux_host_base::credentials::Credentials;
 use dmux_tls::FileWatch;
 use tokio::sync::watch;
-
-use dmux_cli::input::{read_text, unix_now};
 
 /// Files with a certificate chain and its private key.
 #[derive(Debug, Clone)]

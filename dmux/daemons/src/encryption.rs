@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use dmux_controller::registration::chain::{Authorities, ChainError, certificate_fingerprint};
-use dmux_host::credentials::Credentials;
-use dmux_host::secure::{CheckChain, ClientEncryption, RouterEncryption};
-use dmux_host::tunnel::IPV6;
-use dmux_wire::{ProtocolId, ProviderId};
-
 use dmux_cli::input::read_text;
+use dmux_controller::registration::chain::{Authorities, ChainError, certificate_fingerprint};
+use dmux_host_base::credentials::Credentials;
+use dmux_host_client::{ClientEncryption, IPV6};
+use dmux_host_encryption::CheckChain;
+use dmux_host_router::RouterEncryption;
+use dmux_wire::{ProtocolId, ProviderId};
 
 /// Whether packets between clients and routers are encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

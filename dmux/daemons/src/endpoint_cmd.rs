@@ -13,17 +13,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand};
+use dmux_cli::api_client::Format;
+use dmux_cli::input::network_address;
+use dmux_cli::names::parse_metanet;
+use dmux_cli::output::{self, print_warning};
+use dmux_cli::signals;
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::LeaseKind;
-use dmux_host::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
-use dmux_host::endpoint::{
-    AccessPort, ActiveMetalink, EndpointConfig, EndpointCore, EndpointDaemon, Event, MAX_CONNECTIONS,
-    MetaframeCounters, MetalinkRequest, RetryPolicy, Tunnel, shown,
+use dmux_host_access::interface::{Interface, InterfaceFault};
+use dmux_host_access::{
+    AccessPort, ActiveMetalink, EndpointConfig, EndpointCore, Event, MAX_CONNECTIONS, MetalinkRequest, shown,
 };
-use dmux_host::interface::Interface;
-use dmux_host::internal::endpoint::{InterfaceFault, LanReport};
-use dmux_host::link::{FrameLink, LinkSpec};
-use dmux_host::silence_reports::Silence;
+use dmux_host_base::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
+use dmux_host_base::link::{FrameLink, LinkSpec};
+use dmux_host_base::retry_policy::RetryPolicy;
+use dmux_host_base::silence_reports::Silence;
+use dmux_host_endpoint::{EndpointDaemon, LanReport, MetaframeCounters, Tunnel};
 use dmux_wire::metalink::{Lease, MetanetId, Offer};
 use dmux_wire::{MacAddr, Rate};
 use serde_json::{Value, json};
@@ -31,11 +36,6 @@ use serde_json::{Value, json};
 use self::sockets::{Sockets, SocketsArgs};
 use self::status::EndpointMonitor;
 use crate::credentials::Files;
-use dmux_cli::api_client::Format;
-use dmux_cli::input::network_address;
-use dmux_cli::names::parse_metanet;
-use dmux_cli::output::{self, print_warning};
-use dmux_cli::signals;
 
 /// Interval at which a missing gateway is checked for.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

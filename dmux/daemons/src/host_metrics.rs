@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::Context;
 use clap::Args;
-use dmux_host::status::query_as;
+use dmux_host_base::status::query_as;
 use dmux_metrics::{Text, build_info};
 use serde_json::Value;
 use tokio::net::TcpListener;

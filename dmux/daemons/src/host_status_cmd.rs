@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use dmux_host::status::{
-    self, ClientStatus, Daemon, EncryptionStatus, InboundStatus, PathReport, RegistrationStatus, RouterStatus,
-};
+use dmux_cli::api_client::{Format, to_json};
+use dmux_cli::change::registry_cmd;
+use dmux_cli::output::{print_line, print_warning};
+use dmux_host_base::status::{self, Daemon, PathReport};
+use dmux_host_client::status::{ClientStatus, InboundStatus};
+use dmux_host_encryption::{EncryptionStatus, RouterEncryptionStatus};
+use dmux_host_router::status::{RegistrationStatus, RouterStatus};
 use dmux_wire::internal::INNER_PREFIX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,9 +18,6 @@ use serde::de::DeserializeOwned;
 use crate::client_cmd::{self, ClientArgs, multicast};
 use crate::router_cmd::{self, RouterArgs};
 use crate::status_rows::{Rows, age, text};
-use dmux_cli::api_client::{Format, to_json};
-use dmux_cli::change::registry_cmd;
-use dmux_cli::output::{print_line, print_warning};
 
 // Without a doc comment, so that the help is that of `ClientArgs`.
 #[derive(Debug, Args)]
@@ -168,7 +169,7 @@ fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
 
 /// On a joined machine, the client's packets enter the agent's tunnel.
 fn without_own_encryption(status: &ClientStatus) -> String {
-    let source = dmux_host::kernel::source_to(*status.service.ip());
+    let source = dmux_netdev::kernel::source_to(*status.service.ip());
     if source.is_some_and(|source| INNER_PREFIX.contains(source)) {
         return "yes, by the agent's tunnel; gateways see the packets".into();
     }
@@ -224,7 +225,7 @@ fn router_rows(status: &RouterStatus) -> Rows {
     rows
 }
 
-fn router_encryption(state: &status::RouterEncryptionStatus) -> String {
+fn router_encryption(state: &RouterEncryptionStatus) -> String {
     let counts = format!("{} sessions, {} failed decryptions", state.sessions, state.failed_decryptions);
     if state.required {
         format!("required; {counts}, {} packets in the clear refused", state.refused_in_clear)

@@ -1,6 +1,6 @@
 //! `dmux member`: makes a server a member of an anycast group, and drains members.
 //!
-//! This module has the options. The daemon is in `host/src/member/daemon`.
+//! This module has the options. The daemon is in `host/member/src/daemon`.
 
 mod api_gateway;
 mod drain;
@@ -24,9 +24,9 @@ use dmux_cli::signals::{self, Termination};
 use dmux_cli::systemd::notify_ready;
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
-use dmux_host::internal::member::{self as daemon, Addressing, NearestGateways, Notice, Server, Stop};
-use dmux_host::member::MemberConfig;
+use dmux_host_base::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
+use dmux_host_member::daemon::{Addressing, NearestGateways, Notice, Server, Stop};
+use dmux_host_member::{MemberConfig, daemon};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 

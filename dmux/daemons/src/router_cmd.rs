@@ -12,21 +12,26 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_cli::input::Gateways;
+use dmux_cli::{signals, systemd};
 use dmux_controller::certificates::Holder;
-use dmux_host::credentials::{CERTIFICATE_FILE, Credentials, KEY_FILE};
-use dmux_host::link::LinkSpec;
-use dmux_host::nearest::{self, ToNearest};
-use dmux_host::ping::ipv6_of;
-use dmux_host::privileges;
-use dmux_host::router::ipv6::{PEER_PORT, Peers, RouterPrefix, TunSink};
-use dmux_host::router::{
-    Count, Echo, EchoAny, EncryptedSink, Event, FrameTransport, PeersByProtocol, RetryPolicy, RouterConfig, RouterCore,
-    RouterDaemon, Sink, SocketSink, Stats, Transport, UdpTransport,
+use dmux_host_base::credentials::{CERTIFICATE_FILE, Credentials, KEY_FILE};
+use dmux_host_base::link::LinkSpec;
+use dmux_host_base::nearest::{self, ToNearest};
+use dmux_host_base::ping::ipv6_of;
+use dmux_host_base::retry_policy::RetryPolicy;
+use dmux_host_base::silence_reports::find_cause;
+use dmux_host_base::status::{self, Daemon};
+use dmux_host_base::transport::{FrameTransport, Transport};
+use dmux_host_client::{DEFAULT_MTU, IPV6};
+use dmux_host_router::ipv6::{PEER_PORT, Peers, RouterPrefix, TunSink};
+use dmux_host_router::status::RouterMonitor;
+use dmux_host_router::{
+    Count, Echo, EchoAny, EncryptedSink, Event, PeersByProtocol, RouterConfig, RouterCore, RouterDaemon,
+    RouterEncryption, Sink, SocketSink, Stats, UdpTransport,
 };
-use dmux_host::secure::RouterEncryption;
-use dmux_host::silence_reports::find_cause;
-use dmux_host::status::{self, Daemon, RouterMonitor};
-use dmux_host::tunnel::{DEFAULT_MTU, DeviceConfig, IPV6};
+use dmux_kernel::privileges;
+use dmux_netdev::tun::DeviceConfig;
 use dmux_wire::internal::{INNER_PREFIX, Ipv6Prefix};
 use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId};
 use tokio::sync::watch;
@@ -35,8 +40,6 @@ use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_router};
 use crate::host_metrics::MetricsArgs;
 pub use built_in::{BuiltInRouter, RegistrationArgs, neighbour_rows};
-use dmux_cli::input::Gateways;
-use dmux_cli::{signals, systemd};
 
 /// Run a router of a new protocol: register at the nearest gateway and forward the clients' packets.
 ///
@@ -333,7 +336,7 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
         }
         let _masquerade = args
             .masquerade
-            .then(|| dmux_host::masquerade::Masquerade::new(name))
+            .then(|| dmux_host_router::masquerade::Masquerade::new(name))
             .transpose()
             .context("--masquerade: this requires Linux 5.12 with nftables and NAT")?;
         privileges::keep_net_admin().context("privileges cannot be dropped")?;

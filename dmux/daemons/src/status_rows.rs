@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use dmux_host::status;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use dmux_cli::api_client::{Format, to_json};
 use dmux_cli::output::{print_line, print_warning};
+use dmux_host_base::status;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// Labels and values of a status.
 pub type Rows = Vec<(&'static str, String)>;

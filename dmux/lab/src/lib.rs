@@ -14,6 +14,7 @@ mod icmp;
 pub mod namespace;
 pub mod network;
 mod process;
+pub mod simulated_gateway;
 mod site;
 mod switch;
 mod testbed;

@@ -4,9 +4,8 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-pub use dmux_host::namespace::{NetNamespace, ip};
-
 use crate::{Error, Result, on_path, run};
+pub use dmux_lab_hosts::namespace::{NetNamespace, ip};
 
 /// Environment variable that marks a process which [`reexecute`] has started.
 const INSIDE: &str = "DMUX_LAB_APART";
@@ -28,7 +27,7 @@ impl Privileges {
 
     fn unshare(self, program: &std::path::Path) -> Command {
         match self {
-            Self::UserNamespace => dmux_host::namespace::apart(program),
+            Self::UserNamespace => dmux_lab_hosts::namespace::apart(program),
             Self::Root => {
                 let mut command = Command::new("unshare");
                 command.args(["--net", "--"]).arg(program);

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 
-use dmux_host::namespace::until_it_carries;
+use dmux_lab_hosts::namespace::until_it_carries;
 use dmux_wire::MacAddr;
 
 use crate::namespace::{NetNamespace, ip};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use dmux_host::loopback::free_address;
+use dmux_lab_hosts::loopback::free_address;
 
 use crate::{Error, Result, on_path};
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use dmux_host::link::LinkSpec;
-use dmux_host::namespace::NetNamespace;
+use dmux_host_base::link::LinkSpec;
+use dmux_lab_hosts::namespace::NetNamespace;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
 use crate::{Error, Gateway, Process, Result, Switch, run, site};

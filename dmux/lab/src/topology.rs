@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use dmux_controller_core::config::ConfigBuilder;
-use dmux_host::link::LinkSpec;
-use dmux_host::loopback::free_address;
-use dmux_host::namespace::NetNamespace;
+use dmux_host_base::link::LinkSpec;
+use dmux_lab_hosts::loopback::free_address;
+use dmux_lab_hosts::namespace::NetNamespace;
 use dmux_wire::MacAddr;
 
 use crate::{Result, Switch, network};

@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Caller, JOIN_PORT};
 use dmux_controller::model::Fingerprint;
-use dmux_host::kernel::{self, Ipv6Uplink};
+use dmux_netdev::kernel::{self, Ipv6Uplink};
 use dmux_wire::Ipv4Prefix;
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};

@@ -78,7 +78,7 @@ impl JoinArgs {
 
     /// Notes for the agent the addresses of gateways that the network does not list.
     async fn note_gateways(&self, token: &Token, answer: &Answer) -> anyhow::Result<()> {
-        let has_ipv4 = dmux_host::kernel::default_source().is_some();
+        let has_ipv4 = dmux_netdev::kernel::default_source().is_some();
         for (n, host) in token.addresses.iter().enumerate() {
             let is_given = n < self.gateways.len();
             let is_unlisted = host.parse::<Ipv6Addr>().is_ok() && answer.network.own.gateway().is_none();
@@ -145,7 +145,7 @@ impl JoinArgs {
         if is_site && !files.configuration().exists() {
             self.check_new_site().await?;
         }
-        let interfaces = dmux_host::kernel::ethernet_interfaces()?;
+        let interfaces = dmux_netdev::kernel::ethernet_interfaces()?;
         for grant in grants {
             let is_foreign = matches!(grant, Grant::Endpoint { mac } if interfaces.iter().all(|(_, own)| own != mac));
             ensure!(!is_foreign, "the token is for {grant}, and no interface of this machine has that address");

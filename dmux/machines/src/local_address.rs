@@ -8,8 +8,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dmux_controller::machines::replace_file;
-use dmux_host::internal::agent::TunnelStatus;
-use dmux_host::kernel;
+use dmux_host_agent::TunnelStatus;
+use dmux_netdev::kernel;
 
 use crate::address::is_private;
 use crate::files::Files;

@@ -7,7 +7,7 @@ use std::fmt;
 
 use dmux_controller::machines::{Grant, Network};
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::tunnel::IPV6;
+use dmux_host_client::IPV6;
 use dmux_wire::ProtocolId;
 use serde::{Deserialize, Serialize};
 

@@ -3,14 +3,19 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 
 use anyhow::Context;
+use dmux_cli::input::{read_text, unix_now};
+use dmux_cli::machine_folder::KEY;
+use dmux_cli::machine_status::Check;
+use dmux_cli::output::print_line;
+use dmux_cli::set_up::ca_cmd::CONTROLLERS;
+use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, STATE, comments};
 use dmux_controller::config::{ConfigBuilder, ConfigFile};
 use dmux_controller::machines::{
     AGENT_HOP, Grant, JOIN_PORT, Machine, Network, SiteIssuer, inner_gateway_address, replace_file,
 };
-use dmux_host::agent::{AGENT_MAC, CABLE};
-use dmux_host::internal::firewall;
-use dmux_host::kernel::Ipv6Uplink;
+use dmux_host_agent::{AGENT_MAC, CABLE, firewall};
 use dmux_kernel::file::create_directories;
+use dmux_netdev::kernel::Ipv6Uplink;
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use dmux_wire::{DMUX_PORT, GatewayId, Ipv4Prefix, MacAddr};
 
@@ -18,12 +23,6 @@ use crate::admin_group;
 use crate::files::Files;
 use crate::options::Options;
 use crate::settings::Subject;
-use dmux_cli::input::{read_text, unix_now};
-use dmux_cli::machine_folder::KEY;
-use dmux_cli::machine_status::Check;
-use dmux_cli::output::print_line;
-use dmux_cli::set_up::ca_cmd::CONTROLLERS;
-use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, STATE, comments};
 
 const REMOTE_API_PORT: u16 = 51_711;
 /// The switch's port to the agent. Lower ones are left for interfaces.

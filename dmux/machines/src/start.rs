@@ -9,7 +9,7 @@ use clap::Args;
 use dmux_cli::machine_status::{Check, State};
 use dmux_cli::output::{print_line, print_warning};
 use dmux_controller::machines::check_machine_name;
-use dmux_host::internal::{firewall, forwarding};
+use dmux_host_agent::{firewall, forwarding};
 use rustix::process::{Signal, kill_process};
 use rustix::thread::{CapabilitySet, capabilities};
 use tokio::time::{Instant, sleep};

@@ -10,8 +10,8 @@ use dmux_cli::api_client::{ApiArgs, status_error};
 use dmux_cli::output::print_line;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Answer, Grant, Grants, Refused, Site, replace_file};
-use dmux_host::router::ipv6::RouterPrefix;
-use dmux_host::tunnel::IPV6;
+use dmux_host_client::IPV6;
+use dmux_host_router::ipv6::RouterPrefix;
 use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::units::parse_seconds;
 use dmux_wire::{GatewayId, Ipv4Prefix};
@@ -90,7 +90,7 @@ impl UpArgs {
         if let Some(host) = &self.address {
             return Ok(host.clone());
         }
-        let own = dmux_host::kernel::default_source()
+        let own = dmux_netdev::kernel::default_source()
             .context("this machine has no default route; give its address with --address")?;
         ensure!(
             !address::is_private(own),

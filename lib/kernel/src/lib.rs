@@ -5,10 +5,13 @@
 pub mod address;
 pub mod bpf;
 pub mod file;
+pub mod file_limit;
 pub mod link;
 pub mod local_user;
 pub mod netlink;
+pub mod privileges;
 pub mod process;
 pub mod qdisc;
 pub mod sock_diag;
 pub mod socket;
+pub mod udp_table;

@@ -15,17 +15,21 @@ mod error;
 pub mod ethernet;
 #[doc(hidden)]
 pub mod failed_checks;
+mod fragment;
 pub mod frame;
 mod gateway_host;
 pub mod icmpv4;
+mod icmpv6_error;
 mod ids;
 pub mod ipv4;
 pub mod ipv6;
 mod ipv6_prefix;
 pub mod metalink;
+mod mss_clamp;
 pub mod ndp;
 mod now;
 pub mod offload;
+mod packet_too_big;
 mod prefix;
 mod probe;
 mod rate;
@@ -59,11 +63,28 @@ pub use udp::Udp;
 
 /// For the crates of dmux: any release may change it.
 pub mod internal {
+    pub use crate::fragment::MIN_MTU;
     pub use crate::gateway_host::{GatewayHost, PortRange, RouterNotice};
     pub use crate::ipv6_prefix::{AnyPrefix, Ipv6Prefix};
     pub use crate::metalink::routed_mtu::{encode_offer, routed_mtu};
     pub use crate::reason::DropReason;
     pub use crate::tcp::{TCP_LEN, Tcp, TcpSegment};
+
+    pub mod fragment {
+        pub use crate::fragment::*;
+    }
+
+    pub mod icmpv6_error {
+        pub use crate::icmpv6_error::*;
+    }
+
+    pub mod mss_clamp {
+        pub use crate::mss_clamp::*;
+    }
+
+    pub mod packet_too_big {
+        pub use crate::packet_too_big::*;
+    }
 
     pub mod twin {
         pub use crate::twin::*;

@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use dmux_controller::certificates::Role;
 use dmux_controller::model::{GroupAddress, Ipv4Prefix};
 use dmux_controller::registration::chain::{PROTOCOL_URN, PROVIDER_URN, endpoint_urn, group_urn};
-use dmux_host::credentials::{
+use dmux_host_base::credentials::{
     CERTIFICATE_FILE, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE, KEY_FILE, MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE,
 };
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dmux_frm::host::daemon::Daemon;
 use dmux_frm::host::{State, Status};
 use dmux_frm::membership::SourceFilter;
-use dmux_host::status::{self, Json};
+use dmux_host_base::status::{self, Json};
 
 use crate::status_rows::{Rows, counts};
 

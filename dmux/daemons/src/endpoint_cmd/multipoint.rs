@@ -3,15 +3,15 @@
 use std::cell::Cell;
 
 use anyhow::Context;
-use dmux_host::endpoint::multipoint::{self, Channel};
-use dmux_host::endpoint::shown;
-use dmux_host::link::FrameLink;
+use dmux_cli::api_client::Format;
+use dmux_cli::{signals, systemd};
+use dmux_host_access::multipoint::{self, Channel};
+use dmux_host_access::shown;
+use dmux_host_base::link::FrameLink;
 use serde_json::json;
 
 use super::status::EndpointMonitor;
 use super::{Carry, EndpointArgs, report_missing_gateway, say};
-use dmux_cli::api_client::Format;
-use dmux_cli::{signals, systemd};
 
 /// Runs until SIGTERM or SIGINT.
 pub(super) async fn run(args: &EndpointArgs, Carry { metanet, link }: Carry) -> anyhow::Result<()> {

@@ -6,8 +6,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use dmux_host::endpoint::{AccessPort, Event, shown};
-use dmux_host::sockets::{
+use dmux_cli::api_client::Format;
+use dmux_cli::output::print_warning;
+use dmux_cli::{signals, systemd};
+use dmux_host_access::{AccessPort, Event, shown};
+use dmux_host_endpoint::sockets::{
     AccessLan, CONTROL_PRIORITY, DEFAULT_DAEMON_GROUP, Metalink, MetalinkTracker, PacketCounters, SocketService,
     SocketsConfig, SocketsError, SocketsEvent,
 };
@@ -17,9 +20,6 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 
 use super::{EndpointArgs, EndpointMonitor, say};
-use dmux_cli::api_client::Format;
-use dmux_cli::output::print_warning;
-use dmux_cli::{signals, systemd};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Sockets")]

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dmux_host::endpoint::multipoint::Channel;
-use dmux_host::endpoint::{Event, shown};
-use dmux_host::internal::endpoint::InterfaceFault;
-use dmux_host::sockets::SocketsEvent;
-use dmux_host::status::{self, Status};
+use dmux_cli::api_client::Format;
+use dmux_host_access::interface::InterfaceFault;
+use dmux_host_access::multipoint::Channel;
+use dmux_host_access::{Event, shown};
+use dmux_host_base::status::{self, Status};
+use dmux_host_endpoint::sockets::SocketsEvent;
 use dmux_wire::Rate;
 use dmux_wire::metalink::MetanetId;
 use parking_lot::Mutex;
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointArgs, printable, text};
 use crate::status_rows::{self, Rows, age};
-use dmux_cli::api_client::Format;
 
 const NO_GATEWAY: &str = "no gateway answers; check that this is an access LAN, and that the gateway's controller runs";
 const NO_MULTIPOINT: &str = "the metanet is not on the multipoint VLAN; `dmux metanet create --multipoint` adds it";
@@ -215,7 +215,7 @@ fn rows(status: &EndpointStatus) -> Rows {
 
 #[cfg(test)]
 mod tests {
-    use dmux_host::endpoint::ActiveMetalink;
+    use dmux_host_access::ActiveMetalink;
     use dmux_wire::metalink::Lease;
     use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 

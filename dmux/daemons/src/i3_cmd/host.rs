@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use dmux_host::silence_reports::find_cause_at;
-use dmux_host::status::{self, ClientStatus, Json};
-use dmux_host::tunnel::{Programs, Tunnel, TunnelConfig};
+use dmux_cli::input::Services;
+use dmux_host_base::silence_reports::find_cause_at;
+use dmux_host_base::status::{self, Json};
+use dmux_host_client::status::ClientStatus;
+use dmux_host_client::{Programs, Tunnel, TunnelConfig};
 use dmux_i3::Host;
 use dmux_i3::quic::Failure;
 use dmux_wire::{ProtocolId, ProviderId};
@@ -19,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use super::names::{self, Folder};
 use crate::host_metrics::MetricsArgs;
 use crate::status_rows::Rows;
-use dmux_cli::input::Services;
 
 const DEFAULT_SERVICE: &str = "198.51.100.1:51700";
 /// The kinds of the status sockets of a host and of its tunnel.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{JoinRequest, MemberName};
 use dmux_cli::api_client::{Connection, status_error};
-use dmux_host::internal::member::{Gateway, JoinError, Lease, Server, Share};
+use dmux_host_member::daemon::{Gateway, JoinError, Lease, Server, Share};
 use dmux_wire::failed_checks::FailedChecks;
 use tonic::Code;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::member::check::{Check, HttpRequest};
-use dmux_host::member::health::HealthPolicy;
-use dmux_host::member::probe::Probe;
+use dmux_host_member::check::{Check, HttpRequest};
+use dmux_host_member::health::HealthPolicy;
+use dmux_host_member::probe::Probe;
 use dmux_wire::control::MemberBody;
 
 /// Shortest and longest interval or timeout.

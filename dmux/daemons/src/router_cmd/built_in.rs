@@ -5,17 +5,16 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use dmux_host::router::SocketSink;
-use dmux_host::status::{self, Json};
-use dmux_host::tunnel::DEFAULT_MTU;
+use dmux_host_base::status::{self, Json};
+use dmux_host_client::DEFAULT_MTU;
+use dmux_host_router::SocketSink;
 use dmux_overlay::daemon::Router;
 use dmux_overlay::mesh::{NeighbourState, NeighbourStatus};
 use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
 use ed25519_dalek::SigningKey;
 
-use super::ReachArgs;
 use super::program::Program;
-use super::{RouterArgs, RouterState, bind, metalink, until_stopped};
+use super::{ReachArgs, RouterArgs, RouterState, bind, metalink, until_stopped};
 use crate::encryption::Encrypt;
 use crate::status_rows::Rows;
 

@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_controller::certificates::Holder;
-use dmux_host::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
-use dmux_host::endpoint::{
-    AccessPort, EndpointConfig, EndpointCore, Event, MAX_CONNECTIONS, MetalinkRequest, RetryPolicy,
-};
-use dmux_host::interface::Interface;
-use dmux_host::router::UdpTransport;
-use dmux_host::router::metalink::MetalinkTransport;
+use dmux_host_access::interface::Interface;
+use dmux_host_access::{AccessPort, EndpointConfig, EndpointCore, Event, MAX_CONNECTIONS, MetalinkRequest};
+use dmux_host_base::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
+use dmux_host_base::retry_policy::RetryPolicy;
+use dmux_host_router::UdpTransport;
+use dmux_host_router::metalink::MetalinkTransport;
 use dmux_wire::internal::METALINK_ROUTER_PORT;
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{ProviderId, Rate};

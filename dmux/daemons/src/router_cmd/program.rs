@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::time::Duration;
 
-use dmux_host::router::{Transport, UdpTransport};
+use dmux_host_base::transport::Transport;
+use dmux_host_router::UdpTransport;
 use dmux_kit::router::{Event, Message, PeerLists, Problem, copy_requests};
 use dmux_overlay::daemon::Router;
 use dmux_overlay::pipe::Pipe;

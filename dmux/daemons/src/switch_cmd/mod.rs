@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use dmux_host::agent::CABLE;
+use dmux_host_agent::CABLE;
 use dmux_softswitch::internal::Listener;
 use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, FlowCaching, MAX_PRIORITIES};
 use dmux_softswitch::ports::{Device, Observe, PortSpec};
@@ -177,7 +177,7 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         let settings = Settings { dataplane, p4runtime, device_id, cpu_port, priority_queues, ports };
         return if args.bmv2.cables { carry_frames(&settings).await } else { become_bmv2(&settings) };
     }
-    dmux_host::internal::raise_file_limit();
+    dmux_kernel::file_limit::raise_file_limit();
     let stop = dmux_cli::signals::terminated()?;
     let program = args.program.read()?;
     let has_program = program.is_some();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use dmux_host::client::{ClientConfig, ClientEvent, ClientLink};
+use dmux_host_client::frame_client::{ClientConfig, ClientEvent, ClientLink};
 use dmux_wire::ipv6::{self, Echo, udp_packet};
 use dmux_wire::{DMUX_PORT, Ipv6, ProviderId, Udp};
 use parking_lot::Mutex;

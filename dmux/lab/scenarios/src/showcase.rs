@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dmux_api::v1::{AccessLink, AccessLinkName, Config, Group, GroupPolicy, JoinRequest, Metanet, MetanetName};
-use dmux_host::link::{FrameLink, LinkSpec, MAX_FRAME};
+use dmux_cli::api_client::{ApiArgs, LINEARIZABLE_READ, status_error};
+use dmux_host_base::link::{FrameLink, LinkSpec, MAX_FRAME};
 use dmux_lab::free_link;
 use dmux_wire::frame::{UdpFrame, udp_frame};
 use dmux_wire::ipv6::Echo;
@@ -19,7 +20,6 @@ use tokio::time::{Interval, MissedTickBehavior};
 use crate::client::{ALL_ROUTERS, Client, ipv6_of};
 use crate::setup::Lab;
 use crate::topology::{ACCESS_GATEWAY, ACCESS_LINK, GROUP_CLIENT, Host, PROTOCOL, PROVIDERS, SERVERS};
-use dmux_cli::api_client::{ApiArgs, LINEARIZABLE_READ, status_error};
 
 /// Address of the anycast group: UDP echo (RFC 862).
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 7);

@@ -13,9 +13,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use dmux_host::link::LinkSpec;
-use dmux_host::loopback::free_address;
+use dmux_host_base::link::LinkSpec;
 use dmux_lab::{Cluster, Gateway, far_end, free_link};
+use dmux_lab_hosts::loopback::free_address;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
 use crate::programs::Program;

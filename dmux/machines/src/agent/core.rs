@@ -8,7 +8,7 @@ use dmux_controller::machines::internal::{
     Additions, AgentFinding, FilteredGroups, PERSISTENT_DROPS, PortReport, is_removal,
 };
 use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
-use dmux_host::internal::agent::{DropCount, DropLog, OwnPorts, RelayStatus, TestOrders, TestedPort};
+use dmux_host_agent::{DropCount, DropLog, OwnPorts, RelayStatus, TestOrders, TestedPort};
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::units::counted;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Caller, Network, Site};
 use dmux_controller::model::Fingerprint;
-use dmux_host::kernel;
+use dmux_netdev::kernel;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

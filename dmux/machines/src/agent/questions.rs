@@ -6,7 +6,7 @@ use dmux_cli::machine_folder::authorities;
 use dmux_cli::site_answers::{ask_all, ask_site, confirms};
 use dmux_controller::machines::internal::{Additions, ask_with};
 use dmux_controller::machines::{Answer, Caller, JOIN_PORT, Refused, Report, Request};
-use dmux_host::internal::denied_client_packets;
+use dmux_host_router::status::denied_client_packets;
 use tokio::time::timeout;
 
 use super::core::{Outcome, Question, Whom};

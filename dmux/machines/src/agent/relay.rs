@@ -1,4 +1,4 @@
-//! Runs the relay of `dmux_host::agent` in a thread that no file and no request delays, and makes its maps.
+//! Runs the relay of `dmux_host_agent` in a thread that no file and no request delays, and makes its maps.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -7,9 +7,8 @@ use dmux_cli::machine_folder::KEY;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{AGENT_HOP, Grant, Machine, Network};
 use dmux_controller::model::GroupAddress;
-use dmux_host::agent::{Map, Peer, Ports, Site};
-use dmux_host::internal::agent::{Directions, KeptListeners, RelayStatus, run_relay};
-use dmux_host::kernel;
+use dmux_host_agent::{Directions, KeptListeners, Map, Peer, Ports, RelayStatus, Site, run_relay};
+use dmux_netdev::kernel;
 use dmux_wire::MacAddr;
 use tokio::sync::watch;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dmux_host::internal::forwarding::ClientForwarding;
-use dmux_host::kernel;
+use dmux_host_agent::forwarding::ClientForwarding;
 use dmux_mechanisms::Backoff;
+use dmux_netdev::kernel;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};

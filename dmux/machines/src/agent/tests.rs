@@ -6,7 +6,7 @@ use std::time::Duration;
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::{Grant, Issue, Machine, Network, Refused, Site};
 use dmux_controller::model::Fingerprint;
-use dmux_host::internal::agent::{DropCause, DropCount, DropReason, OwnServer};
+use dmux_host_agent::{DropCause, DropCount, DropReason, OwnServer};
 
 use super::core::{MAX_INTERVAL, MIN_INTERVAL, TESTS_AT_MOST_EVERY, WITHOUT_SITE, Whom};
 use super::*;

@@ -7,7 +7,8 @@
 use std::io::ErrorKind;
 use std::net::{Ipv6Addr, SocketAddr};
 
-use dmux_host::internal::{Denial, denied_client_packets};
+use dmux_host_router::denials::Denial;
+use dmux_host_router::status::denied_client_packets;
 
 use super::network::{address, connect_once, listen, set};
 use super::{client, connect, router_with, serve, talk, two_hosts};

@@ -13,7 +13,7 @@ mod service;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dmux_host::loopback::free_address;
+use dmux_lab_hosts::loopback::free_address;
 use dmux_tofino_adapter::bfrt::proto::bf_runtime_server::BfRuntimeServer;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::server::{Server, TcpIncoming};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use dmux_host::interface::Interface;
+use dmux_host_access::interface::Interface;
 use dmux_lab::testing::{PATIENCE, inside, ip, wait};
 use dmux_p4rt::client::Event;
 use dmux_p4rt::p4::v1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dmux_api::v1::ProbeRequest;
-use dmux_host::ping::{Pings, ipv6_of};
+use dmux_host_base::ping::{Pings, ipv6_of};
 
 use super::{PingArgs, PingReply, TunnelSender, begin, end, explain, line};
 use crate::api_client::{ApiArgs, Format, status_error};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use dmux_controller::registration::chain::MAX_CHAIN;
-use dmux_host::credentials::fits;
+use dmux_host_base::credentials::fits;
 use dmux_wire::text::passphrase_fault;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{EncodePrivateKey, KeypairBytes};

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_host::link::LinkSpec;
+use dmux_host_base::link::LinkSpec;
 use dmux_lab::{far_end, free_link};
 use dmux_wire::{Ethernet, Ipv4, Ipv4Prefix, MacAddr, ethernet};
 use parking_lot::Mutex;

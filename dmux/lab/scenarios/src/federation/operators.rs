@@ -9,9 +9,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use dmux_host::client::ClientConfig;
-use dmux_host::loopback::free_address;
+use dmux_host_client::frame_client::ClientConfig;
 use dmux_lab::{Gateway, Router, Testbed};
+use dmux_lab_hosts::loopback::free_address;
 use dmux_wire::{MacAddr, ProviderId};
 use tokio::sync::watch;
 
@@ -128,7 +128,7 @@ impl Operators {
         Ok(operators)
     }
 
-    async fn attach(&self, lab: &Lab, host: Host) -> anyhow::Result<dmux_host::link::LinkSpec> {
+    async fn attach(&self, lab: &Lab, host: Host) -> anyhow::Result<dmux_host_base::link::LinkSpec> {
         self.internet
             .attach(host.address(), host.mac(), place(host.gateway), lab.topology.gateway(host.gateway).address)
             .await

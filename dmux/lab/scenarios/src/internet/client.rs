@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dmux_host::namespace::NetNamespace;
-use dmux_host::ping::{Pings, ipv6_of};
+use dmux_host_base::ping::{Pings, ipv6_of};
+use dmux_lab_hosts::namespace::NetNamespace;
 use dmux_wire::frame::Datagram;
 use dmux_wire::{DMUX_PORT, ProviderId, Shim, ShimKind, WireError};
 use parking_lot::Mutex;

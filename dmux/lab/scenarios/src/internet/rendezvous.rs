@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use dmux_host::tunnel::IPV6;
+use dmux_host_client::IPV6;
 use dmux_i3::server::Status;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::wait::until_async;

@@ -8,9 +8,9 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use dmux_host::loopback::free_address;
 use dmux_kit::router::{Message, ReturnPath};
 use dmux_lab::wait::until;
+use dmux_lab_hosts::loopback::free_address;
 
 use super::relay::{LONGEST_FRAME, bind};
 

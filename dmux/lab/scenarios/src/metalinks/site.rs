@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use dmux_api::states::SwitchState;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{AccessLink, AccessLinkName, ListMetalinksRequest, Metanet, MetanetName};
-use dmux_host::link::LinkSpec;
+use dmux_host_base::link::LinkSpec;
 use dmux_lab::wait::until_async;
 use dmux_lab::{DEVICE_ID, Gateway, Processes, ROUTER_PORT, Router, SwitchKind, Testbed, free_link};
 use dmux_p4rt::P4Info;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::{Grant, Network};
-use dmux_host::status::{self, ClientStatus, Daemon};
-use dmux_host::tunnel::IPV6;
+use dmux_host_base::status::{self, Daemon};
+use dmux_host_client::IPV6;
+use dmux_host_client::status::ClientStatus;
 
 use super::{PATIENCE, not_running};
 use crate::settings::ClientSettings;

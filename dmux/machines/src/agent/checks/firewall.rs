@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
-use dmux_host::internal::firewall::{Firewall, FirewallFault};
+use dmux_host_agent::firewall::{Firewall, FirewallFault};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::replace_file;
-use dmux_host::kernel;
+use dmux_netdev::kernel;
 
 use super::Plan;
 use crate::address::{Destination, wrong_address};

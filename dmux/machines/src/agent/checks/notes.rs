@@ -2,7 +2,7 @@
 
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::config::ConfigFile;
-use dmux_host::internal::firewall::has_allow_list;
+use dmux_host_agent::firewall::has_allow_list;
 
 use super::Plan;
 use super::member::port_of;

@@ -1,7 +1,8 @@
 //! Whether a protocol router is registered, and has a way for its clients' packets.
 
 use dmux_cli::machine_status::{Check, State};
-use dmux_host::status::{self, Daemon, RouterStatus};
+use dmux_host_base::status::{self, Daemon};
+use dmux_host_router::status::RouterStatus;
 
 use super::{PATIENCE, not_running};
 use crate::agent::daemons::Router;

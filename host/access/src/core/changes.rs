@@ -1,0 +1,67 @@
+//! What happens to a laptop: it is plugged in, wakes up, gets another adapter, or loses the gateway's controller.
+
+use std::time::Duration;
+
+use dmux_wire::{MacAddr, SUBSTRATE_LEN};
+
+use super::{Action, Connection, EndpointCore, Now, State};
+
+/// Duration of the frequent discoveries after a change. A port of an Ethernet switch with the spanning tree protocol
+/// forwards after 30 to 50 s.
+const URGENT_FOR: Duration = Duration::from_secs(60);
+
+impl EndpointCore {
+    pub(crate) fn mac(&self) -> MacAddr {
+        self.config.mac
+    }
+
+    /// Discovers and renews at once, and ends all pauses. The endpoint has been away, so it may be at another port, and its
+    /// leases may have ended.
+    pub(crate) fn reconnect(&mut self, now: Now) -> Vec<Action> {
+        let mut out = Vec::new();
+        if self.release_deadline.is_some() || matches!(self.state, State::Idle | State::Stopped) {
+            return out;
+        }
+
+        for connection in &mut self.connections {
+            connection.expire(now, &self.config.timers, &mut self.dice, &mut out);
+        }
+
+        self.failures = 0;
+        self.urgent_until = now.mono + URGENT_FOR;
+        self.discover(now, &mut out);
+        self.for_each_connection(now, &mut out, Connection::reconnect);
+        out
+    }
+
+    /// Continues with another MAC address. The gateway takes it for another endpoint, so the metalinks end.
+    pub(crate) fn change_mac(&mut self, now: Now, mac: MacAddr) -> Vec<Action> {
+        let mut out = Vec::new();
+        self.for_each_connection(now, &mut out, Connection::abandon);
+        self.config.mac = mac;
+
+        out.extend(self.reconnect(now));
+        out
+    }
+
+    /// Limits metaframes to what an interface with this MTU sends.
+    pub(crate) fn set_interface_mtu(&mut self, mtu: u32) {
+        let longest = mtu.saturating_sub(SUBSTRATE_LEN as u32);
+        self.port_mtu = u16::try_from(longest).unwrap_or(u16::MAX);
+    }
+
+    /// Whether the gateway owes connection `n` the answer to a renewal or a check.
+    pub(crate) fn awaits_renewal(&self, n: usize) -> bool {
+        self.connections.get(n).is_some_and(Connection::awaits_renewal)
+    }
+
+    /// Keeps the metalink of connection `n` for some more seconds if no controller answers its renewal. The caller must
+    /// repeat this as long as the metalink is of use.
+    pub(crate) fn keep(&mut self, now: Duration, n: usize) {
+        // A controller that refuses the attachment is there, and ends the lease.
+        let is_refused = matches!(self.state, State::Waiting { .. });
+        if !is_refused && let Some(connection) = self.connections.get_mut(n) {
+            connection.keep(now);
+        }
+    }
+}

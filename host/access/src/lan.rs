@@ -1,0 +1,386 @@
+//! An [`EndpointCore`] on its access LAN: IO, the clock, and rate limits of the metalinks.
+
+use std::io;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use dmux_host_base::credentials::{Credentials, CredentialsWatch};
+use dmux_host_base::link::MAX_FRAME;
+use dmux_wire::MacAddr;
+use dmux_wire::metalink::MetanetId;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::answer_timeout::AnswerTimeout;
+use super::boot_clock::BootInstant;
+use super::problem::{MetalinkProblem, Refusals};
+use super::{AccessPort, Action, ActiveMetalink, EndpointCore, Event, NotSent, Now};
+use crate::queue::{FairQueue, Lane, Packet, frame_len};
+
+/// The longest wait. Timers stand still while the host sleeps, so the endpoint has to look at its clock.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// A longer time between two steps shows that the host has slept, or that the process was stopped.
+const MIN_SLEEP: Duration = Duration::from_secs(3);
+
+/// When metalinks are checked at the gateway, besides the renewals of their leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Checks {
+    /// When sent packets stay without an answer.
+    WhenUnanswered,
+    /// The same, but packets have no other path, so a metalink never counts as silent.
+    WithoutTunnel,
+    /// The kernel moves the packets, so the endpoint sees no answers.
+    Periodic,
+}
+
+/// The event that ended [`Lan::wait`].
+#[derive(Debug)]
+pub enum WakeReason {
+    /// A frame of this length is in the buffer.
+    Frame(usize),
+    /// A deadline has passed, or a queued frame may be sent.
+    Due,
+    /// The interface has changed: its carrier, its address or its MTU, or it has vanished or appeared.
+    Port,
+    /// Renewed credentials.
+    Renewed(Box<Credentials>),
+}
+
+/// An endpoint with its access port and one queue for each connection.
+#[derive(Debug)]
+pub struct Lan {
+    core: EndpointCore,
+    port: AccessPort,
+    renewed: CredentialsWatch,
+    queues: Vec<FairQueue>,
+    checks: Checks,
+    /// One for each connection.
+    answers: Vec<AnswerTimeout>,
+    /// Whether the user should make its router answer, to learn whether the metalinks work.
+    should_probe: bool,
+    /// Whether the interface or its address has changed since [`Self::take_new_interface`].
+    has_new_interface: bool,
+    refusals: Refusals,
+    /// Time of the last call of [`Self::proceed`].
+    last_step: Duration,
+    started: BootInstant,
+    buffer: Vec<u8>,
+    /// Metaframes sent, by connection.
+    sent: Vec<u64>,
+    /// Metaframes that were queued for a metalink when it ended, each with the number of its connection.
+    left: Vec<(usize, Vec<u8>)>,
+}
+
+impl Lan {
+    /// Sends nothing before [`start`](Self::start).
+    pub fn new(core: EndpointCore, port: AccessPort, checks: Checks) -> Self {
+        let connections = core.metanets().len();
+        Self {
+            core,
+            port,
+            renewed: CredentialsWatch::default(),
+            queues: (0..connections).map(|_| FairQueue::default()).collect(),
+            checks,
+            answers: vec![AnswerTimeout::default(); connections],
+            should_probe: false,
+            has_new_interface: false,
+            refusals: Refusals::default(),
+            last_step: Duration::ZERO,
+            started: BootInstant::now(),
+            buffer: vec![0; MAX_FRAME],
+            sent: vec![0; connections],
+            left: Vec::new(),
+        }
+    }
+
+    /// The LAN of a protocol router: its metaframes begin with a shim and an origin header, and it has no tunnel.
+    pub fn of_router(mut core: EndpointCore, port: AccessPort) -> Self {
+        core.is_router = true;
+        Self::new(core, port, Checks::WithoutTunnel)
+    }
+
+    /// Uses renewed credentials from this channel.
+    pub fn renewed_by(&mut self, credentials: watch::Receiver<Credentials>) {
+        self.renewed = CredentialsWatch::by(credentials);
+    }
+
+    pub fn set_checks(&mut self, checks: Checks) {
+        self.checks = checks;
+    }
+
+    /// Starts the discovery. Here and below, `tell` receives events with the time on the clock of the leases.
+    pub async fn start(&mut self, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
+        self.adopt_interface_mtu();
+        self.last_step = self.started.elapsed();
+        let actions = self.core.start(self.now());
+        self.perform(actions, tell).await
+    }
+
+    /// Starts to release all metalinks.
+    pub async fn stop(&mut self, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
+        let actions = self.core.stop(self.now());
+        self.perform(actions, tell).await
+    }
+
+    /// Whether the endpoint has stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.core.is_stopped()
+    }
+
+    /// Waits for a frame or a deadline. Cancel safe.
+    pub async fn wait(&mut self) -> io::Result<WakeReason> {
+        let checks = self.answers.iter().filter_map(AnswerTimeout::deadline).chain([self.last_step + MAX_WAIT]);
+        let due = self.queues.iter().filter_map(FairQueue::due).chain(checks).chain(self.core.deadline()).min();
+        let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
+        tokio::select! {
+            received = self.port.receive(&mut self.buffer) => received.map(WakeReason::Frame),
+            () = self.port.changed() => Ok(WakeReason::Port),
+            () = sleep(wait) => Ok(WakeReason::Due),
+            credentials = self.renewed.next() => Ok(WakeReason::Renewed(Box::new(credentials))),
+        }
+    }
+
+    /// The received metaframe and its connection.
+    pub fn delivered(&self, woken: &WakeReason) -> Option<(usize, &[u8])> {
+        let WakeReason::Frame(length) = woken else { return None };
+        self.core.delivered(&self.buffer[..*length])
+    }
+
+    /// Handles what [`wait`](Self::wait) returned, and sends the requests that are due. Call it after each wait.
+    pub async fn proceed(&mut self, woken: WakeReason, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
+        // First, because frames from before the sleep may still wait in the socket.
+        let actions = self.notice_sleep();
+        self.perform(actions, tell).await?;
+
+        let actions = match woken {
+            WakeReason::Frame(length) => match self.core.delivered(&self.buffer[..length]) {
+                Some((n, _)) => {
+                    self.on_metaframe(n);
+                    Vec::new()
+                }
+                None => self.core.frame(self.now(), &self.buffer[..length]),
+            },
+            WakeReason::Renewed(credentials) => self.core.renew(self.now(), *credentials),
+            WakeReason::Port => self.follow_port(),
+            WakeReason::Due => Vec::new(),
+        };
+        self.perform(actions, tell).await?;
+        let now = self.started.elapsed();
+        self.check(|answers| answers.due().is_some_and(|due| due <= now));
+        self.follow_checks(now);
+        // Deadlines are checked after each frame, because under load there may be no idle moment.
+        let actions = self.core.tick(self.now());
+        self.perform(actions, tell).await
+    }
+
+    /// Sends the queued metaframes that are due. Call it after [`proceed`](Self::proceed) and after
+    /// [`enqueue`](Self::enqueue). `finish` is the last step for data, such as its encryption; `None` drops the metaframe.
+    pub async fn send_queued(&mut self, mut finish: impl FnMut(Vec<u8>) -> Option<Vec<u8>>) -> io::Result<()> {
+        // One reading of the clock, so that the loop ends although the port is slower than the rate.
+        let now = self.started.elapsed();
+        for (n, queue) in self.queues.iter_mut().enumerate() {
+            while let Some(Packet { bytes, lane, .. }) = queue.pop(now) {
+                let finished = if lane == Lane::Own { Some(bytes) } else { finish(bytes) };
+                let Some(metaframe) = finished else { continue };
+                match self.core.metaframe(n, &metaframe) {
+                    Ok(frame) => {
+                        self.port.send(&frame).await?;
+                        self.sent[n] += 1;
+                    }
+                    Err(why) => tracing::debug!(?why, "a queued metaframe does not fit its metalink any more"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reconnects if the host has slept since the last step.
+    fn notice_sleep(&mut self) -> Vec<Action> {
+        let now = self.started.elapsed();
+        let pause = now.saturating_sub(self.last_step);
+        self.last_step = now;
+        if pause < MIN_SLEEP {
+            return Vec::new();
+        }
+
+        tracing::debug!(?pause, "the host has slept");
+        self.reconnect()
+    }
+
+    /// Adopts a change of the interface.
+    fn follow_port(&mut self) -> Vec<Action> {
+        let has_own_address = self.port.has_address(self.core.mac());
+        self.has_new_interface |= self.port.refresh();
+        self.adopt_interface_mtu();
+
+        if let Some(state) = self.port.state()
+            && has_own_address
+            && state.mac != self.core.mac()
+        {
+            self.has_new_interface = true;
+            return self.core.change_mac(self.now(), state.mac);
+        }
+        if !self.port.has_carrier() {
+            self.check(|_| true);
+            return Vec::new();
+        }
+        self.reconnect()
+    }
+
+    fn reconnect(&mut self) -> Vec<Action> {
+        self.check(|_| true);
+        self.core.reconnect(self.now())
+    }
+
+    fn adopt_interface_mtu(&mut self) {
+        if let Some(mtu) = self.port.state().and_then(|state| state.mtu) {
+            self.core.set_interface_mtu(mtu);
+        }
+    }
+
+    /// Records a metaframe of a connection.
+    fn on_metaframe(&mut self, n: usize) {
+        if self.checks != Checks::Periodic {
+            self.answers[n].received();
+            return;
+        }
+
+        // One frame must do for all connections, because a copy of each frame would undo the gain of the kernel's path.
+        self.answers.iter_mut().for_each(AnswerTimeout::received);
+        self.sample_metalinks(false);
+    }
+
+    /// Begins or ends to receive copies of the frames that the kernel moves.
+    fn sample_metalinks(&self, is_on: bool) {
+        if let Some(interface) = self.port.interface()
+            && let Err(error) = interface.sample_metalinks(is_on)
+        {
+            tracing::debug!(%error, "cannot change the packet filter");
+        }
+    }
+
+    /// Advances the checks, and keeps the metalinks that are of use although no controller renews them.
+    fn follow_checks(&mut self, now: Duration) {
+        for n in 0..self.answers.len() {
+            // A yielding lease is not renewed, so only a packet can answer its check.
+            let is_unanswered = self.core.awaits_renewal(n) || self.held(n).is_some_and(|held| held.yields);
+            self.should_probe |= self.answers[n].advance(now, is_unanswered);
+            if self.port.has_carrier() && !self.is_silent(n) {
+                self.core.keep(now, n);
+            }
+        }
+    }
+
+    /// Renews the metalinks for which `is_due` holds at the next tick, to learn whether the gateway answers.
+    fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
+        let now = self.started.elapsed();
+        let mut has_begun = false;
+        for (n, answers) in self.answers.iter_mut().enumerate() {
+            if is_due(answers) {
+                answers.checked(now);
+                self.core.check_one(now, n);
+                has_begun = true;
+            }
+            if self.checks == Checks::Periodic {
+                answers.may_have_sent(now);
+            }
+        }
+
+        if has_begun && self.checks == Checks::Periodic {
+            self.sample_metalinks(true);
+        }
+    }
+
+    /// Whether a connection should leave its metalink: the port has no carrier, or nothing answers.
+    pub fn is_silent(&self, n: usize) -> bool {
+        let could_leave = self.checks != Checks::WithoutTunnel && self.held(n).is_some();
+        could_leave && (!self.port.has_carrier() || self.answers[n].is_silent())
+    }
+
+    /// The reason why a connection has no working metalink, if there is one.
+    pub fn problem(&self, n: usize) -> Option<MetalinkProblem> {
+        if let Some(fault) = self.port.fault() {
+            return Some(MetalinkProblem::Interface(fault));
+        }
+        self.refusals.problem(&self.core, n, self.answers.get(n)?.is_silent())
+    }
+
+    /// Whether the user should send a packet that its router answers. True once for each occasion.
+    pub fn take_probe(&mut self) -> bool {
+        std::mem::take(&mut self.should_probe)
+    }
+
+    /// The interface's index and the endpoint's address, once after each change.
+    pub fn take_new_interface(&mut self) -> Option<(i32, MacAddr)> {
+        if !std::mem::take(&mut self.has_new_interface) {
+            return None;
+        }
+        Some((self.port.state()?.index, self.core.mac()))
+    }
+
+    /// Queues a metaframe for a connection, to be sent within its rate. `growth`: bytes that its last step will add.
+    pub fn enqueue(&mut self, n: usize, metaframe: &[u8], lane: Lane, growth: usize) -> Result<(), NotSent> {
+        let length = metaframe.len() + growth;
+        self.core.check_length(n, length)?;
+
+        let now = self.started.elapsed();
+        self.answers[n].sent(now);
+        self.queues[n].push(now, Packet { bytes: metaframe.to_vec(), frame_len: frame_len(length), lane });
+        Ok(())
+    }
+
+    /// Number of metaframes that a connection's queue has dropped.
+    pub fn dropped(&self, n: usize) -> u64 {
+        self.queues[n].dropped()
+    }
+
+    /// Removes and returns the data that was queued for a metalink when it ended, before its last step, each metaframe with
+    /// the number of its connection.
+    pub fn take_undelivered(&mut self) -> Vec<(usize, Vec<u8>)> {
+        std::mem::take(&mut self.left)
+    }
+
+    /// Number of metaframes that a connection has sent.
+    pub fn sent(&self, n: usize) -> u64 {
+        self.sent[n]
+    }
+
+    pub fn metanets(&self) -> impl ExactSizeIterator<Item = MetanetId> + '_ {
+        self.core.metanets()
+    }
+
+    /// The active metalink of a connection.
+    pub fn held(&self, n: usize) -> Option<&ActiveMetalink> {
+        self.core.held(n)
+    }
+
+    /// Time on the clock of the leases.
+    pub fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    async fn perform(&mut self, actions: Vec<Action>, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
+        let now = self.started.elapsed();
+        for action in actions {
+            match action {
+                Action::Send(frame) => self.port.send(&frame).await?,
+                Action::Tell(event) => {
+                    self.refusals.on(&event);
+                    tell(now, &event);
+                }
+            }
+        }
+        for (n, queue) in self.queues.iter_mut().enumerate() {
+            let held = self.core.held(n);
+            queue.set_rate(held.map_or(0, |held| held.rate));
+            if held.is_none() {
+                self.left.extend(queue.take_data().into_iter().map(|packet| (n, packet.bytes)));
+            }
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Now {
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Now { mono: self.started.elapsed(), unix }
+    }
+}

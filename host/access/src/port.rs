@@ -1,0 +1,77 @@
+//! The endpoint's port on the access LAN: an interface, which may come and go, or a frame link.
+
+use std::io;
+
+use dmux_host_base::link::FrameLink;
+use dmux_wire::MacAddr;
+
+use crate::interface::{Interface, InterfaceFault, LinkState};
+
+/// The endpoint's port on the access LAN.
+#[derive(Debug)]
+pub enum AccessPort {
+    /// A network interface.
+    Interface(Interface),
+    /// A frame link to a port of the switch.
+    Link(FrameLink),
+}
+
+impl AccessPort {
+    pub(super) async fn send(&self, frame: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Interface(interface) => interface.send(frame).await,
+            Self::Link(link) => link.send(frame).await,
+        }
+    }
+
+    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Interface(interface) => interface.receive(buffer).await,
+            Self::Link(link) => link.receive(buffer).await,
+        }
+    }
+
+    /// See [`Interface::changed`]. A frame link never changes.
+    pub(super) async fn changed(&self) {
+        match self {
+            Self::Interface(interface) => interface.changed().await,
+            Self::Link(_) => std::future::pending().await,
+        }
+    }
+
+    /// See [`Interface::refresh`].
+    pub(super) fn refresh(&mut self) -> bool {
+        match self {
+            Self::Interface(interface) => interface.refresh(),
+            Self::Link(_) => false,
+        }
+    }
+
+    pub(super) fn interface(&self) -> Option<&Interface> {
+        match self {
+            Self::Interface(interface) => Some(interface),
+            Self::Link(_) => None,
+        }
+    }
+
+    /// The state of the interface; `None` for a frame link, and while the interface is missing.
+    pub(super) fn state(&self) -> Option<LinkState> {
+        self.interface()?.state()
+    }
+
+    pub(super) fn fault(&self) -> Option<InterfaceFault> {
+        self.interface()?.fault()
+    }
+
+    pub(super) fn has_carrier(&self) -> bool {
+        match self {
+            Self::Interface(interface) => interface.state().is_some_and(|state| state.has_carrier),
+            Self::Link(_) => true,
+        }
+    }
+
+    /// Whether this is the interface's own address. An endpoint with that address changes it with the interface's.
+    pub(super) fn has_address(&self, mac: MacAddr) -> bool {
+        self.interface().is_some_and(|interface| interface.mac() == mac)
+    }
+}

@@ -1,0 +1,114 @@
+//! The cable to the site's switch. It is a TAP interface, so that busy flows return by the switch's kernel path.
+
+use std::io;
+
+use dmux_netdev::tun::Sysctl;
+use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Offload};
+use dmux_wire::{Ethernet, MacAddr, WireError, ethernet};
+use tun_rs::{AsyncDevice, DeviceBuilder};
+
+use super::batch::{BATCH, Batch};
+use super::device::MTU;
+use super::packet::is_ipv6;
+
+/// The interface's name, and the agent's Ethernet address on it.
+pub const CABLE: &str = "dmux-cable";
+pub const AGENT_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 0xff]);
+
+pub(super) struct Cable {
+    device: AsyncDevice,
+    buffer: Vec<u8>,
+    /// The frame that is being built.
+    frame: Vec<u8>,
+    unsent: Coalescer,
+}
+
+impl Cable {
+    pub fn create() -> io::Result<Self> {
+        let builder = DeviceBuilder::new().name(CABLE).layer(tun_rs::Layer::L2).mtu(MTU).enable(false);
+        let device = builder.with(|builder| _ = builder.offload(true)).build_async()?;
+        // A read-only /proc/sys only adds frames of the kernel, which `receive` skips.
+        let _ = Sysctl::IPV6_OFF.set(CABLE);
+        device.enabled(true)?;
+        Ok(Self {
+            device,
+            buffer: vec![0; OFFLOAD_LEN + MAX_GSO_SIZE],
+            frame: Vec::new(),
+            unsent: Coalescer::new(Layer::Ethernet),
+        })
+    }
+
+    pub async fn readable(&self) -> io::Result<()> {
+        self.device.readable().await
+    }
+
+    /// Adds the IP packets that the switch has sent. Returns the number of its frames, including those of ARP.
+    pub fn receive(&mut self, batch: &mut Batch) -> io::Result<usize> {
+        let mut frames = 0;
+        for _ in 0..BATCH {
+            match self.device.try_recv(&mut self.buffer) {
+                Ok(length) => match unpack(&mut self.buffer[..length], batch) {
+                    Ok(count) => frames += count,
+                    Err(error) => batch.dropped.push(error.into()),
+                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(_) => {
+                    self.restore()?;
+                    break;
+                }
+            }
+            if batch.is_full() {
+                break;
+            }
+        }
+        Ok(frames)
+    }
+
+    /// Sends an IP packet at the next [`flush`](Self::flush).
+    pub fn send_packet(&mut self, switch: MacAddr, packet: &[u8]) {
+        let ether_type = if is_ipv6(packet) { ethernet::IPV6 } else { ethernet::IPV4 };
+        self.frame.clear();
+        Ethernet { dst: switch, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut self.frame);
+        self.frame.extend_from_slice(packet);
+        self.unsent.push(&self.frame);
+    }
+
+    /// Sends a frame at the next [`flush`](Self::flush).
+    pub fn send_frame(&mut self, frame: &[u8]) {
+        self.unsent.push(frame);
+    }
+
+    pub fn flush(&mut self) {
+        for piece in self.unsent.pieces() {
+            match self.device.try_send(piece.bytes) {
+                Ok(_) => {}
+                // Before Linux 6.2, a TAP interface takes no batches of UDP. Single frames may be lost as on any link.
+                Err(_) if piece.frames > 1 => piece.split().iter().for_each(|frame| drop(self.device.try_send(frame))),
+                Err(error) => tracing::debug!(%error, "a packet could not be sent to the switch"),
+            }
+        }
+        self.unsent.clear();
+    }
+
+    /// Repairs the interface after another program has set it down or deleted it.
+    pub fn restore(&mut self) -> io::Result<()> {
+        if self.device.enabled(true).is_err() {
+            *self = Self::create()?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds the IP packets of one read, which the kernel may have coalesced. Returns the number of frames to the agent.
+fn unpack(received: &mut [u8], batch: &mut Batch) -> Result<usize, WireError> {
+    let mut frames = 0;
+    let (offload, coalesced) = Offload::split(received)?;
+    offload.wire_frames(coalesced, |frame: &[u8]| {
+        let Ok((Ethernet { dst: AGENT_MAC, ether_type, .. }, payload)) = Ethernet::parse(frame) else { return };
+        frames += 1;
+        if matches!(ether_type, ethernet::IPV4 | ethernet::IPV6) {
+            batch.push(payload);
+        }
+    })?;
+    Ok(frames)
+}

@@ -1,0 +1,189 @@
+//! Carries the tests of public ports between servers and sites, in probes. A server's agent visits its ports from outside,
+//! which no site can do.
+//!
+//! ```text
+//!   site ── "test now", when an operator asks for the status ──▶ server
+//!        ◀── the result for each port, after each round of checks ──
+//! ```
+//!
+//! A request is also a check of the server's tunnel, because every release answers a probe.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use crate::map::{Map, Ports};
+
+/// Pause before an unanswered request is repeated.
+const REPEAT_AFTER: Duration = Duration::from_secs(2);
+/// The same for a silent server, which may be off for weeks.
+const SILENT_REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// Unanswered requests after which a server counts as silent.
+const SILENT_AFTER: u32 = 3;
+
+/// The result of a server's visit to the first port of its group, at one site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PortTest {
+    /// The IP protocol number.
+    pub protocol: u8,
+    pub port: u16,
+    pub is_answered: bool,
+}
+
+/// What the agent has the relay send. Each count rises when there is something new.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TestOrders {
+    /// At a site: how often its servers were to test.
+    pub requests: u64,
+    /// At a server: its rounds with results, and the last results, each with the inner address of its site.
+    pub rounds: u64,
+    pub results: Vec<(Ipv4Addr, PortTest)>,
+}
+
+/// What the relay has received.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TestNews {
+    /// At a server: how often sites have requested tests.
+    pub requests: u64,
+    /// At a site: the last results, and the servers that leave its requests unanswered.
+    pub results: Vec<TestedPort>,
+    pub silent_servers: Vec<Ipv4Addr>,
+}
+
+/// A server's last test of one port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TestedPort {
+    pub server: Ipv4Addr,
+    pub protocol: u8,
+    pub port: u16,
+    /// Consecutive tests without an answer.
+    pub misses: u32,
+    pub age: Duration,
+}
+
+/// The content of a probe about tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TestMessage {
+    Request,
+    Result(PortTest),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Subject {
+    server: Ipv4Addr,
+    protocol: u8,
+    port: u16,
+}
+
+#[derive(Debug, Default)]
+struct LastTest {
+    misses: u32,
+    at: Duration,
+}
+
+#[derive(Debug, Default)]
+struct OpenRequest {
+    sent: u32,
+    next: Duration,
+}
+
+impl OpenRequest {
+    fn is_silent(&self) -> bool {
+        // The last one may still be under way.
+        self.sent > SILENT_AFTER
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PortTests {
+    orders: TestOrders,
+    unsent_results: Vec<(Ipv4Addr, PortTest)>,
+    received_requests: u64,
+    open_requests: BTreeMap<Ipv4Addr, OpenRequest>,
+    /// Bounded by the grants in the map.
+    results: BTreeMap<Subject, LastTest>,
+}
+
+/// The groups of a machine that this site offers at its public address.
+fn public_groups(map: &Map, machine: Ipv4Addr) -> impl Iterator<Item = &Ports> {
+    let granted = map.peers.get(&machine).into_iter().flat_map(|peer| &peer.groups);
+    granted.filter(|group| map.public_groups.contains(group))
+}
+
+fn is_granted(map: &Map, Subject { server, protocol, port }: Subject) -> bool {
+    public_groups(map, server).any(|group| group.protocol == protocol && group.first.port() == port)
+}
+
+impl PortTests {
+    pub fn set_map(&mut self, map: &Map) {
+        self.results.retain(|subject, _| is_granted(map, *subject));
+        self.open_requests.retain(|server, _| public_groups(map, *server).next().is_some());
+    }
+
+    pub fn follow(&mut self, map: &Map, orders: TestOrders) {
+        if orders.requests != self.orders.requests && map.has_one_address() {
+            for &machine in map.peers.keys() {
+                if machine != map.own && public_groups(map, machine).next().is_some() {
+                    self.open_requests.entry(machine).or_default().next = Duration::ZERO;
+                }
+            }
+        }
+        if orders.rounds != self.orders.rounds {
+            self.unsent_results.clone_from(&orders.results);
+        }
+        self.orders = orders;
+    }
+
+    pub fn on_answer(&mut self, from: Ipv4Addr) {
+        self.open_requests.remove(&from);
+    }
+
+    pub fn on_message(&mut self, now: Duration, map: &Map, from: Ipv4Addr, message: TestMessage) {
+        match message {
+            TestMessage::Request if map.is_site(from) => self.received_requests += 1,
+            TestMessage::Request => {}
+            TestMessage::Result(PortTest { protocol, port, is_answered }) => {
+                let subject = Subject { server: from, protocol, port };
+                if !is_granted(map, subject) {
+                    return;
+                }
+                let last = self.results.entry(subject).or_default();
+                last.misses = if is_answered { 0 } else { last.misses.saturating_add(1) };
+                last.at = now;
+            }
+        }
+    }
+
+    /// The messages to send now, each with its receiver. The relay's upkeep calls this often enough.
+    pub fn take_due(&mut self, now: Duration) -> Vec<(Ipv4Addr, TestMessage)> {
+        let mut due = Vec::new();
+        for (site, test) in self.unsent_results.drain(..) {
+            due.push((site, TestMessage::Result(test)));
+        }
+        for (&server, request) in &mut self.open_requests {
+            if now >= request.next {
+                request.sent = request.sent.saturating_add(1);
+                request.next = now + if request.is_silent() { SILENT_REPEAT_AFTER } else { REPEAT_AFTER };
+                due.push((server, TestMessage::Request));
+            }
+        }
+        due
+    }
+
+    pub fn news(&self, now: Duration) -> TestNews {
+        let mut news = TestNews { requests: self.received_requests, ..TestNews::default() };
+        for (&server, request) in &self.open_requests {
+            if request.is_silent() {
+                news.silent_servers.push(server);
+            }
+        }
+        for (&Subject { server, protocol, port }, last) in &self.results {
+            // Its last success would hide the misses of other servers.
+            if !news.silent_servers.contains(&server) {
+                let age = now.saturating_sub(last.at);
+                news.results.push(TestedPort { server, protocol, port, misses: last.misses, age });
+            }
+        }
+        news
+    }
+}

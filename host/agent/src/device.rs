@@ -1,0 +1,105 @@
+//! The device with this machine's inner address, and the routes to it.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use dmux_host_base::agent_devices::DEVICE;
+use dmux_kernel::netlink::Netlink;
+use dmux_netdev::kernel;
+use dmux_netdev::source_rule::{self, AGENT_TABLE, Rules, destination_rule, marked_rule, rule};
+use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
+use dmux_wire::Ipv4Prefix;
+use dmux_wire::internal::{AnyPrefix, INNER_PREFIX};
+use dmux_wire::ipv4::TCP;
+use netlink_packet_route::route::RouteHeader;
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use super::map::{Map, Ports};
+use super::packet::{IPV4_IN_IPV4, Packet, SPARE_ADDRESS};
+
+/// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
+pub(super) const MTU: u16 = 9000;
+const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+
+pub(super) struct InnerDevice {
+    pub device: Device,
+    index: u32,
+    netlink: Netlink,
+    rules: Rules,
+    /// The destinations that have a route in the main table.
+    routed: Vec<Ipv4Prefix>,
+    /// This machine's TCP groups whose address the kernel has, which `dmux member --direct` gives it.
+    direct_groups: Vec<Ports>,
+    /// At a member: the source address of this machine's packets to the sites.
+    pub uplink: Option<Ipv4Addr>,
+}
+
+impl InnerDevice {
+    pub fn create(own: Ipv4Addr) -> io::Result<Self> {
+        let mut device = Device::create(&DeviceConfig { name: DEVICE.into(), mtu: MTU, offload: true })?;
+        let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
+        device.up(Settings { sysctls, address: Some((own.into(), INNER_PREFIX.length())), routes: Vec::new() })?;
+        let index = dmux_kernel::link::index_of(DEVICE).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+        let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
+        Ok(Self {
+            device,
+            index,
+            netlink,
+            rules: Rules::open(AddressFamily::Inet)?,
+            routed: Vec::new(),
+            direct_groups: Vec::new(),
+            uplink: None,
+        })
+    }
+
+    /// Adds the routes and rules that are missing, also after a network manager has removed them. Removes the
+    /// routes of an earlier map.
+    pub fn restore(&mut self, map: &Map) -> io::Result<()> {
+        let own = map.peers.get(&map.own).cloned().unwrap_or_default();
+        self.direct_groups = own.groups.clone();
+        self.direct_groups.retain(|group| group.protocol == TCP && kernel::has(*group.first.ip()));
+        self.uplink =
+            if own.groups.is_empty() { None } else { map.sites.iter().find_map(|site| kernel::source_to(site.outer?)) };
+
+        if map.has_one_address() {
+            // After a failure, the relay's test finds that the kernel does not forward.
+            let _ = Sysctl::IPV4_FORWARDING.set(DEVICE);
+            let _ = Sysctl::ACCEPT_LOCAL.set(DEVICE);
+        }
+
+        let routed = map.routed_prefixes();
+        for stale in self.routed.iter().filter(|prefix| !routed.contains(prefix)) {
+            source_rule::remove_route(&self.netlink, AnyPrefix::V4(*stale), self.index, MAIN_TABLE);
+        }
+        self.routed = routed;
+        let mut routes = vec![self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), AGENT_TABLE)];
+        routes.extend(self.routed.iter().map(|prefix| self.route(*prefix, MAIN_TABLE)));
+
+        // Packets from this machine's addresses in the network always enter the device, whatever their destination.
+        let sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]);
+        let mut rules: Vec<_> = sources.map(|source| rule(source.into(), AGENT_TABLE)).collect();
+        if !own.groups.is_empty() {
+            rules.push(marked_rule(AddressFamily::Inet, AGENT_TABLE));
+        }
+        // So do packets to the network, also if a VPN or the LAN's DHCP server has a route of its own for them.
+        let destinations = self.routed.iter().copied().chain([Ipv4Prefix::host(SPARE_ADDRESS)]);
+        rules.extend(destinations.map(|to| destination_rule(AnyPrefix::V4(to), AGENT_TABLE)));
+
+        self.rules.set(rules)?;
+        source_rule::add_routes(&self.netlink, routes)
+    }
+
+    /// Whether the kernel can take the visitor's segment out of this tunnel at once. That saves the way through
+    /// `dmux member`, which unwraps all other tunnels.
+    pub fn takes_unwrapped(&self, tunnel: &Packet<'_>) -> bool {
+        if tunnel.flow.protocol != IPV4_IN_IPV4 || tunnel.is_fragment {
+            return false;
+        }
+        let Some(inner) = tunnel.tunnelled() else { return false };
+        inner.is_ipv4_segment() && self.direct_groups.iter().any(|group| group.contains(inner.flow.destination))
+    }
+
+    fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {
+        source_rule::route(AnyPrefix::V4(to), self.index, table)
+    }
+}

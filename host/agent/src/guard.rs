@@ -1,0 +1,77 @@
+//! Lets only the agent's device speak as a gateway, a service or a machine.
+//!
+//! The daemons behind an agent believe source addresses, because the tunnels have verified them. But Linux takes a packet
+//! for any of its addresses from any interface, unless `rp_filter` is strict. So an nftables table drops what a neighbour
+//! on the LAN, a container or a local user sends in the network's name. It ends with the agent, as the daemons do.
+
+use std::io;
+
+use dmux_host_base::agent_devices::{DEVICE, GROUP_DEVICES};
+use dmux_nftables::{Expression, Hook, Match, OwnedRule, Rule};
+use dmux_wire::Ipv4Prefix;
+use dmux_wire::internal::INNER_PREFIX;
+use dmux_wire::ipv4::UDP;
+
+use super::map::Map;
+use super::packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
+
+const TABLE: &str = "dmux-guard";
+
+/// What the rules are made from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Protected {
+    own: Ipv4Prefix,
+    /// The addresses of gateways, services and machines.
+    sources: Vec<Ipv4Prefix>,
+    router_ports: Vec<u16>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Guard(Option<(Protected, OwnedRule)>);
+
+impl Guard {
+    /// Brings the rules up to date. After a failure, the former ones stay.
+    pub fn follow(&mut self, map: &Map, router_ports: &[u16]) -> io::Result<()> {
+        // The routed prefixes add the addresses of gateways that were configured by hand.
+        let mut sources = vec![INNER_PREFIX, map.prefix];
+        let others = map.routed_prefixes().into_iter().filter(|routed| *routed != map.prefix);
+        sources.extend(others.filter(|routed| !INNER_PREFIX.contains(routed.address())));
+        let wanted = Protected { own: Ipv4Prefix::host(map.own), sources, router_ports: router_ports.to_vec() };
+
+        if self.0.as_ref().is_none_or(|(present, _)| *present != wanted) {
+            // The new table exists before the former one ends.
+            let table = OwnedRule::chain(TABLE, Hook::Ipv4Prerouting, &wanted.rules())?;
+            self.0 = Some((wanted, table));
+        }
+        Ok(())
+    }
+}
+
+impl Protected {
+    fn rules(&self) -> Vec<Rule> {
+        let accept = |matches: &[Match<'_>]| Rule::matching(matches, Expression::Accept);
+        let drop = |matches: &[Match<'_>]| Rule::matching(matches, Expression::Drop);
+        let to_own = Match::Destination(self.own);
+
+        // The devices of groups carry what the member daemons have taken out of the gateways' tunnels.
+        let mut rules = vec![accept(&[Match::FromDevice(DEVICE)]), accept(&[Match::FromDevices(GROUP_DEVICES)])];
+
+        for protocol in [IPV4_IN_IPV4, IPV6_IN_IPV4] {
+            rules.push(drop(&[to_own, Match::Protocol(protocol)]));
+        }
+        for &port in &self.router_ports {
+            // A router believes the client's address in a packet to this port.
+            rules.push(drop(&[to_own, Match::Protocol(UDP), Match::DestinationPort(port)]));
+            // A container's NAT would give its packet the router's address and port.
+            rules.push(drop(&[Match::Destination(INNER_PREFIX), Match::Protocol(UDP), Match::SourcePort(port)]));
+        }
+
+        // A local user cannot choose a source that the machine does not have.
+        rules.push(accept(&[Match::FromDevice("lo")]));
+        // The routes decide, because a machine that is no client may reach the anycast prefix by its own uplink.
+        for &source in &self.sources {
+            rules.push(drop(&[Match::Source(source), Match::FailsReversePath]));
+        }
+        rules
+    }
+}

@@ -1,0 +1,475 @@
+//! The loop that passes packets between the kernel, the tunnels, the switch and the public ports. `core` decides; this
+//! file only reads and writes.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use dmux_host_base::udp::Path;
+use dmux_wire::internal::AGENT_PORT;
+use dmux_wire::ipv4::IPV4_LEN;
+use dmux_wire::{Arp, Ipv4, Ipv4Prefix};
+use ed25519_dalek::SigningKey;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::batch::{BATCH, Batch};
+use super::cable::{AGENT_MAC, CABLE, Cable};
+use super::core::{Action, Core, Hop, Probe, Verdict};
+use super::device::InnerDevice;
+use super::drops::DropReason;
+use super::guard::Guard;
+use super::kept_listeners::KeptListeners;
+use super::kernel_forwarding::KernelForwarding;
+use super::large_segments;
+use super::map::{Directions, Map};
+use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
+use super::port_translation::PortTranslation;
+use super::public_ports::PublicPorts;
+use super::sockets::BUFFER;
+use super::status::RelayStatus;
+use super::tunnels::{Received, Tunnels};
+
+/// Datagrams that are read from the tunnels before the other sources get their turn: a few full batches of one stream.
+const MAX_DATAGRAMS: usize = 4 * BATCH;
+
+/// Passes a machine's packets until the sender of the maps is dropped. `flow_addresses` are those of a site's gateway.
+pub async fn run_relay(
+    key: &SigningKey,
+    flow_addresses: Option<Ipv4Prefix>,
+    kept: KeptListeners,
+    maps: watch::Receiver<Directions>,
+    report: impl FnMut(RelayStatus),
+) -> io::Result<()> {
+    let first = maps.borrow().clone();
+    let mut relay = Relay::open_with(key, first, kept)?;
+    relay.core.flow_addresses = flow_addresses;
+    relay.serve(maps, report).await
+}
+
+/// The devices and sockets of an agent.
+pub struct Relay {
+    core: Core,
+    kernel: InnerDevice,
+    guard: Guard,
+    translation: PortTranslation,
+    tunnels: Tunnels,
+    /// Only at a site.
+    cable: Option<Cable>,
+    /// Only at a site with one address: the ports of each address family.
+    public: Vec<PublicPorts>,
+    kept: KeptListeners,
+    forwarding: KernelForwarding,
+    is_only_port: bool,
+    /// The parts of one large segment.
+    parts: Batch,
+    scratch: Vec<u8>,
+    started: Instant,
+}
+
+impl Relay {
+    /// Creates the devices. Requires CAP_NET_ADMIN and CAP_NET_RAW, and a tokio runtime.
+    pub fn open(key: &SigningKey, map: Map) -> io::Result<Self> {
+        Self::open_with(key, map.into(), KeptListeners::default())
+    }
+
+    fn open_with(key: &SigningKey, directions: Directions, kept: KeptListeners) -> io::Result<Self> {
+        let mut relay = Self {
+            kernel: InnerDevice::create(directions.map.own)?,
+            guard: Guard::default(),
+            translation: PortTranslation::default(),
+            tunnels: Tunnels::open(key)?,
+            core: Core::new(directions.map.clone()),
+            cable: None,
+            public: Vec::new(),
+            kept,
+            forwarding: KernelForwarding::default(),
+            is_only_port: false,
+            parts: Batch::default(),
+            scratch: Vec::new(),
+            started: Instant::now(),
+        };
+        relay.core.instance = rand::random();
+        relay.follow(directions)?;
+        Ok(relay)
+    }
+
+    fn follow(&mut self, Directions { map, over_ipv6, own_ports, is_only_port, tests }: Directions) -> io::Result<()> {
+        self.is_only_port = is_only_port;
+        self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
+        self.core.set_map(map);
+        self.core.order_tests(tests);
+        self.core.over_ipv6 = over_ipv6;
+        self.core.own_ports = own_ports;
+        // The next upkeep tries again, and reports the failure.
+        let _ = self.keep_guard();
+
+        let map = self.core.map();
+        self.tunnels.set_map(map);
+        if map.is_site(map.own) && self.cable.is_none() {
+            self.tunnels.bind(AGENT_PORT)?;
+            self.cable = Some(Cable::create()?);
+        }
+
+        let addresses = public_addresses(map);
+        self.public.retain(|ports| addresses.contains(&ports.local));
+        for local in addresses {
+            if self.public.iter().all(|ports| ports.local != local) {
+                self.public.push(PublicPorts::open(local)?);
+            }
+        }
+        for ports in &mut self.public {
+            ports.set_map(map, &mut self.kept)?;
+        }
+        self.kept.keep_only(&self.public.iter().flat_map(PublicPorts::listeners).collect());
+
+        self.kernel.restore(map)
+    }
+
+    fn keep_guard(&mut self) -> io::Result<()> {
+        let router_ports = self.core.own_ports.as_ref().map_or(&[][..], |ports| &ports.routers);
+        self.guard.follow(self.core.map(), router_ports)
+    }
+
+    pub(super) async fn serve(
+        mut self,
+        mut maps: watch::Receiver<impl Clone + Into<Directions>>,
+        mut report: impl FnMut(RelayStatus),
+    ) -> io::Result<()> {
+        let mut received = vec![0; BUFFER];
+        let mut datagram = vec![0; BUFFER];
+        let mut decrypted = vec![0; BUFFER];
+        let mut batch = Batch::default();
+        let mut from_public = Batch::default();
+        let mut timer = pin!(sleep_until(self.started));
+        loop {
+            let now = self.started.elapsed();
+            for action in self.core.tick(now) {
+                self.perform(now, action, &mut report);
+            }
+
+            self.tunnels.flush().await;
+            self.kernel.device.flush();
+            if let Some(cable) = &mut self.cable {
+                cable.flush();
+            }
+
+            let due = self.started + self.core.deadline();
+            if due != timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(due);
+            }
+
+            // Another port of the switch could not carry large segments.
+            from_public.keeps_large_segments = self.is_only_port;
+
+            // Sockets that are always ready would keep the runtime from looking at the others.
+            tokio::task::coop::consume_budget().await;
+            tokio::select! {
+                () = poll_fn(|cx| poll_public(cx, &mut self.public, &self.core, &mut received, &mut from_public)) => {
+                    self.pass_batch(Hop::Public, &mut from_public);
+                }
+                result = self.kernel.device.receive(|packet| batch.push(packet)) => {
+                    result?;
+                    self.read_rest_of_kernel(&mut batch)?;
+                    self.pass_batch(Hop::Kernel, &mut batch);
+                }
+                first = self.tunnels.socket.receive_from(&mut datagram) => {
+                    let (from, range) = first?;
+                    self.read_tunnels(from, range.end, &mut datagram, &mut decrypted);
+                }
+                _ = readable(self.cable.as_ref()) => self.read_cable(&mut batch)?,
+                () = &mut timer => {}
+                changed = maps.changed() => {
+                    let Ok(()) = changed else { return Ok(()) };
+                    let directions = maps.borrow().clone().into();
+                    self.follow(directions)?;
+                }
+            }
+        }
+    }
+
+    /// Adds the packets that wait in the device, so that they share the system calls of their next hop.
+    fn read_rest_of_kernel(&mut self, batch: &mut Batch) -> io::Result<()> {
+        while !batch.is_full() {
+            let receive = pin!(self.kernel.device.receive(|packet| batch.push(packet)));
+            match receive.poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(result) => result?,
+                Poll::Pending => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes on the datagram of this length in the buffer, and those that the socket has received with it.
+    fn read_tunnels(&mut self, mut from: Path, mut length: usize, buffer: &mut [u8], decrypted: &mut [u8]) {
+        let now = self.started.elapsed();
+        for count in 1.. {
+            match self.tunnels.receive(now, from, &buffer[..length], decrypted) {
+                Ok(Received::Packet { machine, packet }) => self.pass(now, Hop::Tunnel(machine), packet),
+                Ok(Received::Nothing) => {}
+                Err(reason) => self.core.on_drop(now, Hop::Public, reason),
+            }
+
+            if count == MAX_DATAGRAMS {
+                break;
+            }
+            let Some((next_from, range)) = self.tunnels.socket.next_from(buffer) else { break };
+            from = next_from;
+            length = range.end;
+        }
+    }
+
+    fn read_cable(&mut self, batch: &mut Batch) -> io::Result<()> {
+        let Some(cable) = &mut self.cable else { return Ok(()) };
+        let frames = cable.receive(batch)?;
+        if frames > 0 {
+            self.core.on_switch_frame(self.started.elapsed());
+        }
+        self.pass_batch(Hop::Switch, batch);
+        Ok(())
+    }
+
+    fn pass_batch(&mut self, from: Hop, batch: &mut Batch) {
+        let now = self.started.elapsed();
+        batch.drain(|packet| self.pass(now, from, packet));
+        for reason in batch.dropped.drain(..) {
+            self.core.on_drop(now, from, reason);
+        }
+    }
+
+    /// Forwards a packet, or counts its drop.
+    fn pass(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) {
+        if let Err(reason) = self.forward(now, from, bytes) {
+            tracing::debug!(?from, ?reason, flow = ?Packet::parse(bytes).map(|packet| packet.flow), "a packet is dropped");
+            self.core.on_drop(now, from, reason);
+        }
+    }
+
+    fn forward(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
+        if from == Hop::Kernel {
+            self.translation.translate_outbound(bytes);
+        }
+        let mut packet = Packet::parse(bytes)?;
+        if from == Hop::Kernel && packet.flow.destination.ip() == SPARE_ADDRESS {
+            if self.forwarding.takes(now, &packet) {
+                return Ok(());
+            }
+            // It answers a visit from this machine itself: see `unwrap_for_kernel`.
+            let uplink = self.kernel.uplink.ok_or(DropReason::NoRoute)?;
+            if !packet.is_ipv4_segment() {
+                return Err(DropReason::NoRoute);
+            }
+            rewrite_segment(bytes, &mut self.scratch, |header| header.dst = uplink)?;
+            packet = Packet::parse(bytes)?;
+        }
+
+        let to = match self.core.on_packet(now, from, &packet)? {
+            Verdict::Forward(to) => to,
+            Verdict::Probe { machine, instance, answer } => return self.on_probe(now, machine, instance, answer),
+        };
+
+        if packet.has_syn() {
+            let mtu = self.core.mtu(from).into_iter().chain(self.core.mtu(to)).min();
+            clamp_mss(bytes, mtu);
+            packet = Packet::parse(bytes)?;
+        }
+
+        let may_be_large = self.is_only_port && matches!(from, Hop::Public | Hop::Switch);
+        if may_be_large && matches!(to, Hop::Tunnel(_) | Hop::Kernel) && large_segments::is_large(&packet) {
+            return self.deliver_in_parts(now, from, to, bytes);
+        }
+        self.deliver(now, from, to, bytes)
+    }
+
+    fn deliver_in_parts(&mut self, now: Duration, from: Hop, to: Hop, large: &[u8]) -> Result<(), DropReason> {
+        let mut parts = std::mem::take(&mut self.parts);
+        let mut result = large_segments::cut(large, &mut parts);
+        parts.drain(|part| result = result.and_then(|()| self.deliver(now, from, to, part)));
+        self.parts = parts;
+        result
+    }
+
+    /// Sends a packet that may pass.
+    fn deliver(&mut self, now: Duration, from: Hop, to: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
+        match to {
+            Hop::Kernel => {
+                let is_unwrapped = self.kernel.takes_unwrapped(&Packet::parse(bytes)?);
+                self.translation.translate_inbound(bytes);
+                if is_unwrapped {
+                    self.unwrap_for_kernel(bytes)?;
+                } else {
+                    self.kernel.device.send(bytes);
+                }
+            }
+            Hop::Switch => {
+                let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
+                cable.send_packet(self.core.map().switch_mac, bytes);
+            }
+            Hop::Public => {
+                let packet = Packet::parse(bytes)?;
+                let is_ipv4 = packet.flow.destination.is_ipv4();
+                let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
+                let ports = ports.ok_or(DropReason::NoPublicPort)?;
+                match ports.local {
+                    IpAddr::V4(local) if packet.is_ipv4_segment() && self.forwarding.has_passed(now) => {
+                        ports.port_of(&packet)?;
+                        self.forward_to_visitor(local, bytes)?;
+                    }
+                    _ => ports.send(&packet)?,
+                }
+            }
+            Hop::Tunnel(machine) => {
+                if let Err(reason) = self.tunnels.send(machine, bytes, self.core.mtu(to)) {
+                    let site = self.core.detour(now, from).ok_or(reason)?;
+                    self.tunnels.send(site, bytes, self.core.mtu(Hop::Tunnel(site)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the kernel the visitor's segment in a switch's tunnel.
+    fn unwrap_for_kernel(&mut self, tunnel: &mut [u8]) -> Result<(), DropReason> {
+        let segment = &mut tunnel[IPV4_LEN..];
+        // A server without a NAT sees its own address when it visits its group, and its kernel would drop that packet.
+        if Some(Ipv4::parse(segment)?.header.src) == self.kernel.uplink {
+            rewrite_segment(segment, &mut self.scratch, |header| header.src = SPARE_ADDRESS)?;
+        }
+        self.kernel.device.send(segment);
+        Ok(())
+    }
+
+    /// Has the kernel forward a segment from the machine's address. The device coalesces it with its neighbours.
+    fn forward_to_visitor(&mut self, local: Ipv4Addr, segment: &mut [u8]) -> Result<(), DropReason> {
+        rewrite_segment(segment, &mut self.scratch, |header| {
+            // Hops may fragment it, because their errors would not reach the server.
+            let new = Ipv4::new(local, header.dst, header.protocol);
+            *header = Ipv4 { identification: header.identification, dont_fragment: false, ..new };
+        })?;
+        self.kernel.device.send(segment);
+        Ok(())
+    }
+
+    fn on_probe(
+        &mut self,
+        now: Duration,
+        machine: Ipv4Addr,
+        instance: Option<u64>,
+        answer: Option<Probe>,
+    ) -> Result<(), DropReason> {
+        if let Some(instance) = instance {
+            self.tunnels.on_instance(now, machine, instance);
+        }
+        match answer {
+            Some(answer) => self.send_probe(machine, answer),
+            None => Ok(()),
+        }
+    }
+
+    fn send_probe(&mut self, machine: Ipv4Addr, probe: Probe) -> Result<(), DropReason> {
+        let packet = probe.packet(self.core.map().own, machine)?;
+        match probe.echo_length {
+            Some(_) => self.tunnels.send_unfragmented(machine, &packet),
+            None => self.tunnels.send(machine, &packet, None),
+        }
+    }
+
+    fn perform(&mut self, now: Duration, action: Action, report: &mut impl FnMut(RelayStatus)) {
+        match action {
+            // A probe without a session stays unanswered, which is its result.
+            Action::Probe { machine, probe } => _ = self.send_probe(machine, probe),
+            Action::Dial { machine, outer } => self.tunnels.dial(now, machine, outer),
+            Action::Keepalive(mut packet) => self.pass(now, Hop::Kernel, &mut packet),
+            Action::AskSwitch(gateway) => {
+                if let Some(cable) = &mut self.cable {
+                    cable.send_frame(&Arp::request(AGENT_MAC, self.core.map().own, gateway).frame());
+                }
+            }
+            Action::ChangePort => {
+                if let Err(error) = self.tunnels.bind(0) {
+                    tracing::debug!(%error, "the tunnels keep their port");
+                }
+            }
+            Action::Upkeep => {
+                self.tunnels.tick(now);
+                self.test_forwarding(now);
+                let problems = self.repair(now);
+                let tunnels = self.tunnels.status(now, |machine| self.core.mtu(Hop::Tunnel(machine)));
+                let guard_error = self.keep_guard().err().map(|error| error.to_string());
+                let ipv6_ports = self.public.iter().find_map(PublicPorts::ipv6_ports);
+                report(RelayStatus { problems, guard_error, ipv6_ports, tunnels, ..self.core.status(now) });
+            }
+        }
+    }
+
+    fn test_forwarding(&mut self, now: Duration) {
+        let map = self.core.map();
+        if map.has_one_address()
+            && let Some(local) = map.local
+            && self.forwarding.is_due(now)
+            && let Ok(packet) = KernelForwarding::packet(local)
+        {
+            self.kernel.device.send(&packet);
+        }
+    }
+
+    /// Restores what other programs have changed. Returns the problems that remain.
+    fn repair(&mut self, now: Duration) -> Vec<String> {
+        let mut problems: Vec<_> = self.public.iter().flat_map(PublicPorts::problems).collect();
+        if let Err(error) = self.kernel.restore(self.core.map()) {
+            problems.push(format!("the routes to the agent's device cannot be set: {error}"));
+        }
+        if let Some(Err(error)) = self.cable.as_mut().map(Cable::restore) {
+            problems.push(format!("the interface {CABLE} cannot be created again: {error}"));
+        }
+        if self.core.misses_switch(now) {
+            problems.push(format!("its switch does not answer the agent; it needs the port await:{CABLE}"));
+        }
+        problems
+    }
+}
+
+/// The addresses of this machine at which it takes visitors.
+fn public_addresses(map: &Map) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    if map.has_one_address() {
+        addresses.extend(map.local.map(IpAddr::V4));
+        addresses.extend(map.ipv6.map(|(local, _)| IpAddr::V6(local)));
+    }
+    addresses
+}
+
+/// Reads the public ports of both families. Ready if any socket was.
+fn poll_public(
+    cx: &mut Context<'_>,
+    public: &mut [PublicPorts],
+    core: &Core,
+    room: &mut [u8],
+    batch: &mut Batch,
+) -> Poll<()> {
+    let mut result = Poll::Pending;
+    for ports in public {
+        for _ in 0..BATCH {
+            let tcp = ports.poll_tcp(cx, room, batch);
+            let udp = ports.poll_udp(cx, core.takes_clients(), room, batch);
+            if tcp.is_pending() && udp.is_pending() {
+                break;
+            }
+            result = Poll::Ready(());
+            if batch.is_full() {
+                break;
+            }
+        }
+    }
+    result
+}
+
+async fn readable(cable: Option<&Cable>) -> io::Result<()> {
+    match cable {
+        Some(cable) => cable.readable().await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,351 @@
+//! Path MTU discovery between the client and its router, in both directions.
+//!
+//! ICMP errors are not reliable: they often reach the gateway, or are not sent. So the client probes with packets of
+//! zeros of several lengths, and the router echoes them: the longest one that returns fits (as for transports in RFC
+//! 8899). Then the client reports the path MTU to the router, which answers the senders of longer packets.
+//!
+//! ```text
+//!  start, or another path ─▶ probes of all lengths ─▶ now and then a probe of the known length ─┐
+//!                                     ▲                                                         │
+//!                                     └───────────────── it is lost ────────────────────────────┘
+//! ```
+
+use std::net::Ipv6Addr;
+use std::time::Duration;
+
+use dmux_mechanisms::Backoff;
+use dmux_wire::internal::MIN_MTU;
+use dmux_wire::internal::packet_too_big::{self, ROUTER};
+
+/// Length of the shortest MTU probe. Packets of zeros that are shorter are keepalives.
+pub const MIN_PROBE: u16 = 1200;
+/// Probed lengths besides the device's MTU: PPPoE, two lengths that tunnels leave, the minimum of IPv6, and two for
+/// paths below it. The first of these fits links of 1280 bytes.
+const LENGTHS: [u16; 6] = [1448, 1420, 1380, MIN_MTU, 1244, MIN_PROBE];
+/// Timeouts of the successive probes in a round, besides their round-trip time.
+const PROBE_TIMEOUTS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(500), Duration::from_secs(1)];
+/// Interval of rounds, because the path may change where the client cannot see it, for example behind a NAT. It is
+/// long, because a round costs 3 kB of a line that may be metered.
+const ROUND_INTERVAL: Duration = Duration::from_mins(5);
+/// The same after a packet of the programs. Its answer may be long, and lost without a trace.
+const ACTIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The same after a packet that a narrower path would drop: its stream stalls until the next round.
+const STREAM_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval before the next round if no probe has returned, because the network may have just started.
+const RETRY_INTERVAL: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
+
+/// State of the discovery. Pure.
+#[derive(Debug)]
+pub struct PathMtuDiscovery {
+    /// The device's MTU.
+    mtu: u16,
+    /// The shorter lengths that are probed.
+    steps: &'static [u16],
+    /// The kernel's path MTU to the gateway, if it reported a lower one.
+    kernel_mtu: Option<u16>,
+    due: Duration,
+    /// Whether a round has begun.
+    is_probing: bool,
+    tries: usize,
+    /// Interval after this round, by the packets during it.
+    interval: Option<Duration>,
+    round_trip: Duration,
+    /// The longest probe that has returned in this round.
+    passed: u16,
+    /// The same in the last round on this path. If it returns again, the round ends.
+    known: Option<u16>,
+    /// Interval before the next round if no probe returns in this one.
+    retry_interval: Duration,
+    /// Whether the router has a report of a smaller path MTU than the device's.
+    is_reported: bool,
+}
+
+impl PathMtuDiscovery {
+    pub fn new(mtu: u16) -> Self {
+        Self::with_steps(mtu, &LENGTHS)
+    }
+
+    /// For a tunnel with other headers than the client's.
+    pub fn with_steps(mtu: u16, steps: &'static [u16]) -> Self {
+        Self {
+            mtu,
+            steps,
+            kernel_mtu: None,
+            due: Duration::ZERO,
+            is_probing: false,
+            tries: 0,
+            interval: None,
+            round_trip: Duration::ZERO,
+            passed: 0,
+            known: None,
+            retry_interval: RETRY_INTERVAL.min,
+            is_reported: false,
+        }
+    }
+
+    /// Time of the next call of [`lengths`](Self::lengths).
+    pub fn due(&self) -> Duration {
+        self.due
+    }
+
+    /// Starts again, because the path has changed.
+    pub fn restart(&mut self, now: Duration) {
+        *self = Self { due: now, is_reported: self.is_reported, ..Self::with_steps(self.mtu, self.steps) };
+    }
+
+    /// Starts the next round now.
+    pub fn probe_now(&mut self, now: Duration) {
+        if !self.is_probing {
+            self.due = self.due.min(now);
+        }
+    }
+
+    /// Whether the next probes repeat those of a round.
+    pub fn is_probing(&self) -> bool {
+        self.is_probing
+    }
+
+    /// Sets the round-trip time, for which probes wait in addition.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Handles a packet of the programs, in either direction: the next round is due sooner.
+    pub fn carried(&mut self, now: Duration, length: usize) {
+        let interval = if length > MIN_PROBE.into() { STREAM_INTERVAL } else { ACTIVE_INTERVAL };
+        if self.is_probing {
+            self.interval = Some(self.interval.map_or(interval, |before| before.min(interval)));
+        } else {
+            self.due = self.due.min(now + interval);
+        }
+    }
+
+    /// Waits for the next round, which only confirms the result of this one.
+    fn end_round(&mut self, now: Duration) {
+        let Self { passed, known, interval, retry_interval, .. } = *self;
+        if passed > 0 {
+            self.restart(now + interval.unwrap_or(ROUND_INTERVAL));
+            self.known = Some(passed);
+        } else {
+            self.restart(now + retry_interval.min(interval.unwrap_or(RETRY_INTERVAL.max)));
+            (self.known, self.retry_interval) = (known, RETRY_INTERVAL.after(retry_interval));
+        }
+    }
+
+    fn longest(&self) -> u16 {
+        self.kernel_mtu.unwrap_or(self.mtu)
+    }
+
+    /// Lengths to probe now; empty if none is due or the round is over.
+    pub fn lengths(&mut self, now: Duration) -> Vec<u16> {
+        if now < self.due {
+            return Vec::new();
+        }
+        let longest = self.longest();
+        let known = self.known.map(|known| known.min(longest));
+        let is_confirmed = self.tries > 0 && known.is_some_and(|known| self.passed >= known);
+        let Some(wait) = PROBE_TIMEOUTS.get(self.tries).filter(|_| self.passed < longest && !is_confirmed) else {
+            self.end_round(now);
+            return Vec::new();
+        };
+        // Shorter probes than the known length only follow if it does not return.
+        let shortest = known.filter(|_| self.tries == 0).unwrap_or_default();
+        self.is_probing = true;
+        self.tries += 1;
+        self.due = now + *wait + self.round_trip;
+        let mut lengths: Vec<_> = [longest].into_iter().chain(known).chain(self.steps.iter().copied()).collect();
+        lengths.retain(|length| *length <= longest && *length >= shortest && *length > self.passed);
+        lengths.sort_unstable_by(|a, b| b.cmp(a));
+        lengths.dedup();
+        lengths
+    }
+
+    /// Handles an error of the kernel: packets longer than `longest` do not fit. Returns the length that is known to.
+    pub fn refused(&mut self, now: Duration, longest: usize) -> usize {
+        let longest = u16::try_from(longest).unwrap_or(u16::MAX).min(self.mtu);
+        if self.kernel_mtu != Some(longest) {
+            (self.kernel_mtu, self.tries, self.due) = (Some(longest), 0, now);
+            // A longer probe has returned on the previous path.
+            self.passed = Some(self.passed).filter(|passed| *passed <= longest).unwrap_or_default();
+        }
+        self.known.map_or(longest, |known| known.min(longest)).into()
+    }
+
+    /// Handles an echoed probe.
+    pub fn returned(&mut self, length: usize) {
+        let length = u16::try_from(length).ok().filter(|length| *length <= self.longest());
+        self.passed = self.passed.max(length.unwrap_or_default());
+    }
+
+    /// The path MTU, once it is known: the longest probe has returned, or the timeout has passed.
+    pub fn passes(&self, now: Duration) -> Option<u16> {
+        // A stream's congestion also loses probes, so a known path is narrower only after all repetitions.
+        let is_narrower = self.known.is_some_and(|known| self.passed < known.min(self.longest()));
+        let tries = if is_narrower { PROBE_TIMEOUTS.len() } else { 1 };
+        let had_time = self.tries >= tries && now >= self.due;
+        (self.passed > 0 && (self.passed == self.longest() || had_time)).then_some(self.passed)
+    }
+
+    /// A report for the router, if the path MTU is known and smaller than the device's, or was. `own`: the device's
+    /// link-local address, by which the router identifies the client. Must be called before [`lengths`](Self::lengths),
+    /// each time: the repetitions replace lost reports.
+    pub fn report(&mut self, now: Duration, own: Ipv6Addr) -> Option<Vec<u8>> {
+        let mtu = self.passes(now)?;
+        let is_smaller = mtu < self.mtu;
+        if !is_smaller && !self.is_reported {
+            return None;
+        }
+        let report = packet_too_big::message(own, ROUTER, mtu, &[])?;
+        self.is_reported = is_smaller;
+        Some(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs one round on a path with MTU `passes`. Returns the reported MTUs and the probed lengths.
+    fn round(path: &mut PathMtuDiscovery, now: &mut Duration, passes: u16, loses_first: bool) -> (Vec<u16>, Vec<u16>) {
+        let (mut takes, mut sent) = (Vec::new(), Vec::new());
+        for n in 0.. {
+            *now = (*now).max(path.due());
+            takes.extend(path.passes(*now));
+            let lengths = path.lengths(*now);
+            if lengths.is_empty() {
+                takes.dedup();
+                return (takes, sent);
+            }
+            for length in lengths {
+                sent.push(length);
+                if length <= passes && !(loses_first && n == 0) {
+                    path.returned(length.into());
+                    takes.extend(path.passes(*now));
+                }
+            }
+        }
+        unreachable!("a round ends")
+    }
+
+    #[test]
+    fn the_longest_echoed_probe_determines_the_mtu() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        let all = [1456, 1448, 1420, 1380, 1280, 1244, 1200];
+        assert_eq!(round(&mut path, &mut now, 1500, false), (vec![1456], all.to_vec()));
+        assert_eq!(path.due(), now + ROUND_INTERVAL);
+        assert_eq!(round(&mut path, &mut now, 1500, false), (vec![1456], vec![1456]), "one probe confirms it");
+        assert_eq!(round(&mut path, &mut now, 1500, true).0, [1456], "one lost probe changes nothing");
+        // The path changes where the client cannot see it.
+        let (takes, sent) = round(&mut path, &mut now, 1430, false);
+        assert_eq!((takes, &sent[..8]), (vec![1420], &[&[1456][..], &all].concat()[..]));
+        assert_eq!(round(&mut path, &mut now, 1430, false), (vec![1420], vec![1456, 1448, 1420]));
+        assert_eq!(round(&mut path, &mut now, 1500, false).0, [1456]);
+        assert_eq!(round(&mut path, &mut now, 0, false).0, [0_u16; 0], "nothing returns, so nothing is known");
+        assert_eq!(path.due(), now + RETRY_INTERVAL.min);
+        round(&mut path, &mut now, 0, false);
+        assert_eq!(path.due(), now + 2 * RETRY_INTERVAL.min);
+        path.returned(1457);
+        assert_eq!(path.passes(now), None, "it was never sent");
+    }
+
+    #[test]
+    fn a_path_that_narrows_during_a_stream_is_measured_within_five_seconds() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        round(&mut path, &mut now, 1456, false);
+        path.carried(now, 100);
+        assert_eq!(path.due(), now + ACTIVE_INTERVAL);
+        // The last packet of the stream arrives during a round.
+        now = path.due();
+        path.lengths(now);
+        path.returned(1456);
+        path.carried(now, 1456);
+        path.carried(now, 100);
+        let narrowed = now;
+        round(&mut path, &mut now, 1456, false);
+        assert_eq!(round(&mut path, &mut now, 1400, false).0, [1380]);
+        assert_eq!(now - narrowed, Duration::from_millis(4900));
+        assert_eq!(path.due(), now + ROUND_INTERVAL, "the host is idle again");
+    }
+
+    #[test]
+    fn two_lost_probes_do_not_narrow_a_known_path() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        round(&mut path, &mut now, 1456, false);
+        assert_eq!(path.lengths(path.due()), [1456]);
+        assert!(path.lengths(path.due()).contains(&1200));
+        path.returned(1200);
+        assert_eq!(round(&mut path, &mut now, 1456, false).0, [1456]);
+    }
+
+    #[test]
+    fn probes_on_a_slow_line_wait_for_their_round_trip() {
+        let mut path = PathMtuDiscovery::new(1456);
+        path.set_round_trip(Duration::from_millis(1200));
+        path.lengths(Duration::ZERO);
+        assert_eq!(path.due(), Duration::from_millis(1400));
+    }
+
+    #[test]
+    fn another_path_is_probed_at_once() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        round(&mut path, &mut now, 1456, false);
+        path.restart(now);
+        assert_eq!(path.lengths(now), [1456, 1448, 1420, 1380, 1280, 1244, 1200]);
+        path.returned(1420);
+        assert_eq!(path.passes(now), None, "a longer one may return yet");
+        now += PROBE_TIMEOUTS[0];
+        assert_eq!(path.passes(now), Some(1420));
+    }
+
+    #[test]
+    fn the_kernel_path_mtu_is_probed_first() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        path.lengths(now);
+        path.refused(now, 1364);
+        path.returned(1280);
+        assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364]));
+        // The kernel learns of a smaller one after a longer probe has returned.
+        path.restart(now);
+        path.lengths(now);
+        path.returned(1456);
+        path.refused(now, 1364);
+        assert_eq!(path.passes(now), None);
+        assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364, 1280, 1244, 1200]));
+        // The next round starts with the device's MTU, which the kernel refuses again.
+        now = path.due();
+        assert_eq!(path.lengths(now), [1456, 1448, 1420, 1380, 1364]);
+        path.refused(now, 1364);
+        assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364]));
+    }
+
+    #[test]
+    fn the_router_gets_reports_while_the_path_mtu_is_smaller_and_one_when_it_is_not() {
+        let own = Ipv6Addr::new(0xfe80, 0, 0, 0, 1, 2, 3, 4);
+        let mut path = PathMtuDiscovery::new(1456);
+        let mut reports = |now: Duration, passes: u16| {
+            path.restart(now);
+            let mut reported = Vec::new();
+            while path.due() < now + Duration::from_secs(2) {
+                let now = path.due();
+                let report = path.report(now, own);
+                reported.extend(report.map(|report| packet_too_big::parse_report(&report).expect("a report")));
+                for length in path.lengths(now) {
+                    if length <= passes {
+                        path.returned(length.into());
+                    }
+                }
+            }
+            reported
+        };
+        let start = Duration::from_secs(100);
+        assert!(reports(start, 1500).is_empty());
+        assert_eq!(reports(2 * start, 1424), [(own, 1420); 3]);
+        assert_eq!(reports(3 * start, 1500), [(own, 1456)]);
+        assert!(reports(4 * start, 1500).is_empty());
+    }
+}

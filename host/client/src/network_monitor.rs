@@ -1,0 +1,64 @@
+//! Changes of this host's links, addresses and routes: it has moved to another network, a cable is back, a VPN has started,
+//! or another program has removed what the client configured.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use dmux_kernel::link::Uplink;
+use dmux_kernel::netlink::Netlink;
+use dmux_netdev::rtnetlink::Notifications;
+use tokio::time::{Instant, sleep_until};
+
+const GROUPS: libc::c_int = libc::RTMGRP_LINK
+    | libc::RTMGRP_IPV4_IFADDR
+    | libc::RTMGRP_IPV4_ROUTE
+    | libc::RTMGRP_IPV6_IFADDR
+    | libc::RTMGRP_IPV6_ROUTE;
+/// Minimum interval of changes. It bounds the work beside a routing daemon, or a program that removes each repair.
+const MIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Any change of the kernel's configuration.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NetworkChange {
+    /// Whether packets to the service address leave in another way than before, or can leave again.
+    pub(super) has_new_uplink: bool,
+    /// Whether a route may have been removed.
+    pub(super) removes_routes: bool,
+}
+
+/// Watches the kernel's configuration.
+#[derive(Debug)]
+pub(super) struct NetworkMonitor {
+    notifications: Notifications,
+    queries: Netlink,
+    service: IpAddr,
+    /// `None` without a route.
+    uplink: Option<Uplink>,
+    /// Earliest time of the next change.
+    pause: Option<Instant>,
+}
+
+impl NetworkMonitor {
+    /// Must be called within a tokio runtime.
+    pub(super) fn open(service: IpAddr) -> io::Result<Self> {
+        let notifications = Notifications::subscribe(GROUPS)?;
+        let queries = Netlink::open(libc::NETLINK_ROUTE)?;
+        let uplink = Uplink::to(&queries, service);
+        Ok(Self { notifications, queries, service, uplink, pause: None })
+    }
+
+    /// Waits for a change. Cancel safe.
+    pub(super) async fn changed(&mut self) -> NetworkChange {
+        if let Some(end) = self.pause {
+            sleep_until(end).await;
+            self.pause = None;
+        }
+        let batch = self.notifications.next().await;
+        self.pause = Some(Instant::now() + MIN_INTERVAL);
+        let uplink = Uplink::to(&self.queries, self.service);
+        let has_new_uplink = uplink != self.uplink && uplink.as_ref().is_some_and(|uplink| uplink.link.has_carrier);
+        self.uplink = uplink;
+        NetworkChange { has_new_uplink, removes_routes: batch.removes_routes }
+    }
+}

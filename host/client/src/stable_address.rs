@@ -1,0 +1,130 @@
+//! Stable addresses of a device (RFC 7217).
+//!
+//! They equal those that Linux derives from the same secret, so clients keep the addresses and prefixes that they have
+//! had since the kernel configured them. The router identifies a client by its link-local address.
+
+use std::fs;
+use std::net::Ipv6Addr;
+use std::os::unix::fs::MetadataExt;
+
+/// Number of users in the initial user namespace, as in /proc/self/uid_map.
+const ALL_USERS: &str = " 4294967295";
+/// Offset of the prefix in the hashed block, after the secret. The rest is the device's hardware address, which a TUN
+/// device lacks, and a number of collisions.
+const PREFIX: usize = 16;
+/// Initial state of SHA-1 (RFC 3174 §6.1).
+const INITIAL: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
+
+/// Secret of a device: the machine id, combined with the device's name and the namespace, because two devices of one
+/// machine are two clients. Addresses do not reveal it, because it is hashed; the machine id is confidential, too.
+/// Without a machine id, the secret is random, and addresses change at every start.
+///
+/// A joined machine has an `identity` in the same form, which copies of its disk image do not share.
+pub(super) fn device_secret(device: &str, identity: Option<&str>) -> Ipv6Addr {
+    let secret = match identity {
+        Some(identity) => secret(device, identity, 0),
+        None => secret(device, &fs::read_to_string("/etc/machine-id").unwrap_or_default(), own_network()),
+    };
+    secret.unwrap_or_else(|| Ipv6Addr::from_bits(rand::random()))
+}
+
+/// Inode of this process's network namespace, or 0 in the machine's initial one.
+fn own_network() -> u64 {
+    let network = |process| fs::metadata(format!("/proc/{process}/ns/net")).map(|network| network.ino()).ok();
+    let is_own = match (network("self"), network("1")) {
+        (own, machine @ Some(_)) => own == machine,
+        // PID 1's namespace may be unreadable. Only the initial user namespace has all users.
+        (_, None) => fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.trim().ends_with(ALL_USERS)),
+    };
+    if is_own { 0 } else { network("self").unwrap_or_default() }
+}
+
+fn secret(device: &str, machine_id: &str, network: u64) -> Option<Ipv6Addr> {
+    let number = u128::from_str_radix(machine_id.trim(), 16).ok().filter(|number| *number != 0)?;
+    let name = device.bytes().fold(0, |name: u128, byte| name << 8 | u128::from(byte));
+    Some(Ipv6Addr::from_bits(number ^ name ^ u128::from(network) << 64))
+}
+
+/// The device's address in the /64 of `prefix`. Reserved identifiers (RFC 5453) are not excluded, because the
+/// probability is 2⁻³².
+pub(super) fn stable_address(secret: Ipv6Addr, prefix: Ipv6Addr) -> Ipv6Addr {
+    let mut block = [0; 64];
+    block[..PREFIX].copy_from_slice(&secret.octets());
+    block[PREFIX..PREFIX + 8].copy_from_slice(&prefix.octets()[..8]);
+    // Linux uses the state after this block, without SHA-1's padding, and in native byte order.
+    let [first, second, ..] = sha1_block(&block);
+    let mut address = prefix.octets();
+    address[8..12].copy_from_slice(&first.to_ne_bytes());
+    address[12..].copy_from_slice(&second.to_ne_bytes());
+    address.into()
+}
+
+/// SHA-1's state after the first block (RFC 3174 §6.1).
+fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
+    let mut words = [0; 80];
+    for (word, bytes) in words.iter_mut().zip(block.as_chunks::<4>().0) {
+        *word = u32::from_be_bytes(*bytes);
+    }
+    for n in 16..words.len() {
+        words[n] = u32::rotate_left(words[n - 3] ^ words[n - 8] ^ words[n - 14] ^ words[n - 16], 1);
+    }
+    let mut state = INITIAL;
+    for (n, word) in words.into_iter().enumerate() {
+        let [a, b, c, d, e] = state;
+        let (mixed, constant) = match n / 20 {
+            0 => ((b & c) | (!b & d), 0x5a82_7999),
+            1 => (b ^ c ^ d, 0x6ed9_eba1),
+            2 => ((b & c) | (b & d) | (c & d), 0x8f1b_bcdc),
+            _ => (b ^ c ^ d, 0xca62_c1d6),
+        };
+        let next = [mixed, e, word, constant].into_iter().fold(a.rotate_left(5), u32::wrapping_add);
+        state = [next, a, b.rotate_left(30), c, d];
+    }
+    std::array::from_fn(|n| state[n].wrapping_add(INITIAL[n]))
+}
+
+#[cfg(test)]
+mod tests {
+    use dmux_netdev::tun::{Device, DeviceConfig};
+
+    use super::*;
+
+    #[test]
+    fn each_device_of_each_machine_has_its_secret() {
+        let machine = "0123456789abcdef0123456789abcdef\n";
+        let first = secret("dmux0", machine, 0).unwrap();
+        assert_eq!(Some(first), secret("dmux0", machine, 0));
+        assert_ne!(Some(first), secret("dmux1", machine, 0));
+        assert_ne!(Some(first), secret("dmux0", machine, 4_026_532_000));
+        assert_ne!(Some(first), secret("dmux0", "0123456789abcdef0123456789abcdee", 0));
+        assert_eq!((secret("dmux0", "", 0), secret("dmux0", "uninitialized", 0)), (None, None));
+    }
+
+    /// The digests of no bytes and of "abc" (RFC 3174 §7.3), whose padded messages are one block.
+    #[test]
+    fn sha1_of_one_block() {
+        let mut block = [0; 64];
+        block[0] = 0x80;
+        assert_eq!(sha1_block(&block), [0xda39_a3ee, 0x5e6b_4b0d, 0x3255_bfef, 0x9560_1890, 0xafd8_0709]);
+        block[..4].copy_from_slice(b"abc\x80");
+        block[63] = 24;
+        assert_eq!(sha1_block(&block), [0xa999_3e36, 0x4706_816a, 0xba3e_2571, 0x7850_c26c, 0x9cd0_d89d]);
+    }
+
+    #[test]
+    fn the_kernel_derives_the_same_address() {
+        dmux_lab::testing::inside(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(async {
+                let config = DeviceConfig { name: "stable0".into(), mtu: 1400, offload: false };
+                let mut device = Device::create(&config).unwrap();
+                let secret = secret("stable0", "0123456789abcdef0123456789abcdef", 0).unwrap();
+                fs::write("/proc/sys/net/ipv6/conf/stable0/stable_secret", secret.to_string()).unwrap();
+                device.up(Default::default()).unwrap();
+                let own = stable_address(secret, Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0));
+                let addresses = fs::read_to_string("/proc/net/if_inet6").unwrap();
+                assert!(addresses.contains(&format!("{:032x} ", own.to_bits())), "{own} is not in:\n{addresses}");
+            });
+        });
+    }
+}

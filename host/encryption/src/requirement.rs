@@ -1,0 +1,84 @@
+//! The query by which a client without encryption finds out that its router requires it.
+//!
+//! The router cannot simply refuse packets in the clear with a message, because clients of earlier releases take any
+//! packet for an answer, and would keep their routes.
+
+use std::time::Duration;
+
+use super::message::Message;
+
+/// Time without an answer before the first query, and the interval of later ones.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+/// Validity of the router's answer. The client sends to an unreachable router at least every five seconds.
+const ANSWER_LIFETIME: Duration = Duration::from_secs(15);
+
+/// Cause and remedy, for the log and the status.
+const PROBLEM: &str =
+    "the router requires encryption, and this client has none: start it with `--encrypt require --authority ca.crt`";
+
+/// Queries to a router that does not answer packets in the clear. Pure.
+#[derive(Debug, Default)]
+pub struct RequirementQuery {
+    /// Time of the next query; `None` while packets are answered.
+    due: Option<Duration>,
+    /// Time of the last answer that encryption is required.
+    required_at: Option<Duration>,
+}
+
+impl RequirementQuery {
+    /// Handles a packet to an unreachable router. Returns a query to send with it, if one is due.
+    pub fn unanswered(&mut self, now: Duration) -> Option<Vec<u8>> {
+        if now < *self.due.get_or_insert(now + QUERY_INTERVAL) {
+            return None;
+        }
+        self.due = Some(now + QUERY_INTERVAL);
+        Some(Message::Query.to_vec())
+    }
+
+    /// Handles a packet from the router. Returns whether it is for this machine.
+    pub fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
+        if Message::parse(packet) != Some(Message::Required) {
+            *self = Self::default();
+            return true;
+        }
+        if self.due.is_some() && self.required_at.replace(now).is_none() {
+            tracing::warn!("{PROBLEM}");
+        }
+        false
+    }
+
+    /// Cause and remedy, if the router requires encryption.
+    pub fn problem(&self, now: Duration) -> Option<&'static str> {
+        self.required_at.filter(|at| now < *at + ANSWER_LIFETIME).map(|_| PROBLEM)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn only_a_lasting_silence_causes_queries() {
+        let mut query = RequirementQuery::default();
+        let times = (0..=10).filter(|quarter| query.unanswered(*quarter * SECOND / 4).is_some());
+        assert_eq!(times.collect::<Vec<_>>(), [4, 8]);
+        assert!(query.received(3 * SECOND, &[0x60; 40]));
+        assert_eq!(query.unanswered(10 * SECOND), None);
+    }
+
+    #[test]
+    fn the_requirement_is_reported_until_a_packet_arrives_or_the_router_is_gone() {
+        let mut query = RequirementQuery::default();
+        let required = Message::Required.to_vec();
+        assert!(!query.received(SECOND, &required));
+        assert_eq!(query.problem(SECOND), None, "there was no query");
+        query.unanswered(SECOND);
+        assert!(!query.received(2 * SECOND, &required));
+        assert_eq!(query.problem(3 * SECOND), Some(PROBLEM));
+        assert_eq!(query.problem(2 * SECOND + ANSWER_LIFETIME), None);
+        assert!(query.received(3 * SECOND, &[0x60; 40]));
+        assert_eq!(query.problem(3 * SECOND), None);
+    }
+}

@@ -1,0 +1,282 @@
+//! An endpoint that exchanges metaframes with local users.
+
+use std::io;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_host_access::queue::Lane;
+use dmux_host_access::{AccessPort, Checks, EndpointCore, Event, Lan, NotSent, WakeReason};
+use dmux_host_base::credentials::Credentials;
+use dmux_host_base::link::{FrameLink, MAX_FRAME};
+use dmux_wire::frame::Datagram;
+use dmux_wire::metalink::MetanetId;
+use dmux_wire::{MacAddr, ProviderId, Shim, ShimKind};
+use tokio::net::UdpSocket;
+use tokio::sync::{mpsc, watch};
+
+/// Queue length for metaframes from users. When it is full, the users' socket buffers fill.
+const INBOX: usize = 256;
+/// Minimum interval between the reports about a connection's metaframes that are too long.
+const TOO_LONG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a running endpoint reports besides its events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LanReport {
+    /// A metalink has fallen silent, or answers again. The end of the metalink ends its silence without a report.
+    Silence { metanet: MetanetId, is_silent: bool },
+    /// The endpoint uses the interface with this index from now on, with this address.
+    NewInterface { index: i32, mac: MacAddr },
+    /// A metaframe of `length` bytes was dropped, because the metalink carries at most `mtu`.
+    TooLong { metanet: MetanetId, length: usize, mtu: usize },
+}
+
+/// The tunnel to the service address, which carries metaframes while there is no metalink, or a silent one.
+#[derive(Debug)]
+pub struct Tunnel {
+    /// Not connected, so that it needs no route at the start, and its source address follows the host's.
+    socket: UdpSocket,
+    service: SocketAddr,
+}
+
+impl Tunnel {
+    /// Opens the tunnel. Sends nothing yet.
+    pub async fn open(service: SocketAddrV4) -> io::Result<Self> {
+        let socket = UdpSocket::bind("0.0.0.0:0").await?;
+        Ok(Self { socket, service: service.into() })
+    }
+
+    /// Sends a metaframe. Fails if the host has no route, for example.
+    async fn send(&self, metanet: MetanetId, metaframe: &[u8]) -> io::Result<()> {
+        let shim = Shim::new(ShimKind::Data, metanet.protocol, metanet.provider);
+        let datagram = Datagram { shim, origin: None, payload: metaframe }.to_vec();
+        self.socket.send_to(&datagram, self.service).await?;
+        Ok(())
+    }
+
+    /// The next metaframe and its metanet. Cancel safe.
+    async fn receive(&self, buffer: &mut [u8]) -> (MetanetId, Vec<u8>) {
+        loop {
+            let Ok((length, from)) = self.socket.recv_from(buffer).await else { continue };
+            if from == self.service
+                && let Ok(Datagram { shim, origin: None, payload }) = Datagram::parse(&buffer[..length])
+                && shim.kind == ShimKind::Deliver
+            {
+                let metanet = MetanetId { protocol: shim.protocol, provider: shim.provider };
+                return (metanet, payload.to_vec());
+            }
+        }
+    }
+}
+
+/// Counters of one connection, in metaframes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MetaframeCounters {
+    /// Sent over the metalink.
+    pub sent: u64,
+    /// Received over the metalink.
+    pub received: u64,
+    /// Sent through the tunnel, because there was no metalink, or a silent one.
+    pub tunnelled: u64,
+    /// Dropped: no metalink or tunnel, too long, or above the metalink's rate.
+    pub dropped: u64,
+}
+
+/// A running endpoint.
+#[derive(Debug)]
+pub struct EndpointDaemon {
+    lan: Lan,
+    tunnel: Option<Tunnel>,
+    /// Links to the users of the metaframes, by connection.
+    users: Vec<Option<Arc<FrameLink>>>,
+    carried: Vec<MetaframeCounters>,
+    /// The earliest time of the next [`LanReport::TooLong`], by connection.
+    next_too_long: Vec<Duration>,
+}
+
+impl EndpointDaemon {
+    /// `users`: by connection, the links that metaframes come from and go to. Sends nothing before [`run`](Self::run).
+    pub fn new(core: EndpointCore, port: AccessPort, users: Vec<Option<FrameLink>>, tunnel: Option<Tunnel>) -> Self {
+        let connections = core.metanets().len();
+        let mut users: Vec<_> = users.into_iter().map(|user| user.map(Arc::new)).collect();
+        users.resize_with(connections, || None);
+        let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::WithoutTunnel };
+        let carried = vec![MetaframeCounters::default(); connections];
+        Self {
+            lan: Lan::new(core, port, checks),
+            tunnel,
+            users,
+            carried,
+            next_too_long: vec![Duration::ZERO; connections],
+        }
+    }
+
+    /// Checks the metalinks at intervals, for sockets: the kernel moves their packets, and they have their own tunnel.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_periodic_checks(mut self) -> Self {
+        self.lan.set_checks(Checks::Periodic);
+        self
+    }
+
+    /// Uses renewed credentials from this channel.
+    #[must_use]
+    pub fn renewed_by(mut self, credentials: watch::Receiver<Credentials>) -> Self {
+        self.lan.renewed_by(credentials);
+        self
+    }
+
+    /// Attaches, connects and carries metaframes until `stop`, then releases all metalinks. `tell` receives every
+    /// event, with the time on the clock of the leases. Returns the counters of each connection. Fails only if the
+    /// access port does.
+    pub async fn run(
+        self,
+        stop: impl Future<Output = ()>,
+        tell: impl FnMut(Duration, &Event),
+    ) -> io::Result<Vec<MetaframeCounters>> {
+        self.run_reporting(stop, tell, |_| {}).await
+    }
+
+    /// As [`run`](Self::run). `silence` receives `true` for a metanet whose metalink falls silent, and `false` when it
+    /// answers again. The end of the metalink ends its silence without a call.
+    #[doc(hidden)]
+    pub async fn run_reporting_silence(
+        self,
+        stop: impl Future<Output = ()>,
+        tell: impl FnMut(Duration, &Event),
+        mut silence: impl FnMut(MetanetId, bool),
+    ) -> io::Result<Vec<MetaframeCounters>> {
+        self.run_reporting(stop, tell, |report| {
+            if let LanReport::Silence { metanet, is_silent } = report {
+                silence(metanet, is_silent);
+            }
+        })
+        .await
+    }
+
+    /// As [`run`](Self::run), with further reports.
+    #[doc(hidden)]
+    pub async fn run_reporting(
+        mut self,
+        stop: impl Future<Output = ()>,
+        mut tell: impl FnMut(Duration, &Event),
+        mut report: impl FnMut(LanReport),
+    ) -> io::Result<Vec<MetaframeCounters>> {
+        // MLI of each connection's metalink, while it is silent.
+        let mut silent = vec![None; self.users.len()];
+        let mut stop = pin!(stop);
+        let mut stopping = false;
+        let (outbox, mut inbox) = mpsc::channel(INBOX);
+        let mut readers = tokio::task::JoinSet::new();
+        for (n, user) in self.users.iter().enumerate() {
+            if let Some(user) = user.clone() {
+                readers.spawn(read(n, user, outbox.clone()));
+            }
+        }
+        let mut tunnelled = vec![0; MAX_FRAME];
+        self.lan.start(&mut tell).await?;
+        while !self.lan.is_stopped() {
+            let mut woken = WakeReason::Due;
+            tokio::select! {
+                on_lan = self.lan.wait() => {
+                    woken = on_lan?;
+                    if let Some((n, metaframe)) = self.lan.delivered(&woken) {
+                        self.carried[n].received += 1;
+                        self.pass_to_user(n, metaframe).await;
+                    }
+                }
+                Some((n, metaframe)) = inbox.recv() => self.outgoing(n, &metaframe, &mut report).await,
+                (metanet, metaframe) = from_tunnel(self.tunnel.as_ref(), &mut tunnelled) => {
+                    let same = |m: MetanetId| m.protocol == metanet.protocol
+                        && (m.provider == metanet.provider || m.provider == ProviderId::ANY);
+                    let n = self.lan.metanets().position(same);
+                    if let Some(n) = n {
+                        self.pass_to_user(n, &metaframe).await;
+                    }
+                }
+                () = &mut stop, if !stopping => {
+                    stopping = true;
+                    self.lan.stop(&mut tell).await?;
+                }
+            }
+            self.lan.proceed(woken, &mut tell).await?;
+            self.lan.send_queued(Some).await?;
+            if let Some((index, mac)) = self.lan.take_new_interface() {
+                report(LanReport::NewInterface { index, mac });
+            }
+            for (n, metanet) in self.lan.metanets().enumerate() {
+                let mli = self.lan.held(n).map(|held| held.mli);
+                let is_silent = self.lan.is_silent(n);
+                if mli.is_some() && is_silent != (silent[n] == mli) {
+                    report(LanReport::Silence { metanet, is_silent });
+                }
+                silent[n] = mli.filter(|_| is_silent);
+            }
+            for (n, metaframe) in self.lan.take_undelivered() {
+                self.outgoing(n, &metaframe, &mut report).await;
+            }
+        }
+        for (n, carried) in self.carried.iter_mut().enumerate() {
+            carried.sent = self.lan.sent(n);
+            carried.dropped += self.lan.dropped(n);
+        }
+        Ok(self.carried)
+    }
+
+    /// Sends a metaframe from a user.
+    async fn outgoing(&mut self, n: usize, metaframe: &[u8], report: &mut impl FnMut(LanReport)) {
+        let Some(metanet) = self.lan.metanets().nth(n) else { return };
+        let needs_tunnel = self.lan.held(n).is_none() || self.lan.is_silent(n);
+        if needs_tunnel && let Some(tunnel) = &self.tunnel {
+            match tunnel.send(metanet, metaframe).await {
+                Ok(()) => {
+                    self.carried[n].tunnelled += 1;
+                    return;
+                }
+                // A silent metalink is still worth a try, because only its controller may be away.
+                Err(error) => tracing::debug!(%error, "a metaframe could not be tunnelled"),
+            }
+        }
+
+        let queued = self.lan.enqueue(n, metaframe, Lane::of_data(metanet.protocol, metaframe, 0), 0);
+        if queued.is_err() {
+            self.carried[n].dropped += 1;
+        }
+        if let Err(NotSent::TooLong { mtu }) = queued
+            && self.next_too_long[n] <= self.lan.elapsed()
+        {
+            self.next_too_long[n] = self.lan.elapsed() + TOO_LONG_INTERVAL;
+            report(LanReport::TooLong { metanet, length: metaframe.len(), mtu });
+        }
+    }
+
+    /// Passes a metaframe to its user. It is lost if the user does not listen.
+    async fn pass_to_user(&self, n: usize, metaframe: &[u8]) {
+        if let Some(user) = self.users.get(n).and_then(Option::as_ref)
+            && let Err(error) = user.send(metaframe).await
+        {
+            tracing::debug!(%error, "a metaframe could not be passed to its user");
+        }
+    }
+}
+
+/// Reads the metaframes of one user.
+async fn read(n: usize, user: Arc<FrameLink>, outbox: mpsc::Sender<(usize, Vec<u8>)>) {
+    let mut buffer = vec![0; MAX_FRAME];
+    while let Ok(length) = user.receive(&mut buffer).await {
+        if outbox.send((n, buffer[..length].to_vec())).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn from_tunnel(tunnel: Option<&Tunnel>, buffer: &mut [u8]) -> (MetanetId, Vec<u8>) {
+    match tunnel {
+        Some(tunnel) => tunnel.receive(buffer).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,14 @@
+//! An endpoint on an access LAN, which connects the programs of its host to metanets. `dmux-host-access` speaks to the
+//! gateway, and this crate has the two ways by which programs send and receive.
+//!
+//! ```text
+//!  a program's UDP socket ──▶ EndpointDaemon ──▶ metalink, or the tunnel while there is none
+//!  a socket of a metanet ───▶ the kernel, as `sockets` sets it up ──▶ metalink
+//! ```
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
+
+mod daemon;
+pub mod sockets;
+
+pub use daemon::{EndpointDaemon, LanReport, MetaframeCounters, Tunnel};

@@ -1,0 +1,155 @@
+//! The datagrams between a server and one gateway: each request is repeated until any of its copies is answered.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use dmux_host_base::silence_reports::find_cause;
+use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
+use dmux_wire::internal::twin;
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+use super::JoinError;
+use crate::direct_return::DirectReturn;
+use crate::{Answer, MemberCore};
+
+/// Time after which an unanswered request is sent again. Even the longest leaves several tries in a lease.
+const REPEAT_AFTER: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(1) };
+/// Silence after which the server reports that no gateway answers. It goes on asking.
+const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
+/// More than the longest control message.
+const MAX_ANSWER: usize = 2048;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MemberRequest {
+    Joins,
+    Leaves,
+}
+
+/// The source of requests for direct return.
+pub(super) struct GroupSource {
+    /// Bound to the group's address and the port of the [`Line`], which receives the answers.
+    socket: UdpSocket,
+    path: DirectReturn,
+    /// The group has only an IPv6 address, so all answers take the tunnel.
+    is_hidden: bool,
+}
+
+impl GroupSource {
+    pub async fn bind(group: Ipv4Addr, line: &UdpSocket) -> io::Result<Self> {
+        let socket = UdpSocket::bind((group, line.local_addr()?.port())).await?;
+        Ok(Self { socket, path: DirectReturn::default(), is_hidden: twin::HIDDEN.contains(group) })
+    }
+
+    /// Whether the network drops packets from the group's address.
+    pub fn is_dropped(&self) -> bool {
+        self.path.is_dropped()
+    }
+}
+
+/// A server's socket for one gateway, and what it knows of that gateway's answers.
+pub(super) struct Line {
+    /// Connected to `registration`.
+    socket: UdpSocket,
+    registration: SocketAddrV4,
+    gateway: Liveness,
+    started: Instant,
+}
+
+fn unix_now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+impl Line {
+    pub fn new(socket: UdpSocket, registration: SocketAddrV4) -> Self {
+        Self { socket, registration, gateway: Liveness::new(PATIENCE), started: Instant::now() }
+    }
+
+    /// Sends a request until it is answered. Returns the duration of the lease.
+    pub async fn request(
+        &mut self,
+        core: &mut MemberCore,
+        request: MemberRequest,
+        mut direct: Option<&mut GroupSource>,
+    ) -> Result<Duration, JoinError> {
+        for _ in 0..DirectReturn::MAX_REQUESTS {
+            let is_standby = direct.as_ref().is_some_and(|direct| direct.path.is_standby());
+            self.send(core, request, direct.as_deref()).await;
+            let mut answer = self.await_answer(core, is_standby).await;
+
+            if let Some(direct) = &mut direct {
+                if answer.is_some() {
+                    direct.path.note_answered(core);
+                }
+                answer = direct.path.on_answer(answer);
+            }
+            match answer {
+                Some(Answer::Joined(lease)) => return Ok(lease),
+                Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
+                Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
+                None if self.gateway.verdict(self.started.elapsed()) == Verdict::Dead => break,
+                Some(Answer::Again) | None => {}
+            }
+        }
+
+        // The next call has its own patience.
+        self.gateway.suspend();
+        let cause = find_cause(self.registration).await;
+        Err(JoinError::Transient(format!("no gateway answers at {}: {cause}", self.registration)))
+    }
+
+    /// Waits for the next renewal of an idle lease, or until the gateway shortens it. Cancel safe.
+    ///
+    /// Renewals follow the wall clock, so that those of all groups of a machine go together and wake its line once.
+    pub async fn idle(&self, core: &mut MemberCore, interval: Duration) {
+        let into_interval = Duration::from_nanos((unix_now().as_nanos() % interval.as_nanos().max(1)) as u64);
+        // Both outcomes mean the same: renew now.
+        let _ = timeout(interval - into_interval, self.receive(core)).await;
+    }
+
+    async fn send(&mut self, core: &mut MemberCore, request: MemberRequest, direct: Option<&GroupSource>) {
+        let nonce = rand::random();
+        let message = match direct {
+            Some(direct) => direct.path.ask(core, unix_now(), nonce),
+            None => core.ask(unix_now(), nonce, request == MemberRequest::Leaves),
+        };
+        self.gateway.asked(self.started.elapsed());
+
+        // A send error is ignored: no answer comes, and the request times out.
+        let _ = match direct {
+            Some(direct) if direct.path.is_from_group() && !direct.is_hidden => {
+                direct.socket.send_to(&message, self.registration).await
+            }
+            _ => self.socket.send(&message).await,
+        };
+    }
+
+    /// `None` if it is time to repeat the request. The timeout of a standby request starts the search for a direct return
+    /// again, so that one is awaited for the whole margin.
+    async fn await_answer(&mut self, core: &mut MemberCore, is_standby: bool) -> Option<Answer> {
+        let asked = self.started.elapsed();
+        let margin = self.gateway.response_time().margin(asked).max(REPEAT_AFTER.min);
+        let wait = if is_standby { margin } else { margin.min(REPEAT_AFTER.max) };
+        let answer = timeout(wait, self.receive(core)).await.ok();
+
+        let now = self.started.elapsed();
+        match core.answered.filter(|_| answer.is_some()) {
+            Some(request) => self.gateway.answered(now, unix_now().saturating_sub(request.sent_at)),
+            None => self.gateway.woke(now, asked + wait),
+        }
+        answer
+    }
+
+    async fn receive(&self, core: &mut MemberCore) -> Answer {
+        let mut buffer = [0; MAX_ANSWER];
+        loop {
+            // An ICMP error is no answer: it may be forged, or about an earlier request.
+            if let Ok(length) = self.socket.recv(&mut buffer).await
+                && let Some(answer) = core.answer(&buffer[..length])
+            {
+                return answer;
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Direct server return (DSR): a server that has the address of its anycast group itself. The gateway tunnels clients'
+//! packets to it unchanged (IPv4 in IPv4), and its kernel answers them from the group's address.
+
+mod ipv6;
+
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
+use dmux_wire::ipv4::UDP;
+use dmux_wire::offload::PartialChecksum;
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+pub use self::ipv6::Joins;
+
+/// IP protocol numbers.
+const IPV4: i32 = 4;
+const ICMP: u8 = 1;
+const FRAGMENT_OFFSET: u16 = 0x1fff;
+/// Maximum length of an IPv4 packet.
+const MAX_PACKET: usize = 65_535;
+/// Requested size of the socket's buffer. The default holds only three coalesced packets.
+const SOCKET_BUFFER: usize = 4 << 20;
+/// MTU of the TUN device. It limits no answers, because those leave by other interfaces.
+const MTU: u16 = 1500;
+
+/// Passes the packets in the tunnels to the kernel while [`run`](Self::run) runs.
+#[derive(Debug)]
+pub struct DsrInterface {
+    group: SocketAddrV4,
+    last_port: u16,
+    transport: u8,
+    tunnels: AsyncFd<Socket>,
+    device: Device,
+}
+
+impl DsrInterface {
+    /// Assigns the group's address to this machine, on a TUN device of this name, and listens for tunnels to `member`.
+    /// Requires root, or CAP_NET_ADMIN and CAP_NET_RAW. `transport` is the IP protocol number of TCP or UDP. Must be
+    /// called within a tokio runtime.
+    pub fn open(name: &str, group: SocketAddrV4, transport: u8, member: Ipv4Addr) -> io::Result<Self> {
+        let tunnels = tunnel_socket(IPV4, member)?;
+        let config = DeviceConfig { name: name.to_owned(), mtu: MTU, offload: false };
+        let mut device = Device::create(&config)?;
+        // Answers leave by another interface, so strict reverse path filtering would drop the packets (RFC 3704).
+        let sysctls = vec![Sysctl::LOOSE_RP_FILTER];
+        device.up(Settings { sysctls, address: Some((IpAddr::V4(*group.ip()), 32)), routes: Vec::new() })?;
+        Ok(Self { group, last_port: group.port(), transport, tunnels, device })
+    }
+
+    /// For a group with all ports from its own to this one.
+    #[must_use]
+    pub fn with_last_port(self, last_port: u16) -> Self {
+        Self { last_port, ..self }
+    }
+
+    /// Serves the group's IPv6 clients, on a further device, until the sender of `joins` is dropped.
+    pub fn ipv6(
+        &self,
+        name: String,
+        member: Ipv4Addr,
+        joins: tokio::sync::watch::Receiver<Joins>,
+    ) -> impl Future<Output = ()> + use<> {
+        ipv6::Ipv6Interface {
+            name,
+            member,
+            transport: self.transport,
+            ports: self.group.port()..=self.last_port,
+            joins,
+        }
+        .run()
+    }
+
+    /// Runs until the machine's network fails.
+    pub async fn run(mut self) -> io::Result<()> {
+        let mut buffer = vec![0; MAX_PACKET];
+        let mut has_warned = false;
+        loop {
+            let length = self.tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)).await?;
+            let Some(inner) = inner(&buffer[..length], self.group, self.last_port, self.transport).map(<[u8]>::len)
+            else {
+                continue;
+            };
+            let packet = &mut buffer[length - inner..length];
+
+            // Gateways send complete checksums, so the kernel has verified and coalesced (GRO) a packet with another.
+            if let Some(checksum) = PartialChecksum::detect(packet) {
+                if self.transport == UDP {
+                    if !has_warned {
+                        tracing::warn!(
+                            "datagrams are lost, because the kernel merges them inside the tunnel for a server with \
+                             UDP_GRO: turn that off in the server, or run `ethtool -K INTERFACE gro off`"
+                        );
+                    }
+                    has_warned = true;
+                    continue;
+                }
+                // The field has been read, so it is within the packet.
+                let _ = checksum.complete(packet);
+            }
+            self.device.send(packet);
+            self.device.flush();
+        }
+    }
+}
+
+fn tunnel_socket(protocol: i32, member: Ipv4Addr) -> io::Result<AsyncFd<Socket>> {
+    let socket = Socket::new_raw(Domain::IPV4, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(protocol)))?;
+    socket.set_recv_buffer_size(SOCKET_BUFFER)?;
+    socket.bind(&SocketAddr::from((member, 0)).into())?;
+    // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
+    unsafe { AsyncFd::register(socket) }.map_err(|e| io::Error::other(e.to_string()))
+}
+
+/// The packet in a tunnel, if it is for the group, or an ICMP error for the group's address.
+fn inner(packet: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> Option<&[u8]> {
+    let header = |packet: &[u8]| Some(usize::from(packet.first()? & 0xf) * 4).filter(|length| *length >= 20);
+    let inner = packet.get(header(packet)?..)?;
+    let payload = inner.get(header(inner)?..)?;
+    let to = (inner.first()? >> 4 == 4).then(|| inner.get(16..20))??;
+    let is_for_group = match inner.get(9)? {
+        &ICMP => true,
+        // A later fragment has no port. The kernel drops it without the first one.
+        &UDP if u16::from_be_bytes([inner[6], inner[7]]) & FRAGMENT_OFFSET != 0 => transport == UDP,
+        protocol => {
+            *protocol == transport
+                && (group.port()..=last_port).contains(&u16::from_be_bytes([*payload.get(2)?, *payload.get(3)?]))
+        }
+    };
+    (to == group.ip().octets() && is_for_group).then_some(inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn packet(protocol: u8, to: [u8; 4], payload: &[u8]) -> Vec<u8> {
+        let mut packet = vec![0; 20];
+        (packet[0], packet[9]) = (0x45, protocol);
+        packet[16..20].copy_from_slice(&to);
+        [&packet, payload].concat()
+    }
+
+    #[test]
+    fn only_packets_for_the_group_leave_the_tunnel() {
+        let (group, transport) = ("198.51.100.20:80".parse().unwrap(), 6);
+        let (address, member) = ([198, 51, 100, 20], [10, 0, 0, 1]);
+        let tunnelled = |inner: &[u8]| packet(4, member, inner);
+        let question = packet(6, address, &[0x13, 0x89, 0, 80, 1]);
+        assert_eq!(inner(&tunnelled(&question), group, group.port(), transport), Some(&question[..]));
+        let error = packet(1, address, &[3, 4]);
+        assert_eq!(inner(&tunnelled(&error), group, group.port(), transport), Some(&error[..]));
+        for (what, other) in [
+            ("another port", packet(6, address, &[0x13, 0x89, 0, 81])),
+            ("another transport", packet(17, address, &[0x13, 0x89, 0, 80])),
+            ("another address", packet(6, member, &[0x13, 0x89, 0, 80])),
+            ("cut off", question[..22].to_vec()),
+            ("no IPv4", vec![0x60; 60]),
+            ("nothing", Vec::new()),
+        ] {
+            assert_eq!(inner(&tunnelled(&other), group, group.port(), transport), None, "{what}");
+        }
+        assert_eq!(inner(&[], group, group.port(), transport), None);
+    }
+}

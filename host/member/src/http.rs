@@ -1,0 +1,197 @@
+//! Health checks by HTTP and HTTPS.
+
+mod tolerant;
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_tls::internal::{Trust, Verifier};
+use http_body_util::BodyExt;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
+use rustls::crypto::ring;
+use rustls::{ClientConfig, DigitallySignedStruct};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use self::tolerant::{ResponseStart, TolerantStream};
+use super::check::HttpRequest;
+use super::probe::{Failure, contains};
+
+/// Maximum bytes that are read of a body.
+const MAX_BODY: usize = 64 * 1024;
+/// Time for reading a body after the verdict, so that servers do not log that the client has gone.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Sends a GET request. The status must be among the expected ones, and the body must contain `body`.
+pub(super) async fn get(
+    stream: TcpStream,
+    to: SocketAddrV4,
+    request: &HttpRequest,
+    body: &[u8],
+    tls: &TlsClient,
+) -> Result<(), Failure> {
+    if !request.tls {
+        return exchange(stream, to, request, body).await;
+    }
+    let name = match &request.host {
+        Some(host) => ServerName::try_from(host.clone()).map_err(|error| Failure::unhealthy(error.to_string()))?,
+        None => ServerName::from(std::net::IpAddr::from(*to.ip())),
+    };
+    let shaken = tls.0.connect(name, stream).await;
+    let stream = shaken.map_err(|error| Failure::unhealthy(format!("its TLS handshake fails ({error})")))?;
+    exchange(stream, to, request, body).await
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    to: SocketAddrV4,
+    request: &HttpRequest,
+    expected: &[u8],
+) -> Result<(), Failure> {
+    let path = &request.path;
+    let failure = |error: hyper::Error| match error.is_parse() {
+        true => Failure::unhealthy(format!("it does not answer GET {path} by HTTP")),
+        false => Failure::unhealthy(format!("it ends the connection of GET {path} ({error})")),
+    };
+    let message = Request::get(path)
+        .header(HOST, request.host.clone().unwrap_or_else(|| to.to_string()))
+        .header(USER_AGENT, "dmux-member")
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))?;
+
+    // Small servers of health pages are often careless with headers.
+    let mut options = http1::Builder::new();
+    options.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    let start = ResponseStart::default();
+    let stream = TolerantStream::new(stream, start.clone());
+    let (mut sender, connection) = options.handshake(TokioIo::new(stream)).await.map_err(failure)?;
+    // The task ends when the response is dropped.
+    tokio::spawn(connection);
+
+    let response = match sender.send_request(message).await {
+        Ok(response) => response,
+        Err(error) => {
+            return match start.status() {
+                Some(status) if expected.is_empty() => check_status(request, status),
+                _ => Err(failure(error)),
+            };
+        }
+    };
+
+    let status = check_status(request, response.status().as_u16());
+    let mut body = response.into_body();
+    let verdict = if status.is_err() {
+        status
+    } else if read_until(&mut body, |read| contains(read, expected)).await.map_err(failure)? {
+        Ok(())
+    } else {
+        Err(Failure::unhealthy(format!("its answer to GET {path} lacks the expected text")))
+    };
+    tokio::spawn(timeout(LINGER, async move { read_until(&mut body, |_| false).await }));
+    verdict
+}
+
+fn check_status(request: &HttpRequest, status: u16) -> Result<(), Failure> {
+    if request.expect.iter().any(|range| range.contains(&status)) {
+        return Ok(());
+    }
+    Err(Failure::unhealthy(format!("it answers GET {} with status {status}", request.path)))
+}
+
+/// Reads a body until a condition holds. Returns whether it did.
+async fn read_until(body: &mut Incoming, is_done: impl Fn(&[u8]) -> bool) -> hyper::Result<bool> {
+    let mut read = Vec::new();
+    while !is_done(&read) {
+        let frame = if read.len() < MAX_BODY { body.frame().await } else { None };
+        let Some(frame) = frame else { return Ok(false) };
+        read.extend(frame?.into_data().unwrap_or_default());
+    }
+    Ok(true)
+}
+
+/// TLS without authentication: the check goes to the server's address, and the certificate is for the names that
+/// clients use.
+#[derive(Clone)]
+pub(super) struct TlsClient(TlsConnector);
+
+impl std::fmt::Debug for TlsClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TlsClient")
+    }
+}
+
+impl TlsClient {
+    pub(super) fn new() -> Result<Self, String> {
+        let provider = Arc::new(ring::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| format!("TLS cannot be used: {error}"))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier(AnyCertificate)))
+            .with_no_client_auth();
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+}
+
+struct AnyCertificate;
+
+impl Trust for AnyCertificate {
+    fn verify_chain(&self, _: &[u8], _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), rustls::Error> {
+        Ok(())
+    }
+
+    fn verify_signature(_: &[u8], _: &[u8], _: &DigitallySignedStruct) -> Result<(), rustls::Error> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{SocketAddr, TcpListener};
+
+    use super::*;
+
+    /// Checks a server that has answered and closed the connection before the request.
+    async fn check(response: &str, body: &str) -> Result<(), String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let SocketAddr::V4(server) = listener.local_addr().unwrap() else { panic!("no IPv4") };
+        let stream = TcpStream::connect(server).await.unwrap();
+        listener.accept().unwrap().0.write_all(response.as_bytes()).unwrap();
+        stream.readable().await.unwrap();
+
+        let Ok(crate::check::Check::Http(request)) = crate::check::Check::parse("http:/", None, None) else {
+            panic!("no HTTP check");
+        };
+        exchange(stream, server, &request, body.as_bytes()).await.map_err(|failure| failure.why)
+    }
+
+    #[tokio::test]
+    async fn a_server_may_answer_before_it_reads() {
+        assert_eq!(check("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok\n", "ok").await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_status_line_decides_without_valid_headers() {
+        for healthy in
+            ["HTTP/1.1 200 OK\r\n", "HTTP/1.0 200\n", "HTTP/1.1 200", "HTTP/1.1 200 OK\nContent-Length: x\n\n"]
+        {
+            assert_eq!(check(healthy, "").await, Ok(()), "{healthy:?}");
+            assert!(check(healthy, "OK").await.is_err(), "{healthy:?} has no body");
+        }
+        assert_eq!(check("HTTP/1.1 503 Busy\r\n", "").await.unwrap_err(), "it answers GET / with status 503");
+        for other in ["", "HTTP/1.1 20", "HTTP/1.1 2000", "RTSP/1.0 200 OK\r\n"] {
+            assert!(check(other, "").await.is_err(), "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Checks a server's health periodically.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::health::{Condition, Health, HealthPolicy};
+use super::probe::{Failure, Probe};
+use super::stall::{STALLED_AFTER, Stall};
+
+/// A server's condition, and the reason for it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HealthReport {
+    pub condition: Condition,
+    /// The last failure, as a clause for people. Empty if the server is healthy.
+    pub why: String,
+}
+
+impl HealthReport {
+    /// The state before the first check.
+    pub const UNCHECKED: Self = Self { condition: Condition::Unchecked, why: String::new() };
+    /// The state of a server that is not checked.
+    pub const HEALTHY: Self = Self { condition: Condition::Healthy, why: String::new() };
+}
+
+/// The reported reason of a server's condition. Another one replaces it only if it persists, because reasons may
+/// alternate.
+#[derive(Debug, Default)]
+struct Reason {
+    reported: String,
+    next: String,
+    /// Number of the last checks that failed for the next reason.
+    count: u32,
+}
+
+impl Reason {
+    /// Whether to report the reason of a failed check, after `persists` such checks in a row.
+    fn is_new(&mut self, why: &str, persists: u32) -> bool {
+        if self.next != why {
+            self.next = why.to_owned();
+            self.count = 0;
+        }
+        self.count = self.count.saturating_add(1);
+        let is_new = self.reported != why && self.count >= persists;
+        if is_new {
+            why.clone_into(&mut self.reported);
+        }
+        is_new
+    }
+}
+
+/// Checks a server until all receivers are dropped. Sends each change of its condition, or of the reason.
+pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::Sender<HealthReport>) {
+    let began = Instant::now();
+    let mut health = Health::new(policy, Duration::ZERO);
+    let mut reason = Reason::default();
+    let mut stall = Stall::default();
+    loop {
+        let next = Instant::now() + health.next_check(rand::random());
+        let mut result = tokio::select! {
+            result = probe.run() => result,
+            () = reports.closed() => return,
+        };
+        if result.is_ok() && stall.on_reading(began.elapsed(), probe.unaccepted().await) {
+            let why = format!("its program has accepted none of its waiting clients for {STALLED_AFTER:?}");
+            result = Err(Failure::unhealthy(why));
+        }
+
+        let change = health.record(began.elapsed(), result.as_ref().map(drop).map_err(|failure| failure.kind));
+        let why = result.err().map(|failure| failure.why).unwrap_or_default();
+        if let Some(condition) = change {
+            reason = Reason { reported: why.clone(), ..Reason::default() };
+            reports.send_replace(HealthReport { condition, why });
+        } else if health.condition() != Condition::Healthy && !why.is_empty() && reason.is_new(&why, policy.fall) {
+            reports.send_modify(|report| report.why = why);
+        }
+
+        tokio::select! {
+            () = sleep_until(next) => {}
+            () = reports.closed() => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, TcpListener, TcpStream};
+
+    use super::*;
+    use crate::check::Check;
+
+    #[tokio::test]
+    async fn a_server_that_accepts_nothing_fails_the_default_check_until_it_does() {
+        const PATIENCE: Duration = Duration::from_secs(60);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let SocketAddr::V4(server) = listener.local_addr().unwrap() else { panic!("no IPv4") };
+        let probe = Probe::new(Check::parse("tcp", None, None).unwrap(), server, PATIENCE).unwrap();
+        let policy = HealthPolicy {
+            interval: Duration::from_millis(200),
+            fall: 1,
+            rise: 1,
+            refusal_ends_flows: false,
+            is_local: true,
+        };
+        let (sender, mut reports) = watch::channel(HealthReport::UNCHECKED);
+        tokio::spawn(monitor_health(probe, policy, sender));
+        let mut until = async |condition| {
+            let report = reports.wait_for(|report| report.condition == condition);
+            tokio::time::timeout(PATIENCE, report).await.unwrap().unwrap().why.clone()
+        };
+        until(Condition::Healthy).await;
+
+        let _client = TcpStream::connect(server).unwrap();
+        assert!(until(Condition::Draining).await.contains("none of its waiting clients"));
+
+        std::thread::spawn(move || listener.incoming().for_each(drop));
+        until(Condition::Healthy).await;
+    }
+
+    #[test]
+    fn a_new_reason_is_reported_when_it_persists() {
+        let mut reason = Reason { reported: "refused".into(), ..Reason::default() };
+        let failures = ["refused", "404", "refused", "404", "404", "404", "404", "refused", "refused", "refused"];
+        let reported = failures.map(|why| reason.is_new(why, 3));
+        assert_eq!(reported, [false, false, false, false, false, true, false, false, false, true]);
+    }
+}

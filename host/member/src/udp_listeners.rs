@@ -1,0 +1,48 @@
+//! The IPv4 sockets of this host that take datagrams from anybody.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_netdev::kernel;
+
+/// Whether such a socket gets the datagrams to this address. False says nothing: the server may be a container, or have an
+/// IPv6 socket.
+pub(super) fn has(address: SocketAddrV4) -> bool {
+    if !address.ip().is_loopback() && !kernel::has(*address.ip()) {
+        return false;
+    }
+    let table = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
+    let mut on_port = table.lines().filter_map(listener).filter(|bound| bound.port() == address.port());
+    on_port.any(|bound| bound.ip().is_unspecified() || bound.ip() == address.ip())
+}
+
+/// The local address in a line of /proc/net/udp, unless the socket is connected.
+fn listener(line: &str) -> Option<SocketAddrV4> {
+    let mut columns = line.split_whitespace().skip(1);
+    let (address, port) = columns.next()?.split_once(':')?;
+    if columns.next()? != "00000000:0000" {
+        return None;
+    }
+    // The kernel prints the address as a number in its own byte order.
+    let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
+    Some(SocketAddrV4::new(address, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use super::*;
+
+    #[test]
+    fn only_an_unconnected_socket_at_that_address_listens() {
+        let socket = UdpSocket::bind("127.0.0.77:0").unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let bound = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 77), port);
+        assert!(has(bound));
+        assert!(!has(SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 78), port)));
+
+        socket.connect("127.0.0.1:9").unwrap();
+        assert!(!has(bound));
+    }
+}

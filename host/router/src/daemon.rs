@@ -1,0 +1,314 @@
+//! The router daemon: runs state machines on a transport and a clock, and passes clients' packets to a sink.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddrV4;
+use std::pin::pin;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use dmux_host_base::credentials::{Credentials, CredentialsWatch};
+use dmux_host_base::ecn::Ecn;
+use dmux_host_base::link::MAX_FRAME;
+use dmux_wire::{ProtocolId, Shim};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::metalink::METALINK;
+use super::pacing::{Metalink, Pacing, RateRequest, Released};
+use super::peer_list::{PeerList, PeersByProtocol};
+use super::sink::{Content, Unfinished};
+use super::{Action, Event, Now, Outgoing, RouterCore, Sink, Transport};
+use crate::status::{RouterMonitor, RouterPackets};
+
+const IPV6: ProtocolId = ProtocolId(41);
+
+/// Packet counters of a router.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Stats {
+    pub delivered: u64,
+    /// Answers that were sent back.
+    pub returned: u64,
+}
+
+/// Runs the [`RouterCore`]s of one address, one for each protocol, with their transport, clock and sink.
+#[derive(Debug)]
+pub struct RouterDaemon<T, S> {
+    cores: Vec<RouterCore>,
+    transport: T,
+    sink: S,
+    renewed: CredentialsWatch,
+    /// The addresses of the clients that are served; `None`: all.
+    clients: Option<dmux_wire::Ipv4Prefix>,
+    pacing: Pacing,
+    stats: Stats,
+    monitor: RouterMonitor,
+    /// One for each core, if they are requested.
+    peer_lists: Vec<PeerList>,
+    peers: Option<watch::Sender<PeersByProtocol>>,
+    started: Instant,
+}
+
+impl<T: Transport, S: Sink> RouterDaemon<T, S> {
+    /// All cores must have the same address and port, and different protocols. Sends nothing before [`run`](Self::run).
+    pub fn new(cores: Vec<RouterCore>, transport: T, sink: S) -> Self {
+        Self {
+            cores,
+            transport,
+            sink,
+            renewed: CredentialsWatch::default(),
+            clients: None,
+            pacing: Pacing::new(rand::random()),
+            stats: Stats::default(),
+            monitor: RouterMonitor::default(),
+            peer_lists: Vec::new(),
+            peers: None,
+            started: Instant::now(),
+        }
+    }
+
+    /// Uses renewed credentials from this channel.
+    #[must_use]
+    pub fn renewed_by(self, credentials: watch::Receiver<Credentials>) -> Self {
+        Self { renewed: CredentialsWatch::by(credentials), ..self }
+    }
+
+    /// Serves only the clients in a prefix, and those on metalinks.
+    #[must_use]
+    pub fn serving_only(self, clients: Option<dmux_wire::Ipv4Prefix>) -> Self {
+        Self { clients, ..self }
+    }
+
+    /// Answers requests for the status by this monitor.
+    #[must_use]
+    pub fn monitored_by(self, monitor: RouterMonitor) -> Self {
+        Self { monitor, ..self }
+    }
+
+    /// Fetches the other routers of each protocol while registered, and publishes them in this channel.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listing_peers(self, peers: watch::Sender<PeersByProtocol>) -> Self {
+        Self { peer_lists: self.cores.iter().map(|_| PeerList::default()).collect(), peers: Some(peers), ..self }
+    }
+
+    /// Registers and serves until `stop`, then deregisters. Drains while `drain` is true. `tell` receives every event
+    /// with its protocol. Fails only if the transport does.
+    pub async fn run(
+        mut self,
+        stop: impl Future<Output = ()>,
+        mut drain: watch::Receiver<bool>,
+        mut tell: impl FnMut(ProtocolId, &Event),
+    ) -> io::Result<Stats> {
+        let mut stop = pin!(stop);
+        let mut stopping = false;
+        let mut buffer = vec![0; MAX_FRAME];
+        let draining = *drain.borrow_and_update();
+        let mut may_drain = true;
+        let mut outages = self.sink.outage();
+        let outage = outages.as_mut().and_then(|outages| outages.borrow_and_update().clone());
+        self.each(&mut tell, |core, now| {
+            let mut actions = core.set_draining(now, draining);
+            actions.extend(core.set_outage(now, outage.clone()));
+            actions.extend(core.start(now));
+            actions
+        })
+        .await?;
+        while !self.cores.iter().all(RouterCore::is_stopped) {
+            self.send_queued().await?;
+            let poll = self.poll_peers().await?;
+            let due = self.cores.iter().filter_map(RouterCore::deadline).chain(poll).chain(self.pacing.due()).min();
+            let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
+            tokio::select! {
+                received = self.transport.receive(&mut buffer) => {
+                    let mut received = Some(received?);
+                    while let Some((from, at)) = received {
+                        self.datagram(from, &buffer[at], &mut tell).await?;
+                        received = self.transport.next(&mut buffer);
+                    }
+                    self.sink.flush();
+                    // Deadlines are checked after each datagram, because under load there may be no idle moment.
+                    self.each(&mut tell, RouterCore::tick).await?;
+                }
+                packets = self.sink.unfinished() => {
+                    self.send_or_queue(packets?).await?;
+                    self.each(&mut tell, RouterCore::tick).await?;
+                }
+                () = sleep(wait) => self.each(&mut tell, RouterCore::tick).await?,
+                request = self.monitor.request() => {
+                    let now = self.now().mono;
+                    let registrations = self.cores.iter().map(|core| core.status(now)).collect();
+                    let Stats { delivered, returned } = self.stats;
+                    let packets = RouterPackets { delivered, returned, over_rate: self.pacing.dropped() };
+                    self.monitor.answer(packets, self.sink.denials(), self.sink.encryption(), registrations, request);
+                }
+                outage = next_outage(outages.as_mut()) => {
+                    self.each(&mut tell, |core, now| core.set_outage(now, outage.clone())).await?;
+                }
+                () = &mut stop, if !stopping => {
+                    stopping = true;
+                    self.each(&mut tell, RouterCore::stop).await?;
+                }
+                credentials = self.renewed.next(), if !stopping => {
+                    self.each(&mut tell, |core, now| core.renew(now, credentials.clone())).await?;
+                }
+                changed = drain.changed(), if may_drain && !stopping => {
+                    may_drain = changed.is_ok();
+                    let draining = *drain.borrow_and_update();
+                    self.each(&mut tell, |core, now| core.set_draining(now, draining)).await?;
+                }
+            }
+        }
+        Ok(self.stats)
+    }
+
+    async fn datagram(
+        &mut self,
+        from: SocketAddrV4,
+        payload: &[u8],
+        tell: &mut impl FnMut(ProtocolId, &Event),
+    ) -> io::Result<()> {
+        let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) else {
+            let now = self.started.elapsed();
+            if self.pacing.handle_answer(payload) {
+                return Ok(());
+            }
+            let mut lists = self.cores.iter().zip(&mut self.peer_lists);
+            if lists.any(|(core, list)| from == core.identity().0.registration && list.takes(now, payload)) {
+                return Ok(());
+            }
+            // All cores get the answer; only the one whose request has this nonce uses it.
+            return self.each(tell, |core, now| core.datagram(now, from, payload)).await;
+        };
+        if let (Some(served), dmux_wire::Origin::Client { address, .. }) = (self.clients, delivery.origin)
+            && !served.contains(address)
+        {
+            return Ok(());
+        }
+
+        self.stats.delivered += 1;
+        if let Some(metalink) = Metalink::of(from, delivery.shim.protocol, delivery.origin) {
+            self.pacing.received_from(self.started.elapsed(), metalink);
+        }
+        let answer = match self.transport.received_ecn() {
+            Some(outer) if delivery.shim.protocol == IPV6 && from != METALINK => {
+                self.sink.packet_with_ecn(&delivery, outer)
+            }
+            _ => self.sink.packet(&delivery),
+        };
+        let Some(answer) = answer else { return Ok(()) };
+
+        let payloads = delivery.answer(&answer);
+        let outgoing = Outgoing { gateway: from, length: payloads.len(), payloads };
+        self.send_or_queue(Unfinished { outgoing, content: Content::Messages }).await
+    }
+
+    /// Queues the packets that go to metalinks, and sends the others.
+    async fn send_or_queue(&mut self, packets: Unfinished) -> io::Result<()> {
+        let Some(Unfinished { outgoing, content }) = self.pacing.admit(self.started.elapsed(), packets) else {
+            return Ok(());
+        };
+        match content {
+            Content::Messages => self.send_messages(outgoing).await,
+            Content::Data | Content::ToEncrypt { .. } => self.send_data(outgoing).await,
+        }
+    }
+
+    /// Sends the queued packets and the requests for rates that are due.
+    async fn send_queued(&mut self) -> io::Result<()> {
+        let now = self.started.elapsed();
+        for released in self.pacing.take_due(now) {
+            match released {
+                Released::Messages(messages) => self.send_messages(messages).await?,
+                Released::Data(data) => self.send_data(data).await?,
+            }
+        }
+
+        self.pacing.sweep(now);
+        for RateRequest { route, payload } in self.pacing.take_requests(now) {
+            // A router's own metalink carries no control messages. Any gateway knows the rates, so any of the router's
+            // registration addresses will do.
+            let to = match self.cores.first() {
+                Some(core) if route.address == METALINK => core.identity().0.registration,
+                _ => route.address,
+            };
+            self.transport.send(to, &payload).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_messages(&mut self, messages: Outgoing) -> io::Result<()> {
+        for message in messages.payloads.chunks(messages.length.max(1)) {
+            self.stats.returned += 1;
+            self.transport.send(messages.gateway, message).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_data(&mut self, data: Outgoing) -> io::Result<()> {
+        let ecn = self.sink.outer_ecn(&data);
+        let Some(Outgoing { gateway, payloads, length }) = self.sink.finish(data) else { return Ok(()) };
+        // Before a metalink, the gateway removes the tunnel's header with its marks.
+        let is_to_metalink = Shim::parse(&payloads).is_ok_and(|(shim, _)| shim.metalink);
+        let ecn = if is_to_metalink { Ecn::NotEct } else { ecn };
+
+        self.stats.returned += payloads.len().div_ceil(length.max(1)) as u64;
+        if let Some(longest) = self.transport.send_with_ecn(gateway, &payloads, length, ecn).await? {
+            self.sink.too_long(longest);
+        }
+        Ok(())
+    }
+
+    /// Publishes new lists of peers, and sends the requests that are due. Returns the time of the next one.
+    async fn poll_peers(&mut self) -> io::Result<Option<Duration>> {
+        let Some(published) = &self.peers else { return Ok(None) };
+        let now = self.started.elapsed();
+        let mut next = None;
+        for (core, list) in self.cores.iter().zip(&mut self.peer_lists).filter(|(core, _)| core.gateway().is_some()) {
+            let (config, credentials) = core.identity();
+            if let Some(peers) = list.take_whole() {
+                published.send_modify(|all| drop(all.insert(config.protocol.0, peers.into())));
+            }
+            if now >= list.due()
+                && let Some(request) = list.request(now, config, &credentials.key, rand::random())
+            {
+                self.transport.send(config.registration, &request).await?;
+            }
+            next = Some(next.map_or(list.due(), |next| list.due().min(next)));
+        }
+        Ok(next)
+    }
+
+    /// Calls `step` for each core and performs its actions.
+    async fn each(
+        &mut self,
+        tell: &mut impl FnMut(ProtocolId, &Event),
+        mut step: impl FnMut(&mut RouterCore, Now) -> Vec<Action>,
+    ) -> io::Result<()> {
+        let now = self.now();
+        for core in &mut self.cores {
+            core.set_problem(self.sink.problem());
+            for action in step(core, now) {
+                match action {
+                    Action::Send { to, bytes } => self.transport.send(to, &bytes).await?,
+                    Action::Tell(event) => tell(core.protocol(), &event),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Now {
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Now { mono: self.started.elapsed(), unix }
+    }
+}
+
+/// The next change of a sink's [outage](Sink::outage). Cancel safe.
+async fn next_outage(outages: Option<&mut watch::Receiver<Option<String>>>) -> Option<String> {
+    if let Some(outages) = outages
+        && outages.changed().await.is_ok()
+    {
+        return outages.borrow_and_update().clone();
+    }
+    std::future::pending().await
+}

@@ -1,0 +1,294 @@
+//! A sink behind the encryption of clients' packets.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::hash::RandomState;
+use std::io;
+use std::time::Instant;
+
+use dmux_host_base::credentials::Credentials;
+use dmux_host_base::ecn::Ecn;
+use dmux_host_encryption::{
+    HandshakeError, OVERHEAD, Protected, Received, RouterEncryptionStatus, SecureRouter, session_origin,
+};
+use dmux_kit::router::Problem;
+use dmux_wire::frame::Datagram;
+use dmux_wire::{ORIGIN_LEN, Origin, SHIM_LEN};
+use tokio::sync::watch;
+
+use super::sink::{Content, Unfinished};
+use super::{Delivery, Outgoing, Sink, relay};
+use crate::denials::Denials;
+
+/// Length of the headers before each outgoing packet.
+const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
+/// Maximum number of queued messages. Each packet from a new address causes one, so the next replaces a dropped one.
+const MAX_QUEUED: usize = 256;
+
+/// The encryption that a router offers; see [`EncryptedSink::new`].
+#[derive(Debug)]
+pub struct RouterEncryption(SecureRouter);
+
+impl RouterEncryption {
+    /// Packets in the clear are accepted, unless encryption `is_required`. `secret` must be random.
+    pub fn new(is_required: bool, credentials: &Credentials, secret: RandomState) -> Result<Self, HandshakeError> {
+        SecureRouter::new(is_required, credentials, secret).map(Self)
+    }
+}
+
+/// Decrypts packets for another sink, and encrypts its answers for the clients that support it.
+pub struct EncryptedSink<S> {
+    sink: S,
+    /// With renewed certificates. `None`: all packets are passed unchanged.
+    encryption: Option<(SecureRouter, watch::Receiver<Credentials>)>,
+    /// Bytes that encryption has added to each of the last outgoing packets.
+    added: usize,
+    /// Messages that follow the answer to a packet.
+    queued: VecDeque<Outgoing>,
+    started: Instant,
+}
+
+impl<S> EncryptedSink<S> {
+    /// Passes packets to `sink`.
+    pub fn new(sink: S, encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>) -> Self {
+        let encryption = encryption.map(|(RouterEncryption(router), renewals)| (router, renewals));
+        Self { sink, encryption, added: 0, queued: VecDeque::new(), started: Instant::now() }
+    }
+
+    /// The client's real origin, if these packets are addressed to its session.
+    fn client_of_session(&self, packets: &Outgoing) -> Option<Origin> {
+        let (encryption, _) = self.encryption.as_ref()?;
+        let origin = Datagram::parse(&packets.payloads).ok()?.origin?;
+        encryption.address(&origin)
+    }
+}
+
+impl<S: Sink> Sink for EncryptedSink<S> {
+    fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
+        self.packet_with_ecn(delivery, Ecn::NotEct)
+    }
+
+    fn packet_with_ecn(&mut self, delivery: &Delivery<'_>, outer: Ecn) -> Option<Vec<u8>> {
+        let Some((encryption, _)) = &mut self.encryption else { return self.sink.packet_with_ecn(delivery, outer) };
+        let now = self.started.elapsed();
+        let (packet, session) = match encryption.received(now, delivery.origin, delivery.packet) {
+            Received::Packet { packet, session } => (packet, session),
+            Received::Answer(answer) => return Some(answer),
+            Received::Dropped => return None,
+        };
+
+        let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
+        let answer = self.sink.packet_of_session(&Delivery { packet, origin, ..*delivery }, outer, delivery.origin);
+
+        let mut answers = encryption.answers(now, &delivery.origin, session, answer).into_iter();
+        let first = answers.next();
+        for message in answers.take(MAX_QUEUED - self.queued.len()) {
+            let payloads = delivery.answer(&message);
+            self.queued.push_back(Outgoing { gateway: delivery.gateway, length: payloads.len(), payloads });
+        }
+        first
+    }
+
+    fn flush(&mut self) {
+        self.sink.flush();
+        let Some((encryption, renewed)) = &mut self.encryption else { return };
+        encryption.expire(self.started.elapsed());
+        if renewed.has_changed().unwrap_or(false)
+            && let Err(error) = encryption.renew(&renewed.borrow_and_update())
+        {
+            tracing::warn!(%error, "handshakes with clients still use the previous certificate");
+        }
+    }
+
+    async fn outgoing(&mut self) -> io::Result<Outgoing> {
+        loop {
+            let Unfinished { outgoing, content } = self.unfinished().await?;
+            if content == Content::Messages {
+                return Ok(outgoing);
+            }
+            if let Some(finished) = self.finish(outgoing) {
+                return Ok(finished);
+            }
+        }
+    }
+
+    async fn unfinished(&mut self) -> io::Result<Unfinished> {
+        if let Some(outgoing) = self.queued.pop_front() {
+            return Ok(Unfinished { outgoing, content: Content::Messages });
+        }
+
+        let outgoing = self.sink.outgoing().await?;
+        let content = match self.client_of_session(&outgoing) {
+            Some(client) => Content::ToEncrypt { client, growth: OVERHEAD },
+            None => Content::Data,
+        };
+        Ok(Unfinished { outgoing, content })
+    }
+
+    fn outer_ecn(&self, data: &Outgoing) -> Ecn {
+        self.sink.outer_ecn(data)
+    }
+
+    fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
+        let mut data = self.sink.finish(data)?;
+        self.added = 0;
+        let Some((encryption, _)) = &mut self.encryption else { return Some(data) };
+        // All payloads are for one client.
+        let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&data.payloads) else {
+            return Some(data);
+        };
+        if relay::is_relayed(data.gateway, &origin) {
+            return Some(data);
+        }
+
+        if let Some(address) = encryption.address(&origin) {
+            let headers = Datagram { shim, origin: Some(address), payload: &[] }.to_vec();
+            for payload in data.payloads.chunks_mut(data.length.max(HEADERS)) {
+                if let Some(start) = payload.get_mut(..HEADERS) {
+                    start.copy_from_slice(&headers);
+                }
+            }
+        }
+
+        match encryption.protect(self.started.elapsed(), &origin, &data.payloads, data.length, HEADERS) {
+            Protected::Clear => Some(data),
+            Protected::Encrypted { payloads, length } => {
+                self.added = OVERHEAD;
+                Some(Outgoing { payloads, length, ..data })
+            }
+            Protected::Dropped => None,
+        }
+    }
+
+    fn too_long(&mut self, longest: usize) {
+        self.sink.too_long(longest.saturating_sub(self.added));
+    }
+
+    fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
+        self.sink.outage()
+    }
+
+    fn problem(&self) -> Option<&Problem> {
+        self.sink.problem()
+    }
+
+    fn denials(&self) -> Option<Denials> {
+        self.sink.denials()
+    }
+
+    fn encryption(&self) -> Option<RouterEncryptionStatus> {
+        self.encryption.as_ref().map(|(encryption, _)| encryption.status())
+    }
+}
+
+impl<S: fmt::Debug> fmt::Debug for EncryptedSink<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EncryptedSink").field("sink", &self.sink).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::time::Duration;
+
+    use dmux_host_encryption::SecureClient;
+    use dmux_wire::{ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+    use ed25519_dalek::SigningKey;
+    use ed25519_dalek::pkcs8::EncodePrivateKey;
+    use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
+
+    use super::*;
+    use crate::ReturnPath;
+
+    /// Returns all packets, and has a batch for the last client.
+    struct Batch(Option<ReturnPath>);
+
+    impl Sink for Batch {
+        fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
+            self.0 = Some(delivery.way());
+            Some(delivery.packet.to_vec())
+        }
+
+        async fn outgoing(&mut self) -> io::Result<Outgoing> {
+            let way = self.0.take().expect("a client has sent a packet");
+            let payloads = [way.answer(&[0x60; 1000]), way.answer(&[0x61; 500])].concat();
+            Ok(Outgoing { gateway: way.gateway, payloads, length: 1016 })
+        }
+    }
+
+    /// A self-signed certificate, and a second one that makes the answer to a handshake need two parts.
+    fn credentials() -> Credentials {
+        let key = SigningKey::from_bytes(&[1; 32]);
+        let der = key.to_pkcs8_der().unwrap();
+        let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_bytes().into(), &PKCS_ED25519).unwrap();
+        let certificate = CertificateParams::default().self_signed(&pair).unwrap();
+        Credentials { key, chain: vec![certificate.der().to_vec(), vec![0x30; 900]] }
+    }
+
+    /// A packet from a client at this port.
+    fn delivery(port: u16, packet: &[u8]) -> Delivery<'_> {
+        let origin = Origin::Client { address: Ipv4Addr::new(198, 18, 0, 1), port, service: ServiceIndex(1) };
+        let shim = Shim::new(ShimKind::Forward, ProtocolId(41), ProviderId(7));
+        Delivery { gateway: "192.0.2.1:51700".parse().unwrap(), shim, origin, packet }
+    }
+
+    /// A sink that requires encryption, and a client at port 1000 that has a session with it.
+    fn established() -> (EncryptedSink<Batch>, SecureClient) {
+        let encryption = RouterEncryption::new(true, &credentials(), RandomState::new()).unwrap();
+        let mut sink = EncryptedSink::new(Batch(None), Some((encryption, watch::channel(credentials()).1)));
+        let mut client = SecureClient::new(true, None, 1).unwrap();
+        while client.take_change().is_none() {
+            for message in client.messages(Duration::ZERO) {
+                let answer = sink.packet(&delivery(1000, &message));
+                client.received(Duration::ZERO, &answer.expect("an answer to each message"));
+            }
+        }
+        (sink, client)
+    }
+
+    #[tokio::test]
+    async fn a_client_at_a_new_port_gets_its_answer_and_a_request_for_a_handshake() {
+        let (mut sink, mut client) = established();
+        let now = Duration::from_secs(2);
+        let Protected::Encrypted { payloads, .. } = client.protect(now, &[0x60; 100], 100, 0) else {
+            panic!("there are keys")
+        };
+        let moved = delivery(2000, &payloads);
+        let echo = sink.packet(&moved).expect("an echo");
+        assert!(client.received(now, &echo).is_some() && client.due() > now);
+        let sent = sink.outgoing().await.unwrap();
+        let request = Datagram::parse(&sent.payloads).unwrap();
+        assert_eq!((sent.gateway, request.origin), (moved.gateway, Some(moved.origin)));
+        client.received(now, request.payload);
+        assert!(client.due() <= now);
+    }
+
+    #[tokio::test]
+    async fn packets_for_a_client_of_a_peer_are_left_to_its_encryption() {
+        let (mut sink, _) = established();
+        let peer = "203.0.113.2:51701".parse().unwrap();
+        let way = relay::for_peers(peer, ReturnPath { origin: session_origin(5), ..delivery(0, &[]).way() });
+        sink.sink.0 = Some(way);
+        let sent = sink.outgoing().await.unwrap();
+        assert_eq!((sent.gateway, &sent.payloads[..sent.length]), (peer, &way.answer(&[0x60; 1000])[..]));
+    }
+
+    #[tokio::test]
+    async fn a_batch_for_a_client_is_encrypted_packet_by_packet() {
+        let (mut sink, mut client) = established();
+        let now = Duration::ZERO;
+        let Delivery { gateway, shim, origin, .. } = delivery(1000, &[]);
+        let Protected::Encrypted { payloads, .. } = client.protect(now, &[0x60; 100], 100, 0) else {
+            panic!("there are keys")
+        };
+        let echo = sink.packet(&Delivery { gateway, shim, origin, packet: &payloads }).expect("an echo");
+        assert_eq!(client.received(now, &echo), Some(&[0x60; 100][..]));
+        let sent = sink.outgoing().await.unwrap();
+        assert_eq!((sent.length, sent.payloads.len()), (1040, 1040 + 540));
+        assert_eq!(Datagram::parse(&sent.payloads).unwrap().origin, Some(origin));
+        let open = |datagram: &[u8]| client.received(now, &datagram[HEADERS..]).map(<[u8]>::to_vec);
+        let opened: Vec<_> = sent.payloads.chunks(sent.length).map(open).collect();
+        assert_eq!(opened, [Some(vec![0x60; 1000]), Some(vec![0x61; 500])]);
+    }
+}

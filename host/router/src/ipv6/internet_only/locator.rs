@@ -1,0 +1,135 @@
+//! Asks the kernel where it would deliver a client's packet, and caches the answers until its configuration changes.
+//!
+//! It queries single routes, because a machine with BGP has too many for a copy, and rules may select other tables.
+
+use std::collections::HashMap;
+use std::ffi::c_int;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+
+use dmux_kernel::netlink::{self, Netlink};
+use dmux_netdev::rtnetlink::Notifications;
+use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteMessageBuffer, RouteType};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use super::policy::Location;
+
+const RTMGRP_IPV6_RULE: c_int = 1 << (libc::RTNLGRP_IPV6_RULE - 1);
+const GROUPS: c_int = libc::RTMGRP_LINK | libc::RTMGRP_IPV6_IFADDR | libc::RTMGRP_IPV6_ROUTE | RTMGRP_IPV6_RULE;
+/// Maximum number of cached answers. A full cache is emptied.
+const MAX_CACHED: usize = 1 << 16;
+/// Routes up to the length of 2000::/3 lead to the internet also without a next hop, as they do over PPP or a tunnel.
+const LONGEST_DEFAULT_ROUTE: u8 = 3;
+
+/// The addresses of a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Flow {
+    pub from: Ipv6Addr,
+    pub to: Ipv6Addr,
+}
+
+#[derive(Debug)]
+pub(super) struct Locator {
+    /// Index of the device at which the clients' packets arrive.
+    device: u32,
+    queries: Netlink,
+    notifications: Notifications,
+    /// Whether the notifications were read since the current batch of packets arrived.
+    is_current: bool,
+    locations: HashMap<Flow, Location>,
+    /// The subnets of this machine's addresses. `None` after a change.
+    subnets: Option<Vec<Ipv6Prefix>>,
+}
+
+impl Locator {
+    /// Must be called within a tokio runtime.
+    pub(super) fn open(device: u32) -> io::Result<Self> {
+        Ok(Self {
+            device,
+            queries: Netlink::open(libc::NETLINK_ROUTE)?,
+            notifications: Notifications::subscribe(GROUPS)?,
+            is_current: false,
+            locations: HashMap::new(),
+            subnets: None,
+        })
+    }
+
+    /// Makes the next packet look for changes, so that a new network is closed from its first packet.
+    pub(super) fn end_batch(&mut self) {
+        self.is_current = false;
+    }
+
+    pub(super) fn locate(&mut self, flow: Flow) -> Location {
+        if !self.is_current && self.notifications.take_queued() {
+            self.locations.clear();
+            self.subnets = None;
+        }
+        self.is_current = true;
+        if let Some(location) = self.locations.get(&flow) {
+            return *location;
+        }
+
+        // A failure is not cached, because it may pass without a notification.
+        let Ok(location) = self.query(flow) else { return Location::Unknown };
+        if self.locations.len() >= MAX_CACHED {
+            self.locations.clear();
+        }
+        self.locations.insert(flow, location);
+        location
+    }
+
+    fn query(&mut self, flow: Flow) -> io::Result<Location> {
+        let location = self.query_route(flow)?;
+        if location != Location::Remote {
+            return Ok(location);
+        }
+
+        // Some clouds route even the packets within a subnet through their router.
+        let subnets = match &mut self.subnets {
+            Some(subnets) => subnets,
+            none => none.insert(own_subnets()?),
+        };
+        if subnets.iter().any(|subnet| subnet.contains(flow.to)) {
+            return Ok(Location::LocalNetwork);
+        }
+        Ok(Location::Remote)
+    }
+
+    /// As `ip route get fibmatch TO from FROM iif DEVICE`.
+    fn query_route(&self, flow: Flow) -> io::Result<Location> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = AddressFamily::Inet6;
+        query.header.destination_prefix_length = Ipv6Addr::BITS as u8;
+        query.header.source_prefix_length = Ipv6Addr::BITS as u8;
+        query.header.flags = RouteFlags::FibMatch;
+        query.attributes = vec![
+            RouteAttribute::Destination(flow.to.into()),
+            RouteAttribute::Source(flow.from.into()),
+            RouteAttribute::Iif(self.device),
+        ];
+        let answer = self.queries.get(&RouteNetlinkMessage::GetRoute(query))?;
+
+        let header = netlink::route_header(&answer)?;
+        let route = RouteMessageBuffer::new_checked(&answer[..]).map_err(|_| io::ErrorKind::InvalidData)?;
+        let mut kinds = route.attributes().map_while(Result::ok).map(|attribute| attribute.kind());
+        let has_next_hop = kinds.any(|kind| kind == libc::RTA_GATEWAY || kind == libc::RTA_MULTIPATH);
+        let is_default = header.destination_prefix_length <= LONGEST_DEFAULT_ROUTE;
+        Ok(match header.kind {
+            RouteType::Local | RouteType::Anycast => Location::OwnMachine,
+            RouteType::Unicast if has_next_hop || is_default => Location::Remote,
+            RouteType::Unicast => Location::LocalNetwork,
+            _ => Location::Unknown,
+        })
+    }
+}
+
+fn own_subnets() -> io::Result<Vec<Ipv6Prefix>> {
+    let mut subnets = Vec::new();
+    for own in dmux_kernel::address::all()? {
+        if let IpAddr::V6(address) = own.address {
+            subnets.push(GatewayHost::subnet(address, own.prefix_length));
+        }
+    }
+    Ok(subnets)
+}

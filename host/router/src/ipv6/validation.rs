@@ -1,0 +1,185 @@
+//! Address validation, as in QUIC (RFC 9000 §8): until a client has shown that it receives at its return path, it gets at
+//! most three times the bytes that have come from there. So a forged packet cannot aim a stream at a third party. Pure.
+//!
+//! ```text
+//!                  a packet from a new path                  the answer to a request with that path's cookie
+//!  any state ─────────────────────────────────▶ Pending ───────────────────────────────────────────────────▶ Validated
+//! ```
+//!
+//! The requests are those of `identification.rs`, which clients of all releases answer.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use dmux_mechanisms::Cookies;
+use dmux_wire::SHIM_LEN;
+use dmux_wire::ipv4::IPV4_LEN;
+use dmux_wire::udp::UDP_LEN;
+
+use super::identification::{COOKIE_LEN, Cookie, MAX_REQUEST_LEN};
+use crate::ReturnPath;
+
+const AMPLIFICATION: usize = 3;
+/// The headers of each packet between a client and its gateway.
+const HEADERS: usize = IPV4_LEN + UDP_LEN + SHIM_LEN;
+/// Minimum interval of the requests to one client.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+enum State {
+    Pending(Pending),
+    Validated,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    /// Bytes that may still be sent.
+    credit: usize,
+    requests: u64,
+    next_request: Duration,
+}
+
+/// The return paths of the clients that send to this router, by their subnets.
+#[derive(Debug)]
+pub(super) struct Validation {
+    cookies: Cookies<COOKIE_LEN>,
+    paths: HashMap<u64, (ReturnPath, State)>,
+}
+
+/// Whether packets on both paths reach the same host. The gateway counts, because a forger can also name itself as one.
+fn is_same(one: &ReturnPath, other: &ReturnPath) -> bool {
+    one.gateway == other.gateway && one.origin == other.origin
+}
+
+/// The bytes from which a path's cookie is made.
+fn name_of(way: &ReturnPath) -> Vec<u8> {
+    let mut name = way.gateway.ip().octets().to_vec();
+    name.extend(way.gateway.port().to_be_bytes());
+    way.origin.emit(&mut name);
+    name
+}
+
+impl Validation {
+    pub fn new(secret: &[u8; 32]) -> Self {
+        Self { cookies: Cookies::new(secret), paths: HashMap::new() }
+    }
+
+    pub fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
+        self.cookies.make(now, &name_of(way))
+    }
+
+    pub fn is_validated(&self, subnet: u64, way: &ReturnPath) -> bool {
+        matches!(self.paths.get(&subnet), Some((known, State::Validated)) if is_same(known, way))
+    }
+
+    /// Handles the answer to a request.
+    pub fn on_answer(&mut self, now: Duration, subnet: u64, way: ReturnPath, cookie: Cookie) {
+        if self.cookies.check(now, &name_of(&way), &cookie) {
+            self.paths.insert(subnet, (way, State::Validated));
+        }
+    }
+
+    /// Counts a packet of this length from a client's present path.
+    pub fn on_received(&mut self, subnet: u64, way: ReturnPath, length: usize) {
+        let new = || (way, State::Pending(Pending::default()));
+        let path = self.paths.entry(subnet).or_insert_with(new);
+        if !is_same(&path.0, &way) {
+            *path = new();
+        }
+
+        if let (_, State::Pending(pending)) = path {
+            pending.credit = pending.credit.saturating_add(AMPLIFICATION * (HEADERS + length));
+        }
+    }
+
+    /// Whether a message of the router may be sent. It is counted then.
+    pub fn admits_message(&mut self, subnet: u64, length: usize) -> bool {
+        self.spend(subnet, HEADERS + length, 0)
+    }
+
+    /// The same for packets from the internet. They leave room for a request, which alone can lift the limit.
+    pub fn admits_data(&mut self, subnet: u64, packets: usize, bytes: usize) -> bool {
+        self.spend(subnet, packets * HEADERS + bytes, HEADERS + MAX_REQUEST_LEN)
+    }
+
+    /// The number of the request to the client that is due now, from 1. The caller makes it, and has it admitted.
+    pub fn due_request(&self, now: Duration, subnet: u64) -> Option<u64> {
+        match self.paths.get(&subnet)? {
+            (_, State::Pending(pending)) if now >= pending.next_request => Some(pending.requests + 1),
+            _ => None,
+        }
+    }
+
+    pub fn on_request_sent(&mut self, now: Duration, subnet: u64) {
+        if let Some((_, State::Pending(pending))) = self.paths.get_mut(&subnet) {
+            pending.requests += 1;
+            pending.next_request = now + REQUEST_INTERVAL;
+        }
+    }
+
+    fn spend(&mut self, subnet: u64, bytes: usize, reserve: usize) -> bool {
+        match self.paths.get_mut(&subnet) {
+            Some((_, State::Validated)) => true,
+            Some((_, State::Pending(pending))) if pending.credit >= bytes + reserve => {
+                pending.credit -= bytes;
+                true
+            }
+            Some((_, State::Pending(_))) | None => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddrV4};
+
+    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(100);
+    const SUBNET: u64 = 7;
+    const FULL_PACKET: usize = 1280;
+
+    fn way_to(host: u8) -> ReturnPath {
+        ReturnPath {
+            gateway: SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 51_700),
+            origin: Origin::Client { address: Ipv4Addr::new(203, 0, 113, host), port: 4000, service: ServiceIndex(1) },
+            shim: Shim::new(ShimKind::Return, ProtocolId(41), ProviderId(2)),
+        }
+    }
+
+    fn validated(way: ReturnPath) -> Validation {
+        let mut validation = Validation::new(&[1; 32]);
+        validation.on_answer(NOW, SUBNET, way, validation.cookie(NOW, &way));
+        validation
+    }
+
+    #[test]
+    fn a_forged_packet_ends_the_validation_and_earns_three_times_its_size() {
+        let mut validation = validated(way_to(1));
+        assert!(validation.admits_data(SUBNET, 1000, 1000 * FULL_PACKET));
+
+        validation.on_received(SUBNET, way_to(2), FULL_PACKET);
+        let admitted = (0..100).filter(|_| validation.admits_message(SUBNET, FULL_PACKET)).count();
+        assert_eq!(admitted, AMPLIFICATION);
+    }
+
+    #[test]
+    fn a_cookie_validates_only_the_path_to_which_it_was_sent() {
+        let mut validation = Validation::new(&[1; 32]);
+        validation.on_answer(NOW, SUBNET, way_to(2), validation.cookie(NOW, &way_to(1)));
+        assert!(!validation.is_validated(SUBNET, &way_to(2)));
+        assert!(validated(way_to(2)).is_validated(SUBNET, &way_to(2)));
+    }
+
+    #[test]
+    fn a_stream_leaves_room_for_the_request() {
+        let mut validation = Validation::new(&[1; 32]);
+        validation.on_received(SUBNET, way_to(1), FULL_PACKET);
+        while validation.admits_data(SUBNET, 1, 1) {}
+
+        assert_eq!(validation.due_request(NOW, SUBNET), Some(1));
+        assert!(validation.admits_message(SUBNET, MAX_REQUEST_LEN));
+    }
+}

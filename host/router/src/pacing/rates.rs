@@ -1,0 +1,226 @@
+//! The rates of the metalinks that a router sends to, as their gateways report them. Pure.
+//!
+//! The first packet to a metalink causes a request at once. From then on, each gateway is asked once a second about the
+//! metalinks that have had packets since, so idle metalinks cost nothing. A rate stays valid while its gateway does not
+//! answer, because the switch keeps it, too.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use dmux_mechanisms::Backoff;
+use dmux_wire::control::{self, GetRates, Kind, Rates};
+use dmux_wire::internal::{MAX_RATES, RATE_PADDING};
+use dmux_wire::{Shim, ShimKind};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{Metalink, Route};
+use crate::core::control_datagram;
+
+/// Intervals between two rounds of requests. They grow without answers, because gateways of earlier releases never answer.
+const ROUNDS: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(8) };
+/// Time after which a metalink without packets in either direction is forgotten. Clients send a keepalive every 20 s.
+const LIFETIME: Duration = Duration::from_secs(120);
+/// Known metalinks: as many as a cluster can have. Packets to further ones are not queued.
+const MAX_METALINKS: usize = 1 << 17;
+/// Gateways, counted once for each protocol.
+const MAX_ROUTES: usize = 4096;
+/// The most that a meter is believed to add to a frame, bytes.
+const MAX_OVERHEAD: usize = 256;
+
+/// The rate of a metalink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rate {
+    /// In bit/s; never 0.
+    pub bits: u64,
+    /// Bytes that the gateway's meter counts for each packet in addition to its frame on the LAN.
+    pub overhead: usize,
+}
+
+/// A request for the controller of a route's gateway.
+#[derive(Debug)]
+pub(crate) struct RateRequest {
+    pub route: Route,
+    /// Shim and control message.
+    pub payload: Vec<u8>,
+}
+
+/// The rates at all gateways.
+#[derive(Debug)]
+pub(super) struct RateTable {
+    routes: HashMap<Route, RouteRates>,
+    /// Metalinks of all routes.
+    count: usize,
+    /// The earliest time at which a route has a request.
+    due: Option<Duration>,
+    random: StdRng,
+}
+
+#[derive(Debug, Default)]
+struct RouteRates {
+    /// All requests have the same nonce, so that an answer counts however late it is.
+    nonce: u64,
+    metalinks: HashMap<u32, Known>,
+    /// MLIs that have had their first packet.
+    new: Vec<u32>,
+    /// MLIs that have had packets since the last round.
+    busy: Vec<u32>,
+    last_round: Duration,
+    unanswered_rounds: u32,
+}
+
+#[derive(Debug)]
+struct Known {
+    rate: Option<Rate>,
+    used_at: Duration,
+    is_busy: bool,
+}
+
+impl RateTable {
+    pub(super) fn new(seed: [u8; 32]) -> Self {
+        Self { routes: HashMap::new(), count: 0, due: None, random: StdRng::from_seed(seed) }
+    }
+
+    /// Notes a packet to a metalink, and returns the rate if it is known.
+    pub(super) fn use_rate(&mut self, now: Duration, metalink: Metalink) -> Option<Rate> {
+        if let Some(route) = self.routes.get_mut(&metalink.route)
+            && let Some(known) = route.metalinks.get_mut(&metalink.mli)
+        {
+            known.used_at = now;
+            let rate = known.rate;
+            if !known.is_busy {
+                known.is_busy = true;
+                route.busy.push(metalink.mli);
+                self.due = earliest(self.due, route.next_round());
+            }
+            return rate;
+        }
+
+        self.add(now, metalink);
+        None
+    }
+
+    fn add(&mut self, now: Duration, metalink: Metalink) {
+        let has_route = self.routes.len() < MAX_ROUTES || self.routes.contains_key(&metalink.route);
+        if !has_route || self.count >= MAX_METALINKS {
+            return;
+        }
+
+        let route = self.routes.entry(metalink.route).or_insert_with(|| RouteRates {
+            nonce: self.random.next_u64(),
+            last_round: now,
+            ..RouteRates::default()
+        });
+        route.metalinks.insert(metalink.mli, Known { rate: None, used_at: now, is_busy: false });
+        route.new.push(metalink.mli);
+        self.count += 1;
+        self.due = Some(now);
+    }
+
+    /// Keeps a known metalink from being forgotten.
+    pub(super) fn keep(&mut self, now: Duration, metalink: Metalink) {
+        if let Some(route) = self.routes.get_mut(&metalink.route)
+            && let Some(known) = route.metalinks.get_mut(&metalink.mli)
+        {
+            known.used_at = now;
+        }
+    }
+
+    /// Time of the next request.
+    pub(super) fn due(&self) -> Option<Duration> {
+        self.due
+    }
+
+    /// The requests that are due.
+    pub(super) fn take_requests(&mut self, now: Duration) -> Vec<RateRequest> {
+        if self.due.is_none_or(|due| now < due) {
+            return Vec::new();
+        }
+
+        self.due = None;
+        let mut requests = Vec::new();
+        for (route, rates) in &mut self.routes {
+            let mlis = rates.take_wanted(now);
+            requests.extend(mlis.chunks(MAX_RATES).filter_map(|mlis| request(*route, rates.nonce, mlis)));
+            if !rates.busy.is_empty() {
+                self.due = earliest(self.due, rates.next_round());
+            }
+        }
+        requests
+    }
+
+    /// Handles the payload of a datagram. Returns whether it was the answer to a request.
+    pub(super) fn handle_answer(&mut self, payload: &[u8]) -> bool {
+        if self.routes.is_empty() {
+            return false;
+        }
+        let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return false };
+        let Ok((nonce, Kind::Rates(answer))) = control::decode(message) else { return false };
+        // The nonce proves that the answer's sender has seen a request.
+        let Some(route) = self.routes.values_mut().find(|route| route.nonce == nonce) else { return false };
+
+        route.learn(&answer);
+        if !route.busy.is_empty() {
+            self.due = earliest(self.due, route.next_round());
+        }
+        true
+    }
+
+    /// Removes the metalinks that have had no packets for [`LIFETIME`].
+    pub(super) fn forget_unused(&mut self, now: Duration) {
+        for route in self.routes.values_mut() {
+            route.metalinks.retain(|_, known| now < known.used_at + LIFETIME);
+        }
+        self.routes.retain(|_, route| !route.metalinks.is_empty());
+        self.count = self.routes.values().map(|route| route.metalinks.len()).sum();
+    }
+}
+
+impl RouteRates {
+    fn next_round(&self) -> Duration {
+        // The answer to the last round may still be on its way.
+        self.last_round + ROUNDS.nth(self.unanswered_rounds.saturating_sub(1))
+    }
+
+    /// The MLIs to ask about now.
+    fn take_wanted(&mut self, now: Duration) -> Vec<u32> {
+        let mut wanted = std::mem::take(&mut self.new);
+        if self.busy.is_empty() || now < self.next_round() {
+            return wanted;
+        }
+
+        for mli in self.busy.drain(..) {
+            if let Some(known) = self.metalinks.get_mut(&mli) {
+                known.is_busy = false;
+                wanted.push(mli);
+            }
+        }
+        self.last_round = now;
+        self.unanswered_rounds = self.unanswered_rounds.saturating_add(1);
+        wanted
+    }
+
+    fn learn(&mut self, answer: &Rates) {
+        self.unanswered_rounds = 0;
+        let overhead = (answer.overhead as usize).min(MAX_OVERHEAD);
+        for reported in &answer.rates {
+            let Some(known) = self.metalinks.get_mut(&reported.mli) else { continue };
+            known.rate = if reported.rate == 0 { None } else { Some(Rate { bits: reported.rate, overhead }) };
+        }
+    }
+}
+
+fn request(route: Route, nonce: u64, mlis: &[u32]) -> Option<RateRequest> {
+    let request = GetRates {
+        protocol: route.protocol.0.into(),
+        gateway: route.gateway.0.into(),
+        mlis: mlis.to_vec(),
+        padding: vec![0; mlis.len() * RATE_PADDING],
+    };
+    let payload = control_datagram(nonce, Kind::GetRates(request))?;
+    Some(RateRequest { route, payload })
+}
+
+fn earliest(due: Option<Duration>, other: Duration) -> Option<Duration> {
+    Some(due.map_or(other, |due| due.min(other)))
+}

@@ -1,0 +1,306 @@
+//! Reads and changes the chains of other programs, for `firewall`. Those of iptables are among them, unless it is the
+//! legacy variant.
+
+use std::ffi::c_int;
+use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use dmux_kernel::netlink::{self, Netlink};
+use netlink_packet_core::{
+    DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_MULTIPART, NLMSG_DONE, NLMSG_ERROR,
+    NlasIterator,
+};
+
+use super::nf_tables::*;
+use super::selector::{self, Selector};
+use super::{Rule, batch, command, text};
+
+/// Further constants of linux/netfilter/nf_tables.h.
+const NFTA_GEN_ID: u16 = 1;
+const NFTA_CHAIN_POLICY: u16 = 5;
+const NFTA_RULE_HANDLE: u16 = 3;
+const NFTA_RULE_POSITION: u16 = 6;
+const NFTA_RULE_USERDATA: u16 = 7;
+const NFTA_VERDICT_CHAIN: u16 = 2;
+const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
+const NFTA_SET_ELEM_LIST_SET: u16 = 2;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_FLAGS: u16 = 3;
+/// The type of a comment among a rule's user data, by the convention of nft and iptables.
+const COMMENT: u8 = 0;
+/// Length of `struct nfgenmsg`, which starts with the address family.
+const HEADER_LEN: usize = 4;
+/// Length of the kernel's longest datagram in a dump, and the time for it.
+const MAX_DATAGRAM: usize = 32 * 1024;
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The metadata that tells kinds of packets apart, but no hosts or services.
+const GENERAL_METADATA: [c_int; 3] = [libc::NFT_META_PKTTYPE, libc::NFT_META_L4PROTO, libc::NFT_META_NFPROTO];
+
+/// A base chain that filters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    /// Such as `NFPROTO_INET`.
+    pub family: c_int,
+    pub table: String,
+    pub name: String,
+    /// Such as `NF_INET_LOCAL_IN`.
+    pub hook: c_int,
+    pub drops_by_policy: bool,
+}
+
+/// What a rule does with the packets that it matches.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Effect {
+    Accept,
+    /// Drops or rejects.
+    Deny,
+    /// The same, but only for one protocol or kind of packets, or up to a rate.
+    DenySome,
+    Log,
+    Return,
+    /// By `jump` or `goto`.
+    Enter(String),
+    #[default]
+    Other,
+}
+
+/// As much of a rule as `firewall` needs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ForeignRule {
+    pub handle: u64,
+    pub comment: Option<String>,
+    /// It matches only certain addresses, ports, interfaces or states of connections.
+    pub is_specific: bool,
+    pub selector: Selector,
+    pub effect: Effect,
+}
+
+/// The attributes of a message, or those inside another attribute.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Attributes<'a>(pub &'a [u8]);
+
+impl<'a> Attributes<'a> {
+    pub fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
+        NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
+            let kind = attribute.kind();
+            let length = usize::from(attribute.length());
+            (kind, &attribute.into_inner()[netlink_packet_core::NLA_HEADER_SIZE..length])
+        })
+    }
+
+    pub fn bytes(self, kind: u16) -> &'a [u8] {
+        self.all().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
+    }
+
+    pub fn nested(self, kind: u16) -> Self {
+        Self(self.bytes(kind))
+    }
+
+    pub fn number(self, kind: u16) -> Option<c_int> {
+        Some(c_int::from_be_bytes(*self.bytes(kind).first_chunk()?))
+    }
+
+    pub fn text(self, kind: u16) -> String {
+        until_terminator(self.bytes(kind))
+    }
+}
+
+fn until_terminator(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
+}
+
+/// Sends a query, and passes the address family and the attributes of each answer to `each`.
+fn query(request: &[u8], mut each: impl FnMut(c_int, Attributes<'_>)) -> io::Result<()> {
+    let mut socket = netlink::subscribe(libc::NETLINK_NETFILTER, 0)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.write_all(request)?;
+
+    let mut datagram = vec![0; MAX_DATAGRAM];
+    loop {
+        let length = socket.read(&mut datagram)?;
+        for message in netlink::messages(&datagram[..length]) {
+            let (header, attributes) =
+                message.payload().split_first_chunk::<HEADER_LEN>().ok_or(io::ErrorKind::InvalidData)?;
+            let [family, ..] = *header;
+            match message.message_type() {
+                NLMSG_DONE => return Ok(()),
+                // Its payload starts with the negated error number.
+                NLMSG_ERROR => return Err(io::Error::from_raw_os_error(-c_int::from_ne_bytes(*header))),
+                _ => each(family.into(), Attributes(attributes)),
+            }
+            if message.flags() & NLM_F_MULTIPART == 0 {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// A number that each change of the ruleset raises.
+pub fn generation() -> io::Result<c_int> {
+    let mut id = None;
+    query(&command(libc::NFT_MSG_GETGEN, libc::AF_UNSPEC, 0, &[]), |_, answer| id = answer.number(NFTA_GEN_ID))?;
+    id.ok_or(io::ErrorKind::InvalidData.into())
+}
+
+/// The base chains that filter IP packets.
+pub fn chains() -> io::Result<Vec<Chain>> {
+    let mut all = Vec::new();
+    query(&command(libc::NFT_MSG_GETCHAIN, libc::AF_UNSPEC, NLM_F_DUMP, &[]), |family, chain| {
+        let is_for_ip = [libc::NFPROTO_IPV4, libc::NFPROTO_IPV6, libc::NFPROTO_INET].contains(&family);
+        if is_for_ip
+            && chain.text(NFTA_CHAIN_TYPE) == "filter"
+            && let Some(hook) = chain.nested(NFTA_CHAIN_HOOK).number(NFTA_HOOK_HOOKNUM)
+        {
+            all.push(Chain {
+                family,
+                table: chain.text(NFTA_CHAIN_TABLE),
+                name: chain.text(NFTA_CHAIN_NAME),
+                hook,
+                drops_by_policy: chain.number(NFTA_CHAIN_POLICY) == Some(libc::NF_DROP),
+            });
+        }
+    })?;
+    Ok(all)
+}
+
+impl Chain {
+    /// The rules of a chain in this chain's table.
+    pub fn rules_of(&self, name: &str) -> io::Result<Vec<ForeignRule>> {
+        let chain = [text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
+        let mut rules = Vec::new();
+        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &chain), |_, rule| {
+            rules.push(parse_rule(rule))
+        })?;
+        Ok(rules)
+    }
+
+    /// The rules of all chains in this chain's table, with the ports of their sets.
+    pub fn rules_of_table(&self) -> io::Result<Vec<ForeignRule>> {
+        let table = [text(NFTA_RULE_TABLE, &self.table)];
+        let mut rules = Vec::new();
+        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table), |_, rule| {
+            rules.push(parse_rule(rule))
+        })?;
+
+        for ForeignRule { selector, .. } in &mut rules {
+            if let Some(set) = selector.port_set.take() {
+                selector.ports.extend(self.ports_in(&set)?);
+            }
+        }
+        Ok(rules)
+    }
+
+    /// A set with ranges has an element for the first port of each, and a marked one for the port after its last.
+    fn ports_in(&self, set: &str) -> io::Result<Vec<RangeInclusive<u16>>> {
+        let name = [text(NFTA_SET_ELEM_LIST_TABLE, &self.table), text(NFTA_SET_ELEM_LIST_SET, set)];
+        let mut firsts = Vec::new();
+        let mut ends = Vec::new();
+        query(&command(libc::NFT_MSG_GETSETELEM, self.family, NLM_F_DUMP, &name), |_, answer| {
+            for (_, element) in answer.nested(NFTA_SET_ELEM_LIST_ELEMENTS).all() {
+                let element = Attributes(element);
+                let flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or_default();
+                let list = if flags & libc::NFT_SET_ELEM_INTERVAL_END == 0 { &mut firsts } else { &mut ends };
+                list.extend(selector::port(element, NFTA_SET_ELEM_KEY));
+            }
+        })?;
+
+        if ends.is_empty() {
+            return Ok(firsts.into_iter().map(|port| port..=port).collect());
+        }
+        let last_after = |first| ends.iter().filter(|end| **end > first).min().map_or(u16::MAX, |end| end - 1);
+        Ok(firsts.into_iter().map(|first| first..=last_after(first)).collect())
+    }
+
+    /// Whether any rule in this chain's table has this text, such as the name of an interface.
+    pub fn table_mentions(&self, word: &str) -> io::Result<bool> {
+        let table = [text(NFTA_RULE_TABLE, &self.table)];
+        let mut is_found = false;
+        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table), |_, rule| {
+            is_found |= rule.0.windows(word.len()).any(|bytes| bytes == word.as_bytes());
+        })?;
+        Ok(is_found)
+    }
+
+    /// In one transaction, changes the chain `name` in this chain's table. It deletes the rules with the `old` handles,
+    /// and adds the `new` rules with their comments: in front
+    /// of the rule with the handle `before`, or else at the end.
+    pub fn replace(&self, name: &str, old: &[u64], new: &[(Rule, String)], before: Option<u64>) -> io::Result<()> {
+        let handle = |kind, handle: u64| DefaultNla::new(kind, handle.to_be_bytes().into());
+        let chain = vec![text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
+
+        let mut changes = Vec::new();
+        for &rule in old {
+            let mut attributes = chain.clone();
+            attributes.push(handle(NFTA_RULE_HANDLE, rule));
+            changes.push((libc::NFT_MSG_DELRULE, 0, attributes));
+        }
+        for (Rule(expressions), comment) in new {
+            let user_data = [&[COMMENT, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat();
+            let mut attributes = chain.clone();
+            attributes.extend([expressions.clone(), DefaultNla::new(NFTA_RULE_USERDATA, user_data)]);
+            attributes.extend(before.map(|rule| handle(NFTA_RULE_POSITION, rule)));
+            let flags = if before.is_some() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_APPEND };
+            changes.push((libc::NFT_MSG_NEWRULE, flags, attributes));
+        }
+
+        let mut messages = Vec::new();
+        for (n, (kind, flags, attributes)) in changes.iter().enumerate() {
+            // Only the first answer is read: an error, or else the acknowledgement of the last change.
+            let acknowledge = if n + 1 == changes.len() { NLM_F_ACK } else { 0 };
+            messages.extend(command(*kind, self.family, flags | acknowledge, attributes));
+        }
+        if messages.is_empty() {
+            return Ok(());
+        }
+        Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages))
+    }
+}
+
+fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
+    let handle = attributes.bytes(NFTA_RULE_HANDLE).first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    let selector = Selector::parse(attributes.nested(NFTA_RULE_EXPRESSIONS));
+    let mut rule = ForeignRule { handle, selector, ..ForeignRule::default() };
+    if let [COMMENT, _length, comment @ ..] = attributes.bytes(NFTA_RULE_USERDATA) {
+        rule.comment = Some(until_terminator(comment));
+    }
+
+    let mut has_condition = false;
+    for (_, expression) in attributes.nested(NFTA_RULE_EXPRESSIONS).all() {
+        let expression = Attributes(expression);
+        let data = expression.nested(NFTA_EXPR_DATA);
+        match expression.text(NFTA_EXPR_NAME).as_str() {
+            "counter" => {}
+            "limit" | "cmp" => has_condition = true,
+            "meta" => rule.is_specific |= data.number(NFTA_META_KEY).is_none_or(|key| !GENERAL_METADATA.contains(&key)),
+            "log" => rule.effect = Effect::Log,
+            "reject" => rule.effect = Effect::Deny,
+            "immediate" => rule.effect = effect_of(data.nested(NFTA_IMMEDIATE_DATA).nested(NFTA_DATA_VERDICT)),
+            // The extensions of iptables. Matches and targets have their names in attributes of the same number.
+            "match" | "target" => match data.text(NFTA_MATCH_NAME).as_str() {
+                "limit" => has_condition = true,
+                "comment" => rule.comment = Some(data.text(NFTA_MATCH_INFO)),
+                "LOG" | "NFLOG" => rule.effect = Effect::Log,
+                "REJECT" => rule.effect = Effect::Deny,
+                _ => rule.is_specific = true,
+            },
+            _ => rule.is_specific = true,
+        }
+    }
+
+    if has_condition && rule.effect == Effect::Deny {
+        rule.effect = Effect::DenySome;
+    }
+    rule
+}
+
+fn effect_of(verdict: Attributes<'_>) -> Effect {
+    match verdict.number(NFTA_VERDICT_CODE) {
+        Some(libc::NF_ACCEPT) => Effect::Accept,
+        Some(libc::NF_DROP) => Effect::Deny,
+        Some(libc::NFT_RETURN) => Effect::Return,
+        Some(libc::NFT_JUMP | libc::NFT_GOTO) => Effect::Enter(verdict.text(NFTA_VERDICT_CHAIN)),
+        _ => Effect::Other,
+    }
+}
