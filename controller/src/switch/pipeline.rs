@@ -80,7 +80,7 @@ pub enum PipelineError {
 /// Flow cells for each flow address of the gateway (p4src/arch/v1model/flows.p4).
 const FLOWS_OF_AN_ADDRESS: u32 = 131_072;
 
-/// The ports that p4src/arch/tna/shell.p4 reserves.
+/// The ports that p4src/arch/tna/types.p4 reserves.
 const TOFINO_CPU_PORTS: [u16; 2] = [192, 320];
 const TOFINO_LOOPBACK_PORT: u16 = 68;
 /// A Tofino numbers its ports as 128 · pipe + lane.

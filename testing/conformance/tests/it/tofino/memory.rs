@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-/// `CPU_PORT_2` of p4src/arch/tna/shell.p4.
+/// `CPU_PORT_2` of p4src/arch/tna/types.p4.
 pub const CHIP_CPU_PORT: u16 = 192;
 
 const STAGE_MEMORY: u64 = 1 << 41 | 2 << 30;

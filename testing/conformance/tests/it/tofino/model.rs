@@ -24,7 +24,7 @@ use tempfile::TempDir;
 use super::context;
 use super::memory::{self, CHIP_CPU_PORT};
 
-/// As in p4src/arch/tna/shell.p4.
+/// As in p4src/arch/tna/types.p4.
 const LOOPBACK_PORT: u16 = 68;
 /// A port of a pipe without the program, which drops all frames.
 const UNUSED_PORT: u16 = 384;
