@@ -6,17 +6,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_kernel::link::{Link, Uplink};
-use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::{Family, Prefix};
+use dmux_kernel::rule::{Action, Rule as KernelRule};
 use dmux_raft_store::Store;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE};
-use netlink_packet_route::route::RouteProtocol;
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RuleMessageBuffer};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use tokio::sync::watch;
 
 use crate::actor::site::announcement::served_prefixes;
@@ -27,9 +25,6 @@ use crate::replicated::Replicated;
 /// Intervals of the checks with and without a shared interface.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// Attributes of linux/fib_rules.h.
-const FRA_DST: u16 = 1;
-const FRA_IIFNAME: u16 = 3;
 
 /// `iif INTERFACE to ADDRESS/LENGTH blackhole`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,36 +35,22 @@ struct Rule {
 }
 
 impl Rule {
-    fn message(&self) -> RuleMessage {
-        let mut message = ipv4_rule();
-        message.header.dst_len = self.length;
-        message.header.action = RuleAction::Blackhole;
-        message.attributes = vec![
-            RuleAttribute::Destination(self.address.into()),
-            RuleAttribute::Iifname(self.interface.clone()),
-            // systemd-networkd deletes the rules of all other protocols when it starts.
-            RuleAttribute::Protocol(RouteProtocol::Kernel),
-        ];
-        message
+    fn for_kernel(&self) -> KernelRule {
+        KernelRule {
+            destination: Some(Prefix::new(self.address, self.length)),
+            interface: Some(self.interface.clone()),
+            ..KernelRule::new(Family::Ipv4, Action::Blackhole)
+        }
     }
 
-    fn parse(payload: &[u8]) -> Option<Self> {
-        let rule = RuleMessageBuffer::new_checked(payload).ok()?;
-        if RuleAction::from(rule.action()) != RuleAction::Blackhole {
+    /// `None` if the kernel's rule has another form.
+    fn from_kernel(rule: KernelRule) -> Option<Self> {
+        if rule.action != Action::Blackhole {
             return None;
         }
-
-        let find = |kind| rule.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind);
-        let address = <[u8; 4]>::try_from(find(FRA_DST)?.value()).ok()?.into();
-        let interface = String::from_utf8_lossy(find(FRA_IIFNAME)?.value()).replace('\0', "");
-        Some(Self { interface, address, length: rule.dst_len() })
+        let Prefix { address: IpAddr::V4(address), length } = rule.destination? else { return None };
+        Some(Self { interface: rule.interface?, address, length })
     }
-}
-
-fn ipv4_rule() -> RuleMessage {
-    let mut message = RuleMessage::default();
-    message.header.family = AddressFamily::Inet;
-    message
 }
 
 /// A rule that the kernel lacks and refuses.
@@ -125,7 +106,7 @@ struct KeptRules {
 
 impl KeptRules {
     fn update(&mut self, config: &ConfigFile, served: BTreeSet<Ipv4Prefix>) -> io::Result<Option<MissingRule>> {
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let socket = Netlink::for_routing()?;
         let mut interfaces = shared_interfaces(&socket, config)?;
         self.shares_interface = !interfaces.is_empty();
         interfaces.retain(|interface| forwards(interface));
@@ -133,18 +114,16 @@ impl KeptRules {
 
         for rule in self.rules.difference(&wanted) {
             // An error means that the rule is gone, or is an administrator's.
-            let _ = socket.request(&netlink::encode(&RouteNetlinkMessage::DelRule(rule.message()), NLM_F_ACK));
+            let _ = rule.for_kernel().remove(&socket);
         }
         self.rules = wanted;
         if self.rules.is_empty() {
             return Ok(None);
         }
 
-        let mut existing = BTreeSet::new();
-        socket.dump(&RouteNetlinkMessage::GetRule(ipv4_rule()), |payload| existing.extend(Rule::parse(payload)))?;
+        let existing = KernelRule::list(Family::Ipv4)?.into_iter().filter_map(Rule::from_kernel).collect();
         for rule in self.rules.difference(&existing) {
-            let request = netlink::encode(&RouteNetlinkMessage::NewRule(rule.message()), NLM_F_ACK | NLM_F_CREATE);
-            if let Err(error) = socket.request(&request) {
+            if let Err(error) = rule.for_kernel().add(&socket, IfExists::AddBeside) {
                 return Ok(Some(MissingRule { rule: rule.clone(), refusal: error.kind() }));
             }
             tracing::info!("rule added: iif {} to {}/{} blackhole", rule.interface, rule.address, rule.length);

@@ -3,11 +3,7 @@
 //! The networks of the links are those of this machine's interfaces, over which the sessions run.
 
 use std::io;
-use std::net::Ipv4Addr;
-
-use dmux_kernel::netlink::Netlink;
-use netlink_packet_route::address::{AddressMessage, AddressMessageBuffer};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use std::net::{IpAddr, Ipv4Addr};
 
 use crate::model::Ipv4Prefix;
 
@@ -37,19 +33,14 @@ fn network_without(networks: &[Network], neighbour: Ipv4Addr, next_hop: Ipv4Addr
 }
 
 fn networks() -> io::Result<Vec<Network>> {
-    let mut query = AddressMessage::default();
-    query.header.family = AddressFamily::Inet;
     let mut networks = Vec::new();
-    let kernel = Netlink::open(libc::NETLINK_ROUTE)?;
-    kernel.dump(&RouteNetlinkMessage::GetAddress(query), |payload| networks.extend(parse_network(payload)))?;
+    for own in dmux_kernel::address::all()? {
+        if let IpAddr::V4(address) = own.address {
+            networks
+                .push(Network { interface: own.interface, prefix: Ipv4Prefix::containing(address, own.prefix_length) });
+        }
+    }
     Ok(networks)
-}
-
-fn parse_network(payload: &[u8]) -> Option<Network> {
-    let message = AddressMessageBuffer::new_checked(payload).ok()?;
-    let attribute = message.attributes().flatten().find(|attribute| attribute.kind() == libc::IFA_ADDRESS)?;
-    let address = Ipv4Addr::from(*attribute.value().first_chunk::<4>()?);
-    Some(Network { interface: message.index(), prefix: Ipv4Prefix::containing(address, message.prefix_len()) })
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl Interface {
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
             .map_err(|e| fail("cannot poll the socket", io::Error::other(e.to_string())))?;
-        let links = Notifications::subscribe(libc::RTMGRP_LINK).ok().zip(Netlink::open(libc::NETLINK_ROUTE).ok());
+        let links = Notifications::subscribe(libc::RTMGRP_LINK).ok().zip(Netlink::for_routing().ok());
         Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, links })
     }
 

@@ -3,13 +3,13 @@
 use std::io;
 
 use dmux_netdev::tun::Sysctl;
+use dmux_wire::internal::ip_packet::is_ipv6;
 use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Offload};
 use dmux_wire::{Ethernet, MacAddr, WireError, ethernet};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use super::batch::{BATCH, Batch};
 use super::device::MTU;
-use super::packet::is_ipv6;
 
 /// The interface's name, and the agent's Ethernet address on it.
 pub const CABLE: &str = "dmux-cable";

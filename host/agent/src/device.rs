@@ -5,21 +5,21 @@ use std::net::Ipv4Addr;
 
 use dmux_host_base::agent_devices::DEVICE;
 use dmux_kernel::netlink::Netlink;
+use dmux_kernel::prefix::{Family, Prefix};
+use dmux_kernel::route::{MAIN_TABLE, Route};
 use dmux_netdev::kernel;
 use dmux_netdev::source_rule::{self, AGENT_TABLE, Rules, destination_rule, marked_rule, rule};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
 use dmux_wire::Ipv4Prefix;
-use dmux_wire::internal::{AnyPrefix, INNER_PREFIX};
+use dmux_wire::internal::INNER_PREFIX;
+use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, Packet};
 use dmux_wire::ipv4::TCP;
-use netlink_packet_route::route::RouteHeader;
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::map::{Map, Ports};
-use super::packet::{IPV4_IN_IPV4, Packet, SPARE_ADDRESS};
+use super::packet::SPARE_ADDRESS;
 
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
-const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 pub(super) struct InnerDevice {
     pub device: Device,
@@ -40,12 +40,12 @@ impl InnerDevice {
         let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
         device.up(Settings { sysctls, address: Some((own.into(), INNER_PREFIX.length())), routes: Vec::new() })?;
         let index = dmux_kernel::link::index_of(DEVICE).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
-        let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
+        let netlink = Netlink::for_routing()?;
         Ok(Self {
             device,
             index,
             netlink,
-            rules: Rules::open(AddressFamily::Inet)?,
+            rules: Rules::open(Family::Ipv4)?,
             routed: Vec::new(),
             direct_groups: Vec::new(),
             uplink: None,
@@ -69,7 +69,8 @@ impl InnerDevice {
 
         let routed = map.routed_prefixes();
         for stale in self.routed.iter().filter(|prefix| !routed.contains(prefix)) {
-            source_rule::remove_route(&self.netlink, AnyPrefix::V4(*stale), self.index, MAIN_TABLE);
+            // A network manager may have removed it already.
+            let _ = self.route(*stale, MAIN_TABLE).remove(&self.netlink);
         }
         self.routed = routed;
         let mut routes = vec![self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), AGENT_TABLE)];
@@ -79,11 +80,11 @@ impl InnerDevice {
         let sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]);
         let mut rules: Vec<_> = sources.map(|source| rule(source.into(), AGENT_TABLE)).collect();
         if !own.groups.is_empty() {
-            rules.push(marked_rule(AddressFamily::Inet, AGENT_TABLE));
+            rules.push(marked_rule(Family::Ipv4, AGENT_TABLE));
         }
         // So do packets to the network, also if a VPN or the LAN's DHCP server has a route of its own for them.
         let destinations = self.routed.iter().copied().chain([Ipv4Prefix::host(SPARE_ADDRESS)]);
-        rules.extend(destinations.map(|to| destination_rule(AnyPrefix::V4(to), AGENT_TABLE)));
+        rules.extend(destinations.map(|to| destination_rule(Prefix::new(to.address(), to.length()), AGENT_TABLE)));
 
         self.rules.set(rules)?;
         source_rule::add_routes(&self.netlink, routes)
@@ -99,7 +100,7 @@ impl InnerDevice {
         inner.is_ipv4_segment() && self.direct_groups.iter().any(|group| group.contains(inner.flow.destination))
     }
 
-    fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {
-        source_rule::route(AnyPrefix::V4(to), self.index, table)
+    fn route(&self, to: Ipv4Prefix, table: u32) -> Route {
+        source_rule::route(Prefix::new(to.address(), to.length()), self.index, table)
     }
 }

@@ -10,10 +10,10 @@ use dmux_host_base::agent_devices::{DEVICE, GROUP_DEVICES};
 use dmux_nftables::{Expression, Hook, Match, OwnedRule, Rule};
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::INNER_PREFIX;
+use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
 use dmux_wire::ipv4::UDP;
 
 use super::map::Map;
-use super::packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
 
 const TABLE: &str = "dmux-guard";
 

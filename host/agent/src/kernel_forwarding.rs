@@ -8,9 +8,10 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::Ipv4;
+use dmux_wire::internal::ip_packet::Packet;
 
 use super::drops::DropReason;
-use super::packet::{Packet, SPARE_ADDRESS};
+use super::packet::SPARE_ADDRESS;
 
 /// An IP protocol for experiments (RFC 3692).
 const TEST_PROTOCOL: u8 = 253;

@@ -6,13 +6,14 @@
 //!
 //! Segmentation offload cannot do this job: it has no way to describe the tunnel that the switch puts around a segment.
 
+use dmux_wire::internal::ip_packet::{Content, Packet, is_ipv6};
 use dmux_wire::internal::{Tcp, TcpSegment};
 use dmux_wire::ipv4::{IPV4_LEN, TCP};
 use dmux_wire::{Ipv4, Ipv6};
 
 use super::batch::Batch;
 use super::drops::DropReason;
-use super::packet::{Content, MSS, Packet, is_ipv6};
+use super::packet::MSS;
 
 /// The segments of [`MSS`] in a large one. With all headers, it fits the cable's MTU.
 pub(super) const PARTS: usize = 6;
@@ -104,8 +105,9 @@ impl Header {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+    use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
+
     use super::super::batch::IpHeader;
-    use super::super::packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
     use super::*;
 
     /// The packets that a batch makes of 20 kB from a visitor.

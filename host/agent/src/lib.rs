@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | `core` | all decisions: where a packet goes, whether it may, and which site is the nearest (pure) |
 //! | `map` | the machines and their grants |
-//! | `packet`, `batch` | parsing and building of packets (pure) |
+//! | `packet`, `batch` | changes of TCP segments; building of packets (pure) |
 //! | `large_segments` | visitors' streams pass the switch in few frames (pure) |
 //! | `drops` | the reasons for which packets are dropped, and their counts (pure) |
 //! | `tunnels`, `outbox` | the WireGuard sessions with other agents; their datagrams, which leave in batches |

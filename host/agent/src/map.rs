@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
+use dmux_wire::internal::ip_packet::{Content, Packet};
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
 
 use super::core::port_tests::TestOrders;
-use super::packet::{Content, Packet};
 
 /// The ports of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

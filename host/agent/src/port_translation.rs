@@ -11,11 +11,12 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use dmux_wire::checksum;
+use dmux_wire::internal::ip_packet::{Content, ICMP_LEN, Packet};
 use dmux_wire::ipv4::{IPV4_LEN, TCP};
 use dmux_wire::ipv6::IPV6_LEN;
 
 use super::map::OwnServer;
-use super::packet::{Content, ICMP_LEN, Packet, TCP_CHECKSUM_AT};
+use super::packet::TCP_CHECKSUM_AT;
 
 /// Visitors in one generation of [`PortTranslation::visitors`].
 const GENERATION: usize = 100_000;

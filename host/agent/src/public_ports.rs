@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::task::{Context, Poll, ready};
 
 use dmux_host_base::nearest::PROBE;
+use dmux_wire::internal::ip_packet::Packet;
 use dmux_wire::internal::{MAX_PUBLIC_PORTS, PortRange, RESERVED_PORTS, Tcp, TcpSegment, twin};
 use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::offload::PartialChecksum;
@@ -25,7 +26,6 @@ use super::batch::{Batch, IpHeader};
 use super::drops::DropReason;
 use super::kept_listeners::KeptListeners;
 use super::map::{Map, Ports};
-use super::packet::Packet;
 use super::port_question::PortState;
 use super::sockets::{bind, send, tune};
 

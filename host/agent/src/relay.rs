@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dmux_host_base::udp::Path;
 use dmux_wire::internal::AGENT_PORT;
+use dmux_wire::internal::ip_packet::Packet;
 use dmux_wire::ipv4::IPV4_LEN;
 use dmux_wire::{Arp, Ipv4, Ipv4Prefix};
 use ed25519_dalek::SigningKey;
@@ -26,7 +27,7 @@ use super::kept_listeners::KeptListeners;
 use super::kernel_forwarding::KernelForwarding;
 use super::large_segments;
 use super::map::{Directions, Map};
-use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
+use super::packet::{SPARE_ADDRESS, clamp_mss, rewrite_segment};
 use super::port_translation::PortTranslation;
 use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;

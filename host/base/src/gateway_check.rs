@@ -106,7 +106,7 @@ impl GatewayCheck {
     fn send(&mut self) -> Result<(), Finding> {
         self.sockets = [None, None];
         let address = self.service.ip();
-        let uplink = Netlink::open(libc::NETLINK_ROUTE).ok().and_then(|socket| Uplink::to(&socket, address));
+        let uplink = Netlink::for_routing().ok().and_then(|socket| Uplink::to(&socket, address));
         if let Some(uplink) = uplink.filter(|uplink| !uplink.link.has_carrier) {
             return Err(Finding::NoCarrier(uplink.link.name));
         }

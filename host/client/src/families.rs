@@ -82,9 +82,8 @@ impl Tunnel {
 
     /// Whether the route to an IPv6 address leads into this tunnel itself.
     fn is_inside(&self, service: SocketAddr) -> bool {
-        let uplink = || {
-            dmux_kernel::link::Uplink::to(&dmux_kernel::netlink::Netlink::open(libc::NETLINK_ROUTE).ok()?, service.ip())
-        };
+        let uplink =
+            || dmux_kernel::link::Uplink::to(&dmux_kernel::netlink::Netlink::for_routing().ok()?, service.ip());
         service.is_ipv6() && uplink().is_some_and(|uplink| self.monitor.device() == Some(&uplink.link.name))
     }
 

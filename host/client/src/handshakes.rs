@@ -4,18 +4,11 @@
 //! up to two minutes, because the kernel only retransmits. An ICMPv6 error ends them, too.
 
 use dmux_wire::Ipv6;
-use dmux_wire::checksum::Sum;
-use dmux_wire::ipv4::TCP;
-use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
+use dmux_wire::internal::icmpv6_error::Icmpv6Error;
+use dmux_wire::internal::ip_packet::{Content, Packet};
 
 /// Maximum number of handshakes. Further ones end by the kernel's timeout.
 const MAX_HANDSHAKES: usize = 64;
-/// Offset of the flags in a TCP header.
-const TCP_FLAGS: usize = 13;
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
-/// Destination unreachable, no route (RFC 4443 §3.1).
-const NO_ROUTE: [u8; 2] = [1, 0];
 
 /// The first packets of TCP handshakes since the last packet from the network. Pure.
 #[derive(Debug, Default)]
@@ -26,10 +19,7 @@ pub(super) struct PendingHandshakes {
 impl PendingHandshakes {
     /// Handles a packet of the host's programs.
     pub(super) fn sent(&mut self, packet: &[u8]) {
-        let opens = packet.first().is_some_and(|first| first >> 4 == 6)
-            && packet.get(6) == Some(&TCP)
-            && packet.get(IPV6_LEN + TCP_FLAGS).is_some_and(|flags| flags & (SYN | ACK) == SYN);
-        if opens && self.packets.len() < MAX_HANDSHAKES {
+        if self.packets.len() < MAX_HANDSHAKES && opens_ipv6_connection(packet) {
             self.packets.push(packet.to_vec());
         }
     }
@@ -45,33 +35,40 @@ impl PendingHandshakes {
     }
 }
 
+fn opens_ipv6_connection(bytes: &[u8]) -> bool {
+    let Ok(packet) = Packet::parse(bytes) else { return false };
+    let Content::Tcp(header) = packet.content else { return false };
+    header.opens_connection() && packet.flow.source.is_ipv6() && !packet.is_fragment
+}
+
 /// The ICMPv6 error "no route to destination" for a packet. Its source is the packet's destination, because the kernel
 /// forwards no error from a link-local address to hosts behind this one.
 fn no_route(packet: &[u8]) -> Option<Vec<u8>> {
     let (sent, _) = Ipv6::parse(packet).ok()?;
-    let mut body = [&NO_ROUTE[..], &[0; 6], packet].concat();
-    let sum = Sum::default().pseudo_v6(sent.dst, sent.src, ICMPV6, body.len() as u32).bytes(&body).finish();
-    body[2..4].copy_from_slice(&sum.to_be_bytes());
-    let mut error = Vec::with_capacity(IPV6_LEN + body.len());
-    Ipv6::new(sent.dst, sent.src, ICMPV6).emit(body.len(), &mut error).ok()?;
-    error.extend(body);
-    Some(error)
+    Icmpv6Error::NoRoute.message(sent.dst, sent.src, packet)
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::Ipv6Addr;
 
+    use dmux_wire::checksum::Sum;
+    use dmux_wire::internal::{TCP_LEN, Tcp, TcpSegment};
+    use dmux_wire::ipv4::TCP;
+    use dmux_wire::ipv6::ICMPV6;
+
     use super::*;
 
+    const SYN: u16 = Tcp::SYN;
+    const ACK: u16 = Tcp::ACK;
     const HOST: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 7, 9, 0, 0, 0, 1);
     const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);
 
-    fn segment(next_header: u8, flags: u8) -> Vec<u8> {
+    fn segment(next_header: u8, flags: u16) -> Vec<u8> {
         let mut packet = Vec::new();
-        Ipv6::new(HOST, SERVER, next_header).emit(20, &mut packet).unwrap();
-        packet.extend([0; 20]);
-        packet[IPV6_LEN + TCP_FLAGS] = flags;
+        Ipv6::new(HOST, SERVER, next_header).emit(TCP_LEN, &mut packet).unwrap();
+        let segment = TcpSegment { header: Tcp { flags, ..Tcp::default() }, options: &[], payload: &[] };
+        segment.emit(HOST.into(), SERVER.into(), &mut packet).unwrap();
         packet
     }
 

@@ -4,22 +4,15 @@ use std::fs;
 use std::io;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::address::{Assignment, Lifetimes};
 use dmux_kernel::link::Link;
-use dmux_kernel::netlink::Netlink;
-use netlink_packet_route::address::AddressFlags;
-use netlink_packet_route::route::RouteProtocol;
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::Prefix;
+use dmux_kernel::route::{Protocol, Route as KernelRoute};
 use socket2::{Domain, Socket, Type};
 
 use super::autoconf::{CLIENT_PREFIX, Change, Route};
 use super::lan::Lan;
-use super::requests;
-
-/// Flags of the device's addresses:
-/// - No duplicate address detection, because the client is alone on its link.
-/// - The kernel adds temporary addresses, if the host uses them (`use_tempaddr`).
-/// - The prefix may be used on a LAN behind this host, so it is not routed to the device.
-const ADDRESS_FLAGS: AddressFlags =
-    AddressFlags::Nodad.union(AddressFlags::Managetempaddr).union(AddressFlags::Noprefixroute);
 
 /// Fails if the kernel was started without IPv6.
 pub(super) fn check_ipv6() -> io::Result<()> {
@@ -83,7 +76,7 @@ pub(super) struct KernelConfig {
 impl KernelConfig {
     /// `mtu`: the device's configured MTU.
     pub(super) fn open(device: &str, index: u32, mtu: u16) -> io::Result<Self> {
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let socket = Netlink::for_routing()?;
         Ok(Self { socket, device: device.to_owned(), index, mtu: mtu.into(), lan: None })
     }
 
@@ -104,9 +97,7 @@ impl KernelConfig {
                 lan.restore(&self.socket, change, removes_routes);
             }
             let may_be_missing = match *change {
-                Change::SetAddress { address, .. } => {
-                    !requests::has_address(&self.socket, (address, CLIENT_PREFIX), self.index)
-                }
+                Change::SetAddress { address, .. } => !assignment(address, self.index).exists(&self.socket),
                 // The kernel refuses a route that exists.
                 Change::AddRoute(_) => true,
                 // The kernel resets it together with the addresses.
@@ -123,10 +114,18 @@ impl KernelConfig {
     }
 
     fn change(&self, change: &Change) -> io::Result<()> {
-        match change {
+        let Self { socket, index, .. } = self;
+        match *change {
+            Change::SetAddress { address, valid_s, preferred_s, .. } => {
+                let lifetimes = Some(Lifetimes { valid_s, preferred_s });
+                Assignment { lifetimes, ..assignment(address, *index) }.add(socket, IfExists::Replace)
+            }
+            Change::RemoveAddress(address) => assignment(address, *index).remove(socket),
+            // Other interfaces keep their routes to the same destination.
+            Change::AddRoute(route) => kernel_route(route, *index).add(socket, IfExists::AddBeside),
+            Change::RemoveRoute(route) => kernel_route(route, *index).remove(socket),
             // The kernel refuses an MTU above the device's, which may be reduced. The device's then applies.
-            Change::SetMtu(mtu) => fs::write(setting(&self.device, "mtu"), self.mtu.min(*mtu).to_string()),
-            _ => self.socket.request(&encode(change, self.index)),
+            Change::SetMtu(mtu) => fs::write(setting(&self.device, "mtu"), self.mtu.min(mtu).to_string()),
         }
     }
 
@@ -179,17 +178,26 @@ fn is_done(change: &Change, error: &io::Error) -> bool {
     }
 }
 
-/// The request for a change of addresses or routes.
-fn encode(change: &Change, index: u32) -> Vec<u8> {
-    match *change {
-        Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            requests::set_address((address, CLIENT_PREFIX), valid_s, preferred_s, ADDRESS_FLAGS, index)
-        }
-        Change::RemoveAddress(address) => requests::remove_address((address, CLIENT_PREFIX), index),
-        Change::AddRoute(ref route) => requests::add_route(route, RouteProtocol::Ra, index),
-        Change::RemoveRoute(ref route) => requests::remove_route(route, RouteProtocol::Ra, index),
-        // Not a request: `change` writes it to /proc/sys.
-        Change::SetMtu(_) => Vec::new(),
+/// An address of the device with this index.
+fn assignment(address: Ipv6Addr, index: u32) -> Assignment {
+    Assignment {
+        // The client is alone on its link.
+        skips_duplicate_detection: true,
+        has_temporary_addresses: true,
+        // The prefix may be used on a LAN behind this host.
+        has_no_route: true,
+        ..Assignment::new(Prefix::new(address, CLIENT_PREFIX), index)
+    }
+}
+
+/// A route through the device with this index.
+fn kernel_route(route: Route, index: u32) -> KernelRoute {
+    let (destination, length) = route.destination;
+    KernelRoute {
+        source: route.source.map(|source| Prefix::new(source, CLIENT_PREFIX)),
+        interface: Some(index),
+        metric: Some(route.metric),
+        ..KernelRoute::new(Prefix::new(destination, length), Protocol::ROUTER_ADVERTISEMENT)
     }
 }
 
@@ -210,20 +218,13 @@ mod tests {
         assert_eq!(parse_addresses("x\n", "lo"), None);
     }
 
-    /// rtnetlink(7): `struct ifaddrmsg`, `struct rtmsg`.
     #[test]
-    fn worked_bytes_of_requests() {
-        let set = Change::SetAddress { address: ADDRESS, valid_s: 3600, preferred_s: 1800, is_new: true };
-        let bytes = encode(&set, 5);
-        assert_eq!(bytes.len(), 16 + 8 + 20 + 20 + 8);
-        assert_eq!(bytes[16..24], [&[10, 64, 0, 0][..], &5_u32.to_ne_bytes()].concat());
-        assert_eq!(bytes[28..44], ADDRESS.octets());
-        assert_eq!(bytes[48..56], [1800_u32, 3600].map(u32::to_ne_bytes).concat());
-
+    fn a_route_by_source_covers_the_clients_prefix() {
         let route = Route { destination: (Ipv6Addr::UNSPECIFIED, 0), source: Some(ADDRESS), metric: 2048 };
-        let bytes = encode(&Change::AddRoute(route), 5);
-        assert_eq!(bytes.len(), 16 + 12 + 20 + 8 + 8 + 20);
-        assert_eq!(bytes[16..28], [10, 0, 64, 0, 254, 9, 0, 1, 0, 0, 0, 0]);
-        assert_eq!(bytes[68..], ADDRESS.octets());
+        let for_kernel = kernel_route(route, 5);
+
+        assert_eq!(for_kernel.source, Some(Prefix::new(ADDRESS, 64)));
+        assert_eq!(for_kernel.protocol, Protocol::ROUTER_ADVERTISEMENT);
+        assert_eq!(for_kernel.metric, Some(2048));
     }
 }

@@ -6,14 +6,15 @@
 //! The device's own address is in the LAN's prefix, too, so the LAN's hosts look for it there. The kernel answers their
 //! neighbour solicitations only for addresses of that interface, which therefore gets a copy.
 
+use std::io;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::address::{Assignment, Lifetimes};
 use dmux_kernel::link::{Link, index_of};
-use dmux_kernel::netlink::Netlink;
-use netlink_packet_route::address::AddressFlags;
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::Prefix;
 
 use super::autoconf::{CLIENT_PREFIX, Change};
-use super::requests::{self, Address};
 
 /// The interface of the LAN.
 #[derive(Debug)]
@@ -35,7 +36,8 @@ impl Lan {
     pub(super) fn restore(&self, socket: &Netlink, change: &Change, removes_routes: bool) {
         let Change::SetAddress { address, .. } = *change else { return };
         let Some(index) = self.index() else { return };
-        if removes_routes || !addresses(address).into_iter().all(|own| requests::has_address(socket, own, index)) {
+        let LanAddresses { first, copy } = LanAddresses::new(address, None, index);
+        if removes_routes || !first.exists(socket) || !copy.exists(socket) {
             self.apply(socket, change);
         }
     }
@@ -43,14 +45,14 @@ impl Lan {
     /// Repeats a change of the device's addresses on the LAN.
     pub(super) fn apply(&self, socket: &Netlink, change: &Change) {
         let interface = &self.interface;
-        let index = self.index();
-        let Some([first, copy]) = encode(change, index.unwrap_or_default()) else { return };
-        let result = match index {
-            // The kernel adds no route with an address while the interface is down, so both wait for `restore`.
-            Some(index) if !Link::get(socket, index).is_some_and(|link| link.is_up) => Ok(()),
-            Some(_) => socket.request(&copy).and(socket.request(&first)),
-            None => Err(std::io::ErrorKind::NotFound.into()),
+        let result = match *change {
+            Change::SetAddress { address, valid_s, preferred_s, .. } => {
+                self.change_addresses(socket, address, Some(Lifetimes { valid_s, preferred_s }))
+            }
+            Change::RemoveAddress(address) => self.change_addresses(socket, address, None),
+            Change::AddRoute(_) | Change::RemoveRoute(_) | Change::SetMtu(_) => return,
         };
+
         match (change, result) {
             (Change::SetAddress { is_new: true, .. }, Err(error)) => {
                 tracing::warn!(
@@ -63,30 +65,46 @@ impl Lan {
             (_, Ok(())) => {}
         }
     }
-}
 
-/// The requests for the LAN's [`addresses`], if the change concerns addresses.
-fn encode(change: &Change, index: u32) -> Option<[Vec<u8>; 2]> {
-    match *change {
-        // No duplicate address detection, because the LAN's hosts have longer interface identifiers.
-        Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            let [first, copy] = addresses(address);
-            Some([
-                requests::set_address(first, valid_s, preferred_s, AddressFlags::Nodad, index),
-                // Deprecated, so that it is not advertised, and no source of new connections.
-                requests::set_address(copy, valid_s, 0, AddressFlags::Nodad | AddressFlags::Noprefixroute, index),
-            ])
+    /// Gives the LAN's addresses these lifetimes. `None` removes them.
+    fn change_addresses(&self, socket: &Netlink, device: Ipv6Addr, lifetimes: Option<Lifetimes>) -> io::Result<()> {
+        let index = self.index().ok_or(io::ErrorKind::NotFound)?;
+        // The kernel adds no route with an address while the interface is down, so both wait for `restore`.
+        if !Link::get(socket, index).is_some_and(|link| link.is_up) {
+            return Ok(());
         }
-        Change::RemoveAddress(address) => Some(addresses(address).map(|own| requests::remove_address(own, index))),
-        Change::AddRoute(_) | Change::RemoveRoute(_) | Change::SetMtu(_) => None,
+
+        // Both are tried, also if one fails.
+        let LanAddresses { first, copy } = LanAddresses::new(device, lifetimes, index);
+        match lifetimes {
+            Some(_) => copy.add(socket, IfExists::Replace).and(first.add(socket, IfExists::Replace)),
+            None => copy.remove(socket).and(first.remove(socket)),
+        }
     }
 }
 
-/// The first address in the /64 of the device's address, and the device's address. The one before the first belongs to
-/// all routers (RFC 4291 §2.6.1).
-fn addresses(device: Ipv6Addr) -> [Address; 2] {
-    let first = Ipv6Addr::from_bits(device.to_bits() >> 64 << 64 | 1);
-    [(first, CLIENT_PREFIX), (device, Ipv6Addr::BITS as u8)]
+/// The two addresses that the LAN's interface gets for an address of the device.
+struct LanAddresses {
+    /// The first address in the /64. The one before it belongs to all routers (RFC 4291 §2.6.1).
+    first: Assignment,
+    /// The device's address. It is deprecated, so that it is not advertised, and no source of new connections.
+    copy: Assignment,
+}
+
+impl LanAddresses {
+    fn new(device: Ipv6Addr, lifetimes: Option<Lifetimes>, index: u32) -> Self {
+        let first_address = Ipv6Addr::from_bits(device.to_bits() >> 64 << 64 | 1);
+        let first = Assignment {
+            lifetimes,
+            // The LAN's hosts have longer interface identifiers.
+            skips_duplicate_detection: true,
+            ..Assignment::new(Prefix::new(first_address, CLIENT_PREFIX), index)
+        };
+
+        let deprecated = lifetimes.map(|lifetimes| Lifetimes { preferred_s: 0, ..lifetimes });
+        let copy = Assignment { prefix: Prefix::host(device), lifetimes: deprecated, has_no_route: true, ..first };
+        Self { first, copy }
+    }
 }
 
 #[cfg(test)]
@@ -98,16 +116,13 @@ mod tests {
 
     #[test]
     fn the_lan_gets_the_first_address_and_a_deprecated_copy_of_the_devices() {
-        let set = Change::SetAddress { address: DEVICE, valid_s: 900, preferred_s: 600, is_new: false };
-        let [request, copy] = encode(&set, 5).unwrap();
-        assert_eq!((copy[17], &copy[28..44]), (128, &DEVICE.octets()[..]));
-        assert_eq!(copy[48..56], [0_u32, 900].map(u32::to_ne_bytes).concat());
-        assert_eq!(request.len(), 16 + 8 + 20 + 20 + 8);
-        assert_eq!(request[16..24], [&[10, 64, 0, 0][..], &5_u32.to_ne_bytes()].concat());
-        assert_eq!(request[28..44], LAN.octets());
-        assert_eq!(request[48..56], [600_u32, 900].map(u32::to_ne_bytes).concat());
-        let removals = encode(&Change::RemoveAddress(DEVICE), 5).unwrap();
-        assert_eq!(removals.map(|removal| removal[28..].to_vec()), [LAN.octets(), DEVICE.octets()]);
-        assert_eq!(encode(&Change::SetMtu(1400), 5), None);
+        let lifetimes = Some(Lifetimes { valid_s: 900, preferred_s: 600 });
+        let LanAddresses { first, copy } = LanAddresses::new(DEVICE, lifetimes, 5);
+
+        assert_eq!(first.prefix, Prefix::new(LAN, 64));
+        assert_eq!(first.lifetimes, lifetimes);
+        assert_eq!(copy.prefix, Prefix::new(DEVICE, 128));
+        assert_eq!(copy.lifetimes, Some(Lifetimes { valid_s: 900, preferred_s: 0 }));
+        assert_eq!([first.interface, copy.interface], [5, 5]);
     }
 }

@@ -30,7 +30,6 @@ mod paths;
 mod port_changes;
 mod program;
 mod reachability;
-mod requests;
 mod router_advertisements;
 mod routes;
 mod shared_socket;

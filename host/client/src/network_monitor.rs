@@ -43,7 +43,7 @@ impl NetworkMonitor {
     /// Must be called within a tokio runtime.
     pub(super) fn open(service: IpAddr) -> io::Result<Self> {
         let notifications = Notifications::subscribe(GROUPS)?;
-        let queries = Netlink::open(libc::NETLINK_ROUTE)?;
+        let queries = Netlink::for_routing()?;
         let uplink = Uplink::to(&queries, service);
         Ok(Self { notifications, queries, service, uplink, pause: None })
     }

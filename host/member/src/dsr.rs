@@ -7,7 +7,8 @@ use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
-use dmux_wire::ipv4::UDP;
+use dmux_wire::internal::ip_packet::{Content, IPV4_IN_IPV4, Packet};
+use dmux_wire::ipv4::{ICMP, UDP};
 use dmux_wire::offload::PartialChecksum;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
@@ -15,10 +16,6 @@ use tokio::io::unix::AsyncFd;
 
 pub use self::ipv6::Joins;
 
-/// IP protocol numbers.
-const IPV4: i32 = 4;
-const ICMP: u8 = 1;
-const FRAGMENT_OFFSET: u16 = 0x1fff;
 /// Maximum length of an IPv4 packet.
 const MAX_PACKET: usize = 65_535;
 /// Requested size of the socket's buffer. The default holds only three coalesced packets.
@@ -41,7 +38,7 @@ impl DsrInterface {
     /// Requires root, or CAP_NET_ADMIN and CAP_NET_RAW. `transport` is the IP protocol number of TCP or UDP. Must be
     /// called within a tokio runtime.
     pub fn open(name: &str, group: SocketAddrV4, transport: u8, member: Ipv4Addr) -> io::Result<Self> {
-        let tunnels = tunnel_socket(IPV4, member)?;
+        let tunnels = tunnel_socket(IPV4_IN_IPV4.into(), member)?;
         let config = DeviceConfig { name: name.to_owned(), mtu: MTU, offload: false };
         let mut device = Device::create(&config)?;
         // Answers leave by another interface, so strict reverse path filtering would drop the packets (RFC 3704).
@@ -115,21 +112,21 @@ fn tunnel_socket(protocol: i32, member: Ipv4Addr) -> io::Result<AsyncFd<Socket>>
 }
 
 /// The packet in a tunnel, if it is for the group, or an ICMP error for the group's address.
-fn inner(packet: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> Option<&[u8]> {
-    let header = |packet: &[u8]| Some(usize::from(packet.first()? & 0xf) * 4).filter(|length| *length >= 20);
-    let inner = packet.get(header(packet)?..)?;
-    let payload = inner.get(header(inner)?..)?;
-    let to = (inner.first()? >> 4 == 4).then(|| inner.get(16..20))??;
-    let is_for_group = match inner.get(9)? {
-        &ICMP => true,
-        // A later fragment has no port. The kernel drops it without the first one.
-        &UDP if u16::from_be_bytes([inner[6], inner[7]]) & FRAGMENT_OFFSET != 0 => transport == UDP,
-        protocol => {
-            *protocol == transport
-                && (group.port()..=last_port).contains(&u16::from_be_bytes([*payload.get(2)?, *payload.get(3)?]))
-        }
+fn inner(tunnel: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> Option<&[u8]> {
+    let inner = Packet::parse_ip(tunnel).ok()?.payload;
+    let packet = Packet::parse_ip(inner).ok()?;
+    if packet.flow.destination.ip() != *group.ip() {
+        return None;
+    }
+
+    let is_for_group = match packet.flow.protocol {
+        ICMP => true,
+        protocol if protocol != transport => false,
+        // It has no port. The kernel drops it without the first fragment.
+        _ if packet.content == Content::LaterFragment => true,
+        _ => packet.flow_with_ports().is_some_and(|flow| (group.port()..=last_port).contains(&flow.destination.port())),
     };
-    (to == group.ip().octets() && is_for_group).then_some(inner)
+    if is_for_group { Some(inner) } else { None }
 }
 
 #[cfg(test)]
@@ -137,10 +134,7 @@ mod tests {
     use super::*;
 
     fn packet(protocol: u8, to: [u8; 4], payload: &[u8]) -> Vec<u8> {
-        let mut packet = vec![0; 20];
-        (packet[0], packet[9]) = (0x45, protocol);
-        packet[16..20].copy_from_slice(&to);
-        [&packet, payload].concat()
+        dmux_wire::Ipv4::new(Ipv4Addr::new(192, 0, 2, 1), to.into(), protocol).packet(payload).unwrap()
     }
 
     #[test]

@@ -1,16 +1,19 @@
-//! Network interfaces, as rtnetlink(7) describes them. Requires no privileges.
+//! Network interfaces, as rtnetlink(7) describes them. Only changes need privileges.
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
 
 use netlink_packet_core::NlasIterator;
-use netlink_packet_route::link::{LinkFlags, LinkMessage, LinkMessageBuffer};
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMessageBuffer};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{
+    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, LinkMessageBuffer,
+};
 
-use crate::netlink::{self, Netlink};
+use crate::netlink::{self, IfExists, Netlink, text};
+use crate::route::Lookup;
 
 /// The first release whose virtio header has `VIRTIO_NET_HDR_GSO_UDP_L4`.
 const UDP_GSO_HEADER_SINCE: (u32, u32) = (6, 2);
@@ -60,7 +63,7 @@ impl Link {
             address: attribute(payload, libc::IFLA_ADDRESS, |value| value.try_into().ok()),
             is_up: flags.contains(LinkFlags::Up),
             has_carrier: flags.contains(LinkFlags::Running | LinkFlags::LowerUp),
-            mtu: attribute(payload, libc::IFLA_MTU, word).map(u32::from_ne_bytes),
+            mtu: attribute(payload, libc::IFLA_MTU, netlink::number),
             qdisc: attribute(payload, libc::IFLA_QDISC, text),
         })
     }
@@ -82,30 +85,64 @@ pub struct Uplink {
 impl Uplink {
     /// As `ip route get`; `None` without a route.
     pub fn to(socket: &Netlink, address: impl Into<IpAddr>) -> Option<Self> {
-        let address = address.into();
-        let mut query = RouteMessage::default();
-        (query.header.address_family, query.header.destination_prefix_length) =
-            if address.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
-        query.attributes = vec![RouteAttribute::Destination(address.into())];
-        let answer = socket.get(&RouteNetlinkMessage::GetRoute(query)).ok()?;
-        let route = RouteMessageBuffer::new_checked(&answer[..]).ok()?;
-        let find = |kind| {
-            let attribute = route.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
-            Some(attribute.value().to_vec())
-        };
-        let ip = |value: Vec<u8>| {
-            word(&value).map(IpAddr::from).or_else(|| value.first_chunk::<16>().copied().map(IpAddr::from))
-        };
-        Some(Self {
-            link: Link::get(socket, u32::from_ne_bytes(word(&find(libc::RTA_OIF)?)?))?,
-            source: find(libc::RTA_PREFSRC).and_then(ip),
-            next_hop: find(libc::RTA_GATEWAY).and_then(ip),
-        })
+        let route = Lookup::to(address).run(socket).ok()?;
+        Some(Self { link: Link::get(socket, route.interface?)?, source: route.source, next_hop: route.gateway })
     }
 }
 
-fn word(value: &[u8]) -> Option<[u8; 4]> {
-    value.try_into().ok()
+/// A veth pair whose second end is in another network namespace.
+#[derive(Debug)]
+pub struct VethPair<'a> {
+    pub name: &'a str,
+    /// The MTU of both ends.
+    pub mtu: u32,
+    pub peer_name: &'a str,
+    pub peer_address: [u8; 6],
+    pub peer_namespace: BorrowedFd<'a>,
+}
+
+impl VethPair<'_> {
+    /// Creates both interfaces, which are down.
+    pub fn add(&self, socket: &Netlink) -> io::Result<()> {
+        let mut peer = LinkMessage::default();
+        peer.attributes = vec![
+            LinkAttribute::IfName(self.peer_name.into()),
+            LinkAttribute::Mtu(self.mtu),
+            LinkAttribute::Address(self.peer_address.into()),
+            LinkAttribute::NetNsFd(self.peer_namespace.as_raw_fd()),
+        ];
+
+        let veth = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+        let mut own = LinkMessage::default();
+        own.attributes =
+            vec![LinkAttribute::IfName(self.name.into()), LinkAttribute::Mtu(self.mtu), LinkAttribute::LinkInfo(veth)];
+        socket.create(&RouteNetlinkMessage::NewLink(own), IfExists::Fail)
+    }
+}
+
+/// Removes an interface. The other end of a veth pair goes with it.
+pub fn remove(socket: &Netlink, index: u32) -> io::Result<()> {
+    socket.change(&RouteNetlinkMessage::DelLink(message(index)))
+}
+
+/// Sets an interface up, with ARP turned off.
+pub fn set_up_without_arp(socket: &Netlink, index: u32) -> io::Result<()> {
+    let mut link = message(index);
+    link.header.flags = LinkFlags::Up | LinkFlags::Noarp;
+    link.header.change_mask = link.header.flags;
+    socket.change(&RouteNetlinkMessage::NewLink(link))
+}
+
+/// Gives an interface a description, which `ip link` shows as its alias.
+pub fn set_alias(socket: &Netlink, index: u32, alias: &str) -> io::Result<()> {
+    let mut link = message(index);
+    link.attributes.push(LinkAttribute::IfAlias(alias.into()));
+    socket.change(&RouteNetlinkMessage::SetLink(link))
+}
+
+/// The description of an interface, if it has one.
+pub fn alias(socket: &Netlink, index: u32) -> io::Result<Option<String>> {
+    Ok(attribute(&socket.get(&query(index))?, libc::IFLA_IFALIAS, text))
 }
 
 /// The index of the interface with this name, in this thread's network namespace.
@@ -141,10 +178,15 @@ fn parse_release(text: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
+/// The message that names an interface.
+fn message(index: u32) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message
+}
+
 fn query(index: u32) -> RouteNetlinkMessage {
-    let mut query = LinkMessage::default();
-    query.header.index = index;
-    RouteNetlinkMessage::GetLink(query)
+    RouteNetlinkMessage::GetLink(message(index))
 }
 
 fn attribute<T>(payload: &[u8], kind: u16, parse: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
@@ -156,10 +198,6 @@ fn attribute<T>(payload: &[u8], kind: u16, parse: impl FnOnce(&[u8]) -> Option<T
 fn kind(link_info: &[u8]) -> Option<String> {
     let mut attributes = NlasIterator::new(link_info).map_while(Result::ok);
     text(attributes.find(|attribute| attribute.kind() == libc::IFLA_INFO_KIND)?.value())
-}
-
-fn text(value: &[u8]) -> Option<String> {
-    Some(String::from_utf8_lossy(value.strip_suffix(&[0])?).into_owned())
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@
 
 use std::ffi::c_int;
 use std::io::{self, Read, Write};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use netlink_packet_core::{
-    Emitable, ErrorBuffer, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
-    NetlinkHeader, NetlinkSerializable, Parseable,
+    Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST,
+    NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NetlinkSerializable, Parseable,
 };
 use netlink_packet_route::link::{LinkHeader, LinkMessageBuffer};
 use netlink_packet_route::route::{RouteHeader, RouteMessageBuffer};
@@ -22,6 +23,16 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Length of the kernel's longest datagram in a dump.
 const MAX_DATAGRAM: usize = 32 * 1024;
 
+/// What the kernel does with a new object if it has one with the same key, such as a route to the same destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfExists {
+    /// It fails with `EEXIST`.
+    Fail,
+    /// It keeps both, unless they are equal in everything. A class of traffic control is changed instead.
+    AddBeside,
+    Replace,
+}
+
 /// A socket for one request at a time, so messages need no sequence numbers.
 #[derive(Debug)]
 pub struct Netlink(Socket);
@@ -32,6 +43,26 @@ impl Netlink {
         let socket = socket(subsystem)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self(socket))
+    }
+
+    /// Opens a socket for links, addresses, routes, rules and traffic control (rtnetlink(7)).
+    pub fn for_routing() -> io::Result<Self> {
+        Self::open(libc::NETLINK_ROUTE)
+    }
+
+    /// Sends a request that adds an object, and returns the kernel's error.
+    pub(crate) fn create(&self, message: &impl NetlinkSerializable, if_exists: IfExists) -> io::Result<()> {
+        let conflict = match if_exists {
+            IfExists::Fail => NLM_F_EXCL,
+            IfExists::AddBeside => 0,
+            IfExists::Replace => NLM_F_REPLACE,
+        };
+        self.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | conflict))
+    }
+
+    /// Sends a request that changes or removes an object, and returns the kernel's error.
+    pub(crate) fn change(&self, message: &impl NetlinkSerializable) -> io::Result<()> {
+        self.request(&encode(message, NLM_F_ACK))
     }
 
     /// Sends [encoded](encode) messages, of which one has `NLM_F_ACK`, and returns the kernel's error.
@@ -96,13 +127,13 @@ pub fn encode(message: &impl NetlinkSerializable, flags: u16) -> Vec<u8> {
 }
 
 /// The fixed part of a route's payload (`struct rtmsg`).
-pub fn route_header(payload: &[u8]) -> io::Result<RouteHeader> {
+pub(crate) fn route_header(payload: &[u8]) -> io::Result<RouteHeader> {
     let header = RouteMessageBuffer::new_checked(payload).and_then(|buffer| RouteHeader::parse(&buffer));
     header.map_err(|_| invalid_answer())
 }
 
 /// The fixed part of a link's payload (`struct ifinfomsg`).
-pub fn link_header(payload: &[u8]) -> io::Result<LinkHeader> {
+pub(crate) fn link_header(payload: &[u8]) -> io::Result<LinkHeader> {
     let header = LinkMessageBuffer::new_checked(payload).and_then(|buffer| LinkHeader::parse(&buffer));
     header.map_err(|_| invalid_answer())
 }
@@ -115,6 +146,29 @@ pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = NetlinkBuffer<&[u8]
         datagram = datagram.get(length..).unwrap_or_default();
         Some(message)
     })
+}
+
+/// The type of a message, such as `RTM_DELROUTE`, from its header alone.
+pub fn message_type(header: &[u8; size_of::<libc::nlmsghdr>()]) -> u16 {
+    NetlinkBuffer::new(header).message_type()
+}
+
+/// The value of an attribute with an address of either family.
+pub(crate) fn ip_address(value: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(value) {
+        Ok(octets) => Some(octets.into()),
+        Err(_) => <[u8; 16]>::try_from(value).ok().map(IpAddr::from),
+    }
+}
+
+/// The value of an attribute with a number of 32 bits.
+pub(crate) fn number(value: &[u8]) -> Option<u32> {
+    value.try_into().ok().map(u32::from_ne_bytes)
+}
+
+/// The value of an attribute with a terminated string.
+pub(crate) fn text(value: &[u8]) -> Option<String> {
+    Some(String::from_utf8_lossy(value.strip_suffix(&[0])?).into_owned())
 }
 
 fn socket(subsystem: c_int) -> io::Result<Socket> {
@@ -133,7 +187,7 @@ fn error_of(payload: &[u8]) -> Option<io::Error> {
     error.code().map(|code| io::Error::from_raw_os_error(code.get().saturating_neg()))
 }
 
-fn invalid_answer() -> io::Error {
+pub(crate) fn invalid_answer() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer is invalid")
 }
 

@@ -6,14 +6,12 @@ use netlink_packet_core::NlasIterator;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{TcMessage, TcMessageBuffer};
 
+use crate::htb::{TC_H_ROOT, TCA_HTB_PARMS, TCA_HTB_RATE64};
 use crate::netlink::Netlink;
 
-/// Of linux/pkt_sched.h and linux/rtnetlink.h.
-const TC_H_ROOT: u32 = u32::MAX;
+/// Of linux/rtnetlink.h.
 const TCA_OPTIONS: u16 = 2;
 const TCA_STATS: u16 = 3;
-const TCA_HTB_PARMS: u16 = 1;
-const TCA_HTB_RATE64: u16 = 6;
 /// Offset of `rate.rate` in `struct tc_htb_opt`.
 const HTB_RATE: usize = 8;
 /// Offset of `drops` in `struct tc_stats`.
@@ -35,7 +33,7 @@ impl RootQdisc {
     pub fn all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         let query = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
-        Netlink::open(libc::NETLINK_ROUTE)?.dump(&query, |payload| all.extend(Self::parse(payload)))?;
+        Netlink::for_routing()?.dump(&query, |payload| all.extend(Self::parse(payload)))?;
         Ok(all)
     }
 
@@ -44,7 +42,7 @@ impl RootQdisc {
         let class = u32::from(self.handle) << 16 | u32::from(minor);
         let query = RouteNetlinkMessage::GetTrafficClass(TcMessage::with_index(self.interface));
         let mut rate = None;
-        let netlink = Netlink::open(libc::NETLINK_ROUTE).ok()?;
+        let netlink = Netlink::for_routing().ok()?;
         netlink.dump(&query, |payload| rate = rate.or(parse_htb_rate(payload, class))).ok()?;
         rate
     }

@@ -24,7 +24,7 @@ pub fn mtu(device: &str) -> Option<u32> {
 
 /// Whether an interface is up; `None` if there is none of this name.
 pub fn is_up(interface: &str) -> Option<bool> {
-    let socket = Netlink::open(libc::NETLINK_ROUTE).ok()?;
+    let socket = Netlink::for_routing().ok()?;
     Link::get(&socket, index_of(interface)?.cast_unsigned()).map(|link| link.is_up)
 }
 

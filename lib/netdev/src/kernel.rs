@@ -9,10 +9,9 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use dmux_kernel::link::index_of;
-use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::netlink::Netlink;
+use dmux_kernel::route::{Arrival, Delivery, Lookup};
 use dmux_wire::MacAddr;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 /// An arbitrary port, because nothing is sent.
 const DISCARD: u16 = 9;
@@ -42,7 +41,7 @@ fn request_for(interface: &str) -> libc::ifreq {
 /// The interface of the default route, if that has no carrier.
 #[doc(hidden)]
 pub fn uplink_without_carrier() -> Option<String> {
-    let interface = dmux_kernel::link::Uplink::to(&Netlink::open(libc::NETLINK_ROUTE).ok()?, NOWHERE)?.link.name;
+    let interface = dmux_kernel::link::Uplink::to(&Netlink::for_routing().ok()?, NOWHERE)?.link.name;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     let mut request = request_for(&interface);
     // SAFETY: the request is live and has a terminated name; the kernel fills in the flags, which are read after.
@@ -98,7 +97,7 @@ impl Ipv6Uplink {
     /// `None` without a default route.
     pub fn find() -> Option<Self> {
         let anywhere = Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1);
-        let uplink = dmux_kernel::link::Uplink::to(&Netlink::open(libc::NETLINK_ROUTE).ok()?, anywhere)?;
+        let uplink = dmux_kernel::link::Uplink::to(&Netlink::for_routing().ok()?, anywhere)?;
         let [source, router] = [uplink.source, uplink.next_hop]
             .map(|address| if let Some(IpAddr::V6(address)) = address { Some(address) } else { None });
         Some(Self {
@@ -129,7 +128,7 @@ pub fn has(address: Ipv4Addr) -> bool {
 pub fn forwards(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> bool {
     let setting = Path::new("/proc/sys/net/ipv4/conf").join(interface).join("forwarding");
     fs::read_to_string(setting).is_ok_and(|setting| setting.trim() == "1")
-        && route_type(interface, from, to).is_ok_and(|route| route == RouteType::Unicast)
+        && delivery(interface, from, to).is_ok_and(|delivery| delivery == Delivery::Unicast)
 }
 
 /// Whether the kernel forwards IPv4, without which no container's port is published by address translation.
@@ -137,21 +136,11 @@ pub fn may_have_containers() -> bool {
     fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|setting| setting.trim() == "1")
 }
 
-/// The type of the route for a packet that arrives by an interface (`ip route get`, rtnetlink(7)). Fails without a
-/// route.
-fn route_type(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> io::Result<RouteType> {
-    let index = index_of(interface).ok_or(io::ErrorKind::NotFound)?;
-    let mut query = RouteMessage::default();
-    query.header.address_family = AddressFamily::Inet;
-    query.header.destination_prefix_length = 32;
-    query.header.source_prefix_length = 32;
-    query.attributes = vec![
-        RouteAttribute::Destination(to.into()),
-        RouteAttribute::Source(from.into()),
-        RouteAttribute::Iif(index.cast_unsigned()),
-    ];
-    let route = Netlink::open(libc::NETLINK_ROUTE)?.get(&RouteNetlinkMessage::GetRoute(query))?;
-    Ok(netlink::route_header(&route)?.kind)
+/// What the kernel does with a packet that arrives by an interface. Fails without a route.
+fn delivery(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> io::Result<Delivery> {
+    let interface = index_of(interface).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+    let lookup = Lookup { arrival: Some(Arrival { source: from.into(), interface }), ..Lookup::to(to) };
+    Ok(lookup.run(&Netlink::for_routing()?)?.delivery)
 }
 
 /// Whether an interface is a Wi-Fi station. Its access point drops frames from and to any other address than the

@@ -4,7 +4,6 @@ use std::ffi::c_int;
 use std::io::{self, Read};
 
 use dmux_kernel::netlink;
-use netlink_packet_core::NetlinkBuffer;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -55,7 +54,7 @@ impl Notifications {
 fn read(mut socket: &Socket) -> io::Result<Batch> {
     let mut header = [0; size_of::<libc::nlmsghdr>()];
     match socket.read(&mut header) {
-        Ok(_) => Ok(Batch { removes_routes: NetlinkBuffer::new(&header).message_type() == libc::RTM_DELROUTE }),
+        Ok(_) => Ok(Batch { removes_routes: netlink::message_type(&header) == libc::RTM_DELROUTE }),
         // There were more notifications than the socket's buffer holds.
         Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => Ok(Batch { removes_routes: true }),
         Err(error) => Err(error),

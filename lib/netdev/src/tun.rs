@@ -88,7 +88,7 @@ impl Device {
         let _ = settings.set_sysctls(&self.config.name);
         self.device.enabled(true)?;
 
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let socket = Netlink::for_routing()?;
         let index = self.device.if_index()?;
         settings.add_missing(&socket, index)?;
         self.upkeep.spawn(settings.keep(socket, index));

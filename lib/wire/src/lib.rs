@@ -21,6 +21,7 @@ mod gateway_host;
 pub mod icmpv4;
 mod icmpv6_error;
 mod ids;
+mod ip_packet;
 pub mod ipv4;
 pub mod ipv6;
 mod ipv6_prefix;
@@ -76,6 +77,10 @@ pub mod internal {
 
     pub mod icmpv6_error {
         pub use crate::icmpv6_error::*;
+    }
+
+    pub mod ip_packet {
+        pub use crate::ip_packet::*;
     }
 
     pub mod mss_clamp {

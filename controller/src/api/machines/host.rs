@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn each_global_subnet_is_published_once_and_the_anycast_prefix_is_not() {
         let addresses = ["2001:db8:1::2", "2001:db8:1::3", "2001:db8:a::3", "fe80::1", "fd00::1", "203.0.113.1"];
-        let addresses = addresses.map(|text| InterfaceAddress { address: text.parse().unwrap(), prefix_length: 128 });
+        let addresses =
+            addresses.map(|text| InterfaceAddress { address: text.parse().unwrap(), prefix_length: 128, interface: 1 });
         assert_eq!(subnets(&addresses, "2001:db8:a::/48".parse().ok()), ["2001:db8:1::/64".parse().unwrap()]);
     }
 }

@@ -3,20 +3,17 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use dmux_kernel::netlink::{self, Netlink};
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE};
-use netlink_packet_route::route::{
-    RouteAttribute, RouteHeader, RouteMessage, RouteMessageBuffer, RouteProtocol, RouteScope, RouteType,
-};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::{Family, Prefix};
+use dmux_kernel::route::{MAIN_TABLE, Protocol, Route as KernelRoute};
 
 use super::RouteTable;
 use crate::model::Ipv4Prefix;
 
 /// Identifies our routes (`proto 211` in `ip route`). Free in /etc/iproute2/rt_protos.
-const PROTOCOL: u8 = 211;
+const PROTOCOL: Protocol = Protocol(211);
 
 /// A route of this module in the main table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +21,23 @@ pub(super) struct Route {
     pub(super) prefix: Ipv4Prefix,
     /// `None` only for routes that others added with our protocol number.
     pub(super) gateway: Option<Ipv4Addr>,
+}
+
+impl Route {
+    fn for_kernel(&self) -> KernelRoute {
+        let destination = Prefix::new(self.prefix.address(), self.prefix.length());
+        KernelRoute { gateway: self.gateway.map(IpAddr::V4), ..KernelRoute::new(destination, PROTOCOL) }
+    }
+
+    /// `None` for a route of IPv6, or of another table.
+    fn from_kernel(route: KernelRoute) -> Option<Self> {
+        let Prefix { address: IpAddr::V4(address), length } = route.destination else { return None };
+        if route.table != MAIN_TABLE {
+            return None;
+        }
+        let gateway = if let Some(IpAddr::V4(gateway)) = route.gateway { Some(gateway) } else { None };
+        Some(Self { prefix: Ipv4Prefix::new(address, length).ok()?, gateway })
+    }
 }
 
 impl fmt::Display for Route {
@@ -38,129 +52,46 @@ pub(super) struct MainTable(Netlink);
 
 impl MainTable {
     pub(super) fn open() -> io::Result<Self> {
-        Netlink::open(libc::NETLINK_ROUTE).map(Self)
-    }
-
-    /// Sends a request, and returns whether the kernel's answer is success instead of `expected`.
-    fn change(&self, message: &RouteNetlinkMessage, flags: u16, expected: i32) -> io::Result<bool> {
-        match self.0.request(&netlink::encode(message, NLM_F_ACK | flags)) {
-            Ok(()) => Ok(true),
-            Err(error) if error.raw_os_error() == Some(expected) => Ok(false),
-            Err(error) => Err(error),
-        }
+        Netlink::for_routing().map(Self)
     }
 }
 
 impl RouteTable for MainTable {
     fn routes(&mut self) -> io::Result<BTreeSet<Route>> {
-        let mut query = RouteMessage::default();
-        query.header.address_family = AddressFamily::Inet;
-        let mut routes = BTreeSet::new();
-        self.0.dump(&RouteNetlinkMessage::GetRoute(query), |payload| routes.extend(parse_route(payload)))?;
-        Ok(routes)
+        let listed = KernelRoute::list(&self.0, Some(Family::Ipv4), PROTOCOL)?;
+        Ok(listed.into_iter().filter_map(Route::from_kernel).collect())
     }
 
     fn add(&mut self, route: &Route) -> io::Result<bool> {
-        let message = route_message(route, RouteScope::Universe, RouteType::Unicast);
-        // Without NLM_F_EXCL and NLM_F_REPLACE: routes of others to the same prefix stay.
-        self.change(&RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE, libc::EEXIST)
+        // Routes of others to the same prefix stay.
+        has_changed(route.for_kernel().add(&self.0, IfExists::AddBeside), libc::EEXIST)
     }
 
     fn remove(&mut self, route: &Route) -> io::Result<bool> {
-        // This scope and type match any.
-        let message = route_message(route, RouteScope::NoWhere, RouteType::Unspec);
-        self.change(&RouteNetlinkMessage::DelRoute(message), 0, libc::ESRCH)
+        has_changed(route.for_kernel().remove_listed(&self.0), libc::ESRCH)
     }
 }
 
-fn route_message(route: &Route, scope: RouteScope, kind: RouteType) -> RouteMessage {
-    let mut message = RouteMessage::default();
-    message.header = RouteHeader {
-        address_family: AddressFamily::Inet,
-        destination_prefix_length: route.prefix.length(),
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol: RouteProtocol::from(PROTOCOL),
-        scope,
-        kind,
-        ..RouteHeader::default()
-    };
-    message.attributes.push(RouteAttribute::Destination(route.prefix.address().into()));
-    message.attributes.extend(route.gateway.map(|gateway| RouteAttribute::Gateway(gateway.into())));
-    message
-}
-
-/// A route of ours. `None` for all others, whose attributes are not read: the table may have a million of them.
-fn parse_route(payload: &[u8]) -> Option<Route> {
-    let message = RouteMessageBuffer::new_checked(payload).ok()?;
-    let is_ours = message.protocol() == PROTOCOL
-        && message.table() == RouteHeader::RT_TABLE_MAIN
-        && AddressFamily::from(message.address_family()) == AddressFamily::Inet;
-    if !is_ours {
-        return None;
+/// Whether a request has changed the table. The error number `done_already` means that there was nothing to do.
+fn has_changed(result: io::Result<()>, done_already: i32) -> io::Result<bool> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if error.raw_os_error() == Some(done_already) => Ok(false),
+        Err(error) => Err(error),
     }
-    // Other attributes stay unparsed, so that one which the library misreads cannot hide the route.
-    let address = |kind| {
-        let attribute = message.attributes().flatten().find(|attribute| attribute.kind() == kind)?;
-        attribute.value().first_chunk::<4>().copied().map(Ipv4Addr::from)
-    };
-    let destination = address(libc::RTA_DST).unwrap_or(Ipv4Addr::UNSPECIFIED);
-    let prefix = Ipv4Prefix::new(destination, message.destination_prefix_length()).ok()?;
-    Some(Route { prefix, gateway: address(libc::RTA_GATEWAY) })
 }
 
 #[cfg(test)]
 mod tests {
-    use netlink_packet_core::DefaultNla;
-
     use super::*;
 
-    const HEADER: usize = size_of::<libc::nlmsghdr>();
-
-    fn route() -> Route {
-        let prefix = Ipv4Prefix::new(Ipv4Addr::new(198, 51, 100, 0), 24).unwrap();
-        Route { prefix, gateway: Some(Ipv4Addr::new(10, 0, 1, 1)) }
-    }
-
-    fn request(more: &[RouteAttribute]) -> Vec<u8> {
-        let mut message = route_message(&route(), RouteScope::Universe, RouteType::Unicast);
-        message.attributes.splice(..0, more.iter().cloned());
-        netlink::encode(&RouteNetlinkMessage::NewRoute(message), 0)
-    }
-
     #[test]
-    fn requests_are_parsed_like_the_kernels_routes() {
-        let bytes = request(&[]);
-        let twice = [&bytes[..], &bytes[..]].concat();
-        let parsed: Vec<_> = netlink::messages(&twice).map(|message| parse_route(message.payload())).collect();
-        assert_eq!(parsed, [Some(route()), Some(route())]);
-    }
+    fn routes_of_other_tables_and_families_are_left_alone() {
+        let route = Route { prefix: "198.51.100.0/24".parse().unwrap(), gateway: Some(Ipv4Addr::new(10, 0, 1, 1)) };
+        let listed = route.for_kernel();
 
-    #[test]
-    fn routes_of_others_are_left_alone() {
-        let bytes = request(&[]);
-        // Address family, table and protocol
-        for at in [0, 4, 5] {
-            let mut bytes = bytes.clone();
-            bytes[HEADER + at] = 10;
-            assert_eq!(parse_route(&bytes[HEADER..]), None);
-        }
-    }
-
-    #[test]
-    fn unknown_and_malformed_attributes_do_not_hide_a_route() {
-        let odd = [libc::RTA_METRICS, libc::RTA_CACHEINFO, libc::RTA_MULTIPATH, 999];
-        let bytes = request(&odd.map(|kind| RouteAttribute::Other(DefaultNla::new(kind, vec![0xff; 3]))));
-        assert_eq!(parse_route(&bytes[HEADER..]), Some(route()));
-    }
-
-    #[test]
-    fn truncated_messages_cause_no_panic() {
-        let bytes = request(&[]);
-        for length in 0..bytes.len() {
-            assert_eq!(netlink::messages(&bytes[..length]).count(), 0);
-            let _ = parse_route(&bytes[HEADER..length.max(HEADER)]);
-        }
-        // A length of zero would otherwise repeat for ever.
-        assert_eq!(netlink::messages(&[0; 64]).count(), 0);
+        assert_eq!(Route::from_kernel(listed), Some(route));
+        assert_eq!(Route::from_kernel(KernelRoute { table: 10, ..listed }), None);
+        assert_eq!(Route::from_kernel(KernelRoute { destination: Prefix::all(Family::Ipv6), ..listed }), None);
     }
 }

@@ -39,7 +39,7 @@ pub enum InterfaceFault {
 impl InterfaceFault {
     /// Asks the kernel. `None` if the interface works, or if this process may not use netlink.
     pub fn of(name: &str) -> Option<Self> {
-        let queries = Netlink::open(libc::NETLINK_ROUTE).ok()?;
+        let queries = Netlink::for_routing().ok()?;
         let state = index_of(name).and_then(|index| LinkState::of(&queries, index));
         Self::of_state(name, state)
     }

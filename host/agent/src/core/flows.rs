@@ -5,9 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::internal::Tcp;
+use dmux_wire::internal::ip_packet::{Content, Flow, Packet};
 use dmux_wire::ipv4::TCP;
-
-use crate::packet::{Content, Flow, Packet};
 
 /// Flows in one generation. A flow is kept until at least this many others have had a packet after its last one.
 pub(super) const GENERATION: usize = 100_000;

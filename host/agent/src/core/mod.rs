@@ -22,6 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use dmux_mechanisms::{Liveness, Patience, SourceLimiter, Verdict as Life};
+use dmux_wire::internal::ip_packet::{Content, Flow, Packet};
 use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
 
 use self::flows::Flows;
@@ -36,7 +37,6 @@ use self::sites::Sites;
 use super::batch::emit_datagram;
 use super::drops::{DropCause, DropLog, DropReason};
 use super::map::{Map, OwnPorts};
-use super::packet::{Content, Flow, Packet};
 use super::status::RelayStatus;
 
 /// Interval of ARP requests to the switch. Any frame answers them.

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
+use dmux_wire::internal::ip_packet::{Content, IPV4_IN_IPV4, IPV6_IN_IPV4, Packet};
 use dmux_wire::internal::{INNER_PREFIX, Ipv6Prefix, Tcp};
 use dmux_wire::ipv4::{ICMP, TCP, UDP};
 use dmux_wire::{DMUX_PORT, Ipv4Prefix};
@@ -13,7 +14,6 @@ use dmux_wire::{DMUX_PORT, Ipv4Prefix};
 use super::routes::Hop;
 use crate::drops::DropReason;
 use crate::map::{Map, OwnPorts, Peer};
-use crate::packet::{Content, IPV4_IN_IPV4, IPV6_IN_IPV4, Packet};
 
 /// The UDP ports between routers: those of IPv6, multicast and i3, and a range for the applications of other protocols.
 /// The ports at which routers take packets from gateways are not among them, because a router could pose as a client there.

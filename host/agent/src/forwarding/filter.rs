@@ -48,7 +48,7 @@ fn filtered_bridges() -> io::Result<Vec<String>> {
     if !Path::new(BRIDGE_FILTER_SETTING).exists() {
         return Ok(Vec::new());
     }
-    let links = Link::all(&Netlink::open(libc::NETLINK_ROUTE)?)?;
+    let links = Link::all(&Netlink::for_routing()?)?;
     Ok(links.into_iter().filter(|link| link.kind.as_deref() == Some("bridge")).map(|link| link.name).collect())
 }
 

@@ -32,6 +32,6 @@ impl GsoRoutes {
 }
 
 fn look_up(to: IpAddr) -> bool {
-    let uplink = Netlink::open(libc::NETLINK_ROUTE).ok().and_then(|socket| Uplink::to(&socket, to));
+    let uplink = Netlink::for_routing().ok().and_then(|socket| Uplink::to(&socket, to));
     uplink.is_some_and(|uplink| !uplink.link.loses_udp_gso())
 }

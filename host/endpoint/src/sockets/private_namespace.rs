@@ -7,16 +7,14 @@ use std::ffi::{CStr, c_int};
 use std::fs::File;
 use std::io;
 use std::net::SocketAddrV4;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use dmux_kernel::link::index_of;
-use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::address::Assignment;
+use dmux_kernel::link::{self, Link, index_of};
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::Prefix;
 use dmux_kernel::socket::{get_option, set_option};
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use socket2::{Domain, Socket, Type};
 
@@ -96,18 +94,10 @@ pub(super) struct VethPair {
 impl VethPair {
     /// `name` is that of the outer device.
     pub(super) fn new(namespace: &PrivateNamespace, name: &str) -> io::Result<Self> {
-        let mut inner = LinkMessage::default();
-        inner.attributes = vec![
-            LinkAttribute::IfName(INNER.into()),
-            LinkAttribute::Mtu(MTU),
-            LinkAttribute::Address(INNER_MAC.0.into()),
-            LinkAttribute::NetNsFd(namespace.own.as_raw_fd()),
-        ];
-        let veth = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(inner)))];
-        let mut outer = LinkMessage::default();
-        outer.attributes =
-            vec![LinkAttribute::IfName(name.into()), LinkAttribute::Mtu(MTU), LinkAttribute::LinkInfo(veth)];
-        request(&RouteNetlinkMessage::NewLink(outer), NLM_F_CREATE | NLM_F_EXCL)?;
+        let peer_namespace = namespace.own.as_fd();
+        let veth = link::VethPair { name, mtu: MTU, peer_name: INNER, peer_address: INNER_MAC.0, peer_namespace };
+        veth.add(&Netlink::for_routing()?)?;
+
         let index = |name| index_of(name).ok_or_else(|| io::Error::other(format!("{name} has disappeared")));
         let mut pair = Self { inner: 0, outer: index(name)? };
         pair.inner = namespace.run(|| index(INNER))?;
@@ -116,13 +106,10 @@ impl VethPair {
         namespace.run(|| set_up(INNER, pair.inner).and_then(|()| wait_for_carrier(INNER, pair.inner)))?;
         wait_for_carrier(name, pair.outer)?;
 
-        let mut address = AddressMessage::default();
-        address.header.family = AddressFamily::Inet;
-        address.header.prefix_len = 32;
-        address.header.index = pair.inner.cast_unsigned();
-        address.attributes =
-            vec![AddressAttribute::Local(LOCAL.into()), AddressAttribute::Address((*PEER.ip()).into())];
-        namespace.run(|| request(&RouteNetlinkMessage::NewAddress(address), NLM_F_CREATE | NLM_F_EXCL))?;
+        let own = Assignment::new(Prefix::host(LOCAL), pair.inner.cast_unsigned());
+        let address = Assignment { peer: Some((*PEER.ip()).into()), ..own };
+        // A netlink socket stays in the network namespace in which it was opened.
+        namespace.run(|| address.add(&Netlink::for_routing()?, IfExists::Fail))?;
         Ok(pair)
     }
 
@@ -147,7 +134,8 @@ impl VethPair {
 
 impl Drop for VethPair {
     fn drop(&mut self) {
-        if let Err(error) = request(&RouteNetlinkMessage::DelLink(link(self.outer)), 0) {
+        let removed = Netlink::for_routing().and_then(|socket| link::remove(&socket, self.outer.cast_unsigned()));
+        if let Err(error) = removed {
             tracing::debug!(%error, "cannot remove a veth pair");
         }
     }
@@ -167,35 +155,20 @@ pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
 fn set_up(name: &str, index: i32) -> io::Result<()> {
     // Without IPv6 the device has no address and sends nothing itself. A kernel without IPv6 lacks the file.
     let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
-    let mut link = link(index);
-    link.header.flags = LinkFlags::Up | LinkFlags::Noarp;
-    link.header.change_mask = link.header.flags;
-    request(&RouteNetlinkMessage::NewLink(link), 0)
+    link::set_up_without_arp(&Netlink::for_routing()?, index.cast_unsigned())
 }
 
 /// The kernel detects the carrier with a delay, and drops frames until then.
 fn wait_for_carrier(name: &str, index: i32) -> io::Result<()> {
-    let socket = Netlink::open(libc::NETLINK_ROUTE)?;
-    let query = RouteNetlinkMessage::GetLink(link(index));
+    let socket = Netlink::for_routing()?;
     let deadline = Instant::now() + CARRIER_TIMEOUT;
     while Instant::now() < deadline {
-        if netlink::link_header(&socket.get(&query)?)?.flags.contains(LinkFlags::Running) {
+        if Link::read(&socket, index.cast_unsigned())?.has_carrier {
             return Ok(());
         }
         std::thread::sleep(CARRIER_INTERVAL);
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} has no carrier")))
-}
-
-fn link(index: i32) -> LinkMessage {
-    let mut link = LinkMessage::default();
-    link.header.index = index.cast_unsigned();
-    link
-}
-
-/// Each request has a socket of its own, because a socket stays in the network namespace in which it was opened.
-fn request(message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
-    Netlink::open(libc::NETLINK_ROUTE)?.request(&netlink::encode(message, NLM_F_ACK | flags))
 }
 
 fn switch_to(namespace: &File) -> io::Result<()> {

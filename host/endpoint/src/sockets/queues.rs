@@ -13,26 +13,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Duration;
 
-use dmux_kernel::link::Link;
-use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::htb::{self, Htb, Limits};
 use dmux_metanet::Queue;
-use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::RouteNetlinkMessage::{
-    self, DelQueueDiscipline, DelTrafficClass, NewQueueDiscipline, NewTrafficClass,
-};
-use netlink_packet_route::tc::{TcAttribute, TcMessage, TcOption};
 
-/// Handle of the queueing discipline.
-const HANDLE: u32 = 0xd0 << 16;
+/// The major number of the queueing discipline, and the minor numbers of its fixed classes.
+const MAJOR: u16 = 0xd0;
+const ROOT: u16 = 0;
 const LINK: u16 = 1;
 const LEGACY: u16 = 2;
 const CONTROL: u16 = 3;
 /// Value of `SO_PRIORITY` for the endpoint's control messages, so that no flood can make a lease end.
-pub const CONTROL_PRIORITY: u32 = HANDLE | CONTROL as u32;
+pub const CONTROL_PRIORITY: u32 = htb::class_id(MAJOR, CONTROL);
 /// A rate that is no limit, bit/s.
 const UNLIMITED: u64 = 1_000_000_000_000;
-/// The lowest rate, bit/s.
-const NONE: u64 = 8;
+/// The rate of a class that has none, bit/s.
+const NONE: u64 = htb::MIN_RATE;
 /// Rate that legacy traffic keeps on a link that metalinks fill, for ARP and the like; bit/s.
 const MIN_LEGACY_RATE: u64 = 128_000;
 /// Maximum lead over a rate, which makes up for late timers. A queue's and its metalink's together stay within the burst
@@ -40,21 +35,6 @@ const MIN_LEGACY_RATE: u64 = 128_000;
 const BURST: Duration = Duration::from_millis(10);
 /// The gateway's meter counts the VLAN tag, which the kernel adds after the queues.
 const VLAN_TAG: u16 = 4;
-/// Bytes that a class sends in its turn.
-const QUANTUM: u32 = 1514;
-/// Unit of times in traffic control, ns.
-const TICK: u128 = 64;
-/// The usual `r2q` of tc-htb(8). It has no effect, because each class has a quantum.
-const RATE_TO_QUANTUM: u32 = 10;
-
-// Constants of linux/pkt_sched.h. `netlink-packet-route` has no types for HTB.
-const TC_H_ROOT: u32 = u32::MAX;
-const TCA_HTB_PARMS: u16 = 1;
-const TCA_HTB_INIT: u16 = 2;
-const TCA_HTB_RATE64: u16 = 6;
-const TCA_HTB_CEIL64: u16 = 7;
-const TC_HTB_PROTOVER: u32 = 3;
-const TC_LINKLAYER_ETHERNET: u8 = 1;
 
 /// The classes of a metalink.
 #[derive(Debug, Clone)]
@@ -77,7 +57,7 @@ impl MetalinkClasses {
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// `None` without metalinks. Programs have classes even then, because the relay serves them in turn.
-    device: Option<Device>,
+    device: Option<Htb>,
     /// Rate that metalinks and legacy traffic share, bit/s; `None`: what the interface sends.
     link_rate: Option<u64>,
     /// The parent of each class of a metalink, a queue or a program.
@@ -97,22 +77,14 @@ impl Queues {
     /// discipline until this is dropped. Fails with [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
     pub(super) fn install(&mut self, interface: i32) -> io::Result<()> {
         self.device = None;
-        let device = Device { netlink: Netlink::open(libc::NETLINK_ROUTE)?, interface };
-        // A killed endpoint leaves its own behind.
-        device.remove();
-        // `struct tc_htb_glob`: version, rate2quantum, defcls, debug, direct_pkts.
-        let global = [TC_HTB_PROTOVER, RATE_TO_QUANTUM, LEGACY.into(), 0, 0].map(u32::to_ne_bytes).concat();
-        let mut root = device.message(HANDLE, TC_H_ROOT);
-        root.attributes = htb([(TCA_HTB_INIT, global)]);
-        device.request(&NewQueueDiscipline(root), NLM_F_CREATE | NLM_F_EXCL)?;
+        let device = Htb::install(interface, MAJOR, LEGACY)?;
+
         let link = self.link_rate.unwrap_or(UNLIMITED);
-        device.set_class(LINK, 0, link, link, 0)?;
-        device.set_class(LEGACY, LINK, MIN_LEGACY_RATE.min(link), link, 0)?;
-        device.set_class(CONTROL, LINK, link, link, 0)?;
-        let mut fair = device.message(0, class_id(LEGACY));
-        fair.attributes = vec![TcAttribute::Kind("fq_codel".into())];
+        device.set_class(LINK, ROOT, limits(link, link))?;
+        device.set_class(LEGACY, LINK, limits(MIN_LEGACY_RATE.min(link), link))?;
+        device.set_class(CONTROL, LINK, limits(link, link))?;
         // Without this kernel module, the class keeps its FIFO.
-        let _ = device.request(&NewQueueDiscipline(fair), NLM_F_CREATE);
+        let _ = device.set_queue(LEGACY, "fq_codel");
 
         // Each class needs its parent.
         let metalinks = self.children_of(&[LINK]);
@@ -120,7 +92,7 @@ impl Queues {
         let programs = self.children_of(&queues);
         for (classes, ceiling) in [(metalinks, NONE), (queues, NONE), (programs, UNLIMITED)] {
             for class in classes {
-                device.set_class(class, self.parents[&class], NONE, ceiling, 0)?;
+                device.set_class(class, self.parents[&class], limits(NONE, ceiling))?;
             }
         }
         self.device = Some(device);
@@ -133,9 +105,7 @@ impl Queues {
 
     /// The name of the interface, if another program has replaced its queueing discipline.
     pub(super) fn replaced_on(&self) -> Option<String> {
-        let device = self.device.as_ref()?;
-        let link = Link::get(&device.netlink, device.interface.cast_unsigned())?;
-        (link.qdisc? != "htb").then_some(link.name)
+        self.device.as_ref()?.replaced_on()
     }
 
     /// Adds the classes of a metalink, which has no rate yet.
@@ -150,11 +120,14 @@ impl Queues {
 
     pub(super) fn set_rate(&self, classes: &MetalinkClasses, rate: u64) -> io::Result<()> {
         let Some(device) = &self.device else { return Ok(()) };
-        device.set_class(classes.own, LINK, rate, rate, VLAN_TAG)?;
+        let whole = Limits { overhead: VLAN_TAG, ..limits(rate, rate) };
+        device.set_class(classes.own, LINK, whole)?;
+
         let total: u64 = classes.queues.iter().map(|&(_, share)| u64::from(share)).sum();
-        classes.queues.iter().try_for_each(|&(class, share)| {
-            device.set_class(class, classes.own, rate / total * u64::from(share), rate, VLAN_TAG)
-        })
+        for &(class, share) in &classes.queues {
+            device.set_class(class, classes.own, Limits { rate: rate / total * u64::from(share), ..whole })?;
+        }
+        Ok(())
     }
 
     /// Removes the classes of a metalink and of its programs.
@@ -173,7 +146,7 @@ impl Queues {
             None => (self.add(key.0, UNLIMITED)?, 0),
         };
         self.programs.insert(key, (class, sockets + 1));
-        Ok(class_id(class))
+        Ok(htb::class_id(MAJOR, class))
     }
 
     pub(super) fn leave(&mut self, key: ProgramKey) {
@@ -188,7 +161,7 @@ impl Queues {
         let mut candidates = (self.last..u16::MAX).map(|class| class + 1).chain(0..=self.last);
         let free = candidates.find(|class| *class > CONTROL && !self.parents.contains_key(class));
         let class = free.ok_or_else(|| io::Error::other("all classes of the interface are in use"))?;
-        self.device.as_ref().map_or(Ok(()), |device| device.set_class(class, parent, NONE, ceiling, 0))?;
+        self.device.as_ref().map_or(Ok(()), |device| device.set_class(class, parent, limits(NONE, ceiling)))?;
         self.parents.insert(class, parent);
         self.last = class;
         Ok(class)
@@ -196,72 +169,15 @@ impl Queues {
 
     fn remove(&mut self, class: u16) {
         if let (Some(parent), Some(device)) = (self.parents.remove(&class), &self.device)
-            && let Err(error) = device.request(&DelTrafficClass(device.message(class_id(class), class_id(parent))), 0)
+            && let Err(error) = device.remove_class(class, parent)
         {
             tracing::debug!(%error, class, "cannot remove a class");
         }
     }
 }
 
-fn class_id(class: u16) -> u32 {
-    HANDLE | u32::from(class)
-}
-
-/// The attributes of a queueing discipline or class of HTB with these options.
-fn htb<const N: usize>(options: [(u16, Vec<u8>); N]) -> Vec<TcAttribute> {
-    let options = options.map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value)));
-    vec![TcAttribute::Kind("htb".into()), TcAttribute::Options(options.into())]
-}
-
-/// The interface's traffic control. Dropping it restores the default queueing discipline.
-#[derive(Debug)]
-struct Device {
-    netlink: Netlink,
-    interface: i32,
-}
-
-impl Device {
-    /// Creates or changes a class. `overhead` is added to the length of each frame.
-    fn set_class(&self, class: u16, parent: u16, rate: u64, ceiling: u64, overhead: u16) -> io::Result<()> {
-        let [rate, ceiling] = [rate, ceiling].map(|bits| bits.max(NONE) / 8);
-        // `struct tc_ratespec`: cell_log, linklayer, overhead, cell_align and mpu, rate.
-        let specification = |bytes: u64| {
-            let short = u32::try_from(bytes).unwrap_or(u32::MAX);
-            [&[0, TC_LINKLAYER_ETHERNET][..], &overhead.to_ne_bytes(), &[0; 4], &short.to_ne_bytes()].concat()
-        };
-        let burst = (BURST.as_nanos() / TICK) as u32;
-        // The rest of `struct tc_htb_opt`: buffer, cbuffer, quantum, level, prio.
-        let rest = [burst, burst, QUANTUM, 0, 0].map(u32::to_ne_bytes).concat();
-        let mut message = self.message(class_id(class), class_id(parent));
-        message.attributes = htb([
-            (TCA_HTB_PARMS, [specification(rate), specification(ceiling), rest].concat()),
-            (TCA_HTB_RATE64, rate.to_ne_bytes().into()),
-            (TCA_HTB_CEIL64, ceiling.to_ne_bytes().into()),
-        ]);
-        self.request(&NewTrafficClass(message), NLM_F_CREATE)
-    }
-
-    /// Removes the queueing discipline, if it is the endpoint's.
-    fn remove(&self) {
-        let _ = self.request(&DelQueueDiscipline(self.message(HANDLE, TC_H_ROOT)), 0);
-    }
-
-    fn message(&self, handle: u32, parent: u32) -> TcMessage {
-        let mut message = TcMessage::with_index(self.interface);
-        message.header.handle = handle.into();
-        message.header.parent = parent.into();
-        message
-    }
-
-    fn request(&self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
-        self.netlink.request(&netlink::encode(message, NLM_F_ACK | flags))
-    }
-}
-
-impl Drop for Device {
-    fn drop(&mut self) {
-        self.remove();
-    }
+fn limits(rate: u64, ceiling: u64) -> Limits {
+    Limits { rate, ceiling, burst: BURST, overhead: 0 }
 }
 
 #[cfg(test)]
@@ -291,6 +207,6 @@ mod tests {
         let joined = (0..).take_while(|&pid| queues.join((LINK, pid)).is_ok()).count();
         assert_eq!(joined, usize::from(u16::MAX - CONTROL));
         queues.leave((LINK, 0));
-        assert_eq!(queues.join((LINK, -1)).unwrap(), class_id(CONTROL + 1));
+        assert_eq!(queues.join((LINK, -1)).unwrap(), htb::class_id(MAJOR, CONTROL + 1));
     }
 }

@@ -3,18 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use dmux_kernel::netlink::Netlink;
+use dmux_kernel::prefix::{Family, Prefix};
 use dmux_netdev::source_rule::{self, MEMBER_TABLES, Rules};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
-use dmux_wire::internal::{AnyPrefix, Ipv6Prefix, MIN_MTU, twin};
+use dmux_wire::Ipv4;
+use dmux_wire::internal::ip_packet::Packet;
+use dmux_wire::internal::{MIN_MTU, twin};
 use dmux_wire::ipv6::{ICMPV6, UDP};
 use dmux_wire::offload::PartialChecksum;
-use dmux_wire::{Ipv4, Ipv6};
-use netlink_packet_route::AddressFamily;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -22,7 +23,6 @@ use tokio::sync::watch;
 
 use super::{MAX_PACKET, tunnel_socket};
 
-const FRAGMENT: u8 = 44;
 /// Clients in one generation of return paths. Each packet of a client renews its entry.
 const GENERATION: usize = 100_000;
 const RESTORE_EVERY: Duration = Duration::from_secs(1);
@@ -47,15 +47,6 @@ pub(super) struct Ipv6Interface {
     pub transport: u8,
     pub ports: RangeInclusive<u16>,
     pub joins: watch::Receiver<Joins>,
-}
-
-/// The transport protocol, and the source and destination ports unless it is a later fragment or ICMPv6.
-fn transport(header: &Ipv6, payload: &[u8]) -> (u8, Option<[u16; 2]>) {
-    match (header.next_header, payload) {
-        (FRAGMENT, &[protocol, _, 0, 0..8, _, _, _, _, a, b, c, d, ..])
-        | (protocol @ ..FRAGMENT, &[a, b, c, d, ..]) => (protocol, Some([[a, b], [c, d]].map(u16::from_be_bytes))),
-        (FRAGMENT, &[protocol, ..]) | (protocol, _) => (protocol, None),
-    }
 }
 
 impl Ipv6Interface {
@@ -91,14 +82,11 @@ impl Ipv6Interface {
 
         // Answers enter the device: those from the group's address, and those of containers.
         let table = MEMBER_TABLES.wrapping_add(index);
-        let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
-        let mut rules = Rules::open(AddressFamily::Inet6)?;
+        let netlink = Netlink::for_routing()?;
+        let mut rules = Rules::open(Family::Ipv6)?;
         let mut restore_routing = || {
-            source_rule::add_routes(&netlink, [source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table)])?;
-            rules.set(vec![
-                source_rule::rule(address.into(), table),
-                source_rule::marked_rule(AddressFamily::Inet6, table),
-            ])
+            source_rule::add_routes(&netlink, [source_rule::route(Prefix::all(Family::Ipv6), index, table)])?;
+            rules.set(vec![source_rule::rule(address.into(), table), source_rule::marked_rule(Family::Ipv6, table)])
         };
         restore_routing()?;
 
@@ -132,20 +120,39 @@ impl Ipv6Interface {
 
     /// The packet in a gateway's tunnel, if it is for the group.
     fn accept<'a>(&self, bytes: &'a mut [u8], address: Ipv6Addr, paths: &mut ReturnPaths) -> Option<&'a [u8]> {
-        let outer = Ipv4::parse(bytes).ok().filter(|outer| self.joins.borrow().gateways.contains(&outer.header.src))?;
-        let (header, payload) = Ipv6::parse(outer.payload).ok().filter(|(header, _)| header.dst == address)?;
-        let (protocol, ports) = transport(&header, payload);
+        let outer = Ipv4::parse(bytes).ok()?;
+        let gateway = outer.header.src;
+        if !self.joins.borrow().gateways.contains(&gateway) {
+            return None;
+        }
+        let inner = Packet::parse_ip(outer.payload).ok()?;
+        let IpAddr::V6(client) = inner.flow.source.ip() else { return None };
+        if inner.flow.destination.ip() != address {
+            return None;
+        }
+
         // The answers of all groups at one address leave by one of their devices, so each learns all clients.
-        paths.learn(header.src, ports.map(|[port, _]| port), outer.header.src);
-        let is_for_group = protocol == self.transport && ports.is_none_or(|[_, port]| self.ports.contains(&port));
+        let flow = inner.flow_with_ports();
+        paths.learn(client, flow.map(|flow| flow.source.port()), gateway);
+
+        // A later fragment has no port. The kernel drops it without the first one.
+        let protocol = inner.flow.protocol;
+        let has_other_port = flow.is_some_and(|flow| !self.ports.contains(&flow.destination.port()));
+        let is_for_group = protocol == self.transport && !has_other_port;
+        if !is_for_group && protocol != ICMPV6 {
+            return None;
+        }
 
         let start = bytes.len() - outer.payload.len();
         let packet = &mut bytes[start..];
-        // The kernel has coalesced such a packet, which loses the lengths of datagrams.
         if let Some(checksum) = PartialChecksum::detect(packet) {
-            checksum.complete(packet).ok().filter(|_| protocol != UDP)?;
+            // The kernel has coalesced such a packet, which loses the lengths of datagrams.
+            if protocol == UDP {
+                return None;
+            }
+            checksum.complete(packet).ok()?;
         }
-        (is_for_group || protocol == ICMPV6).then_some(packet)
+        Some(packet)
     }
 }
 
@@ -176,9 +183,14 @@ impl ReturnPaths {
 
     /// For an unknown client, the guess is the gateway of the last packet. Without one, its answers wait for its next packet.
     fn of_answer(&self, packet: &[u8], may_guess: bool) -> Option<Ipv4Addr> {
-        let (header, payload) = Ipv6::parse(packet).ok().filter(|(header, _)| !header.dst.is_multicast())?;
-        let client_port = transport(&header, payload).1.map(|[_, port]| port);
-        match self.get((header.dst, client_port)) {
+        let answer = Packet::parse_ip(packet).ok()?;
+        let IpAddr::V6(client) = answer.flow.destination.ip() else { return None };
+        if client.is_multicast() {
+            return None;
+        }
+
+        let client_port = answer.flow_with_ports().map(|flow| flow.destination.port());
+        match self.get((client, client_port)) {
             None if may_guess => self.get((Ipv6Addr::UNSPECIFIED, None)),
             known => known,
         }
@@ -198,7 +210,7 @@ mod tests {
         let gateway = Ipv4Addr::new(10, 0, 1, 1);
         let client: Ipv6Addr = "2001:db8::9".parse().unwrap();
         let mut answer = Vec::new();
-        Ipv6::new(Ipv6Addr::LOCALHOST, client, ICMPV6).emit(0, &mut answer).unwrap();
+        dmux_wire::Ipv6::new(Ipv6Addr::LOCALHOST, client, ICMPV6).emit(0, &mut answer).unwrap();
         let mut paths = ReturnPaths::default();
 
         paths.learn("2001:db8::8".parse().unwrap(), None, gateway);

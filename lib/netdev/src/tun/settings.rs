@@ -7,21 +7,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use dmux_kernel::address::Assignment;
 use dmux_kernel::link::Link;
-use dmux_kernel::netlink::{self, Netlink};
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::Prefix;
+use dmux_kernel::route::{Protocol, Route};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Metric of the route that the kernel adds with an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
 const ADDRESS_METRIC: u32 = 256;
 /// Metric of configured routes: preferred to those from router advertisements (1024).
 const ROUTE_METRIC: u32 = 512;
-
-/// An address with the length of its prefix.
-type Prefix = (IpAddr, u8);
 
 /// The value of `net.FAMILY.conf.DEVICE.NAME`.
 #[derive(Debug, Clone, Copy)]
@@ -56,10 +52,13 @@ impl Sysctl {
     }
 }
 
+/// What a device needs while it exists.
 #[derive(Debug, Default)]
 pub struct Settings {
     pub sysctls: Vec<Sysctl>,
-    pub address: Option<Prefix>,
+    /// Its address, with the length of the network that is routed to it.
+    pub address: Option<(IpAddr, u8)>,
+    /// Further prefixes that are routed to it.
     pub routes: Vec<(Ipv6Addr, u8)>,
 }
 
@@ -72,29 +71,19 @@ impl Settings {
 
     /// Adds the address and the routes to a device that is up. Returns whether any was missing.
     pub(super) fn add_missing(&self, socket: &Netlink, index: u32) -> io::Result<bool> {
-        let mut requests = Vec::new();
-        if let Some(own) = self.address {
-            requests.push((own, add_address(own, index)));
-            match own {
-                (IpAddr::V4(_), 0 | 32) => {}
-                (IpAddr::V4(_), _) => requests.push((own, add_route(own, RouteProtocol::Kernel, 0, index))),
-                (IpAddr::V6(_), _) => {
-                    requests.push((own, add_route(own, RouteProtocol::Kernel, ADDRESS_METRIC, index)))
-                }
+        let mut was_missing = false;
+        if let Some((address, length)) = self.address {
+            let own = Prefix::new(address, length);
+            was_missing |= was_added(own, Assignment::new(own, index).add(socket, IfExists::Fail))?;
+            if let Some(route) = route_to_own_network(own, index) {
+                was_missing |= was_added(own, add_route(socket, route))?;
             }
-        }
-        for &(address, length) in &self.routes {
-            let prefix = (address.into(), length);
-            requests.push((prefix, add_route(prefix, RouteProtocol::Boot, ROUTE_METRIC, index)));
         }
 
-        let mut was_missing = false;
-        for ((address, length), request) in requests {
-            match socket.request(&request) {
-                Ok(()) => was_missing = true,
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(named(&format!("{address}/{length}"), &error)),
-            }
+        for &(address, length) in &self.routes {
+            let prefix = Prefix::new(address, length);
+            let route = Route { metric: Some(ROUTE_METRIC), ..Route::on_link(prefix, index, Protocol::BOOT) };
+            was_missing |= was_added(prefix, add_route(socket, route))?;
         }
         Ok(was_missing)
     }
@@ -136,41 +125,32 @@ fn named(what: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what}: {error}"))
 }
 
-fn family(address: IpAddr) -> AddressFamily {
-    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
-}
-
-fn add_address((address, length): Prefix, index: u32) -> Vec<u8> {
-    let mut message = AddressMessage::default();
-    message.header.family = family(address);
-    message.header.prefix_len = length;
-    message.header.index = index;
-    message.attributes = vec![AddressAttribute::Local(address), AddressAttribute::Address(address)];
-    netlink::encode(&RouteNetlinkMessage::NewAddress(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)
-}
-
-fn add_route((address, length): Prefix, protocol: RouteProtocol, metric: u32, index: u32) -> Vec<u8> {
-    let mut message = RouteMessage::default();
-    message.header = RouteHeader {
-        address_family: family(address),
-        destination_prefix_length: length,
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol,
-        scope: RouteScope::Link,
-        kind: RouteType::Unicast,
-        ..RouteHeader::default()
-    };
-    message.attributes = vec![RouteAttribute::Oif(index), RouteAttribute::Priority(metric)];
-
-    // The kernel clears the host bits only of IPv6 prefixes. Its own IPv4 route has a source, so an equal one needs it.
-    let mut network = address;
-    if let IpAddr::V4(own) = address {
-        network = Ipv4Addr::from_bits(own.to_bits() & !u32::MAX.unbounded_shr(length.into())).into();
-        message.attributes.push(RouteAttribute::PrefSource(own.into()));
+/// Whether a request for this prefix has added something that did not exist.
+fn was_added(prefix: Prefix, result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(named(&prefix.to_string(), &error)),
     }
-    message.attributes.push(RouteAttribute::Destination(network.into()));
-    // Without NLM_F_EXCL, because other interfaces may have routes to the same destination.
-    netlink::encode(&RouteNetlinkMessage::NewRoute(message), NLM_F_ACK | NLM_F_CREATE)
+}
+
+/// Other interfaces may have routes to the same destination.
+fn add_route(socket: &Netlink, route: Route) -> io::Result<()> {
+    route.add(socket, IfExists::AddBeside)
+}
+
+/// The route that the kernel adds with an address, if it adds one. It must be equal to the kernel's, or there would be two.
+fn route_to_own_network(own: Prefix, index: u32) -> Option<Route> {
+    let route = Route::on_link(own, index, Protocol::KERNEL);
+    let IpAddr::V4(address) = own.address else { return Some(Route { metric: Some(ADDRESS_METRIC), ..route }) };
+    if own.length == 0 || own == Prefix::host(address) {
+        return None;
+    }
+
+    // The kernel clears the host bits only of IPv6 prefixes.
+    let network = Ipv4Addr::from_bits(address.to_bits() & !u32::MAX.unbounded_shr(own.length.into()));
+    let destination = Prefix::new(network, own.length);
+    Some(Route { destination, preferred_source: Some(own.address), metric: Some(0), ..route })
 }
 
 #[cfg(test)]

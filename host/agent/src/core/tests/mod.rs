@@ -5,6 +5,7 @@ mod port_tests;
 mod sites;
 mod visitors;
 
+use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, IPV6_IN_IPV4, is_ipv6};
 use dmux_wire::internal::{Tcp, TcpSegment};
 use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::{Ipv4, MacAddr};
@@ -12,7 +13,6 @@ use dmux_wire::{Ipv4, MacAddr};
 use super::*;
 use crate::batch::IpHeader;
 use crate::map::{Peer, Ports, Site};
-use crate::packet::{IPV4_IN_IPV4, IPV6_IN_IPV4, is_ipv6};
 
 const BERLIN: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 const PARIS: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 2);

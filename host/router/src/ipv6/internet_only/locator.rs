@@ -7,11 +7,10 @@ use std::ffi::c_int;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
-use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::netlink::Netlink;
+use dmux_kernel::route::{Arrival, Delivery, Lookup};
 use dmux_netdev::rtnetlink::Notifications;
 use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
-use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteMessageBuffer, RouteType};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::policy::Location;
 
@@ -47,7 +46,7 @@ impl Locator {
     pub(super) fn open(device: u32) -> io::Result<Self> {
         Ok(Self {
             device,
-            queries: Netlink::open(libc::NETLINK_ROUTE)?,
+            queries: Netlink::for_routing()?,
             notifications: Notifications::subscribe(GROUPS)?,
             is_current: false,
             locations: HashMap::new(),
@@ -98,28 +97,17 @@ impl Locator {
 
     /// As `ip route get fibmatch TO from FROM iif DEVICE`.
     fn query_route(&self, flow: Flow) -> io::Result<Location> {
-        let mut query = RouteMessage::default();
-        query.header.address_family = AddressFamily::Inet6;
-        query.header.destination_prefix_length = Ipv6Addr::BITS as u8;
-        query.header.source_prefix_length = Ipv6Addr::BITS as u8;
-        query.header.flags = RouteFlags::FibMatch;
-        query.attributes = vec![
-            RouteAttribute::Destination(flow.to.into()),
-            RouteAttribute::Source(flow.from.into()),
-            RouteAttribute::Iif(self.device),
-        ];
-        let answer = self.queries.get(&RouteNetlinkMessage::GetRoute(query))?;
+        let arrival = Arrival { source: flow.from.into(), interface: self.device };
+        let lookup = Lookup { destination: flow.to.into(), arrival: Some(arrival), wants_table_entry: true };
+        let route = lookup.run(&self.queries)?;
 
-        let header = netlink::route_header(&answer)?;
-        let route = RouteMessageBuffer::new_checked(&answer[..]).map_err(|_| io::ErrorKind::InvalidData)?;
-        let mut kinds = route.attributes().map_while(Result::ok).map(|attribute| attribute.kind());
-        let has_next_hop = kinds.any(|kind| kind == libc::RTA_GATEWAY || kind == libc::RTA_MULTIPATH);
-        let is_default = header.destination_prefix_length <= LONGEST_DEFAULT_ROUTE;
-        Ok(match header.kind {
-            RouteType::Local | RouteType::Anycast => Location::OwnMachine,
-            RouteType::Unicast if has_next_hop || is_default => Location::Remote,
-            RouteType::Unicast => Location::LocalNetwork,
-            _ => Location::Unknown,
+        let has_next_hop = route.gateway.is_some() || route.is_multipath;
+        let is_default = route.prefix_length <= LONGEST_DEFAULT_ROUTE;
+        Ok(match route.delivery {
+            Delivery::Local => Location::OwnMachine,
+            Delivery::Unicast if has_next_hop || is_default => Location::Remote,
+            Delivery::Unicast => Location::LocalNetwork,
+            Delivery::Other => Location::Unknown,
         })
     }
 }
