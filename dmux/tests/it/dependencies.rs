@@ -228,6 +228,14 @@ fn the_tests_of_each_crate_get_the_features_of_the_whole_workspace() {
     }
 }
 
+#[test]
+fn only_two_libraries_build_netlink_messages() {
+    let mut declared = declared_dependencies();
+    declared.retain(|name, on| name != HACK && on.iter().any(|on| on.name.starts_with("netlink-packet-")));
+
+    assert_eq!(declared.keys().collect::<Vec<_>>(), ["dmux-kernel", "dmux-nftables"]);
+}
+
 /// The files below a folder, without tests, as the path of their module and their code.
 fn sources(folder: &Path, module: &[String]) -> Vec<(Vec<String>, String)> {
     let mut found = Vec::new();
