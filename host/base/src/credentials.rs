@@ -1,4 +1,4 @@
-//! A router's certificate chain and key, as `dmux ca router` writes them.
+//! The certificate chain and key of a router, an endpoint or a server, as `dmux ca` writes them.
 
 use std::fs;
 use std::io;
@@ -131,26 +131,37 @@ impl Credentials {
 
     /// Reads a PEM file with the chain and one with the key.
     pub fn load_files(certificates: &Path, key: &Path) -> Result<Self, CredentialsError> {
-        let path = certificates.to_owned();
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(read(certificates)?.as_bytes())
-            .map_while(Result::ok)
-            .map(|der| der.to_vec())
-            .collect();
-        if chain.is_empty() {
-            return Err(CredentialsError::NoCertificate { path });
-        }
-        let length: usize = chain.iter().map(Vec::len).sum();
-        if !fits(&chain) {
-            return Err(CredentialsError::ChainTooLong { path, length });
-        }
-        let bad = |why: String| CredentialsError::Key { path: key.to_owned(), why };
-        let pem = read(key)?;
-        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes());
-        let der =
-            der.map_err(|error| bad(text::passphrase_fault(&pem).map_or_else(|| error.to_string(), str::to_owned)))?;
-        let key = SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).map_err(|e| bad(e.to_string()))?;
-        Ok(Self { key, chain })
+        Ok(Self { chain: read_chain(certificates)?, key: read_key(key)? })
     }
+}
+
+fn read_chain(path: &Path) -> Result<Vec<Vec<u8>>, CredentialsError> {
+    let pem = read(path)?;
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
+    let chain: Vec<_> = certificates.map(|der| der.to_vec()).collect();
+
+    if chain.is_empty() {
+        return Err(CredentialsError::NoCertificate { path: path.to_owned() });
+    }
+    if !fits(&chain) {
+        let length = chain.iter().map(Vec::len).sum();
+        return Err(CredentialsError::ChainTooLong { path: path.to_owned(), length });
+    }
+    Ok(chain)
+}
+
+fn read_key(path: &Path) -> Result<SigningKey, CredentialsError> {
+    let invalid = |why: String| CredentialsError::Key { path: path.to_owned(), why };
+    let pem = read(path)?;
+
+    let der = match PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()) {
+        Ok(der) => der,
+        // The parser's error would not name a passphrase as the cause.
+        Err(error) => {
+            return Err(invalid(text::passphrase_fault(&pem).map_or_else(|| error.to_string(), str::to_owned)));
+        }
+    };
+    SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).map_err(|error| invalid(error.to_string()))
 }
 
 /// Whether a registration with this chain fits a control message.

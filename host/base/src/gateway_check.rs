@@ -35,14 +35,18 @@ pub enum Finding {
     Firewall,
     /// Datagrams to the service's port cause an ICMP error.
     Rejected,
+    /// Nothing comes back.
     NoGateway,
+    /// A gateway is reached, so the routers behind it must be missing.
     NoRouter,
-    /// As `NoRouter`, but the client has not tried another port yet. The check's own sockets have new ones.
+    /// As `NoRouter`, but a NAT may drop only the packets from the client's present port. The client's status finds
+    /// this, not the check, whose own sockets have new ports.
     OldPort,
 }
 
 impl Finding {
-    /// Cause and remedy, for a daemon that sends to this address. `None` if a gateway is reached.
+    /// Cause and remedy, for a daemon that sends to this address, which its option `flag` sets.
+    /// `None` if a gateway is reached.
     pub fn path_problem(&self, to: impl Into<SocketAddr>, flag: &str) -> Option<String> {
         let to = to.into();
         let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
@@ -63,36 +67,39 @@ impl Finding {
 pub struct GatewayCheck {
     service: SocketAddr,
     started: Option<Duration>,
-    /// Sockets whose datagrams have caused no error yet, to the service's port and to the closed one.
-    sockets: [Option<UdpSocket>; 2],
+    /// `None` if nothing was sent, and after an error from the service's port.
+    sockets: Option<Sockets>,
+    /// The finding so far: `NoGateway` until an error arrives.
     finding: Finding,
     /// The finding of the check just before, which holds until this one is complete.
     previous: Option<Finding>,
 }
 
+/// The sockets that have sent the two datagrams.
+#[derive(Debug)]
+struct Sockets {
+    to_service: UdpSocket,
+    to_closed_port: Option<UdpSocket>,
+}
+
 impl GatewayCheck {
     /// Sends nothing yet.
     pub fn new(service: impl Into<SocketAddr>) -> Self {
-        Self {
-            service: service.into(),
-            started: None,
-            sockets: [None, None],
-            finding: Finding::NoGateway,
-            previous: None,
-        }
+        Self { service: service.into(), started: None, sockets: None, finding: Finding::NoGateway, previous: None }
     }
 
     /// Starts a check unless there is a recent one. Returns the finding; `None` while errors may still arrive.
     pub fn poll(&mut self, now: Duration) -> Option<Finding> {
         self.read_errors();
         let age = self.started.map_or(Duration::MAX, |started| now.saturating_sub(started));
+        let has_timed_out = (TIMEOUT..MAX_AGE).contains(&age);
         if age >= MAX_AGE {
-            self.previous = (age < MAX_AGE + TIMEOUT).then(|| self.finding.clone());
-            self.started = Some(now);
-            self.finding = self.send().err().unwrap_or(Finding::NoGateway);
-            self.read_errors();
+            let is_recent = age < MAX_AGE + TIMEOUT;
+            self.previous = if is_recent { Some(self.finding.clone()) } else { None };
+            self.start(now);
         }
-        let is_complete = (TIMEOUT..MAX_AGE).contains(&age) || self.finding != Finding::NoGateway;
+
+        let is_complete = has_timed_out || self.finding != Finding::NoGateway;
         if is_complete { Some(self.finding.clone()) } else { self.previous.clone() }
     }
 
@@ -103,31 +110,50 @@ impl GatewayCheck {
         }
     }
 
-    fn send(&mut self) -> Result<(), Finding> {
-        self.sockets = [None, None];
+    fn start(&mut self, now: Duration) {
+        self.started = Some(now);
+        self.sockets = None;
+        self.finding = Finding::NoGateway;
+        match self.send() {
+            Ok(sockets) => self.sockets = Some(sockets),
+            Err(finding) => self.finding = finding,
+        }
+        self.read_errors();
+    }
+
+    /// Sends both datagrams, or finds why this host cannot.
+    fn send(&self) -> Result<Sockets, Finding> {
         let address = self.service.ip();
         let uplink = Netlink::for_routing().ok().and_then(|socket| Uplink::to(&socket, address));
         if let Some(uplink) = uplink.filter(|uplink| !uplink.link.has_carrier) {
             return Err(Finding::NoCarrier(uplink.link.name));
         }
-        let service = send_empty(self.service).map_err(|error| match error.raw_os_error() {
+
+        let to_service = send_empty(self.service).map_err(|error| match error.raw_os_error() {
             Some(libc::EPERM) => Finding::Firewall,
             Some(libc::ENETUNREACH | libc::EHOSTUNREACH | libc::EACCES | libc::EINVAL) => Finding::NoRoute,
             _ => Finding::NoGateway,
         })?;
-        self.sockets = [Some(service), send_empty(SocketAddr::new(address, CLOSED_PORT)).ok()];
-        Ok(())
+        Ok(Sockets { to_service, to_closed_port: send_empty(SocketAddr::new(address, CLOSED_PORT)).ok() })
     }
 
     fn read_errors(&mut self) {
-        let [service, closed] = self.sockets.each_ref().map(|socket| socket.as_ref()?.take_error().ok()?);
-        if service.is_some() {
+        let Some(sockets) = &self.sockets else { return };
+        let of_service = take_error(&sockets.to_service);
+        let of_closed_port = sockets.to_closed_port.as_ref().and_then(take_error);
+
+        if of_service.is_some() {
             self.finding = Finding::Rejected;
-            self.sockets = [None, None];
-        } else if closed.is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            self.sockets = None;
+        } else if of_closed_port.is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             self.finding = Finding::NoRouter;
         }
     }
+}
+
+/// The ICMP error that the socket's datagram has caused.
+fn take_error(socket: &UdpSocket) -> Option<io::Error> {
+    socket.take_error().ok()?
 }
 
 /// Sends an empty datagram. The socket is connected, because only then does it get ICMP errors.

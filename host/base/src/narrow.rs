@@ -1,27 +1,36 @@
-//! Packets of programs on paths with a small MTU. Pure.
+//! Carries the packets of a program's own protocol over a narrow path: one whose MTU is below that of the tunnel. Pure.
+//!
+//! Such a protocol has no fragments and no ICMP of its own, so client and router split each long packet into two halves.
+//! The path's MTU travels as a *width*, a number of four bits.
 //!
 //! ```text
 //!  marker (8) │ width (4 bits) │ part (4 bits) │ number (2) │ a packet, half of one, or padding
 //! ```
 //!
-//! A client on such a path wraps each packet, and its router copies the width into the flags of the return path. So any router
-//! that sends on that path halves long packets, and none keeps state for it.
+//! A client on a narrow path wraps each packet like this. Its router copies the width into the return path, which the
+//! router's program gives back with each answer. So any router that sends on that path halves long packets, and none keeps
+//! state for it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use dmux_kit::router::ReturnPath;
 
+/// The start of a wrapped packet.
 const MARKER: &[u8; 8] = b"\0dmuxmtu";
 const HEADER_LEN: usize = MARKER.len() + 3;
+/// Values of the field `part`.
 const WHOLE: u8 = 0;
 const FIRST_HALF: u8 = 1;
 const SECOND_HALF: u8 = 2;
 const PROBE: u8 = 3;
 /// The longest packet for each width.
 const LENGTHS: [usize; 7] = [1456, 1448, 1420, 1380, 1280, 1244, 1200];
-/// Offset of the shim's flags in a return path. Their upper half has the width.
-const FLAGS: usize = 7;
+/// Offset of the shim's flags in a return path.
+const FLAGS_AT: usize = 7;
+/// The width is the upper half of a byte: of these flags, and of the byte that it shares with `part`.
+const WIDTH_SHIFT: u8 = 4;
+const LOWER_HALF: u8 = 0xf;
 /// Halves that wait for the other one, and the time for that.
 const MAX_HALVES: usize = 512;
 const HALF_LIFETIME: Duration = Duration::from_secs(1);
@@ -31,29 +40,33 @@ const HALF_LIFETIME: Duration = Duration::from_secs(1);
 pub struct Width(u8);
 
 impl Width {
+    /// A path that takes all packets of the tunnel.
     pub const FULL: Self = Self(0);
 
+    /// The widest one for a path that takes packets of `longest` bytes; the narrowest if none fits.
     pub fn fitting(longest: usize) -> Self {
         Self(LENGTHS.iter().position(|length| *length <= longest).unwrap_or(LENGTHS.len() - 1) as u8)
     }
 
+    /// Length of the longest packet. A width of a later release counts as the narrowest.
     pub fn longest(self) -> usize {
         LENGTHS[usize::from(self.0).min(LENGTHS.len() - 1)]
     }
 
+    /// Stores the width in a return path.
     pub fn mark(self, path: &mut ReturnPath) {
-        path.0[FLAGS] |= self.0 << 4;
+        path.0[FLAGS_AT] |= self.0 << WIDTH_SHIFT;
     }
 
     /// Removes the width from a return path, because gateways do not know it.
     pub fn take(path: &mut ReturnPath) -> Self {
-        let width = Self(path.0[FLAGS] >> 4);
-        path.0[FLAGS] &= 0xf;
+        let width = Self(path.0[FLAGS_AT] >> WIDTH_SHIFT);
+        path.0[FLAGS_AT] &= LOWER_HALF;
         width
     }
 
     fn wrap(self, part: u8, number: u16, bytes: &[u8]) -> Vec<u8> {
-        [MARKER, &[self.0 << 4 | part][..], &number.to_be_bytes(), bytes].concat()
+        [MARKER, &[self.0 << WIDTH_SHIFT | part][..], &number.to_be_bytes(), bytes].concat()
     }
 }
 
@@ -62,6 +75,7 @@ pub fn probe(length: usize) -> Vec<u8> {
     Width::FULL.wrap(PROBE, 0, &vec![0; length - HEADER_LEN])
 }
 
+/// The content of a received datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unwrapped {
     /// The packet was not wrapped.
@@ -72,18 +86,28 @@ pub enum Unwrapped {
     Nothing,
 }
 
+/// Identifies a half. Both halves of a packet have the same number.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct HalfId<Sender> {
+    sender: Sender,
+    number: u16,
+    part: u8,
+}
+
+/// A half that waits for the other one.
 #[derive(Debug)]
 struct Half<Sender> {
-    /// With its number and its part.
-    key: (Sender, u16, u8),
+    id: HalfId<Sender>,
     until: Duration,
     bytes: Vec<u8>,
 }
 
-/// One end of narrow paths.
+/// Splits the packets that a client or a router sends, and joins those that it receives.
 #[derive(Debug)]
 pub struct Halves<Sender> {
+    /// The number of the last packet that was split.
     number: u16,
+    /// The newest first.
     waiting: VecDeque<Half<Sender>>,
 }
 
@@ -103,36 +127,35 @@ impl<Sender: Copy + PartialEq> Halves<Sender> {
         vec![width.wrap(FIRST_HALF, self.number, first), width.wrap(SECOND_HALF, self.number, second)]
     }
 
+    /// Unwraps a datagram. A half is kept until the other one arrives.
     pub fn receive(&mut self, now: Duration, sender: Sender, datagram: &[u8]) -> Unwrapped {
-        let Some([bits, high, low, bytes @ ..]) = datagram.strip_prefix(MARKER) else { return Unwrapped::Plain };
-        let (width, part) = (Width(bits >> 4), bits & 0xf);
-        let other = match part {
+        let Some([width_and_part, high, low, bytes @ ..]) = datagram.strip_prefix(MARKER) else {
+            return Unwrapped::Plain;
+        };
+        let width = Width(width_and_part >> WIDTH_SHIFT);
+        let id = HalfId { sender, number: u16::from_be_bytes([*high, *low]), part: width_and_part & LOWER_HALF };
+
+        let other_part = match id.part {
             WHOLE => return Unwrapped::Packet(width, bytes.to_vec()),
             PROBE => return Unwrapped::Probe,
             FIRST_HALF => SECOND_HALF,
             SECOND_HALF => FIRST_HALF,
             _ => return Unwrapped::Nothing,
         };
+        let Some(other) = self.take_waiting(now, HalfId { part: other_part, ..id }) else {
+            self.waiting.truncate(MAX_HALVES - 1);
+            self.waiting.push_front(Half { id, until: now + HALF_LIFETIME, bytes: bytes.to_vec() });
+            return Unwrapped::Nothing;
+        };
 
-        let number = u16::from_be_bytes([*high, *low]);
-        let found = self
-            .waiting
-            .iter()
-            .take_while(|half| now < half.until)
-            .position(|half| half.key == (sender, number, other));
-        match found.and_then(|at| self.waiting.remove(at)) {
-            Some(half) if other == FIRST_HALF => Unwrapped::Packet(width, [&half.bytes, bytes].concat()),
-            Some(half) => Unwrapped::Packet(width, [bytes, &half.bytes].concat()),
-            None => {
-                self.waiting.truncate(MAX_HALVES - 1);
-                self.waiting.push_front(Half {
-                    key: (sender, number, part),
-                    until: now + HALF_LIFETIME,
-                    bytes: bytes.to_vec(),
-                });
-                Unwrapped::Nothing
-            }
-        }
+        let in_order = if id.part == FIRST_HALF { [bytes, &other] } else { [&other, bytes] };
+        Unwrapped::Packet(width, in_order.concat())
+    }
+
+    /// Removes a half that has not expired, and returns its bytes.
+    fn take_waiting(&mut self, now: Duration, id: HalfId<Sender>) -> Option<Vec<u8>> {
+        let position = self.waiting.iter().take_while(|half| now < half.until).position(|half| half.id == id)?;
+        Some(self.waiting.remove(position)?.bytes)
     }
 }
 

@@ -1,4 +1,7 @@
 //! The choice among several gateways, in place of anycast: the nearest that answers probes.
+//!
+//! [`Probes`] measures one gateway, and [`choose`] compares them; both are pure, and the agent uses them for its tunnels.
+//! [`follow`] runs them on a UDP socket, for clients and routers. [`ToNearest`] sends a router's requests to the result.
 
 use std::fmt::Display;
 use std::io;
@@ -7,6 +10,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use dmux_mechanisms::{Liveness, Patience, Verdict};
+use dmux_wire::control::{self, Kind};
+use dmux_wire::{Shim, ShimKind};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -14,11 +19,15 @@ use tokio::time::{Instant, timeout_at};
 use crate::ecn::Ecn;
 use crate::transport::Transport;
 
-/// Intervals of probes: under traffic or in doubt; to a gateway that has been silent for long; and otherwise, which keeps
-/// NATs open.
+/// Interval of probes while packets pass, and at the start of a silence.
 const BUSY: Duration = Duration::from_millis(80);
+/// During a silence the interval grows with this fraction of its length, up to [`SILENT`].
+const SILENCE_PER_INTERVAL: u32 = 8;
 const SILENT: Duration = Duration::from_secs(2);
+/// Interval of probes without traffic, which keeps NATs open.
 const IDLE: Duration = Duration::from_secs(10);
+/// The most by which one answer lengthens the round trip, because the own traffic fills queues.
+const MAX_INCREASE: Duration = Duration::from_micros(100);
 /// Time without an answer after which another gateway is preferred. The last one stays in use however long it is silent.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(250));
 /// Another gateway takes over if it is nearer by a quarter and this much.
@@ -29,6 +38,7 @@ pub const PROBE: &[u8] = b"\0dmux nearest";
 /// The probes to one gateway. Pure.
 #[derive(Debug, Clone)]
 pub struct Probes {
+    /// Time of the last probe.
     last: Option<Duration>,
     gateway: Liveness,
     round_trip: Option<Duration>,
@@ -43,31 +53,35 @@ impl Default for Probes {
 }
 
 impl Probes {
+    /// Time of the next probe.
     pub fn due(&self) -> Duration {
         let Some(last) = self.last else { return Duration::ZERO };
         let interval = match self.gateway.silent_for(last) {
-            Some(silence) => (silence.max(self.round_trip.unwrap_or_default()) / 8).clamp(BUSY, SILENT),
+            Some(silence) => {
+                let waited = silence.max(self.round_trip.unwrap_or_default());
+                (waited / SILENCE_PER_INTERVAL).clamp(BUSY, SILENT)
+            }
             None if self.is_used => BUSY,
             None => IDLE,
         };
         last + interval
     }
 
-    /// Whether to send a probe now.
+    /// Whether a probe is due. It then counts as sent.
     pub fn sends(&mut self, now: Duration) -> bool {
-        let is_due = now >= self.due();
-        if is_due {
-            self.last = Some(now);
-            self.is_used = false;
-            self.gateway.asked(now);
+        if now < self.due() {
+            return false;
         }
-        is_due
+        self.last = Some(now);
+        self.is_used = false;
+        self.gateway.asked(now);
+        true
     }
 
-    /// In the distance, a longer round trip counts slowly, because the own traffic fills queues.
+    /// Notes the answer to a probe, with its round trip.
     pub fn on_answer(&mut self, now: Duration, sample: Duration) {
         self.gateway.answered(now, sample);
-        self.round_trip = Some(self.round_trip.map_or(sample, |known| sample.min(known + Duration::from_micros(100))));
+        self.round_trip = Some(self.round_trip.map_or(sample, |known| sample.min(known + MAX_INCREASE)));
     }
 
     /// Notes any other authentic packet from the gateway.
@@ -75,7 +89,7 @@ impl Probes {
         self.gateway.heard(now);
     }
 
-    /// See [`Liveness::woke`].
+    /// Notes that the caller, who wanted to run at `due`, runs now. Its own delay does not count as silence.
     pub fn woke(&mut self, now: Duration, due: Duration) {
         self.gateway.woke(now, due);
     }
@@ -99,50 +113,81 @@ pub async fn follow<A: Into<SocketAddr> + Copy + PartialEq + Display + Send + Sy
 ) -> io::Result<watch::Receiver<A>> {
     let (nearest, receiver) = watch::channel(*all.first().ok_or(io::ErrorKind::InvalidInput)?);
     if all.len() > 1 {
-        tokio::spawn(probe(UdpSocket::bind(dmux_netdev::kernel::any_for(all[0].into())).await?, all, nearest));
+        let socket = UdpSocket::bind(dmux_netdev::kernel::any_for(all[0].into())).await?;
+        tokio::spawn(Prober::new(socket, all).run(nearest));
     }
     Ok(receiver)
 }
 
-async fn probe<A: Into<SocketAddr> + Copy + PartialEq + Display>(
+/// The task of [`follow`]. A probe is its `head`, and then the time of sending in microseconds.
+struct Prober<A> {
     socket: UdpSocket,
-    all: Vec<A>,
-    nearest: watch::Sender<A>,
-) {
-    let mut all: Vec<_> = all.into_iter().map(|gateway| (gateway, Probes::default())).collect();
-    let head = [PROBE, &rand::random::<[u8; 8]>()].concat();
-    let started = Instant::now();
-    let mut buffer = [0; 64];
-    let mut due = Duration::ZERO;
-    while !nearest.is_closed() {
-        let now = started.elapsed();
-        all.iter_mut().for_each(|(_, probes)| probes.woke(now, due));
+    gateways: Vec<(A, Probes)>,
+    /// [`PROBE`] and a random number, so that only a receiver of the probes can answer them.
+    head: Vec<u8>,
+    started: Instant,
+}
 
-        let present = *nearest.borrow();
-        let answering = all.iter().filter_map(|(gateway, probes)| Some((*gateway, probes.distance(now)?)));
-        if let Some(gateway) = choose(Some(present), answering).filter(|chosen| *chosen != present) {
-            tracing::info!(%gateway, "another gateway is the nearest that answers");
-            nearest.send_replace(gateway);
+impl<A: Into<SocketAddr> + Copy + PartialEq + Display> Prober<A> {
+    fn new(socket: UdpSocket, all: Vec<A>) -> Self {
+        Self {
+            socket,
+            gateways: all.into_iter().map(|gateway| (gateway, Probes::default())).collect(),
+            head: [PROBE, &rand::random::<[u8; 8]>()].concat(),
+            started: Instant::now(),
         }
+    }
 
-        for (gateway, probes) in &mut all {
-            probes.is_used = *gateway == *nearest.borrow();
+    async fn run(mut self, nearest: watch::Sender<A>) {
+        let mut due = Duration::ZERO;
+        while !nearest.is_closed() {
+            let now = self.started.elapsed();
+            for (_, probes) in &mut self.gateways {
+                probes.woke(now, due);
+            }
+
+            let present = *nearest.borrow();
+            let chosen = self.choose(now, present);
+            if chosen != present {
+                tracing::info!(gateway = %chosen, "another gateway is the nearest that answers");
+                nearest.send_replace(chosen);
+            }
+
+            self.send_probes(now, chosen).await;
+            due = self.gateways.iter().map(|(_, probes)| probes.due()).min().unwrap_or_default();
+            self.receive_answer(due).await;
+        }
+    }
+
+    /// The present gateway stays if none answers.
+    fn choose(&self, now: Duration, present: A) -> A {
+        let answering = self.gateways.iter().filter_map(|(gateway, probes)| Some((*gateway, probes.distance(now)?)));
+        choose(Some(present), answering).unwrap_or(present)
+    }
+
+    async fn send_probes(&mut self, now: Duration, in_use: A) {
+        for (gateway, probes) in &mut self.gateways {
+            probes.is_used = *gateway == in_use;
             if probes.sends(now) {
+                let probe = [&self.head[..], &(now.as_micros() as u64).to_be_bytes()].concat();
                 // A failure shows as silence.
-                let _ = socket
-                    .send_to(&[&head[..], &(now.as_micros() as u64).to_be_bytes()].concat(), (*gateway).into())
-                    .await;
+                let _ = self.socket.send_to(&probe, (*gateway).into()).await;
             }
         }
+    }
 
-        due = all.iter().map(|(_, probes)| probes.due()).min().unwrap_or_default();
-        if let Ok(Ok((length, from))) = timeout_at(started + due, socket.recv_from(&mut buffer)).await
-            && let Some(sent) = buffer[..length].strip_prefix(&head[..]).and_then(<[u8]>::first_chunk)
-            && let Some((_, probes)) = all.iter_mut().find(|(gateway, _)| from == (*gateway).into())
-        {
-            let now = started.elapsed();
-            probes.on_answer(now, now.saturating_sub(Duration::from_micros(u64::from_be_bytes(*sent))));
-        }
+    /// Waits for one datagram, at most until `due`, and notes it if it is a gateway's answer.
+    async fn receive_answer(&mut self, due: Duration) {
+        let mut buffer = [0; 64];
+        let Ok(Ok((length, from))) = timeout_at(self.started + due, self.socket.recv_from(&mut buffer)).await else {
+            return;
+        };
+        let Some(sent) = buffer[..length].strip_prefix(&self.head[..]).and_then(<[u8]>::first_chunk) else { return };
+        let Some((_, probes)) = self.gateways.iter_mut().find(|(gateway, _)| from == (*gateway).into()) else { return };
+
+        let now = self.started.elapsed();
+        let sent = Duration::from_micros(u64::from_be_bytes(*sent));
+        probes.on_answer(now, now.saturating_sub(sent));
     }
 }
 
@@ -156,12 +201,15 @@ pub struct ToNearest<T> {
 
 /// Whether a datagram is about the registration. Checks and clients' packets concern the gateway that they come from.
 fn is_of_registration(datagram: &[u8]) -> bool {
-    use dmux_wire::control::{Kind, decode};
-    let control = dmux_wire::Shim::parse(datagram).ok().filter(|(shim, _)| shim.kind == dmux_wire::ShimKind::Control);
-    control.is_some_and(|(_, message)| !matches!(decode(message), Ok((_, Kind::Check(_) | Kind::CheckAck(_)))))
+    let Ok((shim, message)) = Shim::parse(datagram) else { return false };
+    if shim.kind != ShimKind::Control {
+        return false;
+    }
+    !matches!(control::decode(message), Ok((_, Kind::Check(_) | Kind::CheckAck(_))))
 }
 
 impl<T> ToNearest<T> {
+    /// Gives the nearest gateway's answers the registration address as their source, because the router expects that.
     fn renamed(&self, (from, at): (SocketAddrV4, Range<usize>), buffer: &[u8]) -> (SocketAddrV4, Range<usize>) {
         let is_answer = is_of_registration(&buffer[at.clone()]) && from == *self.nearest.borrow();
         (if is_answer { self.registration } else { from }, at)

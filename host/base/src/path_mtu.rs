@@ -1,14 +1,21 @@
-//! Path MTU discovery between the client and its router, in both directions.
+//! Path MTU discovery between the client and its router, in both directions. Pure. The agent uses it for its
+//! tunnels, too.
 //!
 //! ICMP errors are not reliable: they often reach the gateway, or are not sent. So the client probes with packets of
 //! zeros of several lengths, and the router echoes them: the longest one that returns fits (as for transports in RFC
 //! 8899). Then the client reports the path MTU to the router, which answers the senders of longer packets.
+//!
+//! A *round* is up to three transmissions of probes. After the first round, it begins with the known length, and tries
+//! shorter ones only if that is lost.
 //!
 //! ```text
 //!  start, or another path ─▶ probes of all lengths ─▶ now and then a probe of the known length ─┐
 //!                                     ▲                                                         │
 //!                                     └───────────────── it is lost ────────────────────────────┘
 //! ```
+//!
+//! At each [`due`](PathMtuDiscovery::due) time, the caller reads the result with [`passes`](PathMtuDiscovery::passes) and
+//! [`report`](PathMtuDiscovery::report), and then sends the probes that [`lengths`](PathMtuDiscovery::lengths) names.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -34,25 +41,22 @@ const STREAM_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval before the next round if no probe has returned, because the network may have just started.
 const RETRY_INTERVAL: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
 
-/// State of the discovery. Pure.
+/// State of the discovery.
 #[derive(Debug)]
 pub struct PathMtuDiscovery {
     /// The device's MTU.
     mtu: u16,
     /// The shorter lengths that are probed.
     steps: &'static [u16],
-    /// The kernel's path MTU to the gateway, if it reported a lower one.
+    /// The kernel's path MTU to the gateway, if it has reported a lower one since the last round.
     kernel_mtu: Option<u16>,
+    /// The start of the next round, or the timeout of the last probes.
     due: Duration,
-    /// Whether a round has begun.
-    is_probing: bool,
-    tries: usize,
-    /// Interval after this round, by the packets during it.
-    interval: Option<Duration>,
+    phase: Phase,
     round_trip: Duration,
-    /// The longest probe that has returned in this round.
-    passed: u16,
-    /// The same in the last round on this path. If it returns again, the round ends.
+    /// The longest probe that has returned since the last round ended; 0 if none has.
+    longest_returned: u16,
+    /// The result of the last round on this path. If a probe of this length returns again, the round ends.
     known: Option<u16>,
     /// Interval before the next round if no probe returns in this one.
     retry_interval: Duration,
@@ -60,7 +64,23 @@ pub struct PathMtuDiscovery {
     is_reported: bool,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    /// Between two rounds.
+    Waiting,
+    Probing(Round),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Round {
+    /// Number of times that probes were sent.
+    transmissions: usize,
+    /// Interval after this round, if packets of the programs have passed during it.
+    next_interval: Option<Duration>,
+}
+
 impl PathMtuDiscovery {
+    /// The first round is due at once. `mtu` is the device's.
     pub fn new(mtu: u16) -> Self {
         Self::with_steps(mtu, &LENGTHS)
     }
@@ -72,11 +92,9 @@ impl PathMtuDiscovery {
             steps,
             kernel_mtu: None,
             due: Duration::ZERO,
-            is_probing: false,
-            tries: 0,
-            interval: None,
+            phase: Phase::Waiting,
             round_trip: Duration::ZERO,
-            passed: 0,
+            longest_returned: 0,
             known: None,
             retry_interval: RETRY_INTERVAL.min,
             is_reported: false,
@@ -95,14 +113,14 @@ impl PathMtuDiscovery {
 
     /// Starts the next round now.
     pub fn probe_now(&mut self, now: Duration) {
-        if !self.is_probing {
+        if !self.is_probing() {
             self.due = self.due.min(now);
         }
     }
 
     /// Whether the next probes repeat those of a round.
     pub fn is_probing(&self) -> bool {
-        self.is_probing
+        matches!(self.phase, Phase::Probing(_))
     }
 
     /// Sets the round-trip time, for which probes wait in addition.
@@ -113,77 +131,118 @@ impl PathMtuDiscovery {
     /// Handles a packet of the programs, in either direction: the next round is due sooner.
     pub fn carried(&mut self, now: Duration, length: usize) {
         let interval = if length > MIN_PROBE.into() { STREAM_INTERVAL } else { ACTIVE_INTERVAL };
-        if self.is_probing {
-            self.interval = Some(self.interval.map_or(interval, |before| before.min(interval)));
-        } else {
-            self.due = self.due.min(now + interval);
+        match &mut self.phase {
+            Phase::Probing(round) => round.next_interval = Some(interval.min(round.next_interval.unwrap_or(interval))),
+            Phase::Waiting => self.due = self.due.min(now + interval),
         }
     }
 
-    /// Waits for the next round, which only confirms the result of this one.
-    fn end_round(&mut self, now: Duration) {
-        let Self { passed, known, interval, retry_interval, .. } = *self;
-        if passed > 0 {
-            self.restart(now + interval.unwrap_or(ROUND_INTERVAL));
-            self.known = Some(passed);
-        } else {
-            self.restart(now + retry_interval.min(interval.unwrap_or(RETRY_INTERVAL.max)));
-            (self.known, self.retry_interval) = (known, RETRY_INTERVAL.after(retry_interval));
-        }
-    }
-
-    fn longest(&self) -> u16 {
-        self.kernel_mtu.unwrap_or(self.mtu)
-    }
-
-    /// Lengths to probe now; empty if none is due or the round is over.
+    /// Lengths to probe now, the longest first; empty if none is due or the round is over.
     pub fn lengths(&mut self, now: Duration) -> Vec<u16> {
         if now < self.due {
             return Vec::new();
         }
-        let longest = self.longest();
-        let known = self.known.map(|known| known.min(longest));
-        let is_confirmed = self.tries > 0 && known.is_some_and(|known| self.passed >= known);
-        let Some(wait) = PROBE_TIMEOUTS.get(self.tries).filter(|_| self.passed < longest && !is_confirmed) else {
-            self.end_round(now);
+        let round = self.round();
+        if self.is_over(round) {
+            self.end_round(now, round);
             return Vec::new();
-        };
+        }
+
+        self.phase = Phase::Probing(Round { transmissions: round.transmissions + 1, ..round });
+        self.due = now + PROBE_TIMEOUTS[round.transmissions] + self.round_trip;
+
         // Shorter probes than the known length only follow if it does not return.
-        let shortest = known.filter(|_| self.tries == 0).unwrap_or_default();
-        self.is_probing = true;
-        self.tries += 1;
-        self.due = now + *wait + self.round_trip;
-        let mut lengths: Vec<_> = [longest].into_iter().chain(known).chain(self.steps.iter().copied()).collect();
-        lengths.retain(|length| *length <= longest && *length >= shortest && *length > self.passed);
+        let known = self.expected();
+        let shortest = if round.transmissions == 0 { known.unwrap_or(0) } else { 0 };
+        let possible = shortest..=self.upper_limit();
+        let mut lengths = vec![self.upper_limit()];
+        lengths.extend(known);
+        lengths.extend(self.steps);
+        lengths.retain(|length| possible.contains(length) && *length > self.longest_returned);
         lengths.sort_unstable_by(|a, b| b.cmp(a));
         lengths.dedup();
         lengths
+    }
+
+    /// The present round, or the one that is about to begin.
+    fn round(&self) -> Round {
+        match self.phase {
+            Phase::Probing(round) => round,
+            Phase::Waiting => Round::default(),
+        }
+    }
+
+    /// No longer packet is probed.
+    fn upper_limit(&self) -> u16 {
+        self.kernel_mtu.unwrap_or(self.mtu)
+    }
+
+    /// The length that passes if the path is unchanged.
+    fn expected(&self) -> Option<u16> {
+        self.known.map(|known| known.min(self.upper_limit()))
+    }
+
+    fn is_over(&self, round: Round) -> bool {
+        let has_no_tries_left = round.transmissions >= PROBE_TIMEOUTS.len();
+        let has_reached_limit = self.longest_returned >= self.upper_limit();
+        let is_confirmed =
+            round.transmissions > 0 && self.expected().is_some_and(|known| self.longest_returned >= known);
+        has_no_tries_left || has_reached_limit || is_confirmed
+    }
+
+    /// Waits for the next round, which only confirms the result of this one.
+    fn end_round(&mut self, now: Duration, round: Round) {
+        let Self { longest_returned, known, retry_interval, .. } = *self;
+        if longest_returned > 0 {
+            self.restart(now + round.next_interval.unwrap_or(ROUND_INTERVAL));
+            self.known = Some(longest_returned);
+            return;
+        }
+
+        // A silent path says nothing about its MTU.
+        self.restart(now + retry_interval.min(round.next_interval.unwrap_or(RETRY_INTERVAL.max)));
+        self.known = known;
+        self.retry_interval = RETRY_INTERVAL.after(retry_interval);
     }
 
     /// Handles an error of the kernel: packets longer than `longest` do not fit. Returns the length that is known to.
     pub fn refused(&mut self, now: Duration, longest: usize) -> usize {
         let longest = u16::try_from(longest).unwrap_or(u16::MAX).min(self.mtu);
         if self.kernel_mtu != Some(longest) {
-            (self.kernel_mtu, self.tries, self.due) = (Some(longest), 0, now);
+            // The round begins anew, below this limit.
+            self.kernel_mtu = Some(longest);
+            self.due = now;
+            if let Phase::Probing(round) = &mut self.phase {
+                round.transmissions = 0;
+            }
             // A longer probe has returned on the previous path.
-            self.passed = Some(self.passed).filter(|passed| *passed <= longest).unwrap_or_default();
+            if self.longest_returned > longest {
+                self.longest_returned = 0;
+            }
         }
-        self.known.map_or(longest, |known| known.min(longest)).into()
+        self.expected().unwrap_or(longest).into()
     }
 
     /// Handles an echoed probe.
     pub fn returned(&mut self, length: usize) {
-        let length = u16::try_from(length).ok().filter(|length| *length <= self.longest());
-        self.passed = self.passed.max(length.unwrap_or_default());
+        if let Ok(length) = u16::try_from(length)
+            && length <= self.upper_limit()
+        {
+            self.longest_returned = self.longest_returned.max(length);
+        }
     }
 
     /// The path MTU, once it is known: the longest probe has returned, or the timeout has passed.
     pub fn passes(&self, now: Duration) -> Option<u16> {
+        if self.longest_returned == 0 {
+            return None;
+        }
+
         // A stream's congestion also loses probes, so a known path is narrower only after all repetitions.
-        let is_narrower = self.known.is_some_and(|known| self.passed < known.min(self.longest()));
-        let tries = if is_narrower { PROBE_TIMEOUTS.len() } else { 1 };
-        let had_time = self.tries >= tries && now >= self.due;
-        (self.passed > 0 && (self.passed == self.longest() || had_time)).then_some(self.passed)
+        let seems_narrower = self.expected().is_some_and(|known| self.longest_returned < known);
+        let needed = if seems_narrower { PROBE_TIMEOUTS.len() } else { 1 };
+        let has_waited = self.round().transmissions >= needed && now >= self.due;
+        if self.longest_returned == self.upper_limit() || has_waited { Some(self.longest_returned) } else { None }
     }
 
     /// A report for the router, if the path MTU is known and smaller than the device's, or was. `own`: the device's

@@ -75,7 +75,9 @@ impl Pings {
             return None;
         }
         let Some(sent) = self.waiting.remove(&echo.sequence) else {
-            self.duplicates += u32::from(self.replies.iter().any(|r| r.sequence == echo.sequence));
+            if self.replies.iter().any(|reply| reply.sequence == echo.sequence) {
+                self.duplicates += 1;
+            }
             return None;
         };
         let rtt = now.saturating_sub(sent);

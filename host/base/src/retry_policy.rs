@@ -1,8 +1,9 @@
-//! Retry intervals and timeouts.
+//! When routers, endpoints and members repeat their requests to a gateway, and what they take from its refusals.
 
 use std::time::Duration;
 
 use dmux_mechanisms::Backoff;
+use dmux_wire::control::{RefusalCode, Refused};
 
 /// Retry intervals and timeouts of a router or an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,16 +43,19 @@ pub fn printable(text: &str) -> String {
 }
 
 /// The text of a gateway's refusal. One about a NAT has no room for its remedy, because its source is not proven.
-pub fn refusal_text(refused: &dmux_wire::control::Refused) -> String {
-    match refused.code() {
-dmux_wire::control::RefusalCode::AddressMismatch => "the gateway sees another source address or port, so a NAT is in the way; behind a 1:1 NAT, name the public address and give --local-address; behind any other, use `dmux join`".to_owned(),
-_ => printable(&refused.text), }
+pub fn refusal_text(refused: &Refused) -> String {
+    if refused.code() != RefusalCode::AddressMismatch {
+        return printable(&refused.text);
+    }
+    "the gateway sees another source address or port, so a NAT is in the way; behind a 1:1 NAT, name the public address \
+     and give --local-address; behind any other, use `dmux join`"
+        .to_owned()
 }
 
 /// The sequence number from which a refused request may be repeated at once, if the gateway names one.
-pub fn next_sequence(refused: &dmux_wire::control::Refused) -> Option<u64> {
+pub fn next_sequence(refused: &Refused) -> Option<u64> {
     /// Far beyond every clock. A forged refusal must leave room for all later numbers.
     const MAX_SEQUENCE: u64 = u64::MAX / 2;
 
-    (1..=MAX_SEQUENCE).contains(&refused.next_sequence).then_some(refused.next_sequence)
+    if (1..=MAX_SEQUENCE).contains(&refused.next_sequence) { Some(refused.next_sequence) } else { None }
 }

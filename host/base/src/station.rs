@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_wire::icmpv4::{Icmpv4Error, Icmpv4Message};
-use dmux_wire::{Arp, Ethernet, Ipv4, MacAddr, Udp, WireError, arp::ArpOperation, ethernet, frame, ipv4};
+use dmux_wire::{Arp, Ethernet, Ipv4, MacAddr, WireError, arp::ArpOperation, ethernet, frame, ipv4};
 
 /// Maximum number of addresses of a station.
 pub const MAX_ADDRESSES: usize = 4096;
@@ -27,7 +27,7 @@ pub enum Incoming<'a> {
         /// UDP payload.
         payload: &'a [u8],
     },
-    /// An ARP or ICMP request; this frame answers it.
+    /// An ARP request; this frame answers it.
     Answer(Vec<u8>),
     /// A datagram from the station was not delivered (ICMP error).
     Undelivered {
@@ -67,47 +67,51 @@ impl Station {
 
     /// Parses any frame.
     pub fn incoming<'a>(&self, frame: &'a [u8]) -> Incoming<'a> {
-        self.understood(frame).unwrap_or(Incoming::Ignored)
-    }
-
-    fn understood<'a>(&self, frame: &'a [u8]) -> Option<Incoming<'a>> {
-        let (header, payload) = Ethernet::parse(frame).ok()?;
-        let addressed = header.dst == self.mac;
+        let Ok((header, payload)) = Ethernet::parse(frame) else { return Incoming::Ignored };
+        let is_to_station = header.dst == self.mac;
         match header.ether_type {
-            ethernet::ARP if addressed || header.dst == MacAddr::BROADCAST => {
-                let arp = Arp::parse(payload).ok()?;
-                let ours =
-                    arp.operation == ArpOperation::Request && self.has(arp.target) && !arp.sender_mac.is_multicast();
-                ours.then(|| Incoming::Answer(arp.reply(self.mac).frame()))
-            }
-            ethernet::IPV4 if addressed => {
-                let packet = Ipv4::parse(payload).ok()?;
-                if !self.has(packet.header.dst) {
-                    return None;
-                }
-                if packet.header.protocol == ipv4::ICMP && !packet.header.is_fragment() {
-                    return self.undelivered(packet.header.src, packet.payload);
-                }
-                let (_, from, to, payload) = frame::parse_udp_packet(payload).ok()?;
-                Some(Incoming::Datagram { from, to, payload })
-            }
-            _ => None,
+            ethernet::ARP if is_to_station || header.dst == MacAddr::BROADCAST => self.incoming_arp(payload),
+            ethernet::IPV4 if is_to_station => self.incoming_ipv4(payload),
+            _ => Incoming::Ignored,
         }
     }
 
+    fn incoming_arp<'a>(&self, bytes: &[u8]) -> Incoming<'a> {
+        let Ok(arp) = Arp::parse(bytes) else { return Incoming::Ignored };
+        let asks_for_station = arp.operation == ArpOperation::Request && self.has(arp.target);
+        if !asks_for_station || arp.sender_mac.is_multicast() {
+            return Incoming::Ignored;
+        }
+        Incoming::Answer(arp.reply(self.mac).frame())
+    }
+
+    fn incoming_ipv4<'a>(&self, bytes: &'a [u8]) -> Incoming<'a> {
+        let Ok(packet) = Ipv4::parse(bytes) else { return Incoming::Ignored };
+        if !self.has(packet.header.dst) {
+            return Incoming::Ignored;
+        }
+        if packet.header.protocol == ipv4::ICMP && !packet.header.is_fragment() {
+            return self.undelivered(packet.header.src, packet.payload).unwrap_or(Incoming::Ignored);
+        }
+
+        match frame::parse_udp_packet(bytes) {
+            Ok((_, from, to, payload)) => Incoming::Datagram { from, to, payload },
+            Err(_) => Incoming::Ignored,
+        }
+    }
+
+    /// `None` unless the message is an error that quotes a datagram of the station.
     fn undelivered<'a>(&self, by: Ipv4Addr, icmp: &[u8]) -> Option<Incoming<'a>> {
         let message = Icmpv4Message::parse(icmp).ok()?;
         let (quoted, _) = Ipv4::parse_header(message.quoted).ok()?;
         if quoted.header.protocol != ipv4::UDP || !self.has(quoted.header.src) {
             return None;
         }
-        let ports = quoted.payload.first_chunk::<4>()?;
-        let udp = Udp {
-            src_port: u16::from_be_bytes([ports[0], ports[1]]),
-            dst_port: u16::from_be_bytes([ports[2], ports[3]]),
-        };
-        let from = SocketAddrV4::new(quoted.header.src, udp.src_port);
-        let to = SocketAddrV4::new(quoted.header.dst, udp.dst_port);
+
+        // The quotation may end after the two ports.
+        let (source_port, rest) = quoted.payload.split_first_chunk()?;
+        let from = SocketAddrV4::new(quoted.header.src, u16::from_be_bytes(*source_port));
+        let to = SocketAddrV4::new(quoted.header.dst, u16::from_be_bytes(*rest.first_chunk()?));
         Some(Incoming::Undelivered { by, from, to, error: message.error })
     }
 }

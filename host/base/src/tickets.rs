@@ -1,12 +1,14 @@
 //! Keepalives with tickets, by which a router recognises a host that has moved, and a host learns that its path or its
-//! router has changed. Pure.
+//! router has changed. Pure. They serve the protocols of users, whose packets dmux cannot read.
 //!
 //! ```text
 //!  marker (15) │ request or answer (1) │ ticket: instance (8) │ return path (22) │ time of issue (4) │ tag (16)
 //! ```
 //!
-//! The router answers each request with a new ticket, and the client sends its latest one. Only the host at a path
-//! receives the ticket for it, so no other host can claim to have moved from there. The router stores nothing.
+//! A *ticket* says, with a signature of the router, on which return path (the client's address, and its gateway) a request
+//! has arrived. The router answers each request with a new ticket, and the client sends its latest one.
+//! Only the host at a path receives the ticket for it, so no other host can claim to have moved from there. The router
+//! stores nothing.
 
 use std::time::Duration;
 
@@ -19,7 +21,8 @@ use subtle::ConstantTimeEq;
 const MARKER: &[u8; 15] = b"\0dmux keepalive";
 const REQUEST: u8 = 1;
 const ANSWER: u8 = 2;
-/// The start of the instance of a router that has `narrow.rs`. Earlier ones would pass probes to their programs.
+/// The first half of the field `instance`, if the router joins split packets and echoes probes ([`narrow`](crate::narrow)).
+/// Routers of earlier releases have a random number there, and would pass probes to their programs.
 const TAKES_HALVES: &[u8; 4] = b"half";
 /// Length of the part that names the router's instance and the path.
 const IDENTITY_LEN: usize = 8 + PATH_LEN;
@@ -34,9 +37,10 @@ const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// Silence after which the router counts as lost. It outlasts a gateway's failover, and the round trip of a full line.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 
-type Ticket = [u8; SIGNED_LEN + TAG_LEN];
+/// Only its issuer reads all fields; the client compares them.
+pub type Ticket = [u8; SIGNED_LEN + TAG_LEN];
 
-/// A packet that is no protocol's.
+/// A keepalive. It travels among the protocol's packets, and its marker sets it apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keepalive {
     Request(Ticket),
@@ -44,6 +48,7 @@ pub enum Keepalive {
 }
 
 impl Keepalive {
+    /// `None` for a packet of the protocol.
     pub fn parse(packet: &[u8]) -> Option<Self> {
         match packet.strip_prefix(MARKER)? {
             [REQUEST, ticket @ ..] => ticket.try_into().ok().map(Self::Request),
@@ -94,10 +99,16 @@ impl TicketIssuer {
     pub fn path_of(&self, now: Duration, ticket: &Ticket) -> Option<ReturnPath> {
         let (signed, tag) = ticket.split_at(SIGNED_LEN);
         let is_authentic = bool::from(tag.ct_eq(&self.tag(signed).as_ref()[..TAG_LEN]));
+        if !is_authentic {
+            return None;
+        }
+
         let (identity, issued) = signed.split_last_chunk()?;
         let age = seconds(now).wrapping_sub(u32::from_be_bytes(*issued));
-        let is_valid = is_authentic && age <= seconds(TICKET_LIFETIME);
-        identity.last_chunk().filter(|_| is_valid).copied().map(ReturnPath)
+        if age > seconds(TICKET_LIFETIME) {
+            return None;
+        }
+        identity.last_chunk().copied().map(ReturnPath)
     }
 
     fn tag(&self, signed: &[u8]) -> hmac::Tag {
@@ -137,6 +148,7 @@ impl TicketHolder {
         self.state == Some(Event::Connected) && self.ticket.starts_with(TAKES_HALVES)
     }
 
+    /// Whether any router has ever answered.
     pub fn has_ticket(&self) -> bool {
         self.ticket != [0; _]
     }
@@ -154,6 +166,7 @@ impl TicketHolder {
 
     /// The request that is due, and the event if too many were not answered.
     pub fn request(&mut self, now: Duration) -> (Keepalive, Option<Event>) {
+        // If this process was late, that time does not count as the router's silence.
         if self.router.silent_for(now).is_some() {
             self.router.woke(now, self.due);
         }
@@ -169,15 +182,18 @@ impl TicketHolder {
         (Keepalive::Request(self.ticket), event)
     }
 
-    /// Takes the ticket of an answer.
+    /// Takes the ticket of an answer. Returns the event for the program, if anything has changed.
     pub fn answered(&mut self, now: Duration, ticket: Ticket) -> Option<Event> {
         let before = std::mem::replace(&mut self.ticket, ticket);
         self.router.heard(now);
         self.due = now + INTERVAL;
-        if self.state.replace(Event::Connected) != Some(Event::Connected) {
-            return Some(Event::Connected);
+
+        if self.state != Some(Event::Connected) {
+            self.state = Some(Event::Connected);
+            return self.state;
         }
-        (before[..IDENTITY_LEN] != ticket[..IDENTITY_LEN]).then_some(Event::PathChanged)
+        let is_same_router_and_path = before[..IDENTITY_LEN] == ticket[..IDENTITY_LEN];
+        if is_same_router_and_path { None } else { Some(Event::PathChanged) }
     }
 }
 

@@ -2,10 +2,12 @@
 //! waiting ones are received with one (recvmmsg, UDP_GRO).
 
 mod gso_routes;
+mod received_batch;
+mod refusal;
 
 use std::fmt;
-use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
+use std::io::{self};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::ops::{Range, RangeInclusive};
 use std::time::{Duration, Instant};
 
@@ -13,11 +15,13 @@ use dmux_kernel::socket::set_option;
 use dmux_netdev::kernel::any_for;
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN, Shim};
 use parking_lot::{Mutex, MutexGuard};
-use quinn_udp::{BATCH_SIZE, EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
+use quinn_udp::{EcnCodepoint, Transmit, UdpSocketState};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use self::gso_routes::GsoRoutes;
+use self::received_batch::ReceivedBatch;
+use self::refusal::{HEADERS, Refusal, is_undeliverable, path_mtu};
 use crate::ecn::Ecn;
 use crate::transport::Transport;
 
@@ -25,8 +29,6 @@ use crate::transport::Transport;
 const MAX_PAYLOAD: usize = 65_507;
 /// Requested size of socket buffers; the system may grant less.
 const SOCKET_BUFFER: usize = 4 << 20;
-/// Length of the IPv4 and UDP headers.
-const HEADERS: usize = 20 + 8;
 /// Pause of batches after an interface has refused one. The next route may use another interface.
 const BATCH_PAUSE: Duration = Duration::from_secs(60);
 /// Bytes that the encryption between client and router adds to a packet.
@@ -71,28 +73,16 @@ pub struct BatchedUdp {
     /// End of the pause after a refused batch.
     batches_from: Mutex<Option<Instant>>,
     routes: Mutex<GsoRoutes>,
-    /// Whether the kernel sends datagrams that may be fragmented now. `None`: never.
+    /// Whether the socket is set to allow fragments now. That is an option of the whole socket, so it is switched before
+    /// a datagram that needs the other value. `None`: fragments are never allowed.
     fragments: Option<Mutex<bool>>,
-    /// Lengths of those datagrams.
+    /// Lengths of the datagrams that may be fragmented.
     fragmentable: RangeInclusive<usize>,
     arrived: Mutex<ReceivedBatch>,
     /// The socket has a DSCP for answers to metalinks.
     marks_metalinks: bool,
     /// A full send buffer loses datagrams, and delays no caller.
     never_waits: bool,
-}
-
-/// Received datagrams that are not handed on yet.
-struct ReceivedBatch {
-    buffers: Vec<u8>,
-    /// Source and lengths for each buffer.
-    meta: [RecvMeta; BATCH_SIZE],
-    /// Range of the buffers that still contain datagrams.
-    filled: Range<usize>,
-    /// Offset of the next datagram in its buffer.
-    at: usize,
-    /// ECN field of the datagram that was handed on last.
-    last_ecn: Ecn,
 }
 
 impl BatchedUdp {
@@ -200,7 +190,6 @@ impl BatchedUdp {
     }
 
     fn arrived(&self) -> MutexGuard<'_, ReceivedBatch> {
-        // A poisoned lock is harmless, because no panic can leave the state half changed.
         self.arrived.lock()
     }
 
@@ -253,6 +242,7 @@ impl BatchedUdp {
         self.send_to_with_ecn(path, payloads, length, Ecn::NotEct).await
     }
 
+    /// As [`send_to`](Self::send_to), with this ECN field.
     pub async fn send_to_with_ecn(
         &self,
         path: Path,
@@ -261,19 +251,21 @@ impl BatchedUdp {
         ecn: Ecn,
     ) -> io::Result<Option<usize>> {
         let to = path.remote;
-        let (mut rest, mut longest) = (payloads, None);
-        let mut is_batch =
+        let mut may_batch =
             payloads.len() > length && !self.is_marked(payloads, length) && self.routes.lock().takes_batches(to.ip());
+        let mut unsent = payloads;
+        let mut longest = None;
+
         loop {
-            let most = if is_batch { self.max_batch(length) } else { 1 };
-            let (now, later) = rest.split_at(rest.len().min(most * length));
-            if let Err(error) = self.transmit(path, now, length, ecn).await {
-                match Refusal::of(&error, now.len(), length, || path_mtu(to)) {
+            let datagrams = if may_batch { self.max_batch(length) } else { 1 };
+            let (batch, rest) = unsent.split_at(unsent.len().min(datagrams * length));
+
+            // `continue` sends the same datagrams again, one by one. In the other cases they are lost.
+            if let Err(error) = self.transmit(path, batch, length, ecn).await {
+                match Refusal::of(&error, batch.len(), length, || path_mtu(to)) {
                     // The kernel fragments only single datagrams.
-                    Refusal::TooLong(_)
-                        if now.len() > length && self.fragments.is_some() && self.fragmentable.contains(&length) =>
-                    {
-                        is_batch = false;
+                    Refusal::TooLong(_) if batch.len() > length && self.may_be_fragmented(length) => {
+                        may_batch = false;
                         continue;
                     }
                     Refusal::TooLong(mtu) => {
@@ -288,13 +280,19 @@ impl BatchedUdp {
                     Refusal::Socket => return Err(error),
                 }
             }
-            if later.is_empty() {
+
+            if rest.is_empty() {
                 return Ok(longest);
             }
-            rest = later;
+            unsent = rest;
         }
     }
 
+    fn may_be_fragmented(&self, length: usize) -> bool {
+        self.fragments.is_some() && self.fragmentable.contains(&length)
+    }
+
+    /// As [`Transport::receive`], for both families.
     pub async fn receive_from(&self, buffer: &mut [u8]) -> io::Result<(Path, Range<usize>)> {
         loop {
             if let Some(datagram) = self.next_from(buffer) {
@@ -308,6 +306,7 @@ impl BatchedUdp {
         }
     }
 
+    /// As [`Transport::next`], for both families.
     pub fn next_from(&self, buffer: &mut [u8]) -> Option<(Path, Range<usize>)> {
         self.arrived().next(buffer)
     }
@@ -338,7 +337,7 @@ impl Transport for BatchedUdp {
     }
 
     fn received_ecn(&self) -> Option<Ecn> {
-        Some(self.arrived().last_ecn)
+        Some(self.arrived().last_ecn())
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {
@@ -350,117 +349,9 @@ impl Transport for BatchedUdp {
     }
 }
 
-impl ReceivedBatch {
-    fn fill(
-        &mut self,
-        receive: impl FnOnce(&mut [IoSliceMut<'_>], &mut [RecvMeta]) -> io::Result<usize>,
-    ) -> io::Result<()> {
-        if self.buffers.is_empty() {
-            // Unlike `resize`, this touches no page, so only the buffers in use take memory.
-            self.buffers = vec![0; BATCH_SIZE * MAX_PAYLOAD];
-        }
-        let mut chunks = self.buffers.chunks_exact_mut(MAX_PAYLOAD);
-        let mut buffers: [_; BATCH_SIZE] = std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
-        (self.filled, self.at) = (0..0, 0);
-        self.filled.end = receive(&mut buffers, &mut self.meta)?;
-        Ok(())
-    }
-
-    /// Copies the next datagram, truncated to the buffer.
-    fn next(&mut self, buffer: &mut [u8]) -> Option<(Path, Range<usize>)> {
-        let n = self.filled.clone().next()?;
-        let meta = self.meta[n];
-        let held = &self.buffers[n * MAX_PAYLOAD..][..meta.len];
-        let datagram = &held[self.at..held.len().min(self.at + meta.stride)];
-        self.at += datagram.len();
-        if self.at == held.len() {
-            (self.filled.start, self.at) = (n + 1, 0);
-        }
-
-        self.last_ecn = meta.ecn.map_or(Ecn::NotEct, |ecn| Ecn::from_bits(ecn as u8));
-        let length = datagram.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&datagram[..length]);
-        Some((Path { remote: meta.addr, local: meta.dst_ip }, 0..length))
-    }
-}
-
-impl Default for ReceivedBatch {
-    fn default() -> Self {
-        Self {
-            buffers: Vec::new(),
-            meta: [RecvMeta::default(); BATCH_SIZE],
-            filled: 0..0,
-            at: 0,
-            last_ecn: Ecn::NotEct,
-        }
-    }
-}
-
 impl fmt::Debug for BatchedUdp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BatchedUdp").field("socket", &self.socket).finish_non_exhaustive()
-    }
-}
-
-/// Reason why the kernel has refused datagrams.
-#[derive(Debug, PartialEq, Eq)]
-enum Refusal {
-    /// They exceed the path MTU, which is this if it is known.
-    TooLong(Option<usize>),
-    /// The interface cannot segment a batch.
-    Batch,
-    /// There is no route, or a firewall forbids it.
-    Undeliverable,
-    /// The socket has failed.
-    Socket,
-}
-
-impl Refusal {
-    /// For `sent` bytes in datagrams of `length` bytes.
-    fn of(error: &io::Error, sent: usize, length: usize, path_mtu: impl FnOnce() -> io::Result<usize>) -> Self {
-        let is_batch = sent > length;
-        match error.raw_os_error() {
-            Some(libc::EMSGSIZE) => Self::TooLong(path_mtu().ok()),
-            // Kernels before 2025 also return EINVAL for batches of datagrams that exceed the path MTU. With a
-            // blackhole route, they return it for all datagrams, and the path MTU is unknown.
-            Some(libc::EINVAL) => match path_mtu() {
-                Ok(mtu) if length + HEADERS > mtu => Self::TooLong(Some(mtu)),
-                Ok(_) if is_batch => Self::Batch,
-                _ => Self::Undeliverable,
-            },
-            Some(libc::EIO) if is_batch => Self::Batch,
-            _ if is_undeliverable(error) => Self::Undeliverable,
-            _ => Self::Socket,
-        }
-    }
-}
-
-/// Whether an error concerns one datagram or destination, not the socket.
-fn is_undeliverable(error: &io::Error) -> bool {
-    use io::ErrorKind as K;
-    matches!(
-        error.kind(),
-        K::ConnectionRefused
-            | K::HostUnreachable
-            | K::NetworkDown
-            | K::NetworkUnreachable
-            | K::PermissionDenied
-            | K::WouldBlock
-    ) || error.raw_os_error() == Some(libc::EMSGSIZE)
-}
-
-/// The kernel's path MTU to an address. Routers on the path report it by ICMP, and the kernel caches it for ten
-/// minutes.
-/// For IPv6 it is the MTU of an IPv4 path that has room for the same payload.
-fn path_mtu(to: SocketAddr) -> io::Result<usize> {
-    let probe = StdSocket::bind(any_for(to))?;
-    probe.connect(to)?;
-    match to {
-        SocketAddr::V4(_) => Ok(rustix::net::sockopt::ip_mtu(probe)? as usize),
-        SocketAddr::V6(_) => {
-            Ok(rustix::net::sockopt::ipv6_mtu(probe)? as usize
-                - (dmux_wire::ipv6::IPV6_LEN - dmux_wire::ipv4::IPV4_LEN))
-        }
     }
 }
 

@@ -43,14 +43,36 @@ pub struct Device {
     path_mtu: usize,
     /// When the path MTU was reported, if it is less than the configured MTU.
     reduced_at: Option<Instant>,
-    /// Fragments of packets that exceed the path MTU, for the next calls of [`receive`](Self::receive).
-    fragments: VecDeque<Vec<u8>>,
-    /// Identification of the last fragmented packet.
-    identification: u32,
+    fragments: Fragments,
     buffer: Vec<u8>,
+    /// Packets for the kernel, until [`flush`](Self::flush).
     joined: Coalescer,
     /// The task that keeps the settings. It ends with the device.
     upkeep: JoinSet<()>,
+}
+
+/// Fragments for a path below the minimum MTU of IPv6. The kernel cannot make them, because the device's MTU stays at
+/// that minimum.
+struct Fragments {
+    /// For the next calls of [`Device::receive`].
+    waiting: VecDeque<Vec<u8>>,
+    /// Identification of the last fragmented packet.
+    identification: u32,
+}
+
+impl Fragments {
+    /// Queues the fragments of a packet that needs them. Returns whether it has.
+    #[inline]
+    fn split(&mut self, packet: &[u8], path_mtu: usize) -> bool {
+        if packet.len() <= path_mtu || path_mtu >= MIN_MTU.into() {
+            return false;
+        }
+        self.identification = self.identification.wrapping_add(1);
+        let parts = fragment::split(packet, path_mtu, self.identification);
+        let is_split = !parts.is_empty();
+        self.waiting.extend(parts);
+        is_split
+    }
 }
 
 impl Device {
@@ -68,9 +90,8 @@ impl Device {
             config: config.clone(),
             path_mtu: config.mtu.into(),
             reduced_at: None,
-            fragments: VecDeque::new(),
             // Unpredictable, because others could insert fragments otherwise (RFC 7739).
-            identification: rand::random(),
+            fragments: Fragments { waiting: VecDeque::new(), identification: rand::random() },
             buffer,
             joined: Coalescer::new(Layer::Ip),
             upkeep: JoinSet::new(),
@@ -99,39 +120,34 @@ impl Device {
     /// stream, which have one length except for the last. Cancel safe.
     pub async fn receive(&mut self, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
-            if let Some(fragment) = self.fragments.pop_front() {
+            if let Some(fragment) = self.fragments.waiting.pop_front() {
                 each(&fragment);
                 return Ok(());
             }
+
+            // With offload, the packet follows a header, and the room before that is needed to split it in place.
             let start = if self.config.offload { IP_ROOM - OFFLOAD_LEN } else { 0 };
             let length = self.device.recv(&mut self.buffer[start..]).await?;
             if self.reduced_at.is_some_and(|since| since.elapsed() >= MTU_EXPIRES) {
                 self.set_path_mtu(self.config.mtu.into());
             }
-            let (longest, fragments, identification) = (self.path_mtu, &mut self.fragments, &mut self.identification);
-            let mut is_passed = false;
-            let mut fit = |packet: &[u8]| {
-                if packet.len() > longest && longest < MIN_MTU.into() {
-                    *identification = identification.wrapping_add(1);
-                    let parts = fragment::split(packet, longest, *identification);
-                    if !parts.is_empty() {
-                        fragments.extend(parts);
-                        return;
-                    }
-                }
-                is_passed = true;
-                match mss_clamp::clamp(packet, longest) {
-                    Some(clamped) => each(&clamped),
-                    None => each(packet),
+
+            let mut has_passed_any = false;
+            let mut pass = |packet: &[u8]| {
+                if !self.fragments.split(packet, self.path_mtu) {
+                    has_passed_any = true;
+                    each(mss_clamp::clamp(packet, self.path_mtu).as_deref().unwrap_or(packet));
                 }
             };
-            let sent = &mut self.buffer[..start + length];
+            let received = &mut self.buffer[..start + length];
             if !self.config.offload {
-                fit(sent);
-            } else if let Err(error) = cut_packet(sent, fit) {
+                pass(received);
+            } else if let Err(error) = cut_packet(received, pass) {
                 tracing::debug!(%error, "cannot split a packet from the kernel");
             }
-            if is_passed || self.fragments.is_empty() {
+
+            // Fragments have other lengths than whole packets, so each waits for a call of its own.
+            if has_passed_any || self.fragments.waiting.is_empty() {
                 return Ok(());
             }
         }
@@ -170,7 +186,7 @@ impl Device {
     }
 
     fn set_path_mtu(&mut self, longest: usize) {
-        self.reduced_at = (longest < self.config.mtu.into()).then(Instant::now);
+        self.reduced_at = if longest < self.config.mtu.into() { Some(Instant::now()) } else { None };
         let before = std::mem::replace(&mut self.path_mtu, longest);
         if longest == before {
             return;

@@ -3,11 +3,13 @@
 //! home router.
 
 use crate::checksum;
+use crate::ip_packet::is_ipv6;
 use crate::ipv4::TCP;
 use crate::ipv6::IPV6_LEN;
+use crate::tcp::TCP_LEN;
 
-/// Length of a TCP header without options.
-const TCP_LEN: usize = 20;
+/// Offset of the next header in an IPv6 header.
+const NEXT_HEADER_AT: usize = 6;
 /// Offsets in a TCP header: the header's length, the flags and the checksum.
 const LENGTH_AT: usize = 12;
 const FLAGS_AT: usize = 13;
@@ -21,21 +23,31 @@ const MSS_LEN: u8 = 4;
 
 /// Reduces the MSS of a TCP SYN over IPv6 so that segments fit packets of `longest` bytes. `None` if the packet needs
 /// no change. Packets with extension headers are not examined, because SYNs have none.
+#[inline]
 pub fn clamp(packet: &[u8], longest: usize) -> Option<Vec<u8>> {
-    let tcp = packet.get(IPV6_LEN..).filter(|_| packet[0] >> 4 == 6 && packet[6] == TCP)?;
-    if tcp.get(FLAGS_AT)? & SYN == 0 {
+    // Each packet of a device passes here, so only three bytes are read before a SYN is found.
+    let flags = packet.get(IPV6_LEN + FLAGS_AT)?;
+    let is_syn = is_ipv6(packet) && packet[NEXT_HEADER_AT] == TCP && flags & SYN != 0;
+    if !is_syn {
         return None;
     }
-    let mut packet = packet.to_vec();
-    clamp_segment(&mut packet[IPV6_LEN..], u16::try_from(longest.saturating_sub(IPV6_LEN + TCP_LEN)).ok()?)
-        .map(|()| packet)
+
+    let mss = u16::try_from(longest.saturating_sub(IPV6_LEN + TCP_LEN)).ok()?;
+    let mut clamped = packet.to_vec();
+    if clamp_segment(&mut clamped[IPV6_LEN..], mss) { Some(clamped) } else { None }
 }
 
-/// Reduces the MSS of a TCP segment. `None` if it needs no change.
-pub fn clamp_segment(tcp: &mut [u8], new: u16) -> Option<()> {
-    tcp.get(FLAGS_AT).filter(|flags| *flags & SYN != 0)?;
-    let at = find_mss(tcp.get(..4 * usize::from(tcp[LENGTH_AT] >> 4))?)?;
-    let old = Some(u16::from_be_bytes([tcp[at], tcp[at + 1]])).filter(|old| new < *old)?;
+/// Reduces the MSS of a TCP segment to `new`. Returns whether it had a higher one.
+pub fn clamp_segment(tcp: &mut [u8], new: u16) -> bool {
+    if tcp.get(FLAGS_AT).is_none_or(|flags| flags & SYN == 0) {
+        return false;
+    }
+    let header_len = 4 * usize::from(tcp[LENGTH_AT] >> 4);
+    let Some(at) = tcp.get(..header_len).and_then(find_mss) else { return false };
+    let old = u16::from_be_bytes([tcp[at], tcp[at + 1]]);
+    if old <= new {
+        return false;
+    }
 
     let sum = u16::from_be_bytes([tcp[CHECKSUM_AT], tcp[CHECKSUM_AT + 1]]);
     // At an odd offset, each byte is in the other half of its word (RFC 1071 §2(B)).
@@ -43,7 +55,7 @@ pub fn clamp_segment(tcp: &mut [u8], new: u16) -> Option<()> {
     let sum = checksum::update(sum, word(old), word(new));
     tcp[at..][..2].copy_from_slice(&new.to_be_bytes());
     tcp[CHECKSUM_AT..][..2].copy_from_slice(&sum.to_be_bytes());
-    Some(())
+    true
 }
 
 /// Offset of the MSS in a TCP header.

@@ -1,4 +1,9 @@
-//! Round-trip time, loss and silence of a path, from packets that the other end returns.
+//! Round-trip time, loss and silence of a path, from packets that the other end returns. For the status of
+//! clients and routers.
+//!
+//! A *request* is any packet that expects an answer, and only shows whether the path is silent. A *probe* is a request that
+//! the other end returns unchanged, and also measures it. Probes have no numbers, and differ only by their lengths. Those
+//! that are sent at one time are a *transmission*.
 
 use std::time::Duration;
 
@@ -19,8 +24,7 @@ const MAX_RESULTS: u32 = u128::BITS;
 pub struct PathStatistics {
     /// The last measured round-trip time.
     rtt: Option<Duration>,
-    /// The smoothed round-trip time and its variation: SRTT and RTTVAR of RFC 6298.
-    smoothed: Option<(Duration, Duration)>,
+    smoothed: Option<Smoothed>,
     /// Time of the last returned probe.
     measured: Option<Duration>,
     /// Age of the last returned probe: its round-trip time, or more if an earlier transmission was lost.
@@ -36,8 +40,22 @@ pub struct PathStatistics {
     last_answer: Option<Duration>,
     /// Time of the first answer after the start or the last silence.
     answering: Option<Duration>,
-    /// Time of the first request after the last answer, and the number of requests since then.
-    unanswered: Option<(Duration, u32)>,
+    unanswered: Option<Unanswered>,
+}
+
+/// The smoothed round-trip time and its variation: SRTT and RTTVAR of RFC 6298.
+#[derive(Debug, Clone, Copy)]
+struct Smoothed {
+    rtt: Duration,
+    variation: Duration,
+}
+
+/// The requests after the last answer.
+#[derive(Debug, Clone, Copy)]
+struct Unanswered {
+    /// Time of the first one.
+    since: Duration,
+    requests: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -128,7 +146,8 @@ impl PathStatistics {
         if self.answering.is_none() || self.is_silent(now) {
             self.answering = Some(now);
         }
-        (self.last_answer, self.unanswered) = (Some(now), None);
+        self.last_answer = Some(now);
+        self.unanswered = None;
     }
 
     /// Discards the measurements, because packets take another path.
@@ -139,18 +158,18 @@ impl PathStatistics {
 
     /// Whether requests stay unanswered.
     pub fn is_silent(&self, now: Duration) -> bool {
-        self.unanswered
-            .is_some_and(|(since, requests)| requests >= MIN_UNANSWERED && now.saturating_sub(since) >= self.timeout())
+        let Some(Unanswered { since, requests }) = self.unanswered else { return false };
+        requests >= MIN_UNANSWERED && now.saturating_sub(since) >= self.timeout()
     }
 
     /// Whether a request had to be repeated, and there is no answer yet.
     pub fn is_unanswered(&self) -> bool {
-        self.unanswered.is_some_and(|(_, requests)| requests > 1)
+        self.unanswered.is_some_and(|unanswered| unanswered.requests > 1)
     }
 
     /// The smoothed round-trip time; zero before the first measurement.
     pub fn round_trip(&self) -> Duration {
-        self.smoothed.map_or(Duration::ZERO, |(smoothed, _)| smoothed)
+        self.smoothed.map_or(Duration::ZERO, |smoothed| smoothed.rtt)
     }
 
     /// Time after which a probe counts as lost.
@@ -168,38 +187,48 @@ impl PathStatistics {
         self.probes.iter().any(|probe| !probe.is_returned && now.saturating_sub(probe.sent) < self.timeout())
     }
 
+    /// The last probes count as lost once no answer is possible.
     pub fn report(&self, now: Duration) -> PathReport {
         let mut settled = self.clone();
         if !self.is_probing(now) {
             settled.settle();
         }
-        let (losses, results) = (settled.losses.count_ones(), settled.results);
+
         let age = |at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
         PathReport {
             rtt_ms: self.rtt.map(milliseconds),
-            smoothed_rtt_ms: self.smoothed.map(|(smoothed, _)| milliseconds(smoothed)),
-            rtt_variation_ms: self.smoothed.map(|(_, variation)| milliseconds(variation)),
-            loss_percent: (results > 0).then(|| (f64::from(losses) * 1000.0 / f64::from(results)).round() / 10.0),
-            probes: results,
+            smoothed_rtt_ms: self.smoothed.map(|smoothed| milliseconds(smoothed.rtt)),
+            rtt_variation_ms: self.smoothed.map(|smoothed| milliseconds(smoothed.variation)),
+            loss_percent: settled.loss_percent(),
+            probes: settled.results,
             answering_ms: self.answering.map(age),
             last_answer_ms: self.last_answer.map(age),
             silent: self.is_silent(now),
         }
     }
 
+    /// Rounded to a tenth of a percent.
+    fn loss_percent(&self) -> Option<f64> {
+        if self.results == 0 {
+            return None;
+        }
+        let per_mille = f64::from(self.losses.count_ones()) * 1000.0 / f64::from(self.results);
+        Some(per_mille.round() / 10.0)
+    }
+
     /// Records a request beside the probes.
     pub fn expect_answer(&mut self, now: Duration) {
-        let (_, requests) = self.unanswered.get_or_insert((now, 0));
-        *requests = requests.saturating_add(1);
+        let unanswered = self.unanswered.get_or_insert(Unanswered { since: now, requests: 0 });
+        unanswered.requests = unanswered.requests.saturating_add(1);
     }
 
     /// RFC 6298 §2.
     fn measure(&mut self, sample: Duration) {
         self.rtt = Some(sample);
         self.smoothed = Some(match self.smoothed {
-            None => (sample, sample / 2),
-            Some((smoothed, variation)) => {
-                (smoothed_rtt(smoothed, sample), (variation * 3 + smoothed.abs_diff(sample)) / 4)
+            None => Smoothed { rtt: sample, variation: sample / 2 },
+            Some(Smoothed { rtt, variation }) => {
+                Smoothed { rtt: smoothed_rtt(rtt, sample), variation: (variation * 3 + rtt.abs_diff(sample)) / 4 }
             }
         });
     }

@@ -1,4 +1,7 @@
 //! Routes on which datagrams are sent one by one, because a switch on this machine would lose a batch.
+//!
+//! Before Linux 6.2, a batch (`UDP_SEGMENT`) crosses a veth pair or a bridge as one packet, which the packet socket of a
+//! switch cannot receive.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
