@@ -17,7 +17,8 @@ use dmux_wire::GatewayId;
 use dmux_wire::control::{Accepted, Kind, RefusalCode};
 
 use super::pending::{Purpose, Requester, SlotStatus};
-use super::registrar::{Proven, Registrar, reply_effects};
+use super::registrar::Registrar;
+use super::replies::{Proven, reply_effects};
 use super::{EXPIRE_RETRY, Effect, Level, Now, RegistrationView, describe};
 use crate::admission::{PROPOSAL_DEADLINE, ProposalFailed, Refused};
 use crate::model::{Command, Destination, Registration, RegistrationKey, Reply};

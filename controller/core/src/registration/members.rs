@@ -11,12 +11,13 @@ use dmux_wire::control::{Domain, Join, Joined, Kind, MemberBody, RefusalCode};
 use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::internal::twin;
 
+use super::checks::{bad_body, check_sequence, revoked_key};
 use super::diagnosis::Server;
 use super::pending::Requester;
 use super::refusal::Sender;
-use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
-use super::requests::{bad_body, check_sequence, revoked_key};
-use super::sessions::is_signed;
+use super::registrar::Registrar;
+use super::replies::{Proven, cookie_source, reply_effects};
+use super::signatures::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
 use crate::admission::chain::Identity;

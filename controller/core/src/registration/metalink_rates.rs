@@ -7,7 +7,8 @@ use dmux_wire::internal::MAX_RATES;
 use dmux_wire::{GatewayId, ProtocolId};
 
 use super::pending::Requester;
-use super::registrar::{Proven, Registrar, reply_effects};
+use super::registrar::Registrar;
+use super::replies::{Proven, reply_effects};
 use super::{Effect, RegistrationView};
 use crate::lending::Loans;
 use crate::model::{MetalinkId, Mli, RegistrationKey};

@@ -52,24 +52,31 @@
 //! | anycast moves the router to a peer with the same prefix | refused there as not registered; it registers as a guest, and the peer's export replaces the registration here (see `exports`) |
 //! | the controllers lose their state (wiped) | keepalives are refused as not registered; the router registers again by itself |
 
+mod authentication;
 mod authorities;
 mod changes;
+mod checks;
 pub(crate) mod diagnosis;
+mod expiry;
 mod exports;
 mod foreign_keepalives;
 mod gateway_drains;
 mod grace;
 mod members;
 mod metalink_rates;
+mod outcomes;
 mod peer_lists;
 mod pending;
 mod reception_clock;
 mod refusal;
+mod register;
 mod registrar;
+mod replies;
 mod requests;
 mod rtts;
 mod sessions;
 pub mod signature_quota;
+mod signatures;
 mod silence_history;
 mod view;
 
@@ -91,7 +98,7 @@ pub use members::MemberRequest;
 pub use reception_clock::LISTEN_EVERY;
 pub use refusal::{MAX_LOG_LINES, MAX_REFUSED_SOURCES, REFUSAL_INTERVAL, REMIND_EVERY};
 pub use registrar::Registrar;
-pub(crate) use sessions::is_signed;
+pub(crate) use signatures::is_signed;
 pub use view::RegistrationView;
 
 #[doc(hidden)]

@@ -9,10 +9,11 @@ use dmux_wire::control::{Kind, ListPeers, ListPeersBody, Peer, PeerPage, Refusal
 use dmux_wire::splitmix::mix;
 use dmux_wire::{GatewayId, ProtocolId};
 
+use super::checks::{address_mismatch, bad_body, bad_signature};
 use super::pending::Requester;
-use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
-use super::requests::{address_mismatch, bad_body, bad_signature};
-use super::sessions::verifies;
+use super::registrar::Registrar;
+use super::replies::{Proven, cookie_source, reply_effects};
+use super::signatures::verifies;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
 use crate::model::{Registration, RegistrationKey};

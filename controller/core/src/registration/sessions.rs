@@ -1,16 +1,14 @@
 //! Sessions of the routers that this gateway owns: the part of a registration that is not replicated.
 
+mod sync;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
-
-use dmux_wire::GatewayId;
-use dmux_wire::control::Domain;
-use ed25519_dalek::{Signature, VerifyingKey};
 
 use super::reception_clock::ReceptionClock;
 use super::signature_quota::SUSPICION;
 use super::silence_history::SilenceHistory;
-use super::{APPLY_GRACE, Now, RegistrationView};
+use super::{APPLY_GRACE, Now};
 use crate::model::{Fingerprint, Registration, RegistrationKey};
 
 /// Maximum number of stored routers whose registration ended by a key revocation. Further routers are refused as not
@@ -316,97 +314,6 @@ impl Sessions {
         first.into_iter().chain(unconfirmed).chain(postponed).min()
     }
 
-    /// Follows the replicated state. Registrations that this gateway owns but has no session for get a full expiry
-    /// time, because the gateway has restarted. Sessions of registrations that are gone or have another owner are
-    /// dropped.
-    pub(crate) fn sync(&mut self, now: Now, view: &dyn RegistrationView, gateway: GatewayId, expire: Duration) {
-        let overdue: Vec<_> =
-            self.unconfirmed.iter().filter(|(_, since)| now.mono >= **since + APPLY_GRACE).map(|(k, _)| *k).collect();
-        for key in overdue {
-            self.unconfirmed.remove(&key);
-            self.sync_key(now, view, gateway, expire, key);
-        }
-        for key in std::mem::take(&mut self.unsynced) {
-            self.sync_key(now, view, gateway, expire, key);
-        }
-        let silent = &mut self.silent;
-        self.ended.retain(|key, sequence| {
-            let lags = view.registration(key).is_some_and(|r| r.gateway == gateway && r.sequence <= *sequence);
-            if !lags {
-                silent.remove(key);
-            }
-            lags
-        });
-        let applied = view.applied();
-        if self.synced == Some(applied) {
-            return;
-        }
-        match self.synced.and_then(|index| view.changed_since(index)) {
-            Some(changed) => {
-                for key in changed {
-                    self.sync_key(now, view, gateway, expire, key);
-                }
-            }
-            None => {
-                let mut keys: BTreeSet<_> = self.by_key.keys().copied().collect();
-                keys.extend(view.owned_by(gateway).map(|r| r.key));
-                for key in keys {
-                    self.sync_key(now, view, gateway, expire, key);
-                }
-            }
-        }
-        self.synced = Some(applied);
-    }
-
-    fn sync_key(
-        &mut self,
-        now: Now,
-        view: &dyn RegistrationView,
-        gateway: GatewayId,
-        expire: Duration,
-        key: RegistrationKey,
-    ) {
-        let unconfirmed = self.unconfirmed.contains_key(&key);
-        let known = self.by_key.get_mut(&key);
-        match (view.registration(&key), known) {
-            (Some(theirs), Some(session)) if theirs.gateway == gateway => {
-                if theirs.sequence >= session.registration.sequence {
-                    // A higher sequence number overrides an expiry or deregistration that may still be under way.
-                    session.outcome_unknown &= theirs.sequence == session.registration.sequence;
-                    session.registration = theirs.clone();
-                    session.last_sequence = session.last_sequence.max(theirs.sequence);
-                    let told = session
-                        .postponed
-                        .as_ref()
-                        .is_some_and(|postponed| postponed.registration.has_same_attributes(theirs));
-                    self.unconfirmed.remove(&key);
-                    if told {
-                        self.postpone(&key, None);
-                    }
-                }
-            }
-            (Some(_), None) if self.ended.contains_key(&key) => {}
-            (Some(theirs), None) if theirs.gateway == gateway => {
-                let deadline = self.deadline(now, theirs, expire);
-                self.put(Session::new(theirs.clone(), None, deadline));
-            }
-            (Some(theirs), Some(session)) => {
-                if !unconfirmed || theirs.sequence > session.registration.sequence {
-                    self.remove(&key);
-                }
-            }
-            (None, Some(session)) => {
-                // The log is ordered: a state that has the revocation also has everything that was committed before it.
-                if let Some(fingerprint) = view.revoked(&session.registration.chain) {
-                    self.revoke(key, fingerprint);
-                } else if !unconfirmed || view.imported_sequence(&key) > Some(session.registration.sequence) {
-                    self.remove(&key);
-                }
-            }
-            (_, _) => {}
-        }
-    }
-
     fn put(&mut self, session: Session) {
         let key = session.registration.key;
         if let Some(old) = self.by_key.get(&key) {
@@ -431,18 +338,4 @@ impl Sessions {
 /// Remaining validity of the router's certificates.
 fn remaining_validity(now: Now, registration: &Registration) -> Duration {
     Duration::from_secs(registration.not_after).saturating_sub(now.unix)
-}
-
-/// Whether the body is signed with this public key for this domain. Strict verification (RFC 8032 §5.1.7 without
-/// cofactor, no small-order keys), so that all controllers agree.
-pub(crate) fn is_signed(public_key: &[u8; 32], domain: Domain, body: &[u8], signature: &[u8]) -> bool {
-    verifies(public_key, &domain.signed_bytes(body), signature)
-}
-
-/// As [`is_signed`], for bytes that include their domain.
-pub(super) fn verifies(public_key: &[u8; 32], signed: &[u8], signature: &[u8]) -> bool {
-    let (Ok(key), Ok(signature)) = (VerifyingKey::from_bytes(public_key), Signature::from_slice(signature)) else {
-        return false;
-    };
-    key.verify_strict(signed, &signature).is_ok()
 }

@@ -1,0 +1,97 @@
+//! Checks and refusals that several kinds of requests share.
+
+use std::time::Duration;
+
+use dmux_mechanisms::COOKIE_WINDOW;
+use dmux_wire::control::{BodyError, RefusalCode};
+
+use super::pending::Requester;
+use super::refusal::Sender;
+use super::registrar::Registrar;
+use super::{MAX_CLOCK_LEAD, Now, RegistrationView};
+use crate::admission::Refused;
+use crate::model::{Fingerprint, RegistrationKey};
+
+impl Registrar {
+    /// Refuses a sequence number from the far future, because it would lock the router out once its clock is corrected.
+    /// The gateway's clock may be the wrong one: so a new router is accepted if its clock agrees with that of the
+    /// router that sent the latest message, and a registered router is compared with its own last message. So is one
+    /// whose registration has just ended or is at a peer, because it must exceed that number.
+    pub(super) fn check_clock(
+        &self,
+        now: Now,
+        view: &dyn RegistrationView,
+        key: &RegistrationKey,
+        registered: bool,
+        sequence: u64,
+    ) -> Result<(), Refused> {
+        let own = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
+        if registered && own.is_none() {
+            return Ok(());
+        }
+        let of_routers = own.or_else(|| self.sessions.latest_clock(now.mono));
+        let recorded = view.ended_sequence(key, now.unix_ms()).max(view.imported_sequence(key));
+        let expected = of_routers.max(recorded).unwrap_or(0);
+        let lead = Duration::from_micros(sequence.saturating_sub(expected.max(now.unix_us())));
+        if lead <= MAX_CLOCK_LEAD {
+            return Ok(());
+        }
+        let text =
+            format!("the router's clock is {} s ahead of the gateway's; correct the one that is wrong", lead.as_secs());
+        Err(Refused::new(RefusalCode::ClockSkew, text))
+    }
+}
+
+pub(super) fn bad_body(error: &BodyError) -> Refused {
+    Refused::new(error.code(), error.to_string())
+}
+
+pub(super) fn bad_signature() -> Refused {
+    Refused::new(
+        RefusalCode::BadSignature,
+        "the signature does not verify under the router certificate's key; give `dmux router` the key that belongs to \
+         the certificate",
+    )
+}
+
+pub(super) fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refused {
+    let text = format!("a NAT is in the way: the message names {claimed} but came from {}", asker.from);
+    Refused::new(RefusalCode::AddressMismatch, text)
+}
+
+pub(super) fn revoked_key(key: Fingerprint) -> Refused {
+    // The fingerprint is last, because the answer is cut to the length of the request.
+    let text = format!("a key is revoked; get a certificate with another one than {key}");
+    Refused::new(RefusalCode::Revoked, text)
+}
+
+pub(super) fn check_sequence(now: Now, sender: Sender, have: u64, got: u64) -> Result<(), Refused> {
+    if got > have { Ok(()) } else { Err(stale_sequence(now, sender, have, got)) }
+}
+
+/// Refuses a message whose sequence number, the sender's clock, is not higher than the last, and names the number from
+/// which the sender may continue. The message is signed and its cookie is at most two windows old, so an older sequence
+/// number means that the sender's clock is slow.
+pub(super) fn stale_sequence(now: Now, sender: Sender, have: u64, got: u64) -> Refused {
+    // Not below this gateway's clock, because only other gateways may know the numbers of the sender's last keepalives.
+    let next = have.saturating_add(1).max(now.unix_us());
+    let behind = Duration::from_micros(now.unix_us().saturating_sub(got));
+    let was_ahead = Duration::from_micros(have.saturating_sub(now.unix_us()));
+
+    if behind > 2 * COOKIE_WINDOW {
+        let text = format!(
+            "the {sender}'s clock is {} s behind the gateway's; correct the one that is wrong, or continue at sequence {next}",
+            behind.as_secs()
+        );
+        return Refused { fits: next, ..Refused::new(RefusalCode::ClockSkew, text) };
+    }
+    let cause = if was_ahead.is_zero() {
+        format!(
+            "sequence {got} is not higher than the last one, {have}: a replay, or the {sender}'s clock was set back"
+        )
+    } else {
+        format!("the {sender}'s clock was {} s ahead at its last message", was_ahead.as_secs().saturating_add(1))
+    };
+    let text = format!("{cause}; the {sender} is accepted from sequence {next} on");
+    Refused { fits: next, ..Refused::new(RefusalCode::Replayed, text) }
+}
