@@ -1,4 +1,9 @@
-//! The checks of a keepalive or a deregistration.
+//! Authenticates the keepalives and deregistrations of routers.
+//!
+//! These messages have no certificates. They are signed with the key of the router's registration, and have a rising
+//! sequence number. A router is *live* here if this gateway has received a message of its session. The message of a
+//! live router usually needs no cookie, which saves a round trip. `signature_quota` has the limits that keep forged
+//! messages cheap.
 
 use dmux_wire::control::{Domain, RouterReport, SessionBody};
 
@@ -7,99 +12,163 @@ use super::diagnosis::Server;
 use super::pending::Requester;
 use super::refusal::Sender;
 use super::registrar::Registrar;
-use super::replies::{Proven, cookie_source};
+use super::replies::Proven;
+use super::sessions::Session;
 use super::signatures::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::{ChainError, Refused};
-use crate::model::{Registration, RegistrationKey};
+use crate::model::{Fingerprint, Registration, RegistrationKey};
+
+/// The result of [`Registrar::authenticate`].
+pub(super) enum Authentication {
+    /// The message is fresh, and signed by the router of this registration.
+    Valid { body: SessionBody, registration: Registration },
+    /// The router that the message names has no registration.
+    NotRegistered { body: SessionBody },
+    /// The message does not count. The effects are a refusal, a challenge, a log line or nothing.
+    Rejected(Vec<Effect>),
+}
+
+/// A keepalive or a deregistration as it was received.
+#[derive(Clone, Copy)]
+pub(super) struct SignedMessage<'a> {
+    pub(super) domain: Domain,
+    pub(super) body: &'a [u8],
+    pub(super) signature: &'a [u8],
+}
 
 impl Registrar {
-    /// The registration that a signed, fresh message refers to. `Ok(None)`: there is none. `Err`: the effects to return
-    /// instead.
-    pub(super) fn identify(
+    /// Finds the registration that a message refers to, and checks that the message is from its router.
+    pub(super) fn authenticate(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
-        domain: Domain,
-        bytes: &[u8],
-        signature: &[u8],
-    ) -> Result<Option<(SessionBody, Registration)>, Vec<Effect>> {
-        let body = SessionBody::decode(bytes).map_err(|e| self.refuse(now, asker, &bad_body(&e), Proven::No))?;
-        if body.router != asker.from {
-            return Err(self.refuse(now, asker, &address_mismatch(asker, body.router), Proven::No));
-        }
-        let key = RegistrationKey { protocol: body.protocol, router: body.router };
-        let session = self.sessions.get(&key);
-        let Some(known) = session.map(|s| s.current()).or_else(|| view.registration(&key)).cloned() else {
-            return Ok(None);
+        requester: Requester,
+        message: SignedMessage<'_>,
+    ) -> Authentication {
+        let body = match SessionBody::decode(message.body) {
+            Ok(body) => body,
+            Err(error) => return Authentication::Rejected(self.refuse(now, requester, &bad_body(&error), Proven::No)),
         };
-        if let Some(fingerprint) = view.revoked(&known.chain) {
-            self.notes.on_refusal(now.mono, Server::Router(key), &revoked_key(fingerprint));
+        if body.router != requester.from {
+            let refusal = address_mismatch(requester, body.router);
+            return Authentication::Rejected(self.refuse(now, requester, &refusal, Proven::No));
+        }
+
+        let key = RegistrationKey { protocol: body.protocol, router: body.router };
+        let Some(registration) = self.sessions.latest_registration(view, &key).cloned() else {
+            return Authentication::NotRegistered { body };
+        };
+        if let Some(fingerprint) = view.revoked(&registration.chain) {
             // A registration that the cluster still has keeps its session, because this gateway has to expire it.
             if view.registration(&key).is_none() {
                 self.sessions.revoke(key, fingerprint);
             } else {
                 self.sessions.postpone(&key, None);
             }
-            return Err(self.refuse(now, asker, &revoked_key(fingerprint), Proven::No));
+            return Authentication::Rejected(self.refuse_revoked(now, requester, key, fingerprint));
         }
+
+        match self.check_message(now, view, requester, message, &body, &registration) {
+            Ok(()) => Authentication::Valid { body, registration },
+            Err(effects) => Authentication::Rejected(effects),
+        }
+    }
+
+    /// Refuses a router with a revoked key, and notes that for `dmux status`.
+    pub(super) fn refuse_revoked(
+        &mut self,
+        now: Now,
+        requester: Requester,
+        key: RegistrationKey,
+        fingerprint: Fingerprint,
+    ) -> Vec<Effect> {
+        let refusal = revoked_key(fingerprint);
+        self.notes.on_refusal(now.mono, Server::Router(key), &refusal);
+        self.refuse(now, requester, &refusal, Proven::No)
+    }
+
+    /// Checks cookie, sequence number, expiry of the certificates and signature, the costliest last. The error has the
+    /// effects that reject the message.
+    fn check_message(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        message: SignedMessage<'_>,
+        body: &SessionBody,
+        registration: &Registration,
+    ) -> Result<(), Vec<Effect>> {
+        let key = RegistrationKey { protocol: body.protocol, router: body.router };
+        let live_session = self.sessions.get(&key).filter(|session| session.last_message_at.is_some());
+        let is_live = live_session.is_some();
         // The sequence numbers of keepalives are not replicated: only a gateway that received them can reject a replay.
-        let live = session.filter(|s| s.last_message_at.is_some());
-        let fresh_since = live.map(|s| s.last_sequence);
-        let trusted = live.is_some_and(|s| !s.may_be_forged(now.mono)) && self.signature_quota.is_calm(now.mono);
-        let requires_cookie = RouterReport::decode(bytes).is_ok_and(|report| report.requires_cookie);
-        let proven = if asker.is_call() || !trusted || requires_cookie { Proven::Yes } else { Proven::No };
-        if proven == Proven::Yes
-            && !asker.is_call()
-            && !self.cookies.check(now.mono, &cookie_source(asker.from), &body.cookie)
-        {
-            return Err(self.challenge(now, asker));
-        }
-        // Only for proven sources: otherwise a forged source address would silence a router.
-        if proven == Proven::Yes
-            && live.is_none()
-            && !asker.is_call()
-            && self.throttle.is_on_probation(now.mono, asker.from)
-        {
-            return Err(Vec::new());
-        }
-        let fresh = check_sequence(now, Sender::Router, fresh_since.unwrap_or(known.sequence), body.sequence)
-            .and_then(|()| self.check_clock(now, view, &key, true, body.sequence));
-        match fresh {
-            Ok(()) => {}
-            // A duplicate or a replay. Log it only: the router itself would get a refusal of a message that was already
-            // acknowledged.
-            Err(refusal) if fresh_since.is_some() && !asker.is_call() => {
-                return Err(self.log_ignored(now, asker.from, refusal.code, &refusal.text));
+        let last_sequence = live_session.map_or(registration.sequence, |session| session.last_sequence);
+
+        let proven = if requester.is_call() {
+            Proven::Yes
+        } else if self.needs_cookie(now, live_session, message) {
+            if !self.is_valid_cookie(now, requester, &body.cookie) {
+                return Err(self.challenge(now, requester));
             }
-            Err(refusal) => return Err(self.refuse(now, asker, &refusal, proven)),
-        }
-        if known.not_after <= now.unix.as_secs() {
-            let late = now.unix.as_secs() - known.not_after;
-            self.notes.on_refusal(now.mono, Server::Router(key), &ChainError::Expired(late).into());
-            return Err(self.refuse(now, asker, &ChainError::Expired(late).into(), proven));
-        }
-        let admitted = match (fresh_since, proven) {
-            (Some(_), Proven::No) => {
-                self.signature_quota.count(1);
-                true
+            // Probation holds only for proven sources, because a forged source address could otherwise silence a router.
+            if !is_live && self.throttle.is_on_probation(now.mono, requester.from) {
+                return Err(Vec::new());
             }
-            (Some(_), Proven::Yes) => self.signature_quota.admit_live(now.mono, asker.from),
-            (None, _) => self.signature_quota.admit(now.mono, asker.from, 1),
+            Proven::Yes
+        } else {
+            Proven::No
         };
-        if !admitted {
-            return Err(self.refuse(now, asker, &Refused::busy(), proven));
+
+        let freshness = check_sequence(now, Sender::Router, last_sequence, body.sequence)
+            .and_then(|()| self.check_clock(now, view, &key, true, body.sequence));
+        if let Err(refusal) = freshness {
+            if is_live && !requester.is_call() {
+                // This is a duplicate or a replay. A refusal would reach the real router, for a message that was
+                // already acknowledged.
+                return Err(self.log_ignored(now, requester.from, refusal.code, &refusal.text));
+            }
+            return Err(self.refuse(now, requester, &refusal, proven));
         }
-        if !is_signed(&known.public_key, domain, bytes, signature) {
+
+        if registration.not_after <= now.unix.as_secs() {
+            let refusal = Refused::from(ChainError::Expired(now.unix.as_secs() - registration.not_after));
+            self.notes.on_refusal(now.mono, Server::Router(key), &refusal);
+            return Err(self.refuse(now, requester, &refusal, proven));
+        }
+
+        if !self.admit_verification(now, requester, is_live, proven) {
+            return Err(self.refuse(now, requester, &Refused::busy(), proven));
+        }
+        if !is_signed(&registration.public_key, message.domain, message.body, message.signature) {
             if proven == Proven::No {
                 self.sessions.record_forgery(now.mono, &key);
-                self.signature_quota.forged(now.mono);
+                self.signature_quota.record_forgery(now.mono);
             }
-            // A live router is never put on probation: an eavesdropper could silence it.
-            let proven = if fresh_since.is_some() { Proven::No } else { proven };
-            return Err(self.refuse(now, asker, &bad_signature(), proven));
+            // The refusal of a proven source puts it on probation. An eavesdropper could silence a live router that way.
+            let proven = if is_live { Proven::No } else { proven };
+            return Err(self.refuse(now, requester, &bad_signature(), proven));
         }
-        Ok(Some((body, known)))
+        Ok(())
+    }
+
+    /// Whether a datagram counts only with a valid cookie.
+    fn needs_cookie(&self, now: Now, live_session: Option<&Session>, message: SignedMessage<'_>) -> bool {
+        let Some(session) = live_session else { return true };
+        let may_be_forged = session.may_be_forged(now.mono) || !self.signature_quota.has_few_forgeries(now.mono);
+        let router_demands_it = RouterReport::decode(message.body).is_ok_and(|report| report.requires_cookie);
+        may_be_forged || router_demands_it
+    }
+
+    /// Charges one signature verification to the quota that holds for the sender. Returns whether there was room.
+    fn admit_verification(&mut self, now: Now, requester: Requester, is_live: bool, proven: Proven) -> bool {
+        if !is_live {
+            self.signature_quota.admit(now.mono, requester.from, 1)
+        } else if proven == Proven::Yes {
+            self.signature_quota.admit_live(now.mono, requester.from)
+        } else {
+            self.signature_quota.count(1);
+            true
+        }
     }
 }

@@ -1,4 +1,8 @@
-//! The CA behind each router: the registrar has the cluster record it, and believes that record more than the router.
+//! The CA that has certified each router, so that the removal of a CA ends its routers' registrations.
+//!
+//! Only the gateway at which a router registers sees its chain. So that gateway has the cluster record the CA with the
+//! registration, and a gateway that adopts the router reads the record. Without a record, a gateway has only its own
+//! notes: the chain that it has verified, or else the CA that the router names in its keepalives.
 
 use super::RegistrationView;
 use super::registrar::Registrar;
@@ -7,8 +11,8 @@ use crate::model::{Command, Fingerprint, Level, RegistrationKey};
 
 #[doc(hidden)]
 impl Registrar {
-    /// Promises that each proposal passes [`with_authority`](Self::with_authority). Routers without a record are then asked
-    /// to register again.
+    /// Declares that the caller passes each proposed command through [`with_authority`](Self::with_authority). From
+    /// then on, routers without a record of their CA are asked to register again.
     pub fn record_authorities(&mut self) {
         self.records_authorities = true;
     }
@@ -20,6 +24,7 @@ impl Registrar {
             Command::RegisterSigned { at, registration, signed } => (at, registration, Some(signed)),
             _ => return command,
         };
+        // Earlier levels of the log's format have no records of CAs.
         match self.notes.verified_authority(&registration.key) {
             Some(authority) if level >= Level::V28 => {
                 Certified::Router { registration: registration.clone(), signed: signed.cloned() }.by(authority, *at)
@@ -30,7 +35,7 @@ impl Registrar {
 }
 
 impl Registrar {
-    /// The start of the key of a router's CA, or 0 if it is unknown.
+    /// The [short fingerprint](Fingerprint::short) of a router's CA, or 0 if the CA is unknown.
     pub(super) fn authority_of(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> u64 {
         match view.authority(key) {
             AuthorityRecord::Known(authority) => authority.short(),
@@ -38,18 +43,25 @@ impl Registrar {
         }
     }
 
+    /// Whether a result of [`authority_of`](Self::authority_of) names a CA that is not trusted any more.
+    pub(super) fn is_authority_removed(&self, authority: u64) -> bool {
+        authority != 0 && !self.authorities.has(authority)
+    }
+
     /// Whether the cluster should have a record of a router's CA, and has none. Provisional registrations never have one.
     pub(super) fn lacks_authority(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> bool {
         self.records_authorities && !self.has_provisional && view.authority(key) == AuthorityRecord::Missing
     }
 
-    /// Whether a registration has to be proposed for its CA alone.
-    pub(super) fn is_authority_news(
+    /// Whether the record of a router's CA is missing, or names another CA than the `verified` one. The registration has
+    /// to be proposed then, even if its attributes are unchanged.
+    pub(super) fn is_authority_unrecorded(
         &self,
         view: &dyn RegistrationView,
         key: &RegistrationKey,
-        new: Fingerprint,
+        verified: Fingerprint,
     ) -> bool {
-        self.lacks_authority(view, key) || matches!(view.authority(key), AuthorityRecord::Known(known) if known != new)
+        let names_another = matches!(view.authority(key), AuthorityRecord::Known(recorded) if recorded != verified);
+        names_another || self.lacks_authority(view, key)
     }
 }

@@ -1,5 +1,8 @@
-//! Changes of a suppressed router (RFC 2439), and moves of a router between gateways. The registration stays, and few
-//! writes reach the cluster:
+//! Changes of a suppressed router, and moves of a router between gateways.
+//!
+//! Each change of a registration adds to the router's flap penalty, which decays with time (RFC 2439). Above a
+//! threshold the router is *suppressed*, until the penalty has fallen low enough for *reuse*. Its registration stays
+//! meanwhile, and few writes reach the cluster:
 //!
 //! | suppressed router | outcome |
 //! | --- | --- |
@@ -14,11 +17,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
-use dmux_wire::control::{Accepted, Kind, RefusalCode};
+use dmux_wire::control::RefusalCode;
 
-use super::pending::{Purpose, Requester, SlotStatus};
+use super::pending::{Purpose, Requester, SessionTimers};
 use super::registrar::Registrar;
-use super::replies::{Proven, reply_effects};
+use super::view::keepalive_interval;
 use super::{EXPIRE_RETRY, Effect, Level, Now, RegistrationView, describe};
 use crate::admission::{PROPOSAL_DEADLINE, ProposalFailed, Refused};
 use crate::model::{Command, Destination, Registration, RegistrationKey, Reply};
@@ -39,63 +42,77 @@ impl Registrar {
         self.is_isolated = cut_off;
     }
 
-    /// Handles the registration of a router that is suppressed until `until` (ms since the Unix epoch); chain and
-    /// signature are verified. `Ok(None)`: proceed as for a router that is not suppressed.
+    /// Handles the verified registration of a router that is suppressed until `until` (ms since the Unix epoch).
+    ///
+    /// Returns `Ok(None)` if the caller should propose the registration in spite of the suppression.
     pub(super) fn register_suppressed(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         wanted: &Registration,
-        mut accepted: Accepted,
+        timers: SessionTimers,
         until: u64,
     ) -> Result<Option<Vec<Effect>>, Refused> {
         let key = wanted.key;
         let wait = Duration::from_millis(until.saturating_sub(now.unix_ms()));
         let due = now.mono + wait;
-        let expire = Duration::from_millis(accepted.expires_after_ms.into());
+
         // A session without a received message does not count: the local copy of the state may lag behind a
         // deregistration. Only the cluster can decide then.
-        let own = self
-            .sessions
-            .get(&key)
-            .filter(|session| session.last_message_at.is_some())
-            .map(|session| &session.registration);
-        let refuse_unless_needed =
-            || if self.has_substitute(now, view, wanted) { Err(dampened(wait)) } else { Ok(None) };
-        let Some(known) = own.or_else(|| view.registration(&key)) else { return refuse_unless_needed() };
-        if wanted.draining.is_some() && known.draining.is_none() {
+        let live_session = self.sessions.get(&key).filter(|session| session.last_message_at.is_some());
+        let known = live_session.map(|session| &session.registration).or_else(|| view.registration(&key));
+        let Some(known) = known else {
+            self.refuse_unless_needed(now, view, wanted, wait)?;
+            return Ok(None);
+        };
+        let begins_draining = wanted.draining.is_some() && known.draining.is_none();
+        if begins_draining {
             return Ok(None);
         }
-        accepted.held_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        if own.is_some() {
+
+        // The router is this gateway's own: accept the change, and postpone it.
+        if let Some(session) = live_session {
             // An expiry or a deregistration may still be under way.
-            let doubtful = self.sessions.get(&key).is_some_and(|session| session.outcome_unknown);
-            if doubtful || self.sessions.silent().contains(&key) {
-                return refuse_unless_needed();
+            if session.outcome_unknown || self.sessions.silent().contains(&key) {
+                self.refuse_unless_needed(now, view, wanted, wait)?;
+                return Ok(None);
             }
             let text = format!(
                 "router {} changed while it is suppressed; the change takes effect when the suppression ends",
                 describe(known)
             );
-            self.sessions.postpone(&key, Some((wanted.clone(), due.min(now.mono + POSTPONED_CHECK_INTERVAL))));
-            self.sessions.record_message(now, &key, wanted.sequence, expire);
-            let mut effects = reply_effects(asker, Kind::Accepted(accepted), Proven::Yes);
+            let next_check = due.min(now.mono + POSTPONED_CHECK_INTERVAL);
+            self.sessions.postpone(&key, Some((wanted.clone(), next_check)));
+            self.sessions.record_message(now, &key, wanted.sequence, timers.expire());
+
+            let held_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+            let mut effects = self.accept(requester, timers, wanted.sequence, held_ms);
             effects.extend(self.throttle.log(now.mono, Level::Info, text));
             return Ok(Some(effects));
         }
-        if known.gateway != self.gateway
-            && view.moved_lately(&key, now.unix_ms())
-            && !self.unreachable.contains(&known.gateway)
-        {
+
+        // Otherwise adopt the registration as it is. The change is postponed when the adoption is committed.
+        let has_reachable_owner = known.gateway != self.gateway && !self.unreachable.contains(&known.gateway);
+        if has_reachable_owner && view.moved_lately(&key, now.unix_ms()) {
             return Err(recently_moved(known));
         }
-        let (keepalive_ms, expire_ms) = (accepted.keepalive_interval_ms, accepted.expires_after_ms);
-        let (registration, wanted) = (Box::new(known.clone()), Box::new(wanted.clone()));
-        let command = self.adopt_command(now, view, &registration, accepted.sequence);
-        let purpose = Purpose::Move { asker, registration, wanted, due, keepalive_ms, expire_ms };
+        let command = self.adopt_command(now, view, known, wanted.sequence);
+        let registration = Box::new(known.clone());
+        let purpose = Purpose::Move { requester, registration, wanted: Box::new(wanted.clone()), due, timers };
         let token = self.pending.insert(now.mono, purpose);
         Ok(Some(vec![Effect::Propose { token, command }]))
+    }
+
+    /// Refuses a suppressed router for the time `wait`, unless its clients would have no router without it.
+    fn refuse_unless_needed(
+        &self,
+        now: Now,
+        view: &dyn RegistrationView,
+        router: &Registration,
+        wait: Duration,
+    ) -> Result<(), Refused> {
+        if self.has_substitute(now, view, router) { Err(dampened(wait)) } else { Ok(()) }
     }
 
     /// Whether another router can serve all clients of this one.
@@ -129,8 +146,11 @@ impl Registrar {
         wanted: &Registration,
     ) -> Option<&'a Registration> {
         let known = view.registration(&wanted.key).filter(|known| known.gateway != self.gateway)?;
-        let there = Registration { gateway: known.gateway, ..wanted.clone() };
-        (self.sessions.get(&wanted.key).is_none() && known.has_same_attributes(&there)).then_some(known)
+        if self.sessions.get(&wanted.key).is_some() {
+            return None;
+        }
+        let wanted_at_owner = Registration { gateway: known.gateway, ..wanted.clone() };
+        if known.has_same_attributes(&wanted_at_owner) { Some(known) } else { None }
     }
 
     /// Whether this gateway may adopt the router now. Call it once for each keepalive.
@@ -141,14 +161,15 @@ impl Registrar {
         known: &Registration,
         sequence: u64,
     ) -> bool {
-        let (key, unix) = (known.key, now.unix_ms());
+        let key = known.key;
         let has_cause = self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
-        if known.gateway == self.gateway || has_cause || !view.moved_lately(&key, unix) {
+        if known.gateway == self.gateway || has_cause || !view.moved_lately(&key, now.unix_ms()) {
             return true;
         }
-        let interval = Duration::from_millis(view.config().timers.keepalive_ms.into());
-        self.foreign_keepalives.record_keepalive(now.mono, key, sequence, interval)
-            && view.suppressed_until(&key, unix).is_none()
+
+        // The router has moved recently, so routing may be flapping. It moves again only if its keepalives stay here.
+        let is_successive = self.foreign_keepalives.record_keepalive(now.mono, key, sequence, keepalive_interval(view));
+        is_successive && view.suppressed_until(&key, now.unix_ms()).is_none()
     }
 
     /// The command by which this gateway adopts a router of another gateway. It is excused, that is without a penalty,
@@ -161,15 +182,17 @@ impl Registrar {
         known: &Registration,
         sequence: u64,
     ) -> Command {
-        let listens_for = now.mono.saturating_sub(self.sessions.reception_clock.outage_end());
-        let listens_since = u64::try_from(now.unix.saturating_sub(listens_for).as_millis()).unwrap_or(u64::MAX);
-        let was_away = view.moved_at(&known.key).is_some_and(|moved_at| moved_at <= listens_since);
-        let has_cause = was_away || self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
-        let excused = view.excuses() && has_cause;
-        let (at, key, gateway) = (now.unix_ms(), known.key, self.gateway);
-        match excused {
-            true => Command::AdoptExcused { at, key, gateway, sequence },
-            false => Command::Adopt { at, key, gateway, sequence },
+        let since_outage = now.mono.saturating_sub(self.sessions.reception_clock.outage_end());
+        let outage_end_ms = u64::try_from(now.unix.saturating_sub(since_outage).as_millis()).unwrap_or(u64::MAX);
+        let left_in_outage = view.moved_at(&known.key).is_some_and(|moved_at| moved_at <= outage_end_ms);
+        let has_cause =
+            left_in_outage || self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
+
+        let at = now.unix_ms();
+        if view.excuses() && has_cause {
+            Command::AdoptExcused { at, key: known.key, gateway: self.gateway, sequence }
+        } else {
+            Command::Adopt { at, key: known.key, gateway: self.gateway, sequence }
         }
     }
 
@@ -182,27 +205,34 @@ impl Registrar {
     ) -> Vec<Effect> {
         let at = now.unix_ms();
         let Some(session) = self.sessions.get(&key) else { return Vec::new() };
-        let (sequence, written) = (session.last_sequence, session.registration.sequence);
+        let sequence = session.last_sequence;
+        let replicated_sequence = session.registration.sequence;
         let current = session.current().clone();
+
         if let Some(until) = view.suppressed_until(&key, at) {
             let wait = Duration::from_millis(until.saturating_sub(at));
             self.sessions.postpone_until(&key, now.mono + wait.min(POSTPONED_CHECK_INTERVAL));
             return Vec::new();
         }
+
         // An adoption may have used the change's sequence number; then wait for the next keepalive, which has a higher
         // one.
-        let ready = sequence > written && !self.sessions.silent().contains(&key);
-        if !ready || self.pending.slot_status(&key, 0) != SlotStatus::Yes {
+        let is_ready = sequence > replicated_sequence && !self.sessions.silent().contains(&key);
+        if !is_ready || !self.pending.has_room_for(&key) {
             self.sessions.postpone_until(&key, now.mono + EXPIRE_RETRY);
             return Vec::new();
         }
+
+        // If the proposal has no effect, this deadline repeats it.
         self.sessions.postpone_until(&key, now.mono + PROPOSAL_DEADLINE + EXPIRE_RETRY);
         let registration = Registration { sequence, registered_at: at, gateway: self.gateway, ..current };
-        let purpose = Purpose::Release { registration: Box::new(registration.clone()) };
+        let purpose = Purpose::PostponedChange { registration: Box::new(registration.clone()) };
         let token = self.pending.insert(now.mono, purpose);
         vec![Effect::Propose { token, command: Command::Register { at, registration } }]
     }
 
+    /// Handles the outcome of the proposal of a postponed change. Returns only a log line, because no request waits for
+    /// an answer.
     pub(super) fn on_postponed_result(
         &mut self,
         now: Now,
@@ -219,19 +249,21 @@ impl Registrar {
             }
             Err(ProposalFailed(why)) => Refused::new(RefusalCode::ClusterUnavailable, why),
         };
-        let passing = matches!(refusal.code, RefusalCode::ClusterUnavailable | RefusalCode::Replayed);
-        if passing {
+
+        let is_temporary = matches!(refusal.code, RefusalCode::ClusterUnavailable | RefusalCode::Replayed);
+        if is_temporary {
             self.sessions.postpone_until(&key, now.mono + EXPIRE_RETRY);
         } else {
             self.sessions.postpone(&key, None);
         }
-        let next = if passing { "it is tried again" } else { "the router stays as it was until it registers again" };
+        let next =
+            if is_temporary { "it is tried again" } else { "the router stays as it was until it registers again" };
         let text = format!("the postponed change of router {} is not accepted: {}; {next}", key.router, refusal.text);
         self.throttle.log_rarely(now.mono, key.router, refusal.code, Level::Warn, text)
     }
 }
 
-/// RFC 2439 §4.4: no reuse before the penalty has fallen below the reuse threshold.
+/// Refuses a router that is suppressed for the time `wait` (RFC 2439 §4.4).
 fn dampened(wait: Duration) -> Refused {
     let text = format!(
         "the router flapped and is suppressed for {} s more; it registers again automatically",

@@ -1,4 +1,8 @@
-//! Checks and refusals that several kinds of requests share.
+//! Checks and refusals that the requests of routers and members share.
+//!
+//! The sequence number of a request is its sender's clock, in µs since the Unix epoch. It must be higher than that of
+//! the sender's last message, which stops replays. That needs no synchronised clocks; the gateway only refuses a number
+//! that lies far in the future.
 
 use std::time::Duration;
 
@@ -14,25 +18,29 @@ use crate::model::{Fingerprint, RegistrationKey};
 
 impl Registrar {
     /// Refuses a sequence number from the far future, because it would lock the router out once its clock is corrected.
-    /// The gateway's clock may be the wrong one: so a new router is accepted if its clock agrees with that of the
-    /// router that sent the latest message, and a registered router is compared with its own last message. So is one
-    /// whose registration has just ended or is at a peer, because it must exceed that number.
+    ///
+    /// The gateway's clock may be the wrong one. So the number is compared with the latest of all clocks that are known.
     pub(super) fn check_clock(
         &self,
         now: Now,
         view: &dyn RegistrationView,
         key: &RegistrationKey,
-        registered: bool,
+        is_registered: bool,
         sequence: u64,
     ) -> Result<(), Refused> {
-        let own = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
-        if registered && own.is_none() {
+        let own_clock = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
+        // A registered router is compared with its own last message. Without one, it is not checked.
+        if is_registered && own_clock.is_none() {
             return Ok(());
         }
-        let of_routers = own.or_else(|| self.sessions.latest_clock(now.mono));
+
+        // A new router is compared with the router that sent the latest message.
+        let router_clock = own_clock.or_else(|| self.sessions.latest_clock(now.mono));
+        // A router must exceed the number of a registration that has just ended or is at a peer, so that counts too.
         let recorded = view.ended_sequence(key, now.unix_ms()).max(view.imported_sequence(key));
-        let expected = of_routers.max(recorded).unwrap_or(0);
-        let lead = Duration::from_micros(sequence.saturating_sub(expected.max(now.unix_us())));
+        let latest_known = router_clock.max(recorded).unwrap_or(0).max(now.unix_us());
+
+        let lead = Duration::from_micros(sequence.saturating_sub(latest_known));
         if lead <= MAX_CLOCK_LEAD {
             return Ok(());
         }
@@ -42,10 +50,12 @@ impl Registrar {
     }
 }
 
+/// Refuses a request whose body cannot be decoded.
 pub(super) fn bad_body(error: &BodyError) -> Refused {
     Refused::new(error.code(), error.to_string())
 }
 
+/// Refuses a router's request whose signature is invalid.
 pub(super) fn bad_signature() -> Refused {
     Refused::new(
         RefusalCode::BadSignature,
@@ -54,17 +64,20 @@ pub(super) fn bad_signature() -> Refused {
     )
 }
 
-pub(super) fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refused {
-    let text = format!("a NAT is in the way: the message names {claimed} but came from {}", asker.from);
+/// Refuses a request that names another router than its source.
+pub(super) fn address_mismatch(requester: Requester, claimed: std::net::SocketAddrV4) -> Refused {
+    let text = format!("a NAT is in the way: the message names {claimed} but came from {}", requester.from);
     Refused::new(RefusalCode::AddressMismatch, text)
 }
 
+/// Refuses a sender whose chain has this revoked key.
 pub(super) fn revoked_key(key: Fingerprint) -> Refused {
     // The fingerprint is last, because the answer is cut to the length of the request.
     let text = format!("a key is revoked; get a certificate with another one than {key}");
     Refused::new(RefusalCode::Revoked, text)
 }
 
+/// Checks that a message's sequence number, `got`, is higher than the sender's last one, `have`.
 pub(super) fn check_sequence(now: Now, sender: Sender, have: u64, got: u64) -> Result<(), Refused> {
     if got > have { Ok(()) } else { Err(stale_sequence(now, sender, have, got)) }
 }
@@ -85,6 +98,7 @@ pub(super) fn stale_sequence(now: Now, sender: Sender, have: u64, got: u64) -> R
         );
         return Refused { fits: next, ..Refused::new(RefusalCode::ClockSkew, text) };
     }
+
     let cause = if was_ahead.is_zero() {
         format!(
             "sequence {got} is not higher than the last one, {have}: a replay, or the {sender}'s clock was set back"

@@ -1,4 +1,8 @@
-//! The registrar's knowledge for `dmux status`: why routers and members were refused, and what routers report.
+//! What the registrar notes about routers and members apart from their sessions: why they were refused, what routers
+//! report in their keepalives, and which certificates they have shown.
+//!
+//! The notes are not replicated. `dmux status` shows the refusals and problems, and warns of certificates that expire
+//! soon. `authorities` uses the notes on each router's CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -13,7 +17,6 @@ use super::sessions::Sessions;
 use crate::admission::Refused;
 use crate::admission::chain::Identity;
 use crate::admission::expiry::{SeenCertificate, WARN_BEFORE_S};
-use crate::model::Registration;
 use crate::model::{Fingerprint, GroupAddress, RegistrationKey};
 
 /// Time for which a refusal is kept, or the report of a router without a session. Routers and members retry sooner.
@@ -33,71 +36,88 @@ pub enum Server {
 pub struct Diagnosis {
     /// The texts of recent refusals.
     pub refused: BTreeMap<Server, String>,
-
+    /// The reports of the routers that have a problem.
     pub problems: Vec<(RegistrationKey, RouterReport)>,
 }
 
+/// The notes of one registrar.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct SenderNotes {
+    /// The time and the text of each server's last refusal.
     refused: BTreeMap<Server, (Duration, String)>,
-    /// Each with the time of the router's last message.
+    /// The time of each router's last message, and its report. The other notes on a router last as long as this one.
     reports: BTreeMap<RegistrationKey, (Duration, RouterReport)>,
-    /// The expiry of each chain that this gateway has verified, and the start of its warnings.
-    expiries: BTreeMap<RegistrationKey, (u64, u64)>,
+    /// The expiry of each chain that this gateway has verified.
+    expiries: BTreeMap<RegistrationKey, ChainExpiry>,
     /// The CAs of those chains, except those of peers.
     authorities: BTreeMap<RegistrationKey, Fingerprint>,
     /// The routers that were asked to show their chains. Their keepalives do not count until they have.
-    doubted: BTreeSet<RegistrationKey>,
+    asked_for_chain: BTreeSet<RegistrationKey>,
     next_cleanup: Duration,
 }
 
-impl Notes {
+/// Times in seconds since the Unix epoch.
+#[derive(Debug, Clone, Copy)]
+struct ChainExpiry {
+    not_after: u64,
+    /// The start of the warnings about the expiry.
+    warn_from: u64,
+}
+
+impl SenderNotes {
     /// Records a refusal, unless a retry may succeed.
     pub fn on_refusal(&mut self, now: Duration, server: Server, refusal: &Refused) {
-        if refusal.retry_after.is_zero() && (self.refused.len() < MAX_REFUSALS || self.refused.contains_key(&server)) {
+        let is_lasting = refusal.retry_after.is_zero();
+        let has_room = self.refused.len() < MAX_REFUSALS || self.refused.contains_key(&server);
+        if is_lasting && has_room {
             self.refused.insert(server, (now, refusal.text.clone()));
         }
     }
 
+    /// Records that a server has shown a valid chain. A guest is a router with the certificates of a peer.
     pub(crate) fn on_verified(&mut self, now: Duration, server: Server, identity: &Identity, is_guest: bool) {
         self.refused.remove(&server);
-        if let Server::Router(key) = server {
-            let mut report = RouterReport::default();
-            report.authority = if is_guest { 0 } else { identity.authority.short() };
-            self.expiries.insert(key, (identity.not_after, identity.warn_from));
-            self.reports.insert(key, (now, report));
+        let Server::Router(key) = server else { return };
 
-            self.doubted.remove(&key);
-            if is_guest {
-                self.authorities.remove(&key);
-            } else {
-                self.authorities.insert(key, identity.authority);
-            }
+        let mut report = RouterReport::default();
+        if is_guest {
+            self.authorities.remove(&key);
+        } else {
+            self.authorities.insert(key, identity.authority);
+            report.authority = identity.authority.short();
         }
+        self.reports.insert(key, (now, report));
+        self.expiries.insert(key, ChainExpiry { not_after: identity.not_after, warn_from: identity.warn_from });
+        self.asked_for_chain.remove(&key);
     }
 
+    /// The CA of a router's chain, if this gateway has verified the chain.
     pub(crate) fn verified_authority(&self, key: &RegistrationKey) -> Option<Fingerprint> {
         self.authorities.get(key).copied()
     }
 
-    /// Has no effect on a router whose chain this gateway has verified.
-    pub(crate) fn doubt(&mut self, key: RegistrationKey) {
+    /// Records that a router was asked to register again, unless this gateway has already verified its chain.
+    pub(crate) fn ask_for_chain(&mut self, key: RegistrationKey) {
         if !self.authorities.contains_key(&key) {
-            self.doubted.insert(key);
+            self.asked_for_chain.insert(key);
         }
     }
 
-    pub(crate) fn is_doubted(&self, key: &RegistrationKey) -> bool {
-        self.doubted.contains(key)
+    /// Whether a router was asked to register again, and has not done so yet.
+    pub(crate) fn is_asked_for_chain(&self, key: &RegistrationKey) -> bool {
+        self.asked_for_chain.contains(key)
     }
 
     /// Keeps the router's report. About its CA, this gateway's own verification counts more than the router's word.
     pub(crate) fn on_keepalive(&mut self, now: Duration, key: RegistrationKey, body: &[u8]) {
         let mut report = RouterReport::decode(body).unwrap_or_default();
-        report.authority = self.reports.get(&key).map_or(report.authority, |(_, known)| known.authority);
+        if let Some((_, known)) = self.reports.get(&key) {
+            report.authority = known.authority;
+        }
         self.reports.insert(key, (now, report));
     }
 
+    /// The short fingerprint of a router's CA, verified or as the router reports it; 0 if it is unknown.
     pub(crate) fn authority_of(&self, key: &RegistrationKey) -> u64 {
         self.reports.get(key).map_or(0, |(_, report)| report.authority)
     }
@@ -111,7 +131,7 @@ impl Notes {
             self.reports.retain(|key, (at, _)| now < *at + KEPT_FOR || sessions.get(key).is_some());
             self.expiries.retain(|key, _| self.reports.contains_key(key));
             self.authorities.retain(|key, _| self.reports.contains_key(key));
-            self.doubted.retain(|key| self.reports.contains_key(key));
+            self.asked_for_chain.retain(|key| self.reports.contains_key(key));
         }
     }
 }
@@ -123,25 +143,21 @@ impl Registrar {
         self.notes.reports.get(key).is_some_and(|(_, report)| report.answers_checks)
     }
 
+    /// The members that have a revoked key, or whose CA is not trusted any more.
     pub fn distrusted_members(&self, view: &dyn RegistrationView) -> Vec<(GroupAddress, SocketAddrV4)> {
-        let is_distrusted =
-            |known: &Identity| view.revoked(&known.chain).is_some() || !self.authorities.has(known.authority.short());
-        self.verified_servers.identities().filter(|(_, known)| is_distrusted(known)).map(|(key, _)| key).collect()
+        let mut distrusted = Vec::new();
+        for (member, identity) in self.verified_servers.identities() {
+            let is_revoked = view.revoked(&identity.chain).is_some();
+            if is_revoked || !self.authorities.has(identity.authority.short()) {
+                distrusted.push(member);
+            }
+        }
+        distrusted
     }
 
+    /// The certificates of the routers and members at this gateway, for warnings about their expiry.
     pub fn certificates(&self) -> impl Iterator<Item = SeenCertificate> {
-        let routers = self.notes.reports.keys().filter_map(|key| {
-            let &Registration { ref name, not_after, registered_at, .. } = self.sessions.get(key)?.current();
-            // The start of a chain is not replicated. An agent's router registers with each new certificate.
-            let warn_from = match self.notes.expiries.get(key) {
-                Some(&(verified, warn_from)) if verified == not_after => warn_from,
-                _ if INNER_PREFIX.contains(*key.router.ip()) => {
-                    not_after - not_after.saturating_sub(registered_at / 1000) / 6
-                }
-                _ => not_after.saturating_sub(WARN_BEFORE_S),
-            };
-            Some(SeenCertificate { warn_from, not_after, holder: format!("router {name} ({})", key.router.ip()) })
-        });
+        let routers = self.notes.reports.keys().filter_map(|key| self.router_certificate(key));
         let members = self.verified_servers.identities().map(|((_, member), known)| SeenCertificate {
             warn_from: known.warn_from,
             not_after: known.not_after,
@@ -150,21 +166,38 @@ impl Registrar {
         routers.chain(members)
     }
 
+    /// The certificate of a router, if the router has a session here.
+    fn router_certificate(&self, key: &RegistrationKey) -> Option<SeenCertificate> {
+        let registration = self.sessions.get(key)?.current();
+        let not_after = registration.not_after;
+
+        let warn_from = if let Some(verified) = self.notes.expiries.get(key)
+            && verified.not_after == not_after
+        {
+            verified.warn_from
+        } else if INNER_PREFIX.contains(*key.router.ip()) {
+            // The start of a chain's validity is not replicated. But the router of a joined machine registers with each
+            // new certificate, so the time of the registration stands for it. The warnings begin in the last sixth.
+            let lifetime = not_after.saturating_sub(registration.registered_at / 1000);
+            not_after - lifetime / 6
+        } else {
+            not_after.saturating_sub(WARN_BEFORE_S)
+        };
+        let holder = format!("router {} ({})", registration.name, key.router.ip());
+        Some(SeenCertificate { warn_from, not_after, holder })
+    }
+
+    /// The recent refusals, and the problems that the routers of this gateway report.
     pub fn diagnosis(&self) -> Diagnosis {
-        let reports = self
-            .notes
-            .reports
-            .iter()
-            .filter(|(key, _)| self.sessions.get(key).is_some())
-            .map(|(key, (_, report))| (*key, report));
-
-        Diagnosis {
-            refused: self.notes.refused.iter().map(|(server, (_, text))| (*server, text.clone())).collect(),
-
-            problems: reports
-                .filter(|(_, report)| !report.problem.is_empty())
-                .map(|(key, report)| (key, report.clone()))
-                .collect(),
+        let mut diagnosis = Diagnosis::default();
+        for (server, (_, text)) in &self.notes.refused {
+            diagnosis.refused.insert(*server, text.clone());
         }
+        for (key, (_, report)) in &self.notes.reports {
+            if self.sessions.get(key).is_some() && !report.problem.is_empty() {
+                diagnosis.problems.push((*key, report.clone()));
+            }
+        }
+        diagnosis
     }
 }

@@ -1,9 +1,18 @@
-//! The expiry of silent routers.
+//! Ends the registrations of routers whose deadline has passed. [`Registrar::tick`] calls it.
+//!
+//! ```text
+//!          deadline passes          a second deadline passes                    the cluster commits
+//!  alive ─────────────────▶ suspect ──────────────────────▶ `Expire` proposed ─────────────────────▶ gone
+//!    └───────── the router answers no checks, or its ───────────▲
+//!               certificates or its CA are no longer valid
+//! ```
+//!
+//! The router is *silent* from the first deadline on, so this gateway's plan avoids it at once. Any message makes it
+//! alive again. *Checks* are the probes that gateways send to a router on the path of its clients.
 
-use std::time::Duration;
-
-use super::pending::{Purpose, SlotStatus};
+use super::pending::Purpose;
 use super::registrar::Registrar;
+use super::view::{expiry_time, keepalive_interval};
 use super::{EXPIRE_RETRY, Effect, Now, RegistrationView};
 use crate::admission::PROPOSAL_DEADLINE;
 use crate::model::{Command, RegistrationKey};
@@ -12,41 +21,44 @@ use crate::model::{Command, RegistrationKey};
 const SUSPECT_FOR_EXPIRIES: u32 = 2;
 
 impl Registrar {
+    /// Handles a router whose deadline has passed: makes it suspect, or proposes its expiry.
     pub(super) fn expire(&mut self, now: Now, view: &dyn RegistrationView, key: RegistrationKey) -> Vec<Effect> {
         let Some(session) = self.sessions.get(&key) else { return Vec::new() };
         // The highest number received, not the registration's: a restart with unchanged attributes is not replicated,
         // and no replay of it may register the router again.
         let sequence = session.last_sequence;
-        let lapsed = self.sessions.has_lapsed(now, &key);
-        let authority = self.authority_of(view, &key);
-        let is_trusted = authority == 0 || self.authorities.has(authority);
+        let has_expired_chain = self.sessions.has_expired_chain(now, &key);
+        let is_certified = !has_expired_chain && !self.is_authority_removed(self.authority_of(view, &key));
 
         let mut effects = Vec::new();
-        if self.sessions.mark_silent(key) {
+        let was_alive = self.sessions.mark_silent(key);
+        if was_alive {
             effects.push(Effect::Liveness { key, alive: false });
-            // Other gateways find a silent router by their own checks. Of one that answers none, only its expiry tells them.
-            if !lapsed && is_trusted && self.answers_checks(&key) {
-                let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
-                self.sessions.suspect(now, &key, expire * SUSPECT_FOR_EXPIRIES);
+            // Other gateways notice a silent router by their own checks. If the router answers no checks, only its
+            // expiry tells them, so the expiry must not wait.
+            if is_certified && self.answers_checks(&key) {
+                self.sessions.suspect(now, &key, expiry_time(view) * SUSPECT_FOR_EXPIRIES);
                 return effects;
             }
         }
 
-        if self.pending.slot_status(&key, 0) != SlotStatus::Yes {
+        if !self.pending.has_room_for(&key) {
             self.sessions.set_deadline(&key, now.mono, EXPIRE_RETRY);
             return effects;
         }
-        let why = if lapsed { "its certificates expired" } else { "its keepalives stopped" };
+        let why = if has_expired_chain { "its certificates expired" } else { "its keepalives stopped" };
         let token = self.pending.insert(now.mono, Purpose::Expire { key, why });
+        // If the proposal has no effect, this deadline repeats it.
         self.sessions.set_deadline(&key, now.mono, PROPOSAL_DEADLINE + EXPIRE_RETRY);
-        let interval = Duration::from_millis(view.config().timers.keepalive_ms.into());
-        let is_outage = self.gateway_drains.affects(now.mono, self.gateway)
-            || self.sessions.is_excused(&key, interval, self.is_isolated);
-        let excused = view.excuses() && !lapsed && is_outage;
-        let (at, gateway) = (now.unix_ms(), self.gateway);
-        let command = match excused {
-            true => Command::ExpireExcused { at, key, gateway, sequence },
-            false => Command::Expire { at, key, gateway, sequence },
+
+        // An excused expiry adds no flap penalty, because the router is not at fault.
+        let is_network_fault = self.gateway_drains.affects(now.mono, self.gateway)
+            || self.sessions.is_excused(&key, keepalive_interval(view), self.is_isolated);
+        let at = now.unix_ms();
+        let command = if view.excuses() && is_network_fault && !has_expired_chain {
+            Command::ExpireExcused { at, key, gateway: self.gateway, sequence }
+        } else {
+            Command::Expire { at, key, gateway: self.gateway, sequence }
         };
         effects.push(Effect::Propose { token, command });
         effects

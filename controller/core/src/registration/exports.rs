@@ -1,4 +1,8 @@
-//! Registration in a cluster with peers: routers with a peer's certificates, and the signed requests for exports.
+//! The parts of a registration that concern peers, that is other operators' clusters.
+//!
+//! - A router with the certificates of a peer may register here as a *guest*.
+//! - This cluster *exports* routers to peers. A peer verifies each router itself, so the cluster stores the router's
+//!   signed request. If the request is missing, the router is asked to register again.
 
 use dmux_wire::control::{Kind, RefusalCode, Register};
 
@@ -14,8 +18,8 @@ use crate::model::{Destination, RegistrationKey};
 pub(super) const RENEWALS_PER_SECOND: u32 = 20;
 
 impl Registrar {
-    /// Verifies a chain against this cluster's authorities, then against those of peers. Returns the peer with its
-    /// identity.
+    /// Verifies a chain against this cluster's CAs, then against those of peers. Returns the router's identity and, for
+    /// a guest, the peer that has certified it.
     pub(super) fn verify_chain(
         &mut self,
         now: Now,
@@ -23,27 +27,27 @@ impl Registrar {
         chain: &[Vec<u8>],
         claim: Claim,
     ) -> Result<(Identity, Option<ClusterId>), ChainError> {
-        // Authorities with the same name fail by the signature.
-        let is_of_another = |error: &ChainError| matches!(error, ChainError::UnknownAuthority | ChainError::Invalid(_));
         let own_error = match self.authorities.verify(now.unix, chain, claim) {
-            Err(error) if is_of_another(&error) => error,
-            outcome => return outcome.map(|identity| (identity, None)),
+            Ok(identity) => return Ok((identity, None)),
+            Err(error) if may_be_of_other_ca(&error) => error,
+            Err(error) => return Err(error),
         };
-        for (peer, certificate) in
-            view.guest_authorities(Destination { protocol: claim.protocol, provider: claim.provider })
-        {
+
+        let destination = Destination { protocol: claim.protocol, provider: claim.provider };
+        for (peer, certificate) in view.guest_authorities(destination) {
             let Ok(authority) = Authorities::from_der(&[certificate]) else { continue };
             self.signature_quota.count(1);
             match authority.verify(now.unix, chain, claim) {
-                Err(error) if is_of_another(&error) => {}
-                outcome => return outcome.map(|identity| (identity, Some(peer))),
+                Ok(identity) => return Ok((identity, Some(peer))),
+                Err(error) if may_be_of_other_ca(&error) => {}
+                Err(error) => return Err(error),
             }
         }
         Err(own_error)
     }
 
-    /// The answer to a keepalive that makes the router register again, if its export or the record of its CA needs that. Its
-    /// registration stays.
+    /// An answer to a keepalive that makes the router register again, if the cluster lacks its signed request or the
+    /// record of its CA. The registration stays meanwhile.
     pub(super) fn renewal_request(
         &mut self,
         now: Now,
@@ -51,14 +55,14 @@ impl Registrar {
         key: &RegistrationKey,
     ) -> Option<Kind> {
         let lacks_authority = self.lacks_authority(view, key);
-        let is_due =
-            (view.lacks_signature(key) || lacks_authority) && view.suppressed_until(key, now.unix_ms()).is_none();
+        let lacks_record = view.lacks_signature(key) || lacks_authority;
+        let is_due = lacks_record && view.suppressed_until(key, now.unix_ms()).is_none();
         if !is_due || !self.renewals.admit(now.mono, *key, 1) {
             return None;
         }
 
         if lacks_authority {
-            self.notes.doubt(*key);
+            self.notes.ask_for_chain(*key);
         }
         Some(Refused::new(RefusalCode::NotRegistered, "register again").to_router())
     }
@@ -72,8 +76,14 @@ pub(super) fn signed_request(
     identity: &Identity,
     guest_of: Option<ClusterId>,
 ) -> Option<Box<SignedRegistration>> {
-    (guest_of.is_some() || view.is_exported(destination)).then(|| {
-        let Register { body, chain, signature } = request.clone();
-        Box::new(SignedRegistration { body, signature, chain, authority: identity.authority, guest_of })
-    })
+    if guest_of.is_none() && !view.is_exported(destination) {
+        return None;
+    }
+    let Register { body, chain, signature } = request.clone();
+    Some(Box::new(SignedRegistration { body, signature, chain, authority: identity.authority, guest_of }))
+}
+
+/// Whether the chain may be valid under another CA. If that CA has the same name, the error is an invalid signature.
+fn may_be_of_other_ca(error: &ChainError) -> bool {
+    matches!(error, ChainError::UnknownAuthority | ChainError::Invalid(_))
 }

@@ -1,4 +1,8 @@
 //! Keepalives that arrive here from routers that moved to another gateway recently.
+//!
+//! When anycast routing flaps, the keepalives of a router alternate between gateways, and adopting the router each time
+//! would write to the cluster each time. So `changes` adopts such a router early only if successive keepalives arrive
+//! here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,13 +10,22 @@ use std::time::Duration;
 use crate::model::RegistrationKey;
 
 /// Maximum number of stored routers. Above that, a router stays with its owner until its hold time ends.
-pub(super) const MAX_STRANGERS: usize = 4096;
+pub(super) const MAX_ROUTERS: usize = 4096;
 
+/// The keepalives of one router that have arrived here without a gap.
 #[derive(Debug, Clone, Copy)]
 struct KeepaliveRun {
-    since: Duration,
-    last: Duration,
-    sequence: u64,
+    first_at: Duration,
+    last_at: Duration,
+    last_sequence: u64,
+}
+
+impl KeepaliveRun {
+    /// Whether a keepalive that arrives now is the next one that the router has sent.
+    fn continues_at(&self, now: Duration, interval: Duration) -> bool {
+        // Routers send a keepalive every 3/4 to 4/4 of the interval; the rest allows for network delay.
+        now.saturating_sub(self.last_at) <= interval * 5 / 4
+    }
 }
 
 /// Last keepalive of each such router. Bounded.
@@ -31,23 +44,27 @@ impl ForeignKeepalives {
         sequence: u64,
         interval: Duration,
     ) -> bool {
-        // Routers send a keepalive every 3/4 to 4/4 of the interval; the rest allows for network delay.
-        let gap = interval * 5 / 4;
-        let is_known = |heard: &KeepaliveRun| now.saturating_sub(heard.last) <= gap;
-        if let Some(heard) = self.by_key.get_mut(&key).filter(|heard| is_known(heard)) {
-            // A duplicate or a replay does not count.
-            if sequence > heard.sequence {
-                (heard.last, heard.sequence) = (now, sequence);
+        if let Some(run) = self.by_key.get_mut(&key)
+            && run.continues_at(now, interval)
+        {
+            // A duplicate or a replay does not prolong the run.
+            if sequence > run.last_sequence {
+                run.last_at = now;
+                run.last_sequence = sequence;
             }
-            return now.saturating_sub(heard.since) >= interval / 2 && sequence == heard.sequence && heard.last == now;
+            let is_latest = run.last_sequence == sequence && run.last_at == now;
+            // Keepalives in quick succession show nothing about the route.
+            let is_long_enough = now.saturating_sub(run.first_at) >= interval / 2;
+            return is_latest && is_long_enough;
         }
-        if self.by_key.len() >= MAX_STRANGERS && !self.by_key.contains_key(&key) {
-            self.by_key.retain(|_, heard| is_known(heard));
-            if self.by_key.len() >= MAX_STRANGERS {
+
+        if self.by_key.len() >= MAX_ROUTERS && !self.by_key.contains_key(&key) {
+            self.by_key.retain(|_, run| run.continues_at(now, interval));
+            if self.by_key.len() >= MAX_ROUTERS {
                 return false;
             }
         }
-        self.by_key.insert(key, KeepaliveRun { since: now, last: now, sequence });
+        self.by_key.insert(key, KeepaliveRun { first_at: now, last_at: now, last_sequence: sequence });
         false
     }
 
@@ -91,13 +108,13 @@ mod tests {
     #[test]
     fn the_number_of_routers_is_bounded_and_old_ones_are_dropped() {
         let mut strangers = ForeignKeepalives::default();
-        for n in 0..=MAX_STRANGERS as u32 {
+        for n in 0..=MAX_ROUTERS as u32 {
             strangers.record_keepalive(ms(1_000), key(n), 1, INTERVAL);
         }
-        assert_eq!(strangers.by_key.len(), MAX_STRANGERS);
-        assert!(!strangers.record_keepalive(ms(1_900), key(MAX_STRANGERS as u32), 2, INTERVAL), "it found no room");
+        assert_eq!(strangers.by_key.len(), MAX_ROUTERS);
+        assert!(!strangers.record_keepalive(ms(1_900), key(MAX_ROUTERS as u32), 2, INTERVAL), "it found no room");
         assert!(strangers.record_keepalive(ms(1_900), key(0), 2, INTERVAL));
-        assert!(!strangers.record_keepalive(ms(3_000), key(MAX_STRANGERS as u32), 3, INTERVAL));
+        assert!(!strangers.record_keepalive(ms(3_000), key(MAX_ROUTERS as u32), 3, INTERVAL));
         assert_eq!(strangers.by_key.len(), 2);
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::view::expiry_time;
 use super::{LISTEN_EVERY, Now, Registrar, RegistrationView};
 use crate::model::{Destination, RegistrationKey};
 
@@ -19,8 +20,9 @@ impl Registrar {
     /// The routers that have sent nothing since an outage, while their grace period lasts.
     #[doc(hidden)]
     pub fn unheard(&self, now: Duration, view: &dyn RegistrationView) -> impl Iterator<Item = RegistrationKey> {
-        let is_in_grace = !self.grace_left(now, view).is_zero();
-        is_in_grace.then(|| self.sessions.unheard_since_outage()).into_iter().flatten()
+        let is_over = self.grace_left(now, view).is_zero();
+        let unheard = if is_over { None } else { Some(self.sessions.unheard_since_outage()) };
+        unheard.into_iter().flatten()
     }
 
     /// Whether a router of this gateway has sent nothing since an outage.
@@ -29,13 +31,14 @@ impl Registrar {
         !self.sessions.is_heard_since_outage(key)
     }
 
+    /// The rest of the grace period. It lasts for an expiry time, plus the pause that routers may have backed off to.
     fn grace_left(&self, now: Duration, view: &dyn RegistrationView) -> Duration {
-        let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
-        let listening = &self.sessions.reception_clock;
-        (listening.outage_end() + expire + listening.last_outage()).saturating_sub(now)
+        let clock = &self.sessions.reception_clock;
+        let end = clock.outage_end() + expiry_time(view) + clock.last_outage();
+        end.saturating_sub(now)
     }
 
-    /// Filters the routers that are due to expire: returns those without a grace period, or at its end.
+    /// Returns those of the `due` routers that should expire now. The others get a later deadline.
     pub(super) fn without_grace_period(
         &mut self,
         now: Now,
@@ -43,24 +46,40 @@ impl Registrar {
         due: Vec<RegistrationKey>,
     ) -> Vec<RegistrationKey> {
         let left = self.grace_left(now.mono, view);
-        let is_unheard =
-            |key: &RegistrationKey| !self.sessions.is_heard_since_outage(key) && !self.sessions.has_lapsed(now, key);
-        if left.is_zero() || !due.iter().any(is_unheard) {
+        if left.is_zero() || !due.iter().any(|key| self.may_be_pausing(now, key)) {
             return due;
         }
+
         // Collected once, because all routers of a gateway may be due together.
         let served_here: BTreeSet<_> = self.sessions.heard_since_outage().flat_map(Destination::served_by).collect();
-        let has_another = |destination: &Destination| {
-            served_here.contains(destination) || view.is_served_elsewhere(*destination, self.gateway, &self.unreachable)
-        };
-        let is_needed = |key: &RegistrationKey| {
-            let session = self.sessions.get(key);
-            session.is_some_and(|session| !Destination::served_by(session.current()).iter().all(has_another))
-        };
-        let (spared, due): (Vec<_>, Vec<_>) = due.into_iter().partition(|key| is_unheard(key) && is_needed(key));
-        for key in spared {
-            self.sessions.set_deadline(&key, now.mono, left.min(GRACE_CHECK_INTERVAL));
+        let mut expiring = Vec::new();
+        for key in due {
+            if self.may_be_pausing(now, &key) && self.is_needed(view, &key, &served_here) {
+                self.sessions.set_deadline(&key, now.mono, left.min(GRACE_CHECK_INTERVAL));
+            } else {
+                expiring.push(key);
+            }
         }
-        due
+        expiring
+    }
+
+    /// Whether the router may be overdue only because it pauses after the outage.
+    fn may_be_pausing(&self, now: Now, key: &RegistrationKey) -> bool {
+        self.is_unheard(key) && !self.sessions.has_expired_chain(now, key)
+    }
+
+    /// Whether one of the router's destinations has no other router. `served_here` are the destinations of the routers
+    /// that this gateway has heard since the outage.
+    fn is_needed(
+        &self,
+        view: &dyn RegistrationView,
+        key: &RegistrationKey,
+        served_here: &BTreeSet<Destination>,
+    ) -> bool {
+        let Some(session) = self.sessions.get(key) else { return false };
+        Destination::served_by(session.current()).iter().any(|destination| {
+            !served_here.contains(destination)
+                && !view.is_served_elsewhere(*destination, self.gateway, &self.unreachable)
+        })
     }
 }

@@ -1,5 +1,13 @@
-//! Anycast group members that join by datagram. The checks and limits are those of router registrations, but nothing is
-//! replicated.
+//! The `Join` request of a server that is, or wants to be, a member of an anycast group.
+//!
+//! ```text
+//!  Join ──▶ source address, cookie ──▶ sequence number, chain, signature ──▶ Effect::Join ──▶ the caller's `Members`
+//!                                                                                                  │
+//!  Joined, with a lease ◀──────────────────────── Registrar::joined ◀──────────────────────────────┘
+//! ```
+//!
+//! A member renews its lease, and leaves, by the same request. The checks and limits are those of router registrations,
+//! but nothing is replicated. With direct server return (DSR), a member has the group's address itself.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,6 +25,7 @@ use super::pending::Requester;
 use super::refusal::Sender;
 use super::registrar::Registrar;
 use super::replies::{Proven, cookie_source, reply_effects};
+use super::signature_quota::signatures_in;
 use super::signatures::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
@@ -44,15 +53,38 @@ pub struct MemberRequest {
     /// The server asks for an idle lease, and joins at this many other gateways.
     #[doc(hidden)]
     pub idle_beside: Option<u32>,
+    // `report` returns these five; see `ServerReport`.
     close_on_failure: Option<bool>,
     is_stopping: bool,
     is_standby: bool,
     has_moved: bool,
     is_at_several_gateways: bool,
-    pub(super) asker: Requester,
+    pub(super) requester: Requester,
 }
 
 impl MemberRequest {
+    fn new(received: &MemberBody, name: String, requester: Requester) -> Self {
+        let body = &received.join;
+        Self {
+            group: group_of(body),
+            member: body.member,
+            name,
+            share: Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false },
+            is_failing: received.draining,
+            leaves: body.leaves,
+            check: received.check.clone(),
+            close_on_failure: received.close_on_failure,
+            is_stopping: received.stopping,
+            is_standby: received.standby,
+            has_moved: received.moved,
+            is_at_several_gateways: received.at_several_gateways,
+            idle_beside: received.idle_beside,
+            ipv6: None,
+            requester,
+        }
+    }
+
+    /// The state that the server has reported about itself.
     #[doc(hidden)]
     pub fn report(&self) -> ServerReport {
         let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, .. } = self;
@@ -73,10 +105,12 @@ impl MemberRequest {
 #[derive(Debug, Clone)]
 struct VerifiedServer {
     identity: Identity,
-    /// Shows a renewal, and proves nothing.
+    /// A checksum of the chain, to notice a renewed certificate. It is no proof of anything.
     chain_hash: u32,
+    /// The sequence number of the server's last message.
     sequence: u64,
-    /// On the [listening clock](Registrar::listening_clock), like the member's lease.
+    /// The time at which the server is forgotten. On the [listening clock](Registrar::listening_clock), like the
+    /// member's lease.
     until: Duration,
 }
 
@@ -88,15 +122,34 @@ pub(super) struct VerifiedServers {
 }
 
 impl VerifiedServers {
+    /// The identity of each server, by group and member address.
     pub fn identities(&self) -> impl Iterator<Item = ((GroupAddress, SocketAddrV4), &Identity)> {
         self.by_member.iter().map(|(key, known)| (*key, &known.identity))
     }
 
+    /// Forgets the servers whose time has passed. `listening` is the time on the listening clock.
     pub(crate) fn drop_expired(&mut self, listening: Duration) {
         if listening >= self.next_cleanup {
             self.next_cleanup = listening + COOKIE_WINDOW;
             self.by_member.retain(|_, known| known.until > listening);
         }
+    }
+
+    /// Stores a server whose message is valid.
+    fn insert(&mut self, listening: Duration, body: &JoinBody, identity: Identity, chain_hash: u32) {
+        let key = (group_of(body), body.member);
+        let mut until = listening + 2 * COOKIE_WINDOW;
+        // If this renewal is refused, the member still stays for as long as its last one allows.
+        if !body.leaves
+            && let Some(earlier) = self.by_member.get(&key)
+        {
+            until = until.max(earlier.until);
+        }
+        self.by_member.insert(key, VerifiedServer { identity, chain_hash, sequence: body.sequence, until });
+    }
+
+    fn has_room_for(&self, body: &JoinBody) -> bool {
+        self.by_member.len() < MAX_MEMBERS || self.by_member.contains_key(&(group_of(body), body.member))
     }
 }
 
@@ -105,60 +158,65 @@ fn group_of(body: &JoinBody) -> GroupAddress {
     GroupAddress { address: body.group, transport: Transport::numbered(body.transport).unwrap_or(Transport::Tcp) }
 }
 
+fn is_signed_by(identity: &Identity, request: &Join) -> bool {
+    is_signed(&identity.public_key, Domain::Join, &request.body, &request.signature)
+}
+
+/// Checks that a join comes from the address that the member must have.
+fn check_source(body: &JoinBody, source: Ipv4Addr, is_from_group: bool) -> Result<(), Refused> {
+    // These group addresses are not routed, so no server can send from one.
+    let is_internal_address = twin::HIDDEN.contains(*body.group.ip());
+    let must_be_from_group = body.direct && !body.leaves && !is_internal_address;
+    if must_be_from_group && !is_from_group {
+        let text = format!(
+            "{} requests packets with the group's address, so its messages have to come from {}",
+            body.member,
+            body.group.ip()
+        );
+        return Err(Refused::new(RefusalCode::AddressMismatch, text));
+    }
+
+    if *body.member.ip() != source {
+        let text =
+            format!("a NAT is in the way: the server is at {}, and its message came from {source}", body.member.ip());
+        return Err(Refused::new(RefusalCode::AddressMismatch, text));
+    }
+    Ok(())
+}
+
 impl Registrar {
+    /// Handles a `Join` request. A source without a valid cookie gets a challenge.
     pub(super) fn join(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Join,
     ) -> Vec<Effect> {
         let received = match MemberBody::decode(&request.body) {
             Ok(received) => received,
-            Err(error) => return self.refuse_sender(now, Sender::Member, asker, &bad_body(&error), Proven::No),
+            Err(error) => return self.refuse_sender(now, Sender::Member, requester, &bad_body(&error), Proven::No),
         };
         let body = &received.join;
-        let asker = if body.direct && asker.from.ip() == body.group.ip() {
-            // Reply to the member's own address. The cookie proves that address.
-            Requester { from: SocketAddrV4::new(*body.member.ip(), asker.from.port()), ..asker }
-        } else if body.direct && !body.leaves && !twin::HIDDEN.contains(*body.group.ip()) {
-            let text = format!(
-                "{} requests packets with the group's address, so its messages have to come from {}",
-                body.member,
-                body.group.ip()
-            );
-            return self.refuse_sender(
-                now,
-                Sender::Member,
-                asker,
-                &Refused::new(RefusalCode::AddressMismatch, text),
-                Proven::No,
-            );
-        } else {
-            asker
-        };
-        if body.member.ip() != asker.from.ip() {
-            let text = format!(
-                "a NAT is in the way: the server is at {}, and its message came from {}",
-                body.member.ip(),
-                asker.from.ip()
-            );
-            return self.refuse_sender(
-                now,
-                Sender::Member,
-                asker,
-                &Refused::new(RefusalCode::AddressMismatch, text),
-                Proven::No,
-            );
+
+        // A DSR member sends from the group's address. Replies go to its own address, so the cookie proves that one.
+        let is_from_group = body.direct && requester.from.ip() == body.group.ip();
+        let mut requester = requester;
+        if is_from_group {
+            requester.from.set_ip(*body.member.ip());
         }
-        if !self.cookies.check(now.mono, &cookie_source(asker.from), &body.cookie) {
-            return self.challenge(now, asker);
+        if let Err(refusal) = check_source(body, *requester.from.ip(), is_from_group) {
+            return self.refuse_sender(now, Sender::Member, requester, &refusal, Proven::No);
         }
-        match self.check_member(now, view, asker, request, &received) {
+        if !self.is_valid_cookie(now, requester, &body.cookie) {
+            return self.challenge(now, requester);
+        }
+
+        match self.check_member(now, view, requester, request, &received) {
             Ok(effects) => effects,
             Err(refusal) => {
                 self.notes.on_refusal(now.mono, Server::Member(group_of(body), body.member), &refusal);
-                self.refuse_sender(now, Sender::Member, asker, &refusal, Proven::Yes)
+                self.refuse_sender(now, Sender::Member, requester, &refusal, Proven::Yes)
             }
         }
     }
@@ -168,24 +226,14 @@ impl Registrar {
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Join,
-        MemberBody {
-            join: body,
-            draining: is_failing,
-            check,
-            close_on_failure,
-            stopping,
-            standby,
-            moved,
-            at_several_gateways,
-            idle_beside,
-            ..
-        }: &MemberBody,
+        received: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
+        let body = &received.join;
         let group = group_of(body);
         let key = (group, body.member);
-        if self.throttle.is_on_probation(now.mono, asker.from) {
+        if self.throttle.is_on_probation(now.mono, requester.from) {
             return Ok(Vec::new());
         }
 
@@ -202,73 +250,52 @@ impl Registrar {
             _ => crc32fast::hash(&request.chain.concat()),
         };
         let is_same_chain = known.is_some_and(|known| known.chain_hash == chain_hash);
-        let known = known
+        let valid_identity = known
             .map(|known| known.identity.clone())
             .filter(|known| known.not_after > now.unix.as_secs() && self.authorities.has(known.authority.short()));
 
-        let cost = u32::try_from(request.chain.len()).unwrap_or(u32::MAX).saturating_add(1);
         // Renewals by members do not use up the limit for joins and registrations.
-        let admitted = match known {
-            Some(_) => self.signature_quota.admit_live(now.mono, asker.from),
-            None => self.signature_quota.admit(now.mono, asker.from, cost),
+        let is_admitted = if valid_identity.is_some() {
+            self.signature_quota.admit_live(now.mono, requester.from)
+        } else {
+            self.signature_quota.admit(now.mono, requester.from, signatures_in(&request.chain))
         };
-        if !admitted {
+        if !is_admitted {
             return Err(Refused::busy());
         }
 
-        let signed = |key: &_| is_signed(key, Domain::Join, &request.body, &request.signature);
-        let identity = match known.filter(|known| is_same_chain && signed(&known.public_key)) {
-            Some(known) => known,
-            // After a challenge, the server sends its chain.
-            None if request.chain.is_empty() && !request.signature.is_empty() => return Ok(self.challenge(now, asker)),
-            None => {
-                let identity = self.authorities.verify_member(now.unix, &request.chain, *body.member.ip(), group)?;
-                if !signed(&identity.public_key) {
-                    let text = "the signature does not verify: the server's key is not that of its certificate";
-                    return Err(Refused::new(RefusalCode::BadSignature, text));
-                }
-                identity
-            }
-        };
-        if let Some(key) = view.revoked(&identity.chain) {
-            return Err(revoked_key(key));
-        }
-        if self.verified_servers.by_member.len() >= MAX_MEMBERS && !self.verified_servers.by_member.contains_key(&key) {
-            return Err(Refused::busy());
-        }
-
-        let mut until = listening + 2 * COOKIE_WINDOW;
-        // If this renewal is refused, the member still stays for as long as its last one allows.
-        if !body.leaves
-            && let Some(earlier) = self.verified_servers.by_member.get(&key)
+        let identity = if let Some(identity) = valid_identity
+            && is_same_chain
+            && is_signed_by(&identity, request)
         {
-            until = until.max(earlier.until);
+            identity
+        } else if request.chain.is_empty() && !request.signature.is_empty() {
+            // After a challenge, the server sends its chain.
+            return Ok(self.challenge(now, requester));
+        } else {
+            self.verify_server(now, request, body)?
+        };
+        if let Some(fingerprint) = view.revoked(&identity.chain) {
+            return Err(revoked_key(fingerprint));
         }
+        if !self.verified_servers.has_room_for(body) {
+            return Err(Refused::busy());
+        }
+
         let name = identity.name.clone();
         self.notes.on_verified(now.mono, Server::Member(group, body.member), &identity, false);
-        self.verified_servers
-            .by_member
-            .insert(key, VerifiedServer { identity, chain_hash, sequence: body.sequence, until });
+        self.verified_servers.insert(listening, body, identity, chain_hash);
+        Ok(vec![Effect::Join(MemberRequest::new(received, name, requester))])
+    }
 
-        let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
-        let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
-        Ok(vec![Effect::Join(MemberRequest {
-            group,
-            member,
-            name,
-            share,
-            is_failing,
-            leaves,
-            check: check.clone(),
-            close_on_failure: *close_on_failure,
-            is_stopping: *stopping,
-            is_standby: *standby,
-            has_moved: *moved,
-            is_at_several_gateways: *at_several_gateways,
-            idle_beside: *idle_beside,
-            ipv6: None,
-            asker,
-        })])
+    /// Verifies the chain in a join, and the join's signature under that chain.
+    fn verify_server(&self, now: Now, request: &Join, body: &JoinBody) -> Result<Identity, Refused> {
+        let identity = self.authorities.verify_member(now.unix, &request.chain, *body.member.ip(), group_of(body))?;
+        if !is_signed_by(&identity, request) {
+            let text = "the signature does not verify: the server's key is not that of its certificate";
+            return Err(Refused::new(RefusalCode::BadSignature, text));
+        }
+        Ok(identity)
     }
 
     /// Answers a join with the outcome of its [`Effect::Join`]: the lease, and why the gateway's checks fail, if they do.
@@ -291,11 +318,11 @@ impl Registrar {
 
                 self.grant_lease(now, joining, gateway_address, lease, failed)
             }
-            Err(refusal) => self.refuse_sender(now, Sender::Member, joining.asker, &refusal, Proven::Yes),
+            Err(refusal) => self.refuse_sender(now, Sender::Member, joining.requester, &refusal, Proven::Yes),
         }
     }
 
-    /// The answer with a lease. A second one to the same request replaces an idle lease.
+    /// Answers a join with a lease. The caller may answer the same request again, to replace an idle lease.
     #[doc(hidden)]
     pub fn grant_lease(
         &self,
@@ -307,7 +334,8 @@ impl Registrar {
     ) -> Vec<Effect> {
         let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
         let [ipv6_high, ipv6_low] = joining.ipv6.map(twin::halves).unwrap_or_default();
-        let cookie = u128::from_be_bytes(self.cookies.make(now.mono, &cookie_source(joining.asker.from)));
+        // A fresh cookie saves the next renewal a challenge.
+        let cookie = u128::from_be_bytes(self.cookies.make(now.mono, &cookie_source(joining.requester.from)));
         let joined = Joined {
             ipv6_high,
             ipv6_low,
@@ -320,6 +348,6 @@ impl Registrar {
             cookie_low: cookie as u64,
             is_idle: joining.idle_beside.is_some() && lease == IDLE_LEASE,
         };
-        reply_effects(joining.asker, Kind::Joined(joined), Proven::Yes)
+        reply_effects(joining.requester, Kind::Joined(joined), Proven::Yes)
     }
 }

@@ -1,4 +1,8 @@
 //! The rates of metalinks, for the routers that queue packets to them.
+//!
+//! A gateway's meter drops what exceeds a metalink's rate. So a router asks for the rates ([`GetRates`]), and sends no
+//! faster. A metalink is named by its gateway and its number there, the MLI. Its rate is the promised one, plus a
+//! *loan* of unused capacity of its access link.
 
 use std::sync::Arc;
 
@@ -16,7 +20,9 @@ use crate::model::{MetalinkId, Mli, RegistrationKey};
 /// What this gateway's meters do beyond the replicated rates.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
+    /// The loan of each metalink in bit/s.
     loans: Arc<Loans>,
+    /// The bytes that a meter counts for each packet in addition to its frame.
     overhead: u32,
 }
 
@@ -29,10 +35,15 @@ impl Registrar {
     }
 
     /// Answers a registered router. Others get nothing, not even a refusal, because routers only ever repeat the request.
-    pub(super) fn get_rates(&self, view: &dyn RegistrationView, asker: Requester, request: &GetRates) -> Vec<Effect> {
+    pub(super) fn get_rates(
+        &self,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        request: &GetRates,
+    ) -> Vec<Effect> {
         let Ok(protocol) = u16::try_from(request.protocol).map(ProtocolId) else { return Vec::new() };
         let Ok(gateway) = u16::try_from(request.gateway).map(GatewayId) else { return Vec::new() };
-        if request.mlis.len() > MAX_RATES || !view.may_return(&RegistrationKey { protocol, router: asker.from }) {
+        if request.mlis.len() > MAX_RATES || !view.may_return(&RegistrationKey { protocol, router: requester.from }) {
             return Vec::new();
         }
 
@@ -41,9 +52,10 @@ impl Registrar {
             let rate = self.rate_with_loan(view, MetalinkId { gateway, mli: Mli(mli) }, protocol);
             rates.push(MetalinkRate { mli, rate: rate.unwrap_or(0) });
         }
-        reply_effects(asker, Kind::Rates(Rates { rates, overhead: self.meters.overhead }), Proven::No)
+        reply_effects(requester, Kind::Rates(Rates { rates, overhead: self.meters.overhead }), Proven::No)
     }
 
+    /// The rate of a metalink in bit/s; `None` if the protocol has no such metalink.
     fn rate_with_loan(&self, view: &dyn RegistrationView, id: MetalinkId, protocol: ProtocolId) -> Option<u64> {
         let promised = view.metalink_rate(id, protocol)?;
         // Loans are not replicated, so only those of this gateway are known.

@@ -10,6 +10,10 @@
 //!            time ─────▶ tick ───── Effect::Propose(Expire), Effect::Liveness
 //! ```
 //!
+//! The gateway that receives a router's keepalives *owns* the registration, and has a *session* for it. When anycast
+//! routing moves the keepalives, the other gateway *adopts* the router. A router that has missed its expiry time is
+//! *silent*. One that changes too often is *suppressed*, as in route flap damping (RFC 2439).
+//!
 //! The more a datagram has proven, the more work it may cause:
 //!
 //! | step | proven by | cost until then |
@@ -22,6 +26,9 @@
 //! A gateway that has no live session for a router (after a restart, or when anycast moved the router's path) requires
 //! a cookie for the first keepalive too. The sequence numbers of keepalives are not replicated, so an old keepalive
 //! could be replayed there.
+//!
+//! `registrar` dispatches the messages to `register`, `requests`, `members`, `peer_lists` and `metalink_rates`.
+//! `outcomes` and `expiry` handle the cluster's replies and the deadlines.
 //!
 //! Certificates: see [`chain`]. Limits for signature verifications: see [`signature_quota`].
 //!
@@ -171,7 +178,7 @@ pub(crate) enum IgnoredMessage {
     NotARequest,
 }
 
-/// Text that describes a registration, with the name shortened and sanitised for logs.
+/// Describes a registration for a log line.
 pub(crate) fn describe(registration: &Registration) -> String {
     format!(
         "{} ({}) of provider {}, protocol {}",

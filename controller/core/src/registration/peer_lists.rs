@@ -1,4 +1,8 @@
-//! Lists of a protocol's routers, for each of them.
+//! Answers a router's request for the other routers of its protocol ([`ListPeers`]), from which it chooses its
+//! neighbours. "Peer" means such a router here, not another cluster.
+//!
+//! The list comes in pages, in the order of the routers' addresses. Each page has a *digest* of the whole list. A
+//! router that names the current digest gets an empty page, so polling is cheap.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -12,7 +16,7 @@ use dmux_wire::{GatewayId, ProtocolId};
 use super::checks::{address_mismatch, bad_body, bad_signature};
 use super::pending::Requester;
 use super::registrar::Registrar;
-use super::replies::{Proven, cookie_source, reply_effects};
+use super::replies::{Proven, reply_effects};
 use super::signatures::verifies;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
@@ -50,40 +54,44 @@ impl Registrar {
         self.peer_lists.distances = distances;
     }
 
+    /// Answers a signed request of a registered router with one page of the list.
     pub(super) fn list_peers(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &ListPeers,
     ) -> Vec<Effect> {
         let body = match ListPeersBody::decode(&request.body) {
             Ok(body) => body,
-            Err(error) => return self.refuse(now, asker, &bad_body(&error), Proven::No),
+            Err(error) => return self.refuse(now, requester, &bad_body(&error), Proven::No),
         };
-        if body.router != asker.from {
-            return self.refuse(now, asker, &address_mismatch(asker, body.router), Proven::No);
+        if body.router != requester.from {
+            return self.refuse(now, requester, &address_mismatch(requester, body.router), Proven::No);
         }
-        if !self.cookies.check(now.mono, &cookie_source(asker.from), &body.cookie) {
-            return self.challenge(now, asker);
+        if !self.is_valid_cookie(now, requester, &body.cookie) {
+            return self.challenge(now, requester);
         }
+
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
-        let Some(known) = self.sessions.get(&key).map(|session| session.current()).or_else(|| view.registration(&key))
-        else {
+        let Some(known) = self.sessions.latest_registration(view, &key) else {
             let refusal = Refused::retry(RefusalCode::NotRegistered, "only registered routers get their peers");
-            return self.refuse(now, asker, &refusal, Proven::No);
+            return self.refuse(now, requester, &refusal, Proven::No);
         };
         let public_key = known.public_key;
-        if !self.peer_lists.pages.admit(now.mono, asker.from, 1) {
+
+        if !self.peer_lists.pages.admit(now.mono, requester.from, 1) {
             // Without a log line, because the routers of a large protocol reach this limit with each list.
-            return reply_effects(asker, Refused::busy().to_router(), Proven::Yes);
+            return reply_effects(requester, Refused::busy().to_router(), Proven::Yes);
         }
         self.signature_quota.count(1);
         if !verifies(&public_key, &ListPeersBody::signed_bytes(&request.body), &request.signature) {
-            // Not as proven, because an eavesdropper could put the router on probation.
-            return self.refuse(now, asker, &bad_signature(), Proven::No);
+            // The refusal of a proven source puts it on probation. An eavesdropper could silence the router that way.
+            return self.refuse(now, requester, &bad_signature(), Proven::No);
         }
-        reply_effects(asker, Kind::PeerPage(self.page(now.mono, view, &body)), Proven::Yes)
+
+        let page = self.page(now.mono, view, &body);
+        reply_effects(requester, Kind::PeerPage(page), Proven::Yes)
     }
 
     fn page(&mut self, now: Duration, view: &dyn RegistrationView, body: &ListPeersBody) -> PeerPage {
@@ -96,6 +104,7 @@ impl Registrar {
         PeerPage { digest, peers, more: others.next().is_some() }
     }
 
+    /// The entry of a router in the list. Its distance is the round trip from this gateway, by way of its own gateway.
     fn peer(&self, view: &dyn RegistrationView, router: &Registration) -> Peer {
         let last_hop = view.router_rtt(&router.key).unwrap_or(0);
         let distance = self.distance_us(view, router.gateway);
@@ -111,6 +120,7 @@ impl Registrar {
         }
     }
 
+    /// The round trip to another gateway: this gateway's own measurement, or else the replicated one.
     fn distance_us(&self, view: &dyn RegistrationView, to: GatewayId) -> Option<u64> {
         if to == self.gateway {
             return Some(0);
@@ -119,27 +129,39 @@ impl Registrar {
         measured.or_else(|| view.distance_us(self.gateway, to))
     }
 
+    /// A hash of the protocol's list, without the distances. It is never 0.
     fn digest(&mut self, now: Duration, view: &dyn RegistrationView, protocol: ProtocolId) -> u64 {
-        if let Some((digest, _)) = self.peer_lists.digests.get(&protocol).filter(|(_, until)| now < *until) {
-            return *digest;
+        if let Some(&(digest, until)) = self.peer_lists.digests.get(&protocol)
+            && now < until
+        {
+            return digest;
         }
-        let words = routers(view, protocol, None).flat_map(|router| {
-            let Registration { key, provider, gateway, draining, public_key, .. } = router;
-            [
-                u64::from(key.router.ip().to_bits()) << 16 | u64::from(key.router.port()),
-                u64::from(provider.0) << 16 | u64::from(gateway.0),
-                u64::from(draining.is_some()) << 1 | u64::from(self.unreachable.contains(gateway)),
-                public_key.first_chunk().copied().map_or(0, u64::from_be_bytes),
-            ]
-        });
-        let digest = words.fold(0, |digest, word| mix(digest ^ word)).max(1);
+
+        let mut digest = 0;
+        for router in routers(view, protocol, None) {
+            for word in self.digest_words(router) {
+                digest = mix(digest ^ word);
+            }
+        }
+        let digest = digest.max(1);
+
         self.peer_lists.digests.retain(|_, (_, until)| now < *until);
         self.peer_lists.digests.insert(protocol, (digest, now + DIGEST_LIFETIME));
         digest
     }
+
+    /// The attributes of a router that the digest covers, packed into words.
+    fn digest_words(&self, router: &Registration) -> [u64; 4] {
+        let Registration { key, provider, gateway, draining, public_key, .. } = router;
+        let address = u64::from(key.router.ip().to_bits()) << 16 | u64::from(key.router.port());
+        let provider_and_gateway = u64::from(provider.0) << 16 | u64::from(gateway.0);
+        let flags = u64::from(draining.is_some()) << 1 | u64::from(self.unreachable.contains(gateway));
+        let key_start = public_key.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        [address, provider_and_gateway, flags, key_start]
+    }
 }
 
-/// The routers of a protocol after this one.
+/// The routers of a protocol whose addresses follow `after`, or all of them.
 fn routers(
     view: &dyn RegistrationView,
     protocol: ProtocolId,

@@ -1,4 +1,6 @@
-//! Pending proposals, bounded.
+//! The registrar's proposals that the cluster has not answered yet.
+//!
+//! Each proposal is stored with its [`Purpose`], which holds what `outcomes` needs to answer the router afterwards.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use super::{CallId, MAX_IN_FLIGHT};
 use crate::admission::{PROPOSAL_DEADLINE, PendingRequests, Token};
 use crate::model::{Registration, RegistrationKey};
 
-/// The address that a reply goes to, and how.
+/// The sender of a request, which gets the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Requester {
     pub(crate) from: SocketAddrV4,
@@ -20,6 +22,7 @@ pub(crate) enum RequestChannel {
     Datagram {
         /// The destination address of the request.
         to: SocketAddrV4,
+        /// The reply repeats it, so that the sender can match the reply with its request.
         nonce: u64,
         /// Length of the request in bytes.
         length: usize,
@@ -29,6 +32,7 @@ pub(crate) enum RequestChannel {
 }
 
 impl Requester {
+    /// Whether the request came through the operator API, and not in a datagram.
     pub(crate) fn is_call(&self) -> bool {
         matches!(self.channel, RequestChannel::Call(_))
     }
@@ -37,50 +41,63 @@ impl Requester {
 /// The request or event that caused a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    Register {
-        asker: Requester,
-        registration: Box<Registration>,
-        keepalive_ms: u32,
-        expire_ms: u32,
-    },
-    /// The registration under its previous owner.
+    /// A router registers, or changes its attributes.
+    Register { requester: Requester, registration: Box<Registration>, timers: SessionTimers },
+    /// A keepalive has arrived from a router that another gateway owns.
     Adopt {
-        asker: Requester,
+        requester: Requester,
+        /// The registration under its previous owner.
         registration: Box<Registration>,
         sequence: u64,
         expire_ms: u32,
     },
-    /// Adopts a suppressed router together with a change, which is proposed when `due`.
+    /// A suppressed router of another gateway registers here. It is adopted now, and its change is postponed.
     Move {
-        asker: Requester,
+        requester: Requester,
+        /// The registration under its previous owner.
         registration: Box<Registration>,
+        /// The registration with the change.
         wanted: Box<Registration>,
+        /// The end of the suppression.
         due: Duration,
-        keepalive_ms: u32,
-        expire_ms: u32,
+        timers: SessionTimers,
     },
-    /// Proposes a postponed change.
-    Release {
-        registration: Box<Registration>,
-    },
-    Deregister {
-        asker: Requester,
-        key: RegistrationKey,
-        sequence: u64,
-    },
+    /// The suppression of a router has ended, so its postponed change is due.
+    PostponedChange { registration: Box<Registration> },
+    /// A router ends its registration.
+    Deregister { requester: Requester, key: RegistrationKey, sequence: u64 },
+    /// A router's deadline has passed.
     Expire {
         key: RegistrationKey,
+        /// The cause, for the log.
         why: &'static str,
     },
 }
 
+/// The timers that the gateway grants to a router when it accepts a registration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SessionTimers {
+    /// The interval between the router's keepalives.
+    pub(crate) keepalive_ms: u32,
+    /// The time without a message after which the router counts as silent.
+    pub(crate) expire_ms: u32,
+}
+
+impl SessionTimers {
+    /// The expiry time as a duration.
+    pub(crate) fn expire(self) -> Duration {
+        Duration::from_millis(self.expire_ms.into())
+    }
+}
+
 impl Purpose {
+    /// The registration that the proposal is about.
     pub(crate) fn key(&self) -> RegistrationKey {
         match self {
             Self::Register { registration, .. }
             | Self::Adopt { registration, .. }
             | Self::Move { registration, .. }
-            | Self::Release { registration } => registration.key,
+            | Self::PostponedChange { registration } => registration.key,
             Self::Deregister { key, .. } | Self::Expire { key, .. } => *key,
         }
     }
@@ -91,7 +108,7 @@ impl Purpose {
             Self::Register { registration, .. } => registration.sequence,
             Self::Adopt { sequence, .. } | Self::Deregister { sequence, .. } => *sequence,
             Self::Move { wanted, .. } => wanted.sequence,
-            Self::Expire { .. } | Self::Release { .. } => 0,
+            Self::Expire { .. } | Self::PostponedChange { .. } => 0,
         }
     }
 }
@@ -102,23 +119,30 @@ pub(crate) type Pending = PendingRequests<RegistrationKey, Purpose>;
 /// Whether another proposal may be made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotStatus {
-    Yes,
+    /// Nothing is pending for the registration, and there is room.
+    Free,
     /// The same request is pending: its answer will follow.
-    Same,
+    SameRequest,
     /// A different request is pending for this registration.
-    Other,
+    OtherRequest,
     /// The limit is reached.
     Full,
 }
 
 impl Pending {
+    /// Whether a request with this sequence number may be proposed.
     pub(crate) fn slot_status(&self, key: &RegistrationKey, sequence: u64) -> SlotStatus {
         match self.get(key) {
-            Some(purpose) if purpose.sequence() == sequence => SlotStatus::Same,
-            Some(_) => SlotStatus::Other,
+            Some(purpose) if purpose.sequence() == sequence => SlotStatus::SameRequest,
+            Some(_) => SlotStatus::OtherRequest,
             None if self.len() >= MAX_IN_FLIGHT => SlotStatus::Full,
-            None => SlotStatus::Yes,
+            None => SlotStatus::Free,
         }
+    }
+
+    /// Whether the registrar may make a proposal of its own accord, such as an expiry.
+    pub(crate) fn has_room_for(&self, key: &RegistrationKey) -> bool {
+        self.slot_status(key, 0) == SlotStatus::Free
     }
 
     /// Adds a proposal. The caller has checked that there is room.

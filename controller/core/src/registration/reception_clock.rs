@@ -17,67 +17,88 @@ pub(super) struct ReceptionClock {
     last_report: Option<Duration>,
     /// Whether the switch forwards nothing since that call.
     in_outage: bool,
-    /// Total length of all outages.
-    missed: Duration,
-    /// End of the last outage.
-    since: Duration,
-    /// The length of the last outage, up to [`MAX_ROUTER_PAUSE`].
-    outage: Duration,
+    /// Total length of all outages until that call.
+    total_outage: Duration,
+    /// End of the last outage. The time before the first call counts as one.
+    outage_end: Duration,
+    /// The length of the last outage, up to [`MAX_ROUTER_PAUSE`]. Routers back off during an outage, so they may pause
+    /// for this long after it.
+    last_outage: Duration,
 }
 
 impl Default for ReceptionClock {
     fn default() -> Self {
-        let zero = Duration::ZERO;
-        // The previous controller may have stopped any time before, so assume the longest outage.
-        Self { last_report: None, in_outage: false, missed: zero, since: zero, outage: MAX_ROUTER_PAUSE }
+        Self {
+            last_report: None,
+            in_outage: false,
+            total_outage: Duration::ZERO,
+            outage_end: Duration::ZERO,
+            // The previous controller may have stopped any time before, so assume the longest outage.
+            last_outage: MAX_ROUTER_PAUSE,
+        }
     }
 }
 
 impl ReceptionClock {
     /// Reports whether the switch forwards messages.
-    pub fn report(&mut self, now: Duration, hears: bool) {
-        let passed = self.last_report.map_or(Duration::ZERO, |told| now.saturating_sub(told));
-        let held_up = passed > LISTEN_EVERY + STALL_THRESHOLD;
-        // A router may not have sent since the last outage. A further outage adds to its pause.
-        let is_settling = now.saturating_sub(self.since) < self.outage;
-        if self.last_report.is_none() {
-            self.since = now;
-        } else if self.in_outage || held_up {
-            let missed = if self.in_outage { passed } else { passed - LISTEN_EVERY };
-            self.missed += missed;
-            let before = if self.in_outage || is_settling { self.outage } else { Duration::ZERO };
-            self.outage = (before + missed).min(MAX_ROUTER_PAUSE);
-            self.since = now;
-        } else if !hears && !is_settling {
-            self.outage = Duration::ZERO;
+    pub fn report(&mut self, now: Duration, is_receiving: bool) {
+        let was_in_outage = self.in_outage;
+        self.in_outage = !is_receiving;
+        let Some(previous_report) = self.last_report.replace(now) else {
+            self.outage_end = now;
+            return;
+        };
+
+        let elapsed = now.saturating_sub(previous_report);
+        let has_stalled = elapsed > LISTEN_EVERY + STALL_THRESHOLD;
+        let outage_begins = !was_in_outage && (has_stalled || !is_receiving);
+        // While routers may still pause because of the last outage, a further outage adds to their pause.
+        let routers_may_pause = now.saturating_sub(self.outage_end) < self.last_outage;
+        if outage_begins && !routers_may_pause {
+            self.last_outage = Duration::ZERO;
         }
-        (self.last_report, self.in_outage) = (Some(now), !hears);
+
+        if was_in_outage {
+            self.add_outage(now, elapsed);
+        } else if has_stalled {
+            self.add_outage(now, elapsed - LISTEN_EVERY);
+        }
     }
 
-    /// The clock's time.
+    /// Records a time without reception that has lasted until now.
+    fn add_outage(&mut self, now: Duration, length: Duration) {
+        self.total_outage += length;
+        self.last_outage = (self.last_outage + length).min(MAX_ROUTER_PAUSE);
+        self.outage_end = now;
+    }
+
+    /// The clock's time: the real time less all outages.
     pub fn clock(&self, now: Duration) -> Duration {
-        let stood = self.last_report.filter(|_| self.in_outage).map_or(Duration::ZERO, |told| now.saturating_sub(told));
-        now.saturating_sub(self.missed + stood)
+        let unreported_outage = match self.last_report {
+            Some(last_report) if self.in_outage => now.saturating_sub(last_report),
+            _ => Duration::ZERO,
+        };
+        now.saturating_sub(self.total_outage + unreported_outage)
     }
 
     /// Real time at which the clock reaches `shown`; `None` during an outage.
     pub fn real_time_at(&self, shown: Duration) -> Option<Duration> {
-        (!self.in_outage).then(|| shown + self.missed)
+        Some(shown + self.total_outage()?)
     }
 
     /// End of the last outage.
     pub fn outage_end(&self) -> Duration {
-        self.since
+        self.outage_end
     }
 
     /// Length of the last outage, up to [`MAX_ROUTER_PAUSE`].
     pub fn last_outage(&self) -> Duration {
-        self.outage
+        self.last_outage
     }
 
     /// Total length of all outages; `None` during one.
     pub fn total_outage(&self) -> Option<Duration> {
-        (!self.in_outage).then_some(self.missed)
+        if self.in_outage { None } else { Some(self.total_outage) }
     }
 }
 

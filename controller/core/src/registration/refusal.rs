@@ -1,4 +1,8 @@
-//! Refusals: their messages, rate limits and maximum length.
+//! Refusals to routers and members: their encoding, and the limits on how often they are sent and logged.
+//!
+//! Any host can cause a refusal. So the [`Throttle`] sends each source one refusal for each reason and interval, limits
+//! the log lines, and has bounded memory. It also keeps the sources that are *on probation*: they have failed a costly
+//! check, such as that of a chain, and get no further one for an interval.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -19,8 +23,6 @@ pub const MAX_REFUSED_SOURCES: usize = 4096;
 pub const REMIND_EVERY: Duration = Duration::from_secs(600);
 /// Maximum log lines per second that messages from the network can cause.
 pub const MAX_LOG_LINES: u32 = 16;
-/// Pseudo reason code of a source that failed a costly check.
-const PROBATION: i32 = -1;
 
 /// The kind of a request's sender, for texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,10 +47,14 @@ impl Refused {
     }
 
     fn with_text(&self, text: &str) -> Kind {
-        let (code, text) = (self.code.into(), text.to_owned());
         let is_stale = matches!(self.code, RefusalCode::Replayed | RefusalCode::ClockSkew);
         let next_sequence = if is_stale { self.fits } else { 0 };
-        Kind::Refused(control::Refused { code, text, retry_after_ms: self.retry_after_ms(), next_sequence })
+        Kind::Refused(control::Refused {
+            code: self.code.into(),
+            text: text.to_owned(),
+            retry_after_ms: self.retry_after_ms(),
+            next_sequence,
+        })
     }
 
     /// The encoded message, with its text shortened to fit in `limit` bytes; `None` if it does not fit without text.
@@ -68,15 +74,34 @@ impl Refused {
     }
 }
 
+/// What a source is throttled for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Cause {
+    /// It was sent a refusal with this code.
+    Refusal(RefusalCode),
+    /// It has failed a costly check.
+    Probation,
+}
+
+/// The time of a record. The serial number orders the records of the same instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Stamp {
+    at: Duration,
+    serial: u64,
+}
+
 /// Recent refusals by source and reason. Bounded.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    last: HashMap<(SocketAddrV4, i32), (Duration, u64)>,
-    by_age: BTreeMap<(Duration, u64), (SocketAddrV4, i32)>,
+    /// The latest record of each source and cause.
+    last: HashMap<(SocketAddrV4, Cause), Stamp>,
+    /// The same records, the oldest first.
+    by_age: BTreeMap<Stamp, (SocketAddrV4, Cause)>,
     serial: u64,
-    /// The last logged refusal of each source.
-    logged: HashMap<SocketAddrV4, (Duration, i32)>,
+    /// The time and the code of each source's last logged refusal.
+    logged: HashMap<SocketAddrV4, (Duration, RefusalCode)>,
     lines: RateLimiter,
+    /// The log lines that were left out since the last one that was written.
     suppressed: u64,
 }
 
@@ -84,8 +109,8 @@ impl Throttle {
     /// Whether a refusal with this reason may be sent to the source now. If so, the next one has to wait for an
     /// interval.
     pub(crate) fn admit(&mut self, now: Duration, source: SocketAddrV4, code: RefusalCode) -> bool {
-        let key = (source, i32::from(code));
-        if self.remembers(now, key) {
+        let key = (source, Cause::Refusal(code));
+        if self.is_recent(now, key) {
             return false;
         }
         self.remember(now, key);
@@ -94,20 +119,22 @@ impl Throttle {
 
     /// Records that a proven source failed a costly check.
     pub(crate) fn put_on_probation(&mut self, now: Duration, source: SocketAddrV4) {
-        self.remember(now, (source, PROBATION));
+        self.remember(now, (source, Cause::Probation));
     }
 
     /// Whether the source failed a costly check within the last interval.
     pub(crate) fn is_on_probation(&self, now: Duration, source: SocketAddrV4) -> bool {
-        self.remembers(now, (source, PROBATION))
+        self.is_recent(now, (source, Cause::Probation))
     }
 
-    fn remember(&mut self, now: Duration, key: (SocketAddrV4, i32)) {
+    fn remember(&mut self, now: Duration, key: (SocketAddrV4, Cause)) {
         self.serial += 1;
-        if let Some(age) = self.last.insert(key, (now, self.serial)) {
-            self.by_age.remove(&age);
+        let stamp = Stamp { at: now, serial: self.serial };
+        if let Some(previous) = self.last.insert(key, stamp) {
+            self.by_age.remove(&previous);
         }
-        self.by_age.insert((now, self.serial), key);
+        self.by_age.insert(stamp, key);
+
         if self.last.len() > MAX_REFUSED_SOURCES
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
@@ -115,8 +142,8 @@ impl Throttle {
         }
     }
 
-    fn remembers(&self, now: Duration, key: (SocketAddrV4, i32)) -> bool {
-        self.last.get(&key).is_some_and(|(at, _)| now.saturating_sub(*at) < REFUSAL_INTERVAL)
+    fn is_recent(&self, now: Duration, key: (SocketAddrV4, Cause)) -> bool {
+        self.last.get(&key).is_some_and(|stamp| now.saturating_sub(stamp.at) < REFUSAL_INTERVAL)
     }
 
     /// A log line about a repeated failure: once per source and reason in [`REMIND_EVERY`].
@@ -128,11 +155,13 @@ impl Throttle {
         level: Level,
         text: String,
     ) -> Option<Effect> {
-        let code = i32::from(code);
-        let is_known = |&(at, last): &(Duration, i32)| last == code && now.saturating_sub(at) < REMIND_EVERY;
-        if self.logged.get(&source).is_some_and(is_known) {
+        if let Some(&(logged_at, logged_code)) = self.logged.get(&source)
+            && logged_code == code
+            && now.saturating_sub(logged_at) < REMIND_EVERY
+        {
             return None;
         }
+
         let line = self.log(now, level, text)?;
         if self.logged.len() >= MAX_REFUSED_SOURCES {
             self.logged.clear();

@@ -1,47 +1,71 @@
-//! The `Register` request of a router.
+//! The `Register` request of a router, from the datagram to a proposal. The cheap checks come first:
+//!
+//! ```text
+//!  source address, cookie ──▶ clock, sequence number ──▶ chain, signature ──▶ proposal to the cluster
+//!             │                         │                       ├─ nothing has changed: accepted at once
+//!             ▼                         ▼                       └─ the router is suppressed: see `changes`
+//!         challenge        a retransmission: accepted again
+//! ```
+//!
+//! The sequence number of a request is the router's clock in µs. `outcomes` answers the router when the cluster has
+//! decided on the proposal.
 
-use std::time::Duration;
+use std::net::Ipv4Addr;
 
-use dmux_wire::control::{Accepted, Domain, Kind, RefusalCode, Register, RegisterBody};
+use dmux_wire::control::{Domain, RefusalCode, Register, RegisterBody};
 
 use super::checks::{address_mismatch, bad_body, bad_signature, check_sequence, revoked_key};
 use super::diagnosis::Server;
 use super::exports::signed_request;
-use super::pending::{Purpose, Requester, SlotStatus};
+use super::pending::{Purpose, Requester, SessionTimers, SlotStatus};
 use super::refusal::Sender;
 use super::registrar::Registrar;
-use super::replies::{Proven, cookie_source, reply_effects};
+use super::replies::Proven;
 use super::sessions::Session;
+use super::signature_quota::signatures_in;
 use super::signatures::is_signed;
 use super::{Effect, MIN_KEEPALIVE, Now, RegistrationView};
 use crate::admission::chain::{Claim, MAX_CHAIN};
 use crate::admission::{ChainError, Refused};
-use crate::model::{Command, Destination, Registration, RegistrationKey, Timers};
+use crate::model::peering::SignedRegistration;
+use crate::model::{Command, Config, Destination, Fingerprint, Registration, RegistrationKey, Timers};
+
+/// A request whose chain and signature are valid.
+struct VerifiedRequest {
+    /// The registration that the router asks for.
+    registration: Registration,
+    /// The key of the CA at which the router's chain ends.
+    authority: Fingerprint,
+    /// The request itself, if peers need it to verify the router.
+    signed: Option<Box<SignedRegistration>>,
+}
 
 impl Registrar {
+    /// Handles a `Register` request. A source without a valid cookie gets a challenge.
     pub(super) fn register(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Register,
     ) -> Vec<Effect> {
         let body = match RegisterBody::decode(&request.body) {
             Ok(body) => body,
-            Err(error) => return self.refuse(now, asker, &bad_body(&error), Proven::No),
+            Err(error) => return self.refuse(now, requester, &bad_body(&error), Proven::No),
         };
-        if body.router != asker.from {
-            return self.refuse(now, asker, &address_mismatch(asker, body.router), Proven::No);
+        if body.router != requester.from {
+            return self.refuse(now, requester, &address_mismatch(requester, body.router), Proven::No);
         }
-        if !asker.is_call() && !self.cookies.check(now.mono, &cookie_source(asker.from), &body.cookie) {
-            return self.challenge(now, asker);
+        if !requester.is_call() && !self.is_valid_cookie(now, requester, &body.cookie) {
+            return self.challenge(now, requester);
         }
-        match self.check_registration(now, view, asker, request, &body) {
+
+        match self.check_registration(now, view, requester, request, &body) {
             Ok(effects) => effects,
             Err(refusal) => {
                 let key = RegistrationKey { protocol: body.protocol, router: body.router };
                 self.notes.on_refusal(now.mono, Server::Router(key), &refusal);
-                self.refuse(now, asker, &refusal, Proven::Yes)
+                self.refuse(now, requester, &refusal, Proven::Yes)
             }
         }
     }
@@ -51,75 +75,87 @@ impl Registrar {
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Register,
         body: &RegisterBody,
     ) -> Result<Vec<Effect>, Refused> {
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
-        let config = view.config();
-        if config.dmux_prefix.contains(*body.router.ip()) {
-            let text = format!(
-                "{} lies in the dmux-prefix {}, which belongs to the gateways; give the router's own address",
-                body.router.ip(),
-                config.dmux_prefix
-            );
-            return Err(Refused::new(RefusalCode::BadAddress, text));
-        }
+        check_address(view.config(), *body.router.ip())?;
         if request.chain.is_empty() || request.chain.len() > MAX_CHAIN {
             return Err(ChainError::Length(request.chain.len()).into());
         }
-        let session = self.sessions.get(&key);
-        let known = session.map(|s| s.current()).or_else(|| view.registration(&key));
+        let known = self.sessions.latest_registration(view, &key);
         self.check_clock(now, view, &key, known.is_some(), body.sequence)?;
-        let keepalive_ms = keepalive_interval(body.keepalive_interval_ms, config.timers);
-        let expire_ms = config.timers.expire_after_ms;
-        let accepted = Accepted {
-            keepalive_interval_ms: keepalive_ms,
-            expires_after_ms: expire_ms,
-            gateway: self.gateway.0.into(),
-            sequence: body.sequence,
-            held_ms: 0,
-            provisional: self.has_provisional,
-        };
-        if !asker.is_call() && self.throttle.is_on_probation(now.mono, asker.from) {
+        if !requester.is_call() && self.throttle.is_on_probation(now.mono, requester.from) {
             return Ok(Vec::new());
         }
+
+        // The request of a registered router is a retransmission, or has a higher sequence number than its last message.
         if let Some(known) = known {
-            // The session's number also counts, because a registration with unchanged attributes is not written to the
-            // cluster.
-            let heard = known.sequence == body.sequence || session.is_some_and(|s| s.last_sequence == body.sequence);
-            let repeated = heard && known.gateway == self.gateway && session.is_some();
-            if repeated {
-                if !self.signature_quota.admit(now.mono, asker.from, 1) {
+            let session = self.sessions.get(&key);
+            // The session's number also counts, because a registration with unchanged attributes is not replicated.
+            let last_sequence = session.map_or(known.sequence, |session| session.last_sequence);
+            let is_owned_here = session.is_some() && known.gateway == self.gateway;
+            let has_known_sequence = body.sequence == known.sequence || body.sequence == last_sequence;
+            if is_owned_here && has_known_sequence {
+                if !self.signature_quota.admit(now.mono, requester.from, 1) {
                     return Err(Refused::busy());
                 }
                 if is_signed(&known.public_key, Domain::Register, &request.body, &request.signature) {
-                    // The answer to this registration was lost, so it is sent again. But not while an expiry may be
-                    // under way, because the registration may already be gone.
-                    let doubtful = session.is_some_and(|s| s.outcome_unknown);
-                    if doubtful || self.pending.slot_status(&key, body.sequence) == SlotStatus::Other {
-                        return Err(Refused::busy());
-                    }
-                    // The router was promised a full expiry time, so its deadline starts again. A replay extends it by
-                    // a cookie's maximum age at most.
-                    let expire = Duration::from_millis(expire_ms.into());
-                    let accepted = Accepted { held_ms: self.postponement_ms(now, view, &key), ..accepted };
-                    let revived = self.sessions.record_message(now, &key, body.sequence, expire);
-                    let mut effects = reply_effects(asker, Kind::Accepted(accepted), Proven::Yes);
-                    effects.extend(revived.then_some(Effect::Liveness { key, alive: true }));
-                    return Ok(effects);
+                    return self.accept_retransmission(now, view, requester, body);
                 }
             }
-            let have = session.map_or(known.sequence, |s| s.last_sequence);
-            check_sequence(now, Sender::Router, have, body.sequence)?;
+            check_sequence(now, Sender::Router, last_sequence, body.sequence)?;
         }
+
         match self.pending.slot_status(&key, body.sequence) {
-            SlotStatus::Yes => {}
-            SlotStatus::Same => return Ok(Vec::new()),
-            SlotStatus::Other | SlotStatus::Full => return Err(Refused::busy()),
+            SlotStatus::Free => {}
+            SlotStatus::SameRequest => return Ok(Vec::new()),
+            SlotStatus::OtherRequest | SlotStatus::Full => return Err(Refused::busy()),
         }
-        let cost = u32::try_from(request.chain.len()).unwrap_or(u32::MAX).saturating_add(1);
-        if !self.signature_quota.admit(now.mono, asker.from, cost) {
+
+        let verified = self.verify_request(now, view, requester, request, body)?;
+        self.accept_or_propose(now, view, requester, body, verified)
+    }
+
+    /// Repeats an acceptance that the router has not received.
+    fn accept_retransmission(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        body: &RegisterBody,
+    ) -> Result<Vec<Effect>, Refused> {
+        let key = RegistrationKey { protocol: body.protocol, router: body.router };
+        // While an expiry may be under way, the registration may already be gone.
+        let may_be_gone = self.sessions.get(&key).is_some_and(|session| session.outcome_unknown);
+        if may_be_gone || self.pending.slot_status(&key, body.sequence) == SlotStatus::OtherRequest {
+            return Err(Refused::busy());
+        }
+
+        // The router is promised a full expiry time, so its deadline starts again. A replay can extend the deadline by
+        // no more than a cookie's maximum age.
+        let timers = granted_timers(body, view.config().timers);
+        let held_ms = self.postponement_ms(now, view, &key);
+        let was_silent = self.sessions.record_message(now, &key, body.sequence, timers.expire());
+
+        let mut effects = self.accept(requester, timers, body.sequence, held_ms);
+        if was_silent {
+            effects.push(Effect::Liveness { key, alive: true });
+        }
+        Ok(effects)
+    }
+
+    /// Verifies the request's chain and signature, within the quota of signature verifications.
+    fn verify_request(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        request: &Register,
+        body: &RegisterBody,
+    ) -> Result<VerifiedRequest, Refused> {
+        if !self.signature_quota.admit(now.mono, requester.from, signatures_in(&request.chain)) {
             return Err(Refused::busy());
         }
         let claim = Claim { address: *body.router.ip(), provider: body.provider, protocol: body.protocol };
@@ -127,13 +163,17 @@ impl Registrar {
         if !is_signed(&identity.public_key, Domain::Register, &request.body, &request.signature) {
             return Err(bad_signature());
         }
-        if let Some(key) = view.revoked(&identity.chain) {
-            return Err(revoked_key(key));
+        if let Some(fingerprint) = view.revoked(&identity.chain) {
+            return Err(revoked_key(fingerprint));
         }
+
+        let key = RegistrationKey { protocol: body.protocol, router: body.router };
         self.notes.on_verified(now.mono, Server::Router(key), &identity, guest_of.is_some());
+
         let destination = Destination { protocol: body.protocol, provider: body.provider };
         let signed = signed_request(view, destination, request, &identity, guest_of);
         let at = now.unix_ms();
+        let is_draining = body.draining || view.is_drained(&key);
         let registration = Registration {
             key,
             provider: body.provider,
@@ -144,62 +184,99 @@ impl Registrar {
             name: identity.name,
             registered_at: at,
             not_after: identity.not_after,
-            draining: (body.draining || view.is_drained(&key)).then_some(at),
+            draining: is_draining.then_some(at),
             chain: identity.chain,
         };
-        let expire = Duration::from_millis(expire_ms.into());
-        let says_the_same = |session: &Session| {
-            // Compares with the postponed change, and with the replicated registration. Equality with the latter
-            // cancels the postponed change.
-            (
-                session.current().has_same_attributes(&registration),
-                session.registration.has_same_attributes(&registration),
-            )
-        };
-        let (same, unchanged) = self.sessions.get(&key).map_or((false, false), says_the_same);
-        // An earlier expiry or deregistration may still commit, or the local copy of the state may lag behind one. Only
-        // a higher sequence number overrides it, so propose again.
-        let doubtful =
-            self.sessions.get(&key).is_some_and(|session| session.outcome_unknown || session.last_message_at.is_none());
-        let lacks_record = view.lacks_signature(&key) || self.is_authority_news(view, &key, identity.authority);
-        let is_record_due = lacks_record && view.suppressed_until(&key, at).is_none();
-        if (same || unchanged) && !doubtful && !is_record_due && !self.sessions.silent().contains(&key) {
-            // The router restarted with the same attributes: nothing to replicate.
-            if unchanged {
+        Ok(VerifiedRequest { registration, authority: identity.authority, signed })
+    }
+
+    /// Accepts a verified request at once if the cluster need not learn of it now. Otherwise proposes it.
+    fn accept_or_propose(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        body: &RegisterBody,
+        verified: VerifiedRequest,
+    ) -> Result<Vec<Effect>, Refused> {
+        let VerifiedRequest { registration, authority, signed } = verified;
+        let key = registration.key;
+        let at = now.unix_ms();
+        let timers = granted_timers(body, view.config().timers);
+        let suppressed_until = view.suppressed_until(&key, at);
+
+        // The cluster may need the signed request for an export, or the name of the router's CA.
+        let lacks_record = view.lacks_signature(&key) || self.is_authority_unrecorded(view, &key, authority);
+        let is_record_due = lacks_record && suppressed_until.is_none();
+        if !is_record_due && let Some(session) = self.settled_session(&key) {
+            let equals_replicated = session.registration.has_same_attributes(&registration);
+            let equals_latest = session.current().has_same_attributes(&registration);
+            if equals_replicated {
+                // The router takes back its postponed change, if it has one.
                 self.sessions.postpone(&key, None);
             }
-            let accepted = Accepted { held_ms: self.postponement_ms(now, view, &key), ..accepted };
-            self.sessions.record_message(now, &key, body.sequence, expire);
-            return Ok(reply_effects(asker, Kind::Accepted(accepted), Proven::Yes));
+            if equals_replicated || equals_latest {
+                // The router has restarted with the same attributes, so there is nothing to replicate.
+                let held_ms = self.postponement_ms(now, view, &key);
+                self.sessions.record_message(now, &key, body.sequence, timers.expire());
+                return Ok(self.accept(requester, timers, body.sequence, held_ms));
+            }
         }
-        if let Some(until) = view.suppressed_until(&key, at)
-            && let Some(effects) = self.register_suppressed(now, view, asker, &registration, accepted, until)?
+
+        if let Some(until) = suppressed_until
+            && let Some(effects) = self.register_suppressed(now, view, requester, &registration, timers, until)?
         {
             return Ok(effects);
         }
-        let command = match self.registration_at_other_gateway(view, &registration) {
-            // Only the gateway differs, which is not the router's change.
-            Some(known) => self.adopt_command(now, view, known, registration.sequence),
-            None => {
-                // An operator's draining is decided by the state to which the command is applied.
-                let draining = body.draining.then_some(at);
-                let registration = Registration { draining, ..registration.clone() };
-                match signed {
-                    Some(signed) => Command::RegisterSigned { at, registration, signed },
-                    None => Command::Register { at, registration },
-                }
+
+        let command = if let Some(known) = self.registration_at_other_gateway(view, &registration) {
+            // Only the gateway differs, which does not count as a change by the router.
+            self.adopt_command(now, view, known, registration.sequence)
+        } else {
+            // The command has only the router's own draining. An operator's draining is decided by the state to which
+            // the command is applied.
+            let registration = Registration { draining: body.draining.then_some(at), ..registration.clone() };
+            match signed {
+                Some(signed) => Command::RegisterSigned { at, registration, signed },
+                None => Command::Register { at, registration },
             }
         };
-        let registration = Box::new(registration);
-        let purpose = Purpose::Register { asker, registration, keepalive_ms, expire_ms };
+        let purpose = Purpose::Register { requester, registration: Box::new(registration), timers };
         let token = self.pending.insert(now.mono, purpose);
         Ok(vec![Effect::Propose { token, command }])
     }
+
+    /// The router's session, if the cluster surely still has its registration.
+    ///
+    /// An earlier expiry or deregistration may still commit, or the local copy of the state may lag behind one. Only a
+    /// higher sequence number overrides it, so the registration has to be proposed again in those cases.
+    fn settled_session(&self, key: &RegistrationKey) -> Option<&Session> {
+        let session = self.sessions.get(key)?;
+        let may_be_gone =
+            session.outcome_unknown || session.last_message_at.is_none() || self.sessions.silent().contains(key);
+        if may_be_gone { None } else { Some(session) }
+    }
 }
 
-/// The interval that the router requests, limited to [`MIN_KEEPALIVE`] and the cluster's interval.
-fn keepalive_interval(wish_ms: u32, timers: Timers) -> u32 {
-    let usual = timers.keepalive_ms;
-    let least = u32::try_from(MIN_KEEPALIVE.as_millis()).unwrap_or(usual).min(usual);
-    if wish_ms == 0 { usual } else { wish_ms.clamp(least, usual) }
+/// Refuses a router with an address of the gateways.
+fn check_address(config: &Config, router: Ipv4Addr) -> Result<(), Refused> {
+    if config.dmux_prefix.contains(router) {
+        let text = format!(
+            "{router} lies in the dmux-prefix {}, which belongs to the gateways; give the router's own address",
+            config.dmux_prefix
+        );
+        return Err(Refused::new(RefusalCode::BadAddress, text));
+    }
+    Ok(())
+}
+
+/// The timers for a router. It may request a keepalive interval between [`MIN_KEEPALIVE`] and that of the cluster.
+fn granted_timers(body: &RegisterBody, cluster: Timers) -> SessionTimers {
+    let longest = cluster.keepalive_ms;
+    let shortest = u32::try_from(MIN_KEEPALIVE.as_millis()).unwrap_or(longest).min(longest);
+    let keepalive_ms = match body.keepalive_interval_ms {
+        0 => longest,
+        requested => requested.clamp(shortest, longest),
+    };
+    SessionTimers { keepalive_ms, expire_ms: cluster.expire_after_ms }
 }

@@ -1,4 +1,8 @@
-//! The registrar: handles control messages of routers, and tracks their sessions.
+//! The [`Registrar`]: its state, and the methods by which the controller's actor drives it.
+//!
+//! Messages enter at [`Registrar::handle`] and [`Registrar::handle_call`], time at [`Registrar::tick`], and the
+//! cluster's replies at [`Registrar::on_committed`]. Each returns [`Effect`]s. The handlers of the messages are further
+//! methods of the registrar, in the neighbouring modules.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -9,7 +13,7 @@ use dmux_wire::GatewayId;
 use dmux_wire::control::{self, Kind, RefusalCode, RegisterBody, SessionBody};
 
 use super::checks::bad_body;
-use super::diagnosis::Notes;
+use super::diagnosis::SenderNotes;
 use super::exports::RENEWALS_PER_SECOND;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
@@ -29,24 +33,32 @@ use crate::model::{self, RegistrationKey, Reply};
 #[derive(Debug)]
 pub struct Registrar {
     pub(super) gateway: GatewayId,
+    /// The trusted CAs.
     pub(super) authorities: Authorities,
     pub(super) cookies: Cookies,
+    /// The routers that this gateway owns.
     pub(super) sessions: Sessions,
+    /// The proposals that the cluster has not answered.
     pub(super) pending: Pending,
+    /// Limits refusals and log lines.
     pub(super) throttle: Throttle,
     pub(super) rtts: RttReports,
     pub(super) signature_quota: SignatureQuota,
     pub(super) foreign_keepalives: ForeignKeepalives,
+    /// The members of anycast groups whose chains are verified.
     pub(super) verified_servers: VerifiedServers,
     /// The gateways that do not answer this one.
     pub(super) unreachable: BTreeSet<GatewayId>,
+    /// No other gateway answers this one.
     pub(super) is_isolated: bool,
     pub(super) gateway_drains: GatewayDrains,
+    /// The view has registrations that the cluster has not recorded, for lack of a quorum.
     pub(super) has_provisional: bool,
+    /// The caller adds each router's CA to its registration (see `authorities`).
     pub(super) records_authorities: bool,
     pub(super) peer_lists: PeerLists,
     pub(super) meters: Meters,
-    pub(super) notes: Notes,
+    pub(super) notes: SenderNotes,
     /// Limits the routers that are asked to register again.
     pub(super) renewals: SourceLimiter<RegistrationKey>,
 }
@@ -72,7 +84,7 @@ impl Registrar {
             records_authorities: false,
             peer_lists: PeerLists::default(),
             meters: Meters::default(),
-            notes: Notes::default(),
+            notes: SenderNotes::default(),
             renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
         }
     }
@@ -151,23 +163,28 @@ impl Registrar {
         message: &[u8],
     ) -> Vec<Effect> {
         self.sync(now, view);
-        let ignored = match control::decode(message) {
-            Ok((nonce, kind)) => {
-                let asker = Requester { from, channel: RequestChannel::Datagram { to, nonce, length: message.len() } };
-                match self.request(now, view, asker, &kind) {
-                    Some(effects) => return effects,
-                    None => IgnoredMessage::NotARequest,
-                }
-            }
-            Err(error) => IgnoredMessage::Unreadable(error),
+        let (nonce, kind) = match control::decode(message) {
+            Ok(decoded) => decoded,
+            Err(error) => return self.ignore(now, from, &IgnoredMessage::Unreadable(error)),
         };
-        self.log_ignored(now, from, RefusalCode::Unspecified, &ignored.to_string())
+
+        let requester = Requester { from, channel: RequestChannel::Datagram { to, nonce, length: message.len() } };
+        match self.request(now, view, requester, &kind) {
+            Some(effects) => effects,
+            None => self.ignore(now, from, &IgnoredMessage::NotARequest),
+        }
+    }
+
+    fn ignore(&mut self, now: Now, from: SocketAddrV4, reason: &IgnoredMessage) -> Vec<Effect> {
+        self.log_ignored(now, from, RefusalCode::Unspecified, &reason.to_string())
     }
 
     /// Handles a request from the operator API. It is signed by the router that it names, as in a datagram, but has no
     /// cookie. Returns one [`Effect::Answer`], or an [`Effect::Propose`] whose outcome gives the answer.
     pub fn handle_call(&mut self, now: Now, view: &dyn RegistrationView, call: CallId, kind: &Kind) -> Vec<Effect> {
         self.sync(now, view);
+
+        // A call has no source address, so the router that it names takes that place.
         let router = match kind {
             Kind::Register(request) => RegisterBody::decode(&request.body).map(|body| body.router),
             Kind::Keepalive(request) => SessionBody::decode(&request.body).map(|body| body.router),
@@ -181,8 +198,9 @@ impl Registrar {
             Ok(router) => router,
             Err(error) => return vec![Effect::Answer { call, kind: Box::new(bad_body(&error).to_router()) }],
         };
-        let asker = Requester { from, channel: RequestChannel::Call(call) };
-        let mut effects = self.request(now, view, asker, kind).unwrap_or_default();
+
+        let requester = Requester { from, channel: RequestChannel::Call(call) };
+        let mut effects = self.request(now, view, requester, kind).unwrap_or_default();
         // A datagram would get no answer here, because the same request is pending.
         if !effects.iter().any(|e| matches!(e, Effect::Answer { .. } | Effect::Propose { .. })) {
             effects.push(Effect::Answer { call, kind: Box::new(Refused::busy().to_router()) });
@@ -190,15 +208,21 @@ impl Registrar {
         effects
     }
 
-    /// `None` for messages that only gateways send.
-    fn request(&mut self, now: Now, view: &dyn RegistrationView, asker: Requester, kind: &Kind) -> Option<Vec<Effect>> {
+    /// Passes a request to its handler. Returns `None` for a message that is no request on this channel.
+    fn request(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        kind: &Kind,
+    ) -> Option<Vec<Effect>> {
         match kind {
-            Kind::Register(request) => Some(self.register(now, view, asker, request)),
-            Kind::Keepalive(request) => Some(self.keepalive(now, view, asker, request)),
-            Kind::Deregister(request) => Some(self.deregister(now, view, asker, request)),
-            Kind::Join(request) if !asker.is_call() => Some(self.join(now, view, asker, request)),
-            Kind::ListPeers(request) if !asker.is_call() => Some(self.list_peers(now, view, asker, request)),
-            Kind::GetRates(request) if !asker.is_call() => Some(self.get_rates(view, asker, request)),
+            Kind::Register(request) => Some(self.register(now, view, requester, request)),
+            Kind::Keepalive(request) => Some(self.keepalive(now, view, requester, request)),
+            Kind::Deregister(request) => Some(self.deregister(now, view, requester, request)),
+            Kind::Join(request) if !requester.is_call() => Some(self.join(now, view, requester, request)),
+            Kind::ListPeers(request) if !requester.is_call() => Some(self.list_peers(now, view, requester, request)),
+            Kind::GetRates(request) if !requester.is_call() => Some(self.get_rates(view, requester, request)),
             _ => None,
         }
     }
@@ -212,12 +236,15 @@ impl Registrar {
     pub fn tick(&mut self, now: Now, view: &dyn RegistrationView) -> (Vec<Effect>, Option<Duration>) {
         self.sync(now, view);
         let mut effects = Vec::new();
+
         while let Some(purpose) = self.pending.take_overdue(now.mono) {
             let unknown = ProposalFailed(format!("no answer within {} s", PROPOSAL_DEADLINE.as_secs()));
             effects.extend(self.on_proposal_result(now, purpose, Err(unknown)));
         }
+
         self.notes.drop_old(now.mono, &self.sessions);
         self.verified_servers.drop_expired(self.listening_clock(now.mono));
+
         let due = self.sessions.due(now.mono);
         for key in self.without_grace_period(now, view, due) {
             effects.extend(self.expire(now, view, key));
@@ -225,6 +252,7 @@ impl Registrar {
         for key in self.sessions.due_changes(now.mono) {
             effects.extend(self.propose_postponed(now, view, key));
         }
+
         let deadlines = [self.sessions.next_deadline(), self.pending.next_deadline(), self.rtts.next()];
         let next = deadlines.into_iter().flatten().min();
         (effects, next)
@@ -242,7 +270,7 @@ impl Registrar {
     pub fn requested(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> Option<model::Registration> {
         let Purpose::Register { registration, .. } = self.pending.get(key)? else { return None };
         // An operator's draining is decided by the state to which the registration is applied.
-        let draining = registration.draining.filter(|_| !view.is_drained(key));
+        let draining = if view.is_drained(key) { None } else { registration.draining };
         Some(model::Registration { draining, ..*registration.clone() })
     }
 
@@ -255,9 +283,9 @@ impl Registrar {
         }
     }
 
+    /// Brings the sessions up to date with the replicated state.
     fn sync(&mut self, now: Now, view: &dyn RegistrationView) {
-        let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
-        self.sessions.sync(now, view, self.gateway, expire);
+        self.sessions.sync(now, view, self.gateway);
     }
 
     /// Number of sessions, pending proposals and throttled sources.

@@ -1,10 +1,14 @@
-//! Replies to requests.
+//! The registrar's replies to requests: acceptances, refusals and challenges.
+//!
+//! The source address of a datagram may be forged. So a source that has not proven its address gets no reply that is
+//! longer than its request, and the gateway cannot be used to amplify an attack. A *challenge* carries a cookie; a
+//! source proves its address by repeating its request with that cookie.
 
 use std::net::SocketAddrV4;
 
-use dmux_wire::control::{self, Challenge, Kind, RefusalCode};
+use dmux_wire::control::{self, Accepted, Challenge, Kind, RefusalCode};
 
-use super::pending::{RequestChannel, Requester};
+use super::pending::{RequestChannel, Requester, SessionTimers};
 use super::refusal::Sender;
 use super::registrar::Registrar;
 use super::{Effect, Level, Now};
@@ -34,9 +38,28 @@ pub(super) enum Proven {
 }
 
 impl Registrar {
+    /// Tells a router that it is registered. `held_ms` is the time until its postponed change takes effect, or 0.
+    pub(super) fn accept(
+        &self,
+        requester: Requester,
+        timers: SessionTimers,
+        sequence: u64,
+        held_ms: u32,
+    ) -> Vec<Effect> {
+        let accepted = Accepted {
+            keepalive_interval_ms: timers.keepalive_ms,
+            expires_after_ms: timers.expire_ms,
+            gateway: self.gateway.0.into(),
+            sequence,
+            held_ms,
+            provisional: self.has_provisional,
+        };
+        reply_effects(requester, Kind::Accepted(accepted), Proven::Yes)
+    }
+
     /// Sends a refusal and logs it, each at most once an interval.
-    pub(super) fn refuse(&mut self, now: Now, asker: Requester, refusal: &Refused, proven: Proven) -> Vec<Effect> {
-        self.refuse_sender(now, Sender::Router, asker, refusal, proven)
+    pub(super) fn refuse(&mut self, now: Now, requester: Requester, refusal: &Refused, proven: Proven) -> Vec<Effect> {
+        self.refuse_sender(now, Sender::Router, requester, refusal, proven)
     }
 
     /// As [`refuse`](Self::refuse), for any kind of sender.
@@ -44,27 +67,30 @@ impl Registrar {
         &mut self,
         now: Now,
         sender: Sender,
-        asker: Requester,
+        requester: Requester,
         refusal: &Refused,
         proven: Proven,
     ) -> Vec<Effect> {
         let mut effects = Vec::new();
-        match asker.channel {
+        match requester.channel {
             RequestChannel::Call(call) => effects.push(Effect::Answer { call, kind: Box::new(refusal.to_router()) }),
             RequestChannel::Datagram { to, nonce, length } => {
                 if proven == Proven::Yes && COSTLY_REFUSALS.contains(&refusal.code) {
-                    self.throttle.put_on_probation(now.mono, asker.from);
+                    self.throttle.put_on_probation(now.mono, requester.from);
                 }
-                if !self.throttle.admit(now.mono, asker.from, refusal.code) {
+                if !self.throttle.admit(now.mono, requester.from, refusal.code) {
                     return Vec::new();
                 }
+
                 let limit = if proven == Proven::Yes { control::MAX_CONTROL } else { length };
-                let bytes = refusal.encode(nonce, limit);
-                effects.extend(bytes.map(|bytes| Effect::Reply { from: to, to: asker.from, bytes }));
+                if let Some(bytes) = refusal.encode(nonce, limit) {
+                    effects.push(Effect::Reply { from: to, to: requester.from, bytes });
+                }
             }
         }
-        let text = format!("refused {sender} {}: {}", asker.from, refusal.text);
-        effects.extend(self.throttle.log_rarely(now.mono, asker.from, refusal.code, Level::Warn, text));
+
+        let text = format!("refused {sender} {}: {}", requester.from, refusal.text);
+        effects.extend(self.throttle.log_rarely(now.mono, requester.from, refusal.code, Level::Warn, text));
         effects
     }
 
@@ -78,9 +104,14 @@ impl Registrar {
     }
 
     /// Sends a stateless cookie to the source.
-    pub(super) fn challenge(&self, now: Now, asker: Requester) -> Vec<Effect> {
-        let cookie = self.cookies.make(now.mono, &cookie_source(asker.from)).to_vec();
-        reply_effects(asker, Kind::Challenge(Challenge { cookie }), Proven::No)
+    pub(super) fn challenge(&self, now: Now, requester: Requester) -> Vec<Effect> {
+        let cookie = self.cookies.make(now.mono, &cookie_source(requester.from)).to_vec();
+        reply_effects(requester, Kind::Challenge(Challenge { cookie }), Proven::No)
+    }
+
+    /// Whether the cookie is from a recent challenge to this source.
+    pub(super) fn is_valid_cookie(&self, now: Now, requester: Requester, cookie: &[u8]) -> bool {
+        self.cookies.check(now.mono, &cookie_source(requester.from), cookie)
     }
 }
 
@@ -89,13 +120,13 @@ pub(super) fn cookie_source(from: SocketAddrV4) -> Vec<u8> {
     [&from.ip().octets()[..], &from.port().to_be_bytes()].concat()
 }
 
-/// A reply; none where it would be longer than an unproven request.
-pub(super) fn reply_effects(asker: Requester, kind: Kind, proven: Proven) -> Vec<Effect> {
-    match asker.channel {
+/// The effects that send a reply. They are empty if the source is unproven and the reply is longer than the request.
+pub(super) fn reply_effects(requester: Requester, kind: Kind, proven: Proven) -> Vec<Effect> {
+    match requester.channel {
         RequestChannel::Call(call) => vec![Effect::Answer { call, kind: Box::new(kind) }],
         RequestChannel::Datagram { to, nonce, length } => match control::encode(nonce, kind) {
             Ok(bytes) if proven == Proven::Yes || bytes.len() <= length => {
-                vec![Effect::Reply { from: to, to: asker.from, bytes }]
+                vec![Effect::Reply { from: to, to: requester.from, bytes }]
             }
             _ => Vec::new(),
         },

@@ -1,115 +1,142 @@
-//! Requests of registered routers: keepalive and deregister.
-
-use std::time::Duration;
+//! The requests of routers that are registered: keepalive and deregister.
+//!
+//! `authentication` checks both. The keepalive of a router with a session here only restarts its deadline. The
+//! keepalive of another gateway's router proposes its adoption, and a deregistration is always proposed. `outcomes`
+//! answers these two when the cluster has decided.
 
 use dmux_wire::control::{Deregister, DeregisterAck, Domain, Keepalive, KeepaliveAck, Kind, RefusalCode, SessionBody};
 
+use super::authentication::{Authentication, SignedMessage};
 use super::changes::recently_moved;
-use super::checks::revoked_key;
-use super::diagnosis::Server;
 use super::pending::{Purpose, Requester, SlotStatus};
 use super::registrar::Registrar;
 use super::replies::{Proven, reply_effects};
+use super::view::expiry_time;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
-use crate::model::{Command, RegistrationKey};
+use crate::model::{Command, Registration, RegistrationKey};
 
 impl Registrar {
+    /// Handles a keepalive.
     pub(super) fn keepalive(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Keepalive,
     ) -> Vec<Effect> {
-        let (body, known) = match self.identify(now, view, asker, Domain::Keepalive, &request.body, &request.signature)
-        {
-            Ok(Some(identified)) => identified,
-            Ok(None) => {
-                let key = SessionBody::decode(&request.body)
-                    .map(|body| RegistrationKey { protocol: body.protocol, router: body.router });
-                let key = key.ok();
-                let revoked = key.and_then(|key| self.sessions.revoked(&key));
-                // The revocation may have been undone.
-                if let Some((key, fingerprint)) = key.zip(revoked.and_then(|fingerprint| view.revoked(&[fingerprint])))
-                {
-                    self.notes.on_refusal(now.mono, Server::Router(key), &revoked_key(fingerprint));
-                    return self.refuse(now, asker, &revoked_key(fingerprint), Proven::No);
-                }
-                let text = "the router is not registered; it registers again automatically";
-                let refusal = Refused::new(RefusalCode::NotRegistered, text);
-                return self.refuse(now, asker, &refusal, Proven::No);
-            }
-            Err(effects) => return effects,
+        let message = SignedMessage { domain: Domain::Keepalive, body: &request.body, signature: &request.signature };
+        let (body, registration) = match self.authenticate(now, view, requester, message) {
+            Authentication::Valid { body, registration } => (body, registration),
+            Authentication::NotRegistered { body } => return self.refuse_unregistered(now, view, requester, &body),
+            Authentication::Rejected(effects) => return effects,
         };
-        let timers = view.config().timers;
-        let key = known.key;
+        let key = registration.key;
         self.notes.on_keepalive(now.mono, key, &request.body);
+
+        // A router registers again when it is refused as not registered, and so shows its chain.
         let authority = self.authority_of(view, &key);
-        if self.notes.is_doubted(&key) && self.lacks_authority(view, &key) {
-            return self.refuse(now, asker, &Refused::new(RefusalCode::NotRegistered, "register again"), Proven::No);
+        if self.notes.is_asked_for_chain(&key) && self.lacks_authority(view, &key) {
+            let refusal = Refused::new(RefusalCode::NotRegistered, "register again");
+            return self.refuse(now, requester, &refusal, Proven::No);
         }
-        if authority != 0 && !self.authorities.has(authority) {
-            // The router registers again, which succeeds if it has a new certificate. Otherwise it expires.
-            return self.refuse(
-                now,
-                asker,
-                &Refused::new(RefusalCode::NotRegistered, "its authority is removed"),
-                Proven::No,
-            );
+        if self.is_authority_removed(authority) {
+            // The new registration succeeds if the router has a certificate of another CA. Otherwise the router expires.
+            let refusal = Refused::new(RefusalCode::NotRegistered, "its authority is removed");
+            return self.refuse(now, requester, &refusal, Proven::No);
         }
-        let expire = Duration::from_millis(timers.expire_after_ms.into());
-        if self.sessions.get(&key).is_some() {
-            let revived = self.sessions.record_message(now, &key, body.sequence, expire);
-            self.rtts.record(view, key, body.rtt_us);
-            let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into(), authority };
-            // Programs that call the API may not register again by themselves.
-            let renewal = if asker.is_call() { None } else { self.renewal_request(now, view, &key) };
-            let mut effects = reply_effects(asker, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
-            if revived {
-                effects.push(Effect::Liveness { key, alive: true });
+
+        if self.sessions.get(&key).is_none() {
+            return self.propose_adoption(now, view, requester, registration, body.sequence);
+        }
+
+        let was_silent = self.sessions.record_message(now, &key, body.sequence, expiry_time(view));
+        self.rtts.record(view, key, body.rtt_us);
+
+        let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into(), authority };
+        // Applications that call the API may not register again by themselves.
+        let renewal = if requester.is_call() { None } else { self.renewal_request(now, view, &key) };
+        let mut effects = reply_effects(requester, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
+        if was_silent {
+            effects.push(Effect::Liveness { key, alive: true });
+        }
+        effects
+    }
+
+    /// Refuses the keepalive of a router without a registration. If a revocation has ended it, the refusal says so.
+    fn refuse_unregistered(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        body: &SessionBody,
+    ) -> Vec<Effect> {
+        let key = RegistrationKey { protocol: body.protocol, router: body.router };
+        // The view is asked too, because the revocation may have been undone.
+        if let Some(ended_by) = self.sessions.revoked(&key)
+            && let Some(fingerprint) = view.revoked(&[ended_by])
+        {
+            return self.refuse_revoked(now, requester, key, fingerprint);
+        }
+
+        let text = "the router is not registered; it registers again automatically";
+        self.refuse(now, requester, &Refused::new(RefusalCode::NotRegistered, text), Proven::No)
+    }
+
+    /// Proposes that this gateway becomes the owner of a router whose keepalive it has received.
+    fn propose_adoption(
+        &mut self,
+        now: Now,
+        view: &dyn RegistrationView,
+        requester: Requester,
+        registration: Registration,
+        sequence: u64,
+    ) -> Vec<Effect> {
+        match self.pending.slot_status(&registration.key, sequence) {
+            SlotStatus::Free => {}
+            SlotStatus::SameRequest => return Vec::new(),
+            SlotStatus::OtherRequest | SlotStatus::Full => {
+                return self.refuse(now, requester, &Refused::busy(), Proven::Yes);
             }
-            return effects;
         }
-        match self.pending.slot_status(&key, body.sequence) {
-            SlotStatus::Yes => {}
-            SlotStatus::Same => return Vec::new(),
-            SlotStatus::Other | SlotStatus::Full => return self.refuse(now, asker, &Refused::busy(), Proven::Yes),
+        if !self.may_adopt(now, view, &registration, sequence) {
+            return self.refuse(now, requester, &recently_moved(&registration), Proven::Yes);
         }
-        if !self.may_adopt(now, view, &known, body.sequence) {
-            return self.refuse(now, asker, &recently_moved(&known), Proven::Yes);
-        }
-        let (sequence, expire_ms) = (body.sequence, timers.expire_after_ms);
-        let command = self.adopt_command(now, view, &known, sequence);
-        let purpose = Purpose::Adopt { asker, registration: Box::new(known), sequence, expire_ms };
+
+        let command = self.adopt_command(now, view, &registration, sequence);
+        let expire_ms = view.config().timers.expire_after_ms;
+        let purpose = Purpose::Adopt { requester, registration: Box::new(registration), sequence, expire_ms };
         let token = self.pending.insert(now.mono, purpose);
         vec![Effect::Propose { token, command }]
     }
 
+    /// Handles a deregistration.
     pub(super) fn deregister(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
-        asker: Requester,
+        requester: Requester,
         request: &Deregister,
     ) -> Vec<Effect> {
-        let (body, known) = match self.identify(now, view, asker, Domain::Deregister, &request.body, &request.signature)
-        {
-            Ok(Some(identified)) => identified,
-            Ok(None) => {
-                // Already deregistered; the answer to the first deregistration was lost.
-                let sequence = SessionBody::decode(&request.body).map_or(0, |b| b.sequence);
-                return reply_effects(asker, Kind::DeregisterAck(DeregisterAck { sequence }), Proven::No);
+        let message = SignedMessage { domain: Domain::Deregister, body: &request.body, signature: &request.signature };
+        let (key, sequence) = match self.authenticate(now, view, requester, message) {
+            Authentication::Valid { body, registration } => (registration.key, body.sequence),
+            Authentication::NotRegistered { body } => {
+                // The router repeats its request, because the first answer was lost.
+                let ack = DeregisterAck { sequence: body.sequence };
+                return reply_effects(requester, Kind::DeregisterAck(ack), Proven::No);
             }
-            Err(effects) => return effects,
+            Authentication::Rejected(effects) => return effects,
         };
-        let (key, sequence) = (known.key, body.sequence);
+
         match self.pending.slot_status(&key, sequence) {
-            SlotStatus::Yes => {}
-            SlotStatus::Same => return Vec::new(),
-            SlotStatus::Other | SlotStatus::Full => return self.refuse(now, asker, &Refused::busy(), Proven::Yes),
+            SlotStatus::Free => {}
+            SlotStatus::SameRequest => return Vec::new(),
+            SlotStatus::OtherRequest | SlotStatus::Full => {
+                return self.refuse(now, requester, &Refused::busy(), Proven::Yes);
+            }
         }
-        let token = self.pending.insert(now.mono, Purpose::Deregister { asker, key, sequence });
+        let token = self.pending.insert(now.mono, Purpose::Deregister { requester, key, sequence });
         let command = Command::Deregister { at: now.unix_ms(), key, sequence };
         vec![Effect::Propose { token, command }]
     }

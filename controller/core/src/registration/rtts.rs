@@ -1,5 +1,8 @@
 //! Round trips between routers and this gateway, as reported by the routers, and which of them to replicate.
 //!
+//! The policy `ClosestRouter` chooses routers by these round trips. Routers report them in their keepalives, and the
+//! registrar passes on those that have changed, in batches.
+//!
 //! A report is signed like the keepalive that carries it, and as trustworthy as the router's weight: it can move
 //! clients between routers of one (protocol, provider), and between the routers that an authority allows to serve every
 //! provider.
@@ -21,7 +24,9 @@ const MAX_WAITING: usize = 16_384;
 /// Round trips that routers reported since the last report to the cluster.
 #[derive(Debug, Default)]
 pub(super) struct RttReports {
+    /// Round trips in µs.
     waiting: BTreeMap<RegistrationKey, u32>,
+    /// The earliest time of the next report.
     next: Duration,
 }
 
@@ -29,9 +34,9 @@ impl RttReports {
     /// Records a router's round trip, 0 for none. Ignored if no policy uses it, or if it hardly differs from the
     /// replicated value.
     pub(super) fn record(&mut self, view: &dyn RegistrationView, key: RegistrationKey, rtt_us: u32) {
-        let wanted = view.config().protocol(key.protocol).policy == Policy::ClosestRouter;
-        let news = rtt_us > 0 && view.router_rtt(&key).is_none_or(|known| is_news(known, rtt_us));
-        if !wanted || !news {
+        let is_used = view.config().protocol(key.protocol).policy == Policy::ClosestRouter;
+        let has_changed = rtt_us > 0 && view.router_rtt(&key).is_none_or(|known| is_news(known, rtt_us));
+        if !is_used || !has_changed {
             self.waiting.remove(&key);
         } else if self.waiting.len() < MAX_WAITING || self.waiting.contains_key(&key) {
             self.waiting.insert(key, rtt_us);
@@ -44,13 +49,17 @@ impl RttReports {
             return Vec::new();
         }
         self.next = now + REPORT_EVERY;
-        let rest = self.waiting.keys().nth(MAX_SAMPLES).copied().map(|key| self.waiting.split_off(&key));
-        std::mem::replace(&mut self.waiting, rest.unwrap_or_default()).into_iter().collect()
+
+        let mut batch = std::mem::take(&mut self.waiting);
+        if let Some(&first_excess) = batch.keys().nth(MAX_SAMPLES) {
+            self.waiting = batch.split_off(&first_excess);
+        }
+        batch.into_iter().collect()
     }
 
     /// Time of the next report.
     pub(super) fn next(&self) -> Option<Duration> {
-        (!self.waiting.is_empty()).then_some(self.next)
+        if self.waiting.is_empty() { None } else { Some(self.next) }
     }
 }
 

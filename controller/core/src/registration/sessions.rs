@@ -1,4 +1,17 @@
 //! Sessions of the routers that this gateway owns: the part of a registration that is not replicated.
+//!
+//! A session has the time and the sequence number of the router's last message, and a deadline. [`Sessions`] is only
+//! the table; the registrar decides what happens at a deadline.
+//!
+//! ```text
+//!               committed, sync               mark_silent                      end                 sync
+//!  no session ───────────────────▶ alive ───────────────────▶ silent ─────────────────▶ ended ─────────▶ no session
+//!                                    ▲                           │    (the cluster has         (the local copy
+//!                                    └────── record_message ─────┘     removed the router)      has caught up)
+//! ```
+//!
+//! The cluster's reply to a proposal can arrive before the local copy of the replicated state has the command. The sets
+//! `unconfirmed` and `ended` bridge that time.
 
 mod sync;
 
@@ -8,7 +21,7 @@ use std::time::Duration;
 use super::reception_clock::ReceptionClock;
 use super::signature_quota::SUSPICION;
 use super::silence_history::SilenceHistory;
-use super::{APPLY_GRACE, Now};
+use super::{APPLY_GRACE, Now, RegistrationView};
 use crate::model::{Fingerprint, Registration, RegistrationKey};
 
 /// Maximum number of stored routers whose registration ended by a key revocation. Further routers are refused as not
@@ -18,6 +31,7 @@ const MAX_REVOKED: usize = 4096;
 /// One registration that this gateway owns.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
+    /// The registration as the cluster has it.
     pub(crate) registration: Registration,
     /// The router's latest change, which is proposed to the cluster when the suppression ends.
     postponed: Option<Postponed>,
@@ -45,13 +59,13 @@ struct Postponed {
 
 impl Session {
     /// A session for a replicated registration.
-    fn new(registration: Registration, heard: Option<Duration>, deadline: Duration) -> Self {
+    fn new(registration: Registration, last_message_at: Option<Duration>, deadline: Duration) -> Self {
         let last_sequence = registration.sequence;
         Self {
             registration,
             postponed: None,
             last_sequence,
-            last_message_at: heard,
+            last_message_at,
             deadline,
             last_forgery_at: None,
             outcome_unknown: false,
@@ -85,7 +99,9 @@ impl Session {
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     by_key: HashMap<RegistrationKey, Session>,
+    /// The deadline of each session, the earliest first.
     deadlines: BTreeSet<(Duration, RegistrationKey)>,
+    /// The routers that have missed their deadline, and those in `ended`.
     silent: BTreeSet<RegistrationKey>,
     /// Registrations that the cluster has ended, with their last sequence number. They count as silent until the local
     /// copy of the state has caught up.
@@ -96,6 +112,7 @@ pub(crate) struct Sessions {
     revoked: BTreeMap<RegistrationKey, Fingerprint>,
     /// Committed registrations that the local copy of the state lacks yet, with the time of the commit.
     unconfirmed: BTreeMap<RegistrationKey, Duration>,
+    /// The log index of the replicated state that the sessions were last compared with.
     synced: Option<u64>,
     /// Registrations that have changed without a log entry.
     pub(super) unsynced: Vec<RegistrationKey>,
@@ -107,10 +124,21 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
+    /// The session of a router that this gateway owns.
     pub(crate) fn get(&self, key: &RegistrationKey) -> Option<&Session> {
         self.by_key.get(key)
     }
 
+    /// The latest registration of a router: that of its session with any postponed change, or else the replicated one.
+    pub(crate) fn latest_registration<'a>(
+        &'a self,
+        view: &'a dyn RegistrationView,
+        key: &RegistrationKey,
+    ) -> Option<&'a Registration> {
+        self.get(key).map(Session::current).or_else(|| view.registration(key))
+    }
+
+    /// The routers that the plan should avoid.
     pub(crate) fn silent(&self) -> &BTreeSet<RegistrationKey> {
         &self.silent
     }
@@ -120,7 +148,7 @@ impl Sessions {
         let key = registration.key;
         let deadline = self.deadline(now, &registration, expire);
         self.put(Session::new(registration, Some(now.mono), deadline));
-        self.note(now.mono, key);
+        self.record_sender(now.mono, key);
         self.unconfirmed.insert(key, now.mono);
         self.silent.remove(&key);
     }
@@ -131,17 +159,19 @@ impl Sessions {
         session.last_sequence = session.last_sequence.max(sequence);
         session.last_message_at = Some(now.mono);
         session.is_suspect = false;
-        let certified = remaining_validity(now, session.current());
-        self.set_deadline(key, now.mono, expire.min(certified));
-        self.note(now.mono, *key);
+        let validity = remaining_validity(now, session.current());
+        self.set_deadline(key, now.mono, expire.min(validity));
+        self.record_sender(now.mono, *key);
         self.silent.remove(key)
     }
 
-    fn note(&mut self, now: Duration, key: RegistrationKey) {
-        if self.latest_senders[0].is_none_or(|(_, last)| last != key) {
-            self.latest_senders[1] = self.latest_senders[0];
+    /// Records that a router is the latest sender.
+    fn record_sender(&mut self, now: Duration, key: RegistrationKey) {
+        let [latest, second_latest] = &mut self.latest_senders;
+        if latest.is_none_or(|(_, sender)| sender != key) {
+            *second_latest = *latest;
         }
-        self.latest_senders[0] = Some((now, key));
+        *latest = Some((now, key));
         self.silence_history.record_message(now);
     }
 
@@ -152,11 +182,13 @@ impl Sessions {
 
     /// The registrations for which [`is_heard_since_outage`](Self::is_heard_since_outage) is true and that are not silent.
     pub(crate) fn heard_since_outage(&self) -> impl Iterator<Item = &Registration> {
-        let heard = self.by_key.iter().filter(|(key, _)| self.is_heard_since_outage(key) && !self.silent.contains(key));
-        heard.map(|(_, session)| session.current())
+        self.by_key
+            .iter()
+            .filter(|(key, _)| self.is_heard_since_outage(key) && !self.silent.contains(key))
+            .map(|(_, session)| session.current())
     }
 
-    /// The other routers that are not silent.
+    /// The routers that have sent nothing since this gateway's last outage, and are not silent yet.
     pub(crate) fn unheard_since_outage(&self) -> impl Iterator<Item = RegistrationKey> {
         self.by_key.keys().copied().filter(|key| !self.is_heard_since_outage(key) && !self.silent.contains(key))
     }
@@ -167,25 +199,30 @@ impl Sessions {
     }
 
     /// Whether the router's certificates have expired.
-    pub(crate) fn has_lapsed(&self, now: Now, key: &RegistrationKey) -> bool {
+    pub(crate) fn has_expired_chain(&self, now: Now, key: &RegistrationKey) -> bool {
         self.by_key.get(key).is_some_and(|session| remaining_validity(now, session.current()).is_zero())
     }
 
-    /// Whether the network or this gateway may have caused a router's silence. That is so if no message of the router
-    /// arrived since this gateway's last outage, or if all routers fell silent together, even for a short time. With no
-    /// other router to compare, `cut_off` decides.
-    pub(crate) fn is_excused(&self, key: &RegistrationKey, interval: Duration, cut_off: bool) -> bool {
-        let heard = self.by_key.get(key).and_then(|session| session.last_message_at);
-        let Some(heard) = heard.filter(|&heard| heard >= self.reception_clock.outage_end()) else { return true };
-        // Routers send a keepalive once an interval; a quarter more allows for delay.
-        if self.silence_history.has_longer_interval(interval * 5 / 4, heard) {
+    /// Whether the network or this gateway may have caused a router's silence. `interval` is that of keepalives, and
+    /// `is_isolated` says that no other gateway answers this one.
+    pub(crate) fn is_excused(&self, key: &RegistrationKey, interval: Duration, is_isolated: bool) -> bool {
+        let Some(heard_at) = self.by_key.get(key).and_then(|session| session.last_message_at) else { return true };
+        if heard_at < self.reception_clock.outage_end() {
             return true;
         }
-        let other = self.latest_senders.iter().flatten().find(|(_, other)| other != key).map(|(at, _)| *at);
-        match other {
-            Some(at) if at > heard + interval => false,
-            Some(at) if at + interval >= heard => true,
-            _ => cut_off,
+        // All routers were silent together, even if only for a short time. A quarter of the interval allows for delay.
+        if self.silence_history.has_longer_interval(interval * 5 / 4, heard_at) {
+            return true;
+        }
+
+        let other_sender = self.latest_senders.iter().flatten().find(|(_, sender)| sender != key);
+        match other_sender {
+            // Another router went on sending, so the path to this gateway works.
+            Some(&(other_heard_at, _)) if other_heard_at > heard_at + interval => false,
+            // Both fell silent at about the same time.
+            Some(&(other_heard_at, _)) if other_heard_at + interval >= heard_at => true,
+            // There is no router to compare with.
+            _ => is_isolated,
         }
     }
 
@@ -264,11 +301,11 @@ impl Sessions {
     pub(crate) fn suspect(&mut self, now: Now, key: &RegistrationKey, time: Duration) {
         let Some(session) = self.by_key.get_mut(key) else { return };
         session.is_suspect = true;
-        let certified = remaining_validity(now, session.current());
-        self.set_deadline(key, now.mono, time.min(certified));
+        let validity = remaining_validity(now, session.current());
+        self.set_deadline(key, now.mono, time.min(validity));
     }
 
-    /// Returns whether the router was not silent before.
+    /// Marks a router as silent and no longer suspect. Returns whether it was not silent before.
     pub(crate) fn mark_silent(&mut self, key: RegistrationKey) -> bool {
         if let Some(session) = self.by_key.get_mut(&key) {
             session.is_suspect = false;
@@ -276,6 +313,7 @@ impl Sessions {
         self.silent.insert(key)
     }
 
+    /// Removes a session with its deadlines.
     pub(crate) fn remove(&mut self, key: &RegistrationKey) -> Option<Session> {
         let session = self.by_key.remove(key)?;
         self.deadlines.remove(&(session.deadline, *key));
@@ -307,13 +345,15 @@ impl Sessions {
         self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| *key).collect()
     }
 
+    /// The real time of the next deadline of any kind.
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
-        let unconfirmed = self.unconfirmed.values().min().map(|&since| since + APPLY_GRACE);
-        let first = self.deadlines.first().and_then(|&(at, _)| self.reception_clock.real_time_at(at));
-        let postponed = self.postponed.first().map(|&(at, _)| at);
-        first.into_iter().chain(unconfirmed).chain(postponed).min()
+        let expiry = self.deadlines.first().and_then(|&(at, _)| self.reception_clock.real_time_at(at));
+        let confirmation = self.unconfirmed.values().min().map(|&committed_at| committed_at + APPLY_GRACE);
+        let postponed_change = self.postponed.first().map(|&(at, _)| at);
+        [expiry, confirmation, postponed_change].into_iter().flatten().min()
     }
 
+    /// Adds a session, or replaces the router's earlier one.
     fn put(&mut self, session: Session) {
         let key = session.registration.key;
         if let Some(old) = self.by_key.get(&key) {
@@ -322,6 +362,7 @@ impl Sessions {
                 self.postponed.remove(&(postponed.due, key));
             }
         }
+
         self.revoked.remove(&key);
         self.ended.remove(&key);
         self.deadlines.insert((session.deadline, key));

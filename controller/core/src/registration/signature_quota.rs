@@ -7,6 +7,9 @@
 //! | a live router, source unproven | none while its signatures verify; after a failure its keepalives need a cookie for [`SUSPICION`] |
 //! | all live routers | while failures exceed [`FORGERIES_PER_SECOND`], all keepalives need a cookie |
 //!
+//! A source is *proven* if its message has a valid cookie. A router is *live* if this gateway has received a message of
+//! its session.
+//!
 //! So a flood of registrations does not delay the keepalives of live routers. A flood of forged keepalives costs the
 //! named router one round trip, because an attacker who forges a source address does not receive the cookie.
 
@@ -46,7 +49,9 @@ impl SignatureQuota {
     /// Whether a source that is not a live router may have `cost` signatures verified. Counts them if so.
     pub(crate) fn admit(&mut self, now: Duration, source: SocketAddrV4, cost: u32) -> bool {
         let admitted = self.verifications.admit(now, source, cost);
-        self.count(if admitted { cost } else { 0 });
+        if admitted {
+            self.count(cost);
+        }
         admitted
     }
 
@@ -54,7 +59,9 @@ impl SignatureQuota {
     /// eavesdropper can replay such messages. Registrations do not use up this limit.
     pub(crate) fn admit_live(&mut self, now: Duration, source: SocketAddrV4) -> bool {
         let admitted = self.verifications.admit_source(now, source, 1);
-        self.count(admitted.into());
+        if admitted {
+            self.count(1);
+        }
         admitted
     }
 
@@ -64,12 +71,12 @@ impl SignatureQuota {
     }
 
     /// Counts an invalid signature on a message with a live router's address.
-    pub(crate) fn forged(&mut self, now: Duration) {
+    pub(crate) fn record_forgery(&mut self, now: Duration) {
         self.forgeries.admits_one(now, FORGERIES_PER_SECOND);
     }
 
     /// Whether live routers' signatures may be verified without a cookie.
-    pub(crate) fn is_calm(&self, now: Duration) -> bool {
+    pub(crate) fn has_few_forgeries(&self, now: Duration) -> bool {
         self.forgeries.has_room(now, FORGERIES_PER_SECOND)
     }
 
@@ -77,6 +84,11 @@ impl SignatureQuota {
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
+}
+
+/// The verifications that a request with this chain costs: one for each certificate, and one for the request.
+pub(super) fn signatures_in(chain: &[Vec<u8>]) -> u32 {
+    u32::try_from(chain.len()).unwrap_or(u32::MAX).saturating_add(1)
 }
 
 #[cfg(test)]
@@ -105,10 +117,10 @@ mod tests {
         let mut work = SignatureQuota::default();
         let at = Duration::from_millis;
         for _ in 0..FORGERIES_PER_SECOND {
-            assert!(work.is_calm(at(1_000)));
-            work.forged(at(1_000));
+            assert!(work.has_few_forgeries(at(1_000)));
+            work.record_forgery(at(1_000));
         }
-        assert!(!work.is_calm(at(1_001)));
-        assert!(work.is_calm(at(1_002)));
+        assert!(!work.has_few_forgeries(at(1_001)));
+        assert!(work.has_few_forgeries(at(1_002)));
     }
 }

@@ -1,4 +1,7 @@
-//! Verification of the signatures of requests.
+//! Verification of the Ed25519 signatures on the requests of routers, members and endpoints.
+//!
+//! A signature covers the body of a request and its [`Domain`], the kind of the request. So a signed keepalive cannot
+//! be passed off as a deregistration.
 
 use dmux_wire::control::Domain;
 use ed25519_dalek::{Signature, VerifyingKey};
@@ -11,8 +14,7 @@ pub(crate) fn is_signed(public_key: &[u8; 32], domain: Domain, body: &[u8], sign
 
 /// As [`is_signed`], for bytes that include their domain.
 pub(super) fn verifies(public_key: &[u8; 32], signed: &[u8], signature: &[u8]) -> bool {
-    let (Ok(key), Ok(signature)) = (VerifyingKey::from_bytes(public_key), Signature::from_slice(signature)) else {
-        return false;
-    };
+    let Ok(key) = VerifyingKey::from_bytes(public_key) else { return false };
+    let Ok(signature) = Signature::from_slice(signature) else { return false };
     key.verify_strict(signed, &signature).is_ok()
 }

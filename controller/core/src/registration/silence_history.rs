@@ -1,5 +1,8 @@
 //! Intervals in which no router's message arrived. In such an interval the network path to this gateway may have
 //! failed.
+//!
+//! `Sessions::is_excused` asks whether there was such an interval since a router's last message. If so, the router's
+//! expiry costs no flap penalty.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,6 +14,7 @@ const MAX_SPANS: usize = 16;
 /// Silent intervals by their start; each is shorter than the one before it.
 #[derive(Debug, Default)]
 pub(super) struct SilenceHistory {
+    /// The time of the last message, at which the current interval began.
     last: Option<Duration>,
     spans: VecDeque<SilentInterval>,
 }
@@ -26,10 +30,12 @@ impl SilenceHistory {
     pub(super) fn record_message(&mut self, now: Duration) {
         let Some(began) = self.last.replace(now) else { return };
         let length = now.saturating_sub(began);
+
+        // An earlier interval that is not longer can never be the only answer to `has_longer_interval`.
         while self.spans.back().is_some_and(|span| span.length <= length) {
             self.spans.pop_back();
         }
-        // Drop the last one, which is the shortest.
+        // If the history is full, the shortest interval makes room.
         self.spans.truncate(MAX_SPANS - 1);
         self.spans.push_back(SilentInterval { began, length });
     }

@@ -1,7 +1,11 @@
 //! The registrar's read access to the replicated state.
+//!
+//! The registrar sees the [`Model`] only through the trait [`RegistrationView`]. Applications may implement the trait,
+//! so a new method needs a default.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::time::Duration;
 
 use dmux_wire::{GatewayId, ProtocolId};
 
@@ -124,14 +128,29 @@ pub trait RegistrationView {
     }
 }
 
+/// The cluster's interval between the keepalives of a router.
+pub(super) fn keepalive_interval(view: &dyn RegistrationView) -> Duration {
+    Duration::from_millis(view.config().timers.keepalive_ms.into())
+}
+
+/// The time without a message after which a router counts as silent.
+pub(super) fn expiry_time(view: &dyn RegistrationView) -> Duration {
+    Duration::from_millis(view.config().timers.expire_after_ms.into())
+}
+
 impl RegistrationView for Model {
     fn applied(&self) -> u64 {
         Model::applied(self)
     }
 
     fn changed_since(&self, index: u64) -> Option<Vec<RegistrationKey>> {
-        let key = |change| if let Change::Registration(key) = change { Some(key) } else { None };
-        Some(self.changes_after(index)?.into_iter().filter_map(key).collect())
+        let mut keys = Vec::new();
+        for change in self.changes_after(index)? {
+            if let Change::Registration(key) = change {
+                keys.push(key);
+            }
+        }
+        Some(keys)
     }
 
     fn config(&self) -> &Config {
@@ -184,6 +203,7 @@ impl RegistrationView for Model {
     }
 
     fn distance_us(&self, from: GatewayId, to: GatewayId) -> Option<u64> {
+        // A measurement in either direction is better than the estimate from the coordinates.
         let recorded = self.latency(from, to).or_else(|| self.latency(to, from)).map(|latency| latency.rtt_us.into());
         recorded.or_else(|| Some(self.coordinate(from)?.distance_us(self.coordinate(to)?)))
     }

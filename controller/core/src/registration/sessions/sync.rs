@@ -1,103 +1,128 @@
 //! Keeps the sessions in step with the replicated state.
+//!
+//! The registrar calls [`Sessions::sync`] before it handles anything. Other gateways, operators and revocations change
+//! registrations too, and this gateway learns of that only from its local copy of the state. That copy may lag behind
+//! the replies to this gateway's own proposals: a new session is *unconfirmed* until the copy has its registration, and
+//! a removed one is *ended* until the copy has lost it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
 use super::{Session, Sessions};
-use crate::model::RegistrationKey;
+use crate::model::{Registration, RegistrationKey};
+use crate::registration::view::expiry_time;
 use crate::registration::{APPLY_GRACE, Now, RegistrationView};
 
 impl Sessions {
     /// Follows the replicated state. Registrations that this gateway owns but has no session for get a full expiry
     /// time, because the gateway has restarted. Sessions of registrations that are gone or have another owner are
     /// dropped.
-    pub(crate) fn sync(&mut self, now: Now, view: &dyn RegistrationView, gateway: GatewayId, expire: Duration) {
-        let overdue: Vec<_> =
-            self.unconfirmed.iter().filter(|(_, since)| now.mono >= **since + APPLY_GRACE).map(|(k, _)| *k).collect();
+    pub(crate) fn sync(&mut self, now: Now, view: &dyn RegistrationView, gateway: GatewayId) {
+        // After `APPLY_GRACE`, the local copy counts more than the reply to a proposal.
+        let overdue: Vec<_> = self
+            .unconfirmed
+            .iter()
+            .filter(|(_, committed_at)| now.mono >= **committed_at + APPLY_GRACE)
+            .map(|(key, _)| *key)
+            .collect();
         for key in overdue {
             self.unconfirmed.remove(&key);
-            self.sync_key(now, view, gateway, expire, key);
+            self.sync_key(now, view, gateway, key);
         }
         for key in std::mem::take(&mut self.unsynced) {
-            self.sync_key(now, view, gateway, expire, key);
+            self.sync_key(now, view, gateway, key);
         }
-        let silent = &mut self.silent;
-        self.ended.retain(|key, sequence| {
-            let lags = view.registration(key).is_some_and(|r| r.gateway == gateway && r.sequence <= *sequence);
-            if !lags {
-                silent.remove(key);
-            }
-            lags
-        });
+        self.forget_ended(view, gateway);
+
         let applied = view.applied();
         if self.synced == Some(applied) {
             return;
         }
-        match self.synced.and_then(|index| view.changed_since(index)) {
-            Some(changed) => {
-                for key in changed {
-                    self.sync_key(now, view, gateway, expire, key);
-                }
-            }
-            None => {
-                let mut keys: BTreeSet<_> = self.by_key.keys().copied().collect();
-                keys.extend(view.owned_by(gateway).map(|r| r.key));
-                for key in keys {
-                    self.sync_key(now, view, gateway, expire, key);
-                }
-            }
+        for key in self.keys_to_compare(view, gateway) {
+            self.sync_key(now, view, gateway, key);
         }
         self.synced = Some(applied);
     }
 
-    fn sync_key(
-        &mut self,
-        now: Now,
-        view: &dyn RegistrationView,
-        gateway: GatewayId,
-        expire: Duration,
-        key: RegistrationKey,
-    ) {
-        let unconfirmed = self.unconfirmed.contains_key(&key);
-        let known = self.by_key.get_mut(&key);
-        match (view.registration(&key), known) {
-            (Some(theirs), Some(session)) if theirs.gateway == gateway => {
-                if theirs.sequence >= session.registration.sequence {
-                    // A higher sequence number overrides an expiry or deregistration that may still be under way.
-                    session.outcome_unknown &= theirs.sequence == session.registration.sequence;
-                    session.registration = theirs.clone();
-                    session.last_sequence = session.last_sequence.max(theirs.sequence);
-                    let told = session
-                        .postponed
-                        .as_ref()
-                        .is_some_and(|postponed| postponed.registration.has_same_attributes(theirs));
-                    self.unconfirmed.remove(&key);
-                    if told {
-                        self.postpone(&key, None);
-                    }
-                }
+    /// Forgets the ended registrations that the local copy of the state no longer has.
+    fn forget_ended(&mut self, view: &dyn RegistrationView, gateway: GatewayId) {
+        self.ended.retain(|key, last_sequence| {
+            let is_in_copy = view
+                .registration(key)
+                .is_some_and(|replicated| replicated.gateway == gateway && replicated.sequence <= *last_sequence);
+            if !is_in_copy {
+                self.silent.remove(key);
             }
-            (Some(_), None) if self.ended.contains_key(&key) => {}
-            (Some(theirs), None) if theirs.gateway == gateway => {
-                let deadline = self.deadline(now, theirs, expire);
-                self.put(Session::new(theirs.clone(), None, deadline));
+            is_in_copy
+        });
+    }
+
+    /// The registrations that have changed since the last call. If they are unknown, all that concern this gateway.
+    fn keys_to_compare(&self, view: &dyn RegistrationView, gateway: GatewayId) -> Vec<RegistrationKey> {
+        if let Some(index) = self.synced
+            && let Some(changed) = view.changed_since(index)
+        {
+            return changed;
+        }
+        let mut keys: BTreeSet<_> = self.by_key.keys().copied().collect();
+        keys.extend(view.owned_by(gateway).map(|registration| registration.key));
+        keys.into_iter().collect()
+    }
+
+    /// Opens, updates or drops the session of one router.
+    fn sync_key(&mut self, now: Now, view: &dyn RegistrationView, gateway: GatewayId, key: RegistrationKey) {
+        let replicated = view.registration(&key);
+        let Some(session) = self.by_key.get(&key) else {
+            if let Some(replicated) = replicated
+                && replicated.gateway == gateway
+                && !self.ended.contains_key(&key)
+            {
+                let deadline = self.deadline(now, replicated, expiry_time(view));
+                self.put(Session::new(replicated.clone(), None, deadline));
             }
-            (Some(theirs), Some(session)) => {
-                if !unconfirmed || theirs.sequence > session.registration.sequence {
+            return;
+        };
+
+        // An unconfirmed session gives way only to a registration with a higher sequence number.
+        let is_confirmed = !self.unconfirmed.contains_key(&key);
+        let sequence = session.registration.sequence;
+        match replicated {
+            Some(own) if own.gateway == gateway => self.update_session(key, own),
+            Some(of_other_gateway) => {
+                if is_confirmed || of_other_gateway.sequence > sequence {
                     self.remove(&key);
                 }
             }
-            (None, Some(session)) => {
+            None => {
                 // The log is ordered: a state that has the revocation also has everything that was committed before it.
                 if let Some(fingerprint) = view.revoked(&session.registration.chain) {
                     self.revoke(key, fingerprint);
-                } else if !unconfirmed || view.imported_sequence(&key) > Some(session.registration.sequence) {
+                } else if is_confirmed || view.imported_sequence(&key) > Some(sequence) {
                     self.remove(&key);
                 }
             }
-            (_, _) => {}
+        }
+    }
+
+    /// Takes the replicated registration into the router's session, unless the session has a later one.
+    fn update_session(&mut self, key: RegistrationKey, replicated: &Registration) {
+        let Some(session) = self.by_key.get_mut(&key) else { return };
+        if replicated.sequence < session.registration.sequence {
+            return;
+        }
+
+        // A higher sequence number overrides an expiry or deregistration that may still be under way.
+        if replicated.sequence > session.registration.sequence {
+            session.outcome_unknown = false;
+        }
+        session.registration = replicated.clone();
+        session.last_sequence = session.last_sequence.max(replicated.sequence);
+        self.unconfirmed.remove(&key);
+
+        let is_change_replicated = session.is_postponed() && session.current().has_same_attributes(replicated);
+        if is_change_replicated {
+            self.postpone(&key, None);
         }
     }
 }
