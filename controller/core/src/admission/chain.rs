@@ -1,5 +1,8 @@
 //! Certificate chains, and the registrations that they permit.
 //!
+//! An *authority* is a root CA that the configuration trusts. [`Authorities`] verifies the chains of routers, members and
+//! endpoints against them.
+//!
 //! All keys are Ed25519. The conventions, beyond RFC 5280:
 //!
 //! | certificate | issued by | content |
@@ -140,11 +143,26 @@ pub struct Authorities {
     anchors: Vec<Anchor>,
 }
 
+/// The certificate of one authority.
 #[derive(Debug, Clone)]
 struct Anchor {
     trust: TrustAnchor<'static>,
     fingerprint: Fingerprint,
     not_after: u64,
+}
+
+impl Anchor {
+    /// Parses a certificate. `position` is its place in the file, from 1, for the error.
+    fn from_der(der: &[u8], position: usize) -> Result<Self, AuthorityError> {
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|e| AuthorityError::Bad(position, e.to_string()))?;
+        let der = CertificateDer::from(der);
+        let trust = webpki::anchor_from_trusted_cert(&der).map_err(|e| AuthorityError::Bad(position, e.to_string()))?;
+        Ok(Self {
+            trust: trust.to_owned(),
+            fingerprint: fingerprint(parsed.public_key().raw),
+            not_after: seconds(parsed.validity().not_after.timestamp()),
+        })
+    }
 }
 
 /// The attributes in a registration that the chain must permit.
@@ -163,6 +181,7 @@ pub(crate) struct Identity {
     pub(crate) name: String,
     /// The earliest expiry in the path, seconds since the Unix epoch.
     pub(crate) not_after: u64,
+    /// The time from which operators are warned of that expiry.
     pub(crate) warn_from: u64,
     /// The keys of the certificates in the path, the router's first.
     pub(crate) chain: Vec<Fingerprint>,
@@ -188,15 +207,12 @@ impl Authorities {
         if certificates.len() > MAX_AUTHORITIES {
             return Err(AuthorityError::TooMany(certificates.len()));
         }
-        let anchor = |(n, der): (usize, &Vec<u8>)| {
-            let bad = |e: String| AuthorityError::Bad(n + 1, e);
-            let (_, parsed) = X509Certificate::from_der(der).map_err(|e| bad(e.to_string()))?;
-            let not_after = seconds(parsed.validity().not_after.timestamp());
-            let der = CertificateDer::from(der.as_slice());
-            let trust = webpki::anchor_from_trusted_cert(&der).map_err(|e| bad(e.to_string()))?.to_owned();
-            Ok(Anchor { trust, fingerprint: fingerprint(parsed.public_key().raw), not_after })
-        };
-        Ok(Self { anchors: certificates.iter().enumerate().map(anchor).collect::<Result<_, _>>()? })
+
+        let mut anchors = Vec::new();
+        for (index, der) in certificates.iter().enumerate() {
+            anchors.push(Anchor::from_der(der, index + 1)?);
+        }
+        Ok(Self { anchors })
     }
 
     /// These authorities, except those with one of the keys.
@@ -210,21 +226,19 @@ impl Authorities {
         others.anchors.iter().all(|other| self.anchors.iter().any(|own| own.fingerprint == other.fingerprint))
     }
 
-    /// Whether the fingerprint of an authority [begins so](Fingerprint::short).
+    /// Whether one of the authorities has this [short fingerprint](Fingerprint::short).
     pub(crate) fn has(&self, short: u64) -> bool {
         self.anchors.iter().any(|anchor| anchor.fingerprint.short() == short)
     }
 
     /// Checks that the chain permits the claim.
     pub(crate) fn verify(&self, unix: Duration, chain: &[Vec<u8>], claim: Claim) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf: router, top: provider, not_after, warn_from, keys, authority } =
-            self.verify_path(unix, chain)?;
-        if !router.addresses.contains(&claim.address) {
+        let path = self.verify_path(unix, chain)?;
+        if !path.leaf.addresses.contains(&claim.address) {
             return Err(ChainError::Address(claim.address));
         }
-        provider.check_permission(claim.provider, claim.protocol)?;
-        let public_key = router.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: router.name, not_after, warn_from, chain: keys, authority })
+        path.top.check_permission(claim.provider, claim.protocol)?;
+        path.into_identity()
     }
 
     /// Checks that the chain belongs to a router of this provider and protocol, for clients. [`ProviderId::ANY`] accepts
@@ -237,8 +251,11 @@ impl Authorities {
         protocol: ProtocolId,
     ) -> Result<(), ChainError> {
         let top = self.verify_path(unix, chain)?.top;
-        let certified = top.numbers(PROVIDER_URN).find_map(|n| u32::try_from(n).ok()).map(ProviderId);
-        let wanted = certified.filter(|_| provider == ProviderId::ANY).unwrap_or(provider);
+        let first_certified = top.numbers(PROVIDER_URN).find_map(|n| u32::try_from(n).ok());
+        let wanted = match first_certified {
+            Some(number) if provider == ProviderId::ANY => ProviderId(number),
+            _ => provider,
+        };
         top.check_permission(wanted, protocol)
     }
 
@@ -249,15 +266,14 @@ impl Authorities {
         chain: &[Vec<u8>],
         mac: MacAddr,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, warn_from, keys, authority, .. } = self.verify_path(unix, chain)?;
-        if keys.len() > 1 {
+        let path = self.verify_path(unix, chain)?;
+        if path.has_intermediate() {
             return Err(ChainError::NotByAuthority);
         }
-        if !leaf.uris.contains(&endpoint_urn(mac)) {
+        if !path.leaf.uris.contains(&endpoint_urn(mac)) {
             return Err(ChainError::Endpoint(mac));
         }
-        let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, warn_from, chain: keys, authority })
+        path.into_identity()
     }
 
     /// Checks that the chain permits a server at this address to serve the group.
@@ -268,25 +284,27 @@ impl Authorities {
         address: Ipv4Addr,
         group: GroupAddress,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, warn_from, keys, authority, .. } = self.verify_path(unix, chain)?;
-        if keys.len() > 1 {
+        let path = self.verify_path(unix, chain)?;
+        if path.has_intermediate() {
             return Err(ChainError::MemberNotByAuthority);
         }
-        if !leaf.addresses.contains(&address) {
+        if !path.leaf.addresses.contains(&address) {
             return Err(ChainError::Member(address));
         }
-        if !leaf.uris.contains(&group_urn(group)) {
+        if !path.leaf.uris.contains(&group_urn(group)) {
             return Err(ChainError::Group(group));
         }
-        let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, warn_from, chain: keys, authority })
+        path.into_identity()
     }
 
     /// Builds and verifies the path from the first certificate to an authority.
     fn verify_path(&self, unix: Duration, chain: &[Vec<u8>]) -> Result<VerifiedPath, ChainError> {
-        let Some((leaf, issuers)) = chain.split_first().filter(|_| chain.len() <= MAX_CHAIN) else {
+        let Some((leaf, issuers)) = chain.split_first() else { return Err(ChainError::Length(0)) };
+        if chain.len() > MAX_CHAIN {
             return Err(ChainError::Length(chain.len()));
-        };
+        }
+
+        // webpki does not check the expiry of trust anchors.
         let now = unix.as_secs();
         let valid: Vec<_> = self.anchors.iter().filter(|a| now <= a.not_after).map(|a| a.trust.clone()).collect();
         let leaf = CertificateDer::from(leaf.as_slice());
@@ -306,6 +324,8 @@ impl Authorities {
                 None,
             )
             .map_err(|e| chain_error(&e))?;
+
+        // The path has only those issuers that lead to the anchor. The chain may have had others.
         let used: Vec<_> = path.intermediate_certificates().map(|cert| cert.der()).collect();
         // The certificate that the authority signed: the last below the anchor.
         let top = used.last().cloned().unwrap_or_else(|| leaf.clone());
@@ -343,6 +363,19 @@ struct VerifiedPath {
     authority: Fingerprint,
 }
 
+impl VerifiedPath {
+    /// Whether the leaf's issuer is not the authority itself.
+    fn has_intermediate(&self) -> bool {
+        self.keys.len() > 1
+    }
+
+    fn into_identity(self) -> Result<Identity, ChainError> {
+        let Self { leaf, not_after, warn_from, keys, authority, .. } = self;
+        let public_key = leaf.public_key.ok_or(ChainError::Key)?;
+        Ok(Identity { public_key, name: leaf.name, not_after, warn_from, chain: keys, authority })
+    }
+}
+
 /// The URI name of an endpoint: [`ENDPOINT_URN`] and its address as twelve hexadecimal digits.
 pub fn endpoint_urn(mac: MacAddr) -> String {
     format!("{ENDPOINT_URN}{:012x}", mac.to_u64())
@@ -365,6 +398,7 @@ fn chain_error(error: &webpki::Error) -> ChainError {
     }
 }
 
+/// A [`ChainError::Invalid`] that explains the common faults in plain words.
 fn invalid(error: &webpki::Error) -> ChainError {
     let text = match error {
         webpki::Error::CaUsedAsEndEntity => "the first certificate is a CA's; send the holder's first".into(),
@@ -401,7 +435,9 @@ pub struct Certificate {
     /// `None` if the key is not Ed25519.
     pub public_key: Option<[u8; 32]>,
     fingerprint: Fingerprint,
+    /// The IPv4 addresses among its subject alternative names.
     pub addresses: Vec<Ipv4Addr>,
+    /// The URIs among its subject alternative names.
     pub uris: Vec<String>,
 }
 
@@ -410,7 +446,9 @@ impl Certificate {
     pub fn read(der: &[u8], n: usize) -> Result<Self, ChainError> {
         let unreadable = || ChainError::Unreadable(n);
         let (_, cert) = X509Certificate::from_der(der).map_err(|_| unreadable())?;
-        let (mut addresses, mut uris) = (Vec::new(), Vec::new());
+
+        let mut addresses = Vec::new();
+        let mut uris = Vec::new();
         if let Some(names) = cert.subject_alternative_name().map_err(|_| unreadable())? {
             for name in &names.value.general_names {
                 match name {
@@ -422,15 +460,17 @@ impl Certificate {
                 }
             }
         }
+
         let spki = cert.public_key();
         let is_ed25519 = spki.algorithm.algorithm == OID_SIG_ED25519;
+        let public_key = if is_ed25519 { spki.subject_public_key.data.as_ref().try_into().ok() } else { None };
         let common_name = cert.subject().iter_common_name().next().and_then(|cn| cn.as_str().ok());
         Ok(Self {
             name: printable(common_name.unwrap_or("unnamed")),
             not_after: seconds(cert.validity().not_after.timestamp()),
             warn_from: super::expiry::warn_from(&cert),
             fingerprint: fingerprint(spki.raw),
-            public_key: spki.subject_public_key.data.as_ref().try_into().ok().filter(|_| is_ed25519),
+            public_key,
             addresses,
             uris,
         })
@@ -450,6 +490,7 @@ impl Certificate {
         Ok(())
     }
 
+    /// The numbers that follow the prefix `urn` in the certificate's URI names.
     fn numbers(&self, urn: &'static str) -> impl Iterator<Item = u64> {
         self.uris.iter().filter_map(move |uri| {
             // Accept the canonical spelling of a number only, because `+7` and `007` parse, too.

@@ -1,4 +1,8 @@
 //! Refusals of requests from the network.
+//!
+//! [`Refused`] is what a sender is told: a code, a text, and when or how a retry may succeed. It differs from the
+//! [`Refusal`] of the replicated state, which is the cluster's reply to a command; [`Refused::by_cluster`] converts
+//! that.
 
 use std::time::Duration;
 
@@ -25,6 +29,7 @@ pub struct Refused {
 }
 
 impl Refused {
+    /// A refusal that a mere retry does not change.
     pub fn new(code: RefusalCode, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), fits: 0, retry_after: Duration::ZERO }
     }
@@ -34,10 +39,12 @@ impl Refused {
         Self { retry_after: RETRY_AFTER, ..Self::new(code, text) }
     }
 
+    /// The refusal of a request that exceeds a limit of the gateway's load.
     pub fn busy() -> Self {
         Self::retry(RefusalCode::Busy, "the gateway is overloaded; try again later")
     }
 
+    /// The time until a retry, as messages have it.
     pub(crate) fn retry_after_ms(&self) -> u32 {
         u32::try_from(self.retry_after.as_millis()).unwrap_or(u32::MAX)
     }
@@ -46,8 +53,9 @@ impl Refused {
     pub fn by_cluster(now: Now, why: &Refusal) -> Self {
         use Refusal as R;
         use RefusalCode as C;
-        let until = |at: u64| Duration::from_millis(at.saturating_sub(now.unix_ms()));
+        let time_until = |at: u64| Duration::from_millis(at.saturating_sub(now.unix_ms()));
         let new = |code| Self::new(code, why.to_string());
+
         match why {
             R::StaleSequence { have, .. } => Self { fits: have.saturating_add(1), ..new(C::Replayed) },
             R::Revoked(_) => new(C::Revoked),
@@ -60,13 +68,13 @@ impl Refused {
             R::NoSuchMetanet => new(C::NoSuchMetanet),
             R::NotAdmitted(_) => new(C::NotAdmitted),
             R::NoRoom { fits, retry_at, .. } | R::NoRoomOnUplink { fits, retry_at } => {
-                Self { fits: *fits, retry_after: retry_at.map_or(Duration::ZERO, until), ..new(C::NoRoom) }
+                Self { fits: *fits, retry_after: retry_at.map_or(Duration::ZERO, time_until), ..new(C::NoRoom) }
             }
-            R::MlisRest { retry_at } => Self { retry_after: until(*retry_at), ..new(C::Busy) },
+            R::MlisRest { retry_at } => Self { retry_after: time_until(*retry_at), ..new(C::Busy) },
             // After any other refusal of a renewal, an endpoint would use the metalink until its lease ends.
             R::NoSuchMetalink | R::LeaseEnded { .. } | R::NoLongerAdmitted => new(C::NoSuchMetalink),
             R::NotProgrammed(_) => Self { retry_after: RETRY_AFTER, ..new(C::NotProgrammed) },
-            R::Yields { until: end } => Self { retry_after: until(*end), ..new(C::Yields) },
+            R::Yields { until: end } => Self { retry_after: time_until(*end), ..new(C::Yields) },
             _ => Self::retry(C::ClusterUnavailable, why.to_string()),
         }
     }

@@ -1,10 +1,19 @@
-//! Requests for metalinks that metanet owners must decide: limited in number and time.
+//! Requests for metalinks that a metanet's owner must decide, because the metanet does not admit the endpoint
+//! automatically.
+//!
+//! The endpoint repeats its `Connect` while it waits, and learns the outcome from the answer to a repetition. A *claim*
+//! is the command by which the cluster creates the metalink.
 //!
 //! ```text
-//!  Connect ──▶ asked ──┬─ granted ──▶ claimed ──▶ (the endpoint's repetition finds the metalink)
-//!                      ├─ refused, or the claim was ──▶ refused ──▶ (the repetition is refused; removed after a while)
-//!                      └─ no decision in time ────────▶ refused
+//!  Connect ──▶ Asked ── the owner grants ──▶ Claimed ── the cluster accepts the claim ──▶ removed; the metalink exists
+//!                │                              │
+//!                │ the owner refuses,           │ the cluster refuses the claim
+//!                │ or does not decide in time   ▼
+//!                └─────────────────────────▶ Refused ── after `REFUSAL_TTL` ──▶ removed
 //! ```
+//!
+//! Requests are stored by [`Owner`]. That is not the metanet's owner, but the holder of the metalink: gateway, endpoint
+//! and metanet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,91 +101,122 @@ pub enum DecisionError {
 
 #[derive(Debug)]
 enum State {
+    /// The metanet owner has not decided yet.
     Asked,
     /// Granted; the claim is pending.
     Claimed,
+    /// Repetitions of the request get this refusal.
     Refused(Refused),
 }
 
 #[derive(Debug)]
 struct Entry {
-    wish: ApprovalRequest,
-    asked: Duration,
+    request: ApprovalRequest,
+    asked_at: Duration,
+    /// The end of the current state.
     until: Duration,
     state: State,
 }
 
+impl Entry {
+    /// Whether a further claim of the same endpoint replaces the stored one. If not, the endpoint goes on waiting.
+    ///
+    /// # Errors
+    /// The claim is older than the stored one, repeats a refused one, or follows too soon.
+    fn is_replaced_by(&self, now: Duration, claim: &Claim) -> Result<bool, Refused> {
+        let stored_number = self.request.claim.request;
+        if claim.request < stored_number {
+            let text = format!("request {} is older than request {stored_number}", claim.request);
+            let fits = stored_number.saturating_add(1);
+            return Err(Refused { fits, ..Refused::new(RefusalCode::Replayed, text) });
+        }
+
+        let is_repetition = claim.request == stored_number;
+        match &self.state {
+            // The granted claim takes precedence, also over a new one.
+            State::Claimed => return Ok(false),
+            State::Asked if is_repetition => return Ok(false),
+            State::Refused(refusal) if is_repetition => return Err(refusal.clone()),
+            State::Asked | State::Refused(_) => {}
+        }
+
+        let earliest = self.asked_at + MIN_REQUEST_INTERVAL;
+        if now < earliest {
+            let text = "the metanet owner has just received another request of this endpoint; try again later";
+            return Err(Refused { retry_after: earliest - now, ..Refused::new(RefusalCode::Busy, text) });
+        }
+        Ok(true)
+    }
+}
+
+/// The stored requests: at most one for each endpoint and metanet.
 #[derive(Debug, Default)]
 pub(super) struct ApprovalRequests {
     entries: BTreeMap<Owner, Entry>,
     by_id: BTreeMap<ApprovalRequestId, Owner>,
-    by_end: BTreeSet<(Duration, Owner)>,
+    by_deadline: BTreeSet<(Duration, Owner)>,
+    /// The number of entries for each metanet.
     of_metanet: BTreeMap<Destination, usize>,
-    last: u64,
+    last_id: u64,
 }
 
 impl ApprovalRequests {
-    /// Adds a request or recognises its repetition. Returns effects in addition to the answer that it is pending.
-    pub(super) fn wish(&mut self, now: Duration, claim: Claim, name: String) -> Result<Vec<Effect>, Refused> {
+    /// Adds a request, or recognises its repetition. Returns the effects that inform the metanet owner. Unless this
+    /// fails, the caller tells the endpoint that the request is pending.
+    pub(super) fn submit(&mut self, now: Duration, claim: Claim, name: String) -> Result<Vec<Effect>, Refused> {
         let owner = claim.owner();
         let mut effects = Vec::new();
         if let Some(entry) = self.entries.get(&owner) {
-            let known = &entry.wish.claim;
-            if claim.request < known.request {
-                let text = format!("request {} is older than request {}", claim.request, known.request);
-                let fits = known.request.saturating_add(1);
-                return Err(Refused { fits, ..Refused::new(RefusalCode::Replayed, text) });
+            if !entry.is_replaced_by(now, &claim)? {
+                return Ok(effects);
             }
-            let is_new = claim.request > known.request;
-            match &entry.state {
-                State::Refused(refusal) if !is_new => return Err(refusal.clone()),
-                // The pending claim takes precedence.
-                State::Claimed => return Ok(effects),
-                State::Asked if !is_new => return Ok(effects),
-                State::Asked | State::Refused(_) if now < entry.asked + MIN_REQUEST_INTERVAL => {
-                    let text = "the metanet owner has just received another request of this endpoint; try again later";
-                    let retry_after = entry.asked + MIN_REQUEST_INTERVAL - now;
-                    return Err(Refused { retry_after, ..Refused::new(RefusalCode::Busy, text) });
-                }
-                State::Asked => effects.push(Effect::Close(entry.wish.clone(), ApprovalOutcome::Withdrawn)),
-                State::Refused(_) => {}
+            if matches!(entry.state, State::Asked) {
+                effects.push(Effect::Close(entry.request.clone(), ApprovalOutcome::Withdrawn));
             }
         }
+
         self.forget(&owner);
-        let of_metanet = self.of_metanet.get(&owner.metanet).copied().unwrap_or(0);
-        let of_endpoint = self.entries.range(least(&owner)..).take_while(|(o, _)| o.endpoint == owner.endpoint).count();
-        if self.entries.len() >= MAX_APPROVAL_REQUESTS
-            || of_metanet >= MAX_APPROVAL_REQUESTS_PER_METANET
-            || of_endpoint >= MAX_APPROVAL_REQUESTS_PER_ENDPOINT
-        {
+        if !self.has_room_for(&owner) {
             let text = "too many requests wait for the metanet owner; try again later";
             return Err(Refused { retry_after: REFUSAL_TTL, ..Refused::new(RefusalCode::Limit, text) });
         }
-        self.last += 1;
-        let wish = ApprovalRequest { id: ApprovalRequestId(self.last), claim, name };
-        effects.push(Effect::Ask(wish.clone()));
-        self.by_id.insert(wish.id, owner);
-        *self.of_metanet.entry(owner.metanet).or_default() += 1;
-        self.put(owner, Entry { wish, asked: now, until: now + APPROVAL_TIMEOUT, state: State::Asked });
+
+        self.last_id += 1;
+        let request = ApprovalRequest { id: ApprovalRequestId(self.last_id), claim, name };
+        effects.push(Effect::Ask(request.clone()));
+        self.insert(owner, Entry { request, asked_at: now, until: now + APPROVAL_TIMEOUT, state: State::Asked });
         Ok(effects)
     }
 
-    fn put(&mut self, owner: Owner, entry: Entry) {
-        self.by_end.insert((entry.until, owner));
+    fn has_room_for(&self, owner: &Owner) -> bool {
+        let of_metanet = self.of_metanet.get(&owner.metanet).copied().unwrap_or(0);
+        let from_endpoint_on = self.entries.range(first_of_endpoint(owner)..);
+        let of_endpoint = from_endpoint_on.take_while(|(other, _)| other.endpoint == owner.endpoint).count();
+
+        self.entries.len() < MAX_APPROVAL_REQUESTS
+            && of_metanet < MAX_APPROVAL_REQUESTS_PER_METANET
+            && of_endpoint < MAX_APPROVAL_REQUESTS_PER_ENDPOINT
+    }
+
+    fn insert(&mut self, owner: Owner, entry: Entry) {
+        self.by_id.insert(entry.request.id, owner);
+        *self.of_metanet.entry(owner.metanet).or_default() += 1;
+        self.by_deadline.insert((entry.until, owner));
         self.entries.insert(owner, entry);
     }
 
+    /// Removes and returns a request, whatever its state.
     pub(super) fn forget(&mut self, owner: &Owner) -> Option<ApprovalRequest> {
-        let Entry { wish, until, .. } = self.entries.remove(owner)?;
-        self.by_id.remove(&wish.id);
-        self.by_end.remove(&(until, *owner));
+        let Entry { request, until, .. } = self.entries.remove(owner)?;
+        self.by_id.remove(&request.id);
+        self.by_deadline.remove(&(until, *owner));
         if let Some(count) = self.of_metanet.get_mut(&owner.metanet) {
             *count -= 1;
             if *count == 0 {
                 self.of_metanet.remove(&owner.metanet);
             }
         }
-        Some(wish)
+        Some(request)
     }
 
     /// Removes and returns the request after its claim has succeeded.
@@ -186,28 +226,31 @@ impl ApprovalRequests {
 
     /// Marks the request as refused after its claim has failed, and returns it.
     pub(super) fn failed(&mut self, now: Duration, owner: &Owner, refusal: Refused) -> Option<ApprovalRequest> {
-        self.settle(now, owner, State::Refused(refusal));
-        self.entries.get(owner).map(|entry| entry.wish.clone())
+        self.set_state(now, owner, State::Refused(refusal));
+        self.entries.get(owner).map(|entry| entry.request.clone())
     }
 
-    fn settle(&mut self, now: Duration, owner: &Owner, state: State) {
+    /// Changes the state of a request. The new state lasts for [`REFUSAL_TTL`].
+    fn set_state(&mut self, now: Duration, owner: &Owner, state: State) {
         let Some(entry) = self.entries.get_mut(owner) else { return };
-        self.by_end.remove(&(entry.until, *owner));
+        self.by_deadline.remove(&(entry.until, *owner));
         entry.until = now + REFUSAL_TTL;
         entry.state = state;
-        self.by_end.insert((entry.until, *owner));
+        self.by_deadline.insert((entry.until, *owner));
     }
 
     /// Refuses and returns requests without a decision in time, and removes old refusals.
     pub(super) fn expire(&mut self, now: Duration) -> Vec<ApprovalRequest> {
         let mut undecided = Vec::new();
-        while let Some(&(_, owner)) = self.by_end.first().filter(|(until, _)| *until <= now) {
+        while let Some(&(until, owner)) = self.by_deadline.first()
+            && until <= now
+        {
             match self.entries.get(&owner) {
-                Some(Entry { wish, state: State::Asked, .. }) => {
-                    undecided.push(wish.clone());
+                Some(Entry { request, state: State::Asked, .. }) => {
+                    undecided.push(request.clone());
                     let text = "the metanet owner has not decided in time; try again later";
                     let refusal = Refused { retry_after: REFUSAL_TTL, ..Refused::new(RefusalCode::NotAdmitted, text) };
-                    self.settle(now, &owner, State::Refused(refusal));
+                    self.set_state(now, &owner, State::Refused(refusal));
                 }
                 _ => {
                     self.forget(&owner);
@@ -217,13 +260,14 @@ impl ApprovalRequests {
         undecided
     }
 
+    /// The time at which [`expire`](Self::expire) next has work.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        self.by_end.first().map(|(until, _)| *until)
+        self.by_deadline.first().map(|(until, _)| *until)
     }
 }
 
-/// The lowest value among the owners with the same endpoint.
-fn least(owner: &Owner) -> Owner {
+/// The lowest key of `entries` that has the same endpoint.
+fn first_of_endpoint(owner: &Owner) -> Owner {
     let metanet = Destination { protocol: dmux_wire::ProtocolId(0), provider: dmux_wire::ProviderId(0) };
     Owner { metanet, ..*owner }
 }
@@ -231,8 +275,8 @@ fn least(owner: &Owner) -> Owner {
 impl Attachments {
     /// The undecided requests to these metanets, by metanet and endpoint.
     pub fn open_approval_requests(&self, mine: impl Fn(Destination) -> bool) -> Vec<ApprovalRequest> {
-        let open = self.wishes.entries.values().filter(|entry| matches!(entry.state, State::Asked));
-        open.filter(|entry| mine(entry.wish.claim.metanet)).map(|entry| entry.wish.clone()).collect()
+        let open = self.approvals.entries.values().filter(|entry| matches!(entry.state, State::Asked));
+        open.filter(|entry| mine(entry.request.claim.metanet)).map(|entry| entry.request.clone()).collect()
     }
 
     /// Handles a decision of the owner of the metanets that are `mine`.
@@ -246,24 +290,30 @@ impl Attachments {
         mine: impl Fn(Destination) -> bool,
         verdict: Verdict,
     ) -> Result<Vec<Effect>, DecisionError> {
-        let owner = *self.wishes.by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
-        let entry = self.wishes.entries.get(&owner).ok_or(DecisionError::NoSuchWish)?;
+        let owner = *self.approvals.by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
+        let entry = self.approvals.entries.get(&owner).ok_or(DecisionError::NoSuchWish)?;
         if !matches!(entry.state, State::Asked) || !mine(owner.metanet) {
             return Err(DecisionError::NoSuchWish);
         }
-        let wish = entry.wish.clone();
+
+        let request = entry.request.clone();
         match verdict {
             Verdict::Refuse { text, retry_after } => {
                 let refusal = Refused { retry_after, ..Refused::new(RefusalCode::NotAdmitted, text) };
-                self.wishes.settle(now.mono, &owner, State::Refused(refusal));
-                Ok(vec![Effect::Close(wish, ApprovalOutcome::Refused)])
+                self.approvals.set_state(now.mono, &owner, State::Refused(refusal));
+                Ok(vec![Effect::Close(request, ApprovalOutcome::Refused)])
             }
             Verdict::Grant { rate, lease } => {
-                let claim = Claim { rate, lease, by_operator: true, ..wish.claim };
-                let (endpoint, subject) = (owner.endpoint, Subject::Metanet(owner.metanet));
-                let flight = PendingRequest { asker: None, endpoint, subject, purpose: Purpose::Grant(owner) };
-                let token = self.flights.begin(now.mono, flight).map_err(|_| DecisionError::Busy)?;
-                self.wishes.settle(now.mono, &owner, State::Claimed);
+                let pending = PendingRequest {
+                    recipient: None,
+                    endpoint: owner.endpoint,
+                    subject: Subject::Metanet(owner.metanet),
+                    purpose: Purpose::Grant(owner),
+                };
+                let token = self.pending.begin(now.mono, pending).map_err(|_| DecisionError::Busy)?;
+                self.approvals.set_state(now.mono, &owner, State::Claimed);
+
+                let claim = Claim { rate, lease, by_operator: true, ..request.claim };
                 let command = Command::ClaimMetalink { at: now.unix_ms(), claim };
                 Ok(vec![Effect::Propose { token, command }])
             }

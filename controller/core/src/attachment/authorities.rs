@@ -1,4 +1,7 @@
-//! Keeps the cluster's record of the CA behind each metalink, and ends the metalinks of CAs that the files no longer have.
+//! The CA that has certified the endpoint of each metalink, so that the removal of a CA ends its metalinks.
+//!
+//! A metalink outlasts a restart of the controller, but the attachment with the endpoint's chain does not. So the
+//! cluster records the CA with the metalink. The log's format has such records from [`Level::V28`] on.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +15,16 @@ impl Attachments {
     pub fn with_authority(&self, model: &Model, command: Command) -> Command {
         if let Command::ClaimMetalink { at, claim } = &command
             && model.level() >= Level::V28
-            && let Some(authority) = self.members.authority(&claim.endpoint)
+            && let Some(authority) = self.attached.authority(&claim.endpoint)
         {
             return Certified::Claim(claim.clone()).by(authority, *at);
         }
         command
     }
 
-    /// The commands that are due for this gateway's metalinks. They follow from the state alone, so they are repeated until
-    /// the cluster has applied them, also after a restart or a lost quorum.
+    /// The commands that record the CAs of this gateway's metalinks, and that release the metalinks of removed CAs.
+    /// They follow from the state alone, so they are repeated until the cluster has applied them, also after a restart
+    /// or a lost quorum.
     pub fn authority_commands(&self, model: &Model, at: u64) -> Vec<Command> {
         if model.level() < Level::V28 {
             return Vec::new();
@@ -28,21 +32,29 @@ impl Attachments {
 
         let mut commands = Vec::new();
         let mut unrecorded: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for metalink in model.metalinks_of(self.gateway).filter(|metalink| !metalink.chain.is_empty()) {
+        for metalink in model.metalinks_of(self.gateway) {
+            let has_certificate = !metalink.chain.is_empty();
+            if !has_certificate {
+                continue;
+            }
+
+            // The CA of an attached endpoint is the current one. For any other endpoint, only the record is known.
             let recorded = model.authority_of_metalink(metalink.id());
-            match self.members.authority(&metalink.endpoint) {
-                Some(verified) if Some(verified) != recorded => {
-                    unrecorded.entry(verified).or_default().push(metalink.id())
+            if let Some(verified) = self.attached.authority(&metalink.endpoint) {
+                if recorded != Some(verified) {
+                    unrecorded.entry(verified).or_default().push(metalink.id());
                 }
-                None if recorded.is_some_and(|authority| !self.authorities.has(authority.short())) => {
-                    commands.push(Command::ReleaseMetalink { at, metalink: metalink.id() });
-                }
-                _ => {}
+            } else if let Some(recorded) = recorded
+                && !self.authorities.has(recorded.short())
+            {
+                commands.push(Command::ReleaseMetalink { at, metalink: metalink.id() });
             }
         }
 
-        for (authority, ids) in unrecorded {
-            commands.extend(ids.chunks(MAX_RENEWALS).map(|ids| Certified::Metalinks(ids.to_vec()).by(authority, at)));
+        for (authority, metalinks) in unrecorded {
+            for batch in metalinks.chunks(MAX_RENEWALS) {
+                commands.push(Certified::Metalinks(batch.to_vec()).by(authority, at));
+            }
         }
         commands
     }

@@ -1,4 +1,13 @@
 //! `Connect`: from an endpoint's request to a provisioned metalink.
+//!
+//! ```text
+//!  Connect ──▶ claim ──▶ Effect::Propose ── on_proposal_outcome ──▶ Effect::Await ── on_provisioning_outcome ──▶ Connected
+//!                └─ the metanet does not admit the endpoint ──▶ its owner decides (`approvals`); the endpoint repeats
+//! ```
+//!
+//! A *claim* is the command by which the cluster creates a metalink, and *provisioning* writes its entries to the
+//! switch. The endpoint repeats its request until it has an answer; `Connect::request` numbers its requests, so a
+//! repetition has the same number. The outcomes of renewals and releases arrive in this module too.
 
 use std::time::Duration;
 
@@ -16,93 +25,100 @@ use crate::model::{Claim, Command, Metalink, MetalinkId, Model, Owner, Reply};
 pub const RETRY_PENDING: Duration = Duration::from_secs(1);
 
 impl Attachments {
+    /// Handles a `Connect` request of an attached endpoint.
     pub(super) fn connect(
         &mut self,
         now: Now,
         model: &Model,
-        asker: Recipient,
+        recipient: Recipient,
         connect: Connect,
     ) -> Result<Vec<Effect>, Dropped> {
         let metanet = destination(connect.metanet);
         let subject = Subject::Metanet(metanet);
-        let is_repeated = |pending: &Purpose| match pending {
-            Purpose::Connect(pending) | Purpose::Move(pending) => pending.request == connect.request,
-            Purpose::Program(metalink) => metalink.request == connect.request,
-            // A grant sends no answer.
-            Purpose::Grant(_) => true,
-            Purpose::Renew(_) | Purpose::Release(_) => false,
-        };
-        if self.flights.redirect_answer(&asker, subject, is_repeated)? {
+        if self.pending.redirect_answer(&recipient, subject, |pending| repeats(&connect, pending))? {
             return Ok(Vec::new());
         }
+
         if connect.rate == 0 {
             let text = "a rate of 0 bit/s carries nothing; release the metalink instead";
-            return self.refuse(&asker, Refused::new(RefusalCode::BadRate, text));
+            return self.refuse(&recipient, Refused::new(RefusalCode::BadRate, text));
         }
-        if let Some(left) = self.metalink_left_behind(model, &asker, &connect) {
-            return self.release_for_move(now, asker, connect, left);
+        if let Some(left) = self.metalink_left_behind(model, &recipient, &connect) {
+            return self.release_for_move(now, recipient, connect, left);
         }
-        self.claim(now, model, asker, connect)
+        self.claim(now, model, recipient, connect)
     }
 
     /// Answers with the endpoint's metalink, claims one, or asks the metanet owner.
-    fn claim(&mut self, now: Now, model: &Model, asker: Recipient, connect: Connect) -> Result<Vec<Effect>, Dropped> {
+    fn claim(
+        &mut self,
+        now: Now,
+        model: &Model,
+        recipient: Recipient,
+        connect: Connect,
+    ) -> Result<Vec<Effect>, Dropped> {
         let metanet = destination(connect.metanet);
-        let subject = Subject::Metanet(metanet);
-        let owner = Owner { gateway: self.gateway, endpoint: asker.endpoint, metanet };
-        // The endpoint's lease may have run out while this controller restarted, and only a quorum can make a claim.
-        if let Some(kept) = model.metalink_of(&owner).filter(|kept| !self.has_quorum && kept.rate == connect.rate) {
-            return self.renew(now, model, asker, kept.mli.0);
+        let owner = Owner { gateway: self.gateway, endpoint: recipient.endpoint, metanet };
+        let existing = model.metalink_of(&owner);
+        if let Some(metalink) = existing {
+            // The lease may have run out while this controller restarted, and only a quorum can make a new claim.
+            if !self.has_quorum && metalink.rate == connect.rate {
+                return self.renew(now, model, recipient, metalink.mli.0);
+            }
+            // This request has already led to the metalink, so the metanet owner need not decide.
+            if metalink.request == connect.request && now.unix_ms() < metalink.until {
+                let mut effects = self.await_provisioning(now, Some(recipient), metalink.clone())?;
+                if let Some(request) = self.approvals.forget(&owner) {
+                    effects.push(Effect::Close(request, ApprovalOutcome::Withdrawn));
+                }
+                return Ok(effects);
+            }
         }
-        let in_time = |metalink: &&Metalink| metalink.request == connect.request && now.unix_ms() < metalink.until;
-        if let Some(metalink) = model.metalink_of(&owner).filter(in_time).cloned() {
-            // The metalink was claimed for the endpoint, so the metanet owner need not decide.
-            let mut effects = self.await_provisioning(now, Some(asker), metalink)?;
-            effects.extend(self.wishes.forget(&owner).map(|wish| Effect::Close(wish, ApprovalOutcome::Withdrawn)));
-            return Ok(effects);
-        }
+
         let claim = Claim {
-            link: self.link_of(&asker),
-            endpoint: asker.endpoint,
+            link: self.link_of(&recipient),
+            endpoint: recipient.endpoint,
             metanet,
             rate: connect.rate,
             lease: lease_kind(connect.lease),
             request: connect.request,
             by_operator: false,
-            chain: self.members.keys(&asker.endpoint).to_vec(),
+            chain: self.attached.keys(&recipient.endpoint).to_vec(),
         };
         let Some(known) = model.metanet(metanet) else {
-            return self.refuse(&asker, Refused::by_cluster(now, &crate::model::Refusal::NoSuchMetanet));
+            return self.refuse(&recipient, Refused::by_cluster(now, &crate::model::Refusal::NoSuchMetanet));
         };
         if model.access_link(&claim.link).is_none() {
             let text = "this access link has no assignable capacity; its operator must set it";
-            return self.refuse(&asker, Refused::new(RefusalCode::NoMetalinks, text));
+            return self.refuse(&recipient, Refused::new(RefusalCode::NoMetalinks, text));
         }
-        if known.admits(asker.endpoint.mac).is_err() {
+
+        if known.admits(recipient.endpoint.mac).is_err() {
             // Reject a stale request before the metanet owner gets it, because the cluster would refuse the grant.
-            let have = model.metalink_of(&owner).map_or(0, |metalink| metalink.request);
+            let have = existing.map_or(0, |metalink| metalink.request);
             if claim.request <= have {
                 let stale = crate::model::Refusal::StaleSequence { have, got: claim.request };
-                return self.refuse(&asker, Refused::by_cluster(now, &stale));
+                return self.refuse(&recipient, Refused::by_cluster(now, &stale));
             }
-            return self.request_approval(now, &asker, claim);
+            return self.request_approval(now, &recipient, claim);
         }
-        let (endpoint, purpose) = (asker.endpoint, Purpose::Connect(connect));
-        let token = self.flights.begin(now.mono, PendingRequest { asker: Some(asker), endpoint, subject, purpose })?;
+
+        let pending = PendingRequest::answering(recipient, Subject::Metanet(metanet), Purpose::Connect(connect));
+        let token = self.pending.begin(now.mono, pending)?;
         let command = Command::ClaimMetalink { at: now.unix_ms(), claim };
         Ok(vec![Effect::Propose { token, command }])
     }
 
     /// Passes the request to the metanet owner, because the metanet does not admit the endpoint automatically.
-    fn request_approval(&mut self, now: Now, asker: &Recipient, claim: Claim) -> Result<Vec<Effect>, Dropped> {
-        let name = self.members.name(&asker.endpoint).unwrap_or_default().to_owned();
-        match self.wishes.wish(now.mono, claim, name) {
+    fn request_approval(&mut self, now: Now, recipient: &Recipient, claim: Claim) -> Result<Vec<Effect>, Dropped> {
+        let name = self.attached.name(&recipient.endpoint).unwrap_or_default().to_owned();
+        match self.approvals.submit(now.mono, claim, name) {
             Ok(mut effects) => {
                 let pending = Kind::Pending(Pending { retry_after_ms: millis(RETRY_PENDING) });
-                effects.extend(asker.answer(&pending));
+                effects.extend(recipient.answer(&pending));
                 Ok(effects)
             }
-            Err(refusal) => self.refuse(asker, refusal),
+            Err(refusal) => self.refuse(recipient, refusal),
         }
     }
 
@@ -110,48 +126,49 @@ impl Attachments {
     pub(super) fn await_provisioning(
         &mut self,
         now: Now,
-        asker: Option<Recipient>,
+        recipient: Option<Recipient>,
         metalink: Metalink,
     ) -> Result<Vec<Effect>, Dropped> {
-        let (endpoint, subject) = (metalink.endpoint, Subject::Metanet(metalink.metanet));
+        let endpoint = metalink.endpoint;
+        let subject = Subject::Metanet(metalink.metanet);
         let id = metalink.id();
         let purpose = Purpose::Program(Box::new(metalink));
-        let token = self.flights.begin(now.mono, PendingRequest { asker, endpoint, subject, purpose })?;
+        let token = self.pending.begin(now.mono, PendingRequest { recipient, endpoint, subject, purpose })?;
         Ok(vec![Effect::Await { token, metalink: id }])
     }
 
-    /// Handles the outcome of a proposal.
+    /// Handles the outcome of a proposal: answers the endpoint, or takes the next step of its request.
     pub(super) fn on_proposal_outcome(
         &mut self,
         now: Now,
         model: &Model,
-        flight: PendingRequest,
+        pending: PendingRequest,
         outcome: Result<Reply, ProposalFailed>,
     ) -> Vec<Effect> {
-        let refusal = match &outcome {
-            Err(unavailable) => Some(Refused::retry(RefusalCode::ClusterUnavailable, unavailable.to_string())),
-            Ok(Reply::Refused(why)) => Some(Refused::by_cluster(now, why)),
-            Ok(_) => None,
+        let result = match outcome {
+            Err(unavailable) => Err(Refused::retry(RefusalCode::ClusterUnavailable, unavailable.to_string())),
+            Ok(Reply::Refused(why)) => Err(Refused::by_cluster(now, &why)),
+            Ok(reply) => Ok(reply),
         };
-        let PendingRequest { asker, endpoint, purpose, .. } = flight;
-        if let (Purpose::Grant(owner), Some(refusal)) = (&purpose, &refusal) {
-            let closing = ApprovalOutcome::Failed(refusal.text.clone());
-            let wish = self.wishes.failed(now.mono, owner, refusal.clone());
-            return wish.map(|wish| Effect::Close(wish, closing)).into_iter().collect();
+        if let Purpose::Grant(owner) = &pending.purpose {
+            return self.on_grant_outcome(now, owner, result).into_iter().collect();
         }
-        if let (Some(asker), Some(refusal)) = (&asker, refusal) {
-            return self.refuse_late(asker, refusal);
-        }
-        let Ok(reply) = outcome else { return Vec::new() };
-        match (purpose, reply) {
+
+        let Some(recipient) = pending.recipient else { return Vec::new() };
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(refusal) => return self.refuse_late(&recipient, refusal),
+        };
+
+        // A next step fails only if too many requests are pending. The endpoint then repeats its request.
+        match (pending.purpose, reply) {
             (Purpose::Connect(connect), Reply::Metalink { mli, cell, rate, until }) => {
-                let Some(asker) = asker else { return Vec::new() };
-                // This replica may not have applied the claim yet.
+                // The metalink is built from the reply, because this replica may not have applied the claim yet.
                 let metalink = Metalink {
                     mli,
                     cell,
-                    link: self.link_of(&asker),
-                    endpoint,
+                    link: self.link_of(&recipient),
+                    endpoint: pending.endpoint,
                     metanet: destination(connect.metanet),
                     rate,
                     lease: lease_kind(connect.lease),
@@ -161,28 +178,30 @@ impl Attachments {
                     yields: false,
                     chain: Vec::new(),
                 };
-                // If too many requests are pending, the endpoint repeats its own.
-                self.await_provisioning(now, Some(asker), metalink).unwrap_or_default()
+                self.await_provisioning(now, Some(recipient), metalink).unwrap_or_default()
             }
-            (Purpose::Move(connect), Reply::Done) => {
-                let Some(asker) = asker else { return Vec::new() };
-                // If too many requests are pending, the endpoint repeats its own.
-                self.claim(now, model, asker, connect).unwrap_or_default()
-            }
+            (Purpose::Move(connect), Reply::Done) => self.claim(now, model, recipient, connect).unwrap_or_default(),
             (Purpose::Renew(metalink), Reply::Metalink { rate, until, .. }) => {
-                let metalink = Metalink { rate, until, ..*metalink };
-                asker.map(|asker| self.send_connected(now, &asker, &metalink)).unwrap_or_default()
+                self.send_connected(now, &recipient, &Metalink { rate, until, ..*metalink })
             }
-            (Purpose::Release(mli), Reply::Done) => {
-                asker.map(|asker| self.send_released(model, &asker, mli)).unwrap_or_default()
-            }
-            (Purpose::Grant(owner), Reply::Metalink { .. }) => self
-                .wishes
-                .granted(&owner)
-                .map(|wish| Effect::Close(wish, ApprovalOutcome::Granted))
-                .into_iter()
-                .collect(),
+            (Purpose::Release(mli), Reply::Done) => self.send_released(model, &recipient, mli),
             _ => Vec::new(),
+        }
+    }
+
+    /// Tells the metanet owner the outcome of the claim that it has granted.
+    fn on_grant_outcome(&mut self, now: Now, owner: &Owner, result: Result<Reply, Refused>) -> Option<Effect> {
+        match result {
+            Ok(Reply::Metalink { .. }) => {
+                let request = self.approvals.granted(owner)?;
+                Some(Effect::Close(request, ApprovalOutcome::Granted))
+            }
+            Ok(_) => None,
+            Err(refusal) => {
+                let outcome = ApprovalOutcome::Failed(refusal.text.clone());
+                let request = self.approvals.failed(now.mono, owner, refusal)?;
+                Some(Effect::Close(request, outcome))
+            }
         }
     }
 
@@ -191,10 +210,10 @@ impl Attachments {
         &mut self,
         now: Now,
         model: &Model,
-        flight: PendingRequest,
+        pending: PendingRequest,
         outcome: Result<(), NotProgrammed>,
     ) -> Vec<Effect> {
-        let PendingRequest { asker: Some(asker), purpose: Purpose::Program(metalink), .. } = flight else {
+        let PendingRequest { recipient: Some(recipient), purpose: Purpose::Program(metalink), .. } = pending else {
             return Vec::new();
         };
         match outcome {
@@ -203,9 +222,20 @@ impl Attachments {
                 let id = MetalinkId { gateway: self.gateway, mli: metalink.mli };
                 let current = model.metalink(id).filter(|m| m.request == metalink.request).cloned();
                 let metalink = current.unwrap_or(*metalink);
-                self.send_connected(now, &asker, &metalink)
+                self.send_connected(now, &recipient, &metalink)
             }
-            Err(why) => self.refuse_late(&asker, Refused::retry(RefusalCode::NotProgrammed, why.to_string())),
+            Err(why) => self.refuse_late(&recipient, Refused::retry(RefusalCode::NotProgrammed, why.to_string())),
         }
+    }
+}
+
+/// Whether a `Connect` repeats the request that is pending for its metanet.
+fn repeats(connect: &Connect, pending: &Purpose) -> bool {
+    match pending {
+        Purpose::Connect(pending) | Purpose::Move(pending) => pending.request == connect.request,
+        Purpose::Program(metalink) => metalink.request == connect.request,
+        // A grant sends no answer, so it cannot send a wrong one.
+        Purpose::Grant(_) => true,
+        Purpose::Renew(_) | Purpose::Release(_) => false,
     }
 }

@@ -1,5 +1,17 @@
-//! Messages on MLI 0: discovery and attachment.
+//! Discovery and attachment, the two exchanges on MLI 0 by which an endpoint begins to use a gateway.
+//!
+//! ```text
+//!  endpoint                                                gateway
+//!     │ ── Discover ─────────────────────────────────────────▶ │  stores nothing
+//!     │ ◀─ Offer: VLANs, metanets, a cookie ────────────────── │
+//!     │ ── Attach: the cookie, perhaps chain and signature ──▶ │  stores the endpoint
+//!     │ ◀─ Attached ────────────────────────────────────────── │
+//! ```
+//!
+//! The cookie proves that frames to the endpoint's MAC address reach it at this port. After that, the endpoint may
+//! request metalinks on the control MLI.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use dmux_wire::control::{Domain, RefusalCode};
@@ -21,88 +33,82 @@ impl Attachments {
         &mut self,
         now: Now,
         model: &Model,
-        asker: &Recipient,
+        recipient: &Recipient,
         discover: &Discover,
     ) -> Result<Vec<Effect>, Dropped> {
-        let place = &asker.place;
+        let lan_port = &recipient.lan_port;
         let mut offer = Offer {
             gateway: self.gateway,
-            gateway_mac: place.mac,
-            provisioned_vid: place.provisioned.get(),
-            provisioned_pcp: place.pcp.get(),
-            multipoint_vid: Some(place.multipoint.get()),
+            gateway_mac: lan_port.mac,
+            provisioned_vid: lan_port.provisioned.get(),
+            provisioned_pcp: lan_port.pcp.get(),
+            multipoint_vid: Some(lan_port.multipoint.get()),
             control_mli: CONTROL_MLI,
-            mtu: place.mtu,
+            mtu: lan_port.mtu,
             metanets: Vec::new(),
             // The longer encoding, because the space for metanets depends on the length of the rest.
             more: true,
-            authenticate: self.requires_certificates(model, asker),
-            cookie: self.cookies.make(now.mono, &source(asker.endpoint)).to_vec(),
-        };
-        let bare = encode_offer(asker.nonce, &offer, place.routed_mtu).map_or(usize::MAX, |bytes| bytes.len());
-        // The length field of a long offer takes one more byte.
-        let mut room = asker.limit().min(metalink::LENGTH_LEN + metalink::MAX_METALINK).saturating_sub(bare + 1);
-        let after = discover.after.map_or(Bound::Unbounded, |id| Bound::Excluded(destination(id)));
-        let mut metanets = model.metanets_from(after).map(|metanet| OfferedMetanet {
-            id: metanet_id(metanet.id),
-            name: metanet.name.clone(),
-            shared_mli: model.shared_mli(metanet.id).map(|mli| mli.0),
-        });
-        offer.more = loop {
-            let Some(metanet) = metanets.next() else { break false };
-            let Some(left) = room.checked_sub(metanet.offer_len()) else { break true };
-            room = left;
-            offer.metanets.push(metanet);
+            authenticate: self.requires_certificates(model, recipient),
+            cookie: self.cookies.make(now.mono, &cookie_source(recipient.endpoint)).to_vec(),
         };
 
-        let message = encode_offer(asker.nonce, &offer, place.routed_mtu)?;
-        let frame = asker.frame_of(&message).ok_or(Dropped::TooShort)?;
+        let empty_len =
+            encode_offer(recipient.nonce, &offer, lan_port.routed_mtu).map_or(usize::MAX, |bytes| bytes.len());
+        let max_len = recipient.limit().min(metalink::LENGTH_LEN + metalink::MAX_METALINK);
+        // The length field of a long offer takes one more byte.
+        let room = max_len.saturating_sub(empty_len + 1);
+        add_metanets(&mut offer, model, discover, room);
+
+        let message = encode_offer(recipient.nonce, &offer, lan_port.routed_mtu)?;
+        let frame = recipient.frame_of(&message).ok_or(Dropped::TooShort)?;
         self.counts.offers += 1;
         Ok(vec![Effect::Send(frame)])
     }
 
+    /// Attaches an endpoint that returns a valid cookie and meets the conditions of its access link.
     pub(super) fn attach(
         &mut self,
         now: Now,
         model: &Model,
-        asker: &Recipient,
+        recipient: &Recipient,
         attach: &Attach,
     ) -> Result<Vec<Effect>, Dropped> {
         let body = match AttachBody::decode(&attach.body) {
             Ok(body) => body,
-            Err(bad) => return self.refuse(asker, Refused::new(bad.code(), bad.to_string())),
+            Err(error) => return self.refuse(recipient, Refused::new(error.code(), error.to_string())),
         };
-        if !self.cookies.check(now.mono, &source(asker.endpoint), &body.cookie) {
+        if !self.cookies.check(now.mono, &cookie_source(recipient.endpoint), &body.cookie) {
             let text = "the cookie has expired, or is for another address, port or gateway; discover again";
-            return self.refuse(asker, Refused::new(RefusalCode::BadCookie, text));
+            return self.refuse(recipient, Refused::new(RefusalCode::BadCookie, text));
         }
-        let asker = asker.clone().with_proven_address();
-        if !self.attachments.admit(now.mono, asker.endpoint.port, 1) {
-            return self.refuse(&asker, Refused::busy());
+
+        let recipient = recipient.clone().with_proven_address();
+        if !self.attachments.admit(now.mono, recipient.endpoint.port, 1) {
+            return self.refuse(&recipient, Refused::busy());
         }
-        match self.attachable(now, model, &asker, &body, attach) {
-            Ok(proof) => {
-                self.members.add(now.mono, asker.endpoint, proof);
-                self.counts.attached += 1;
-                let attached = Kind::Attached(Attached { idle_after_ms: millis(IDLE) });
-                let welcome = |frame| Effect::Welcome { endpoint: asker.endpoint, frame };
-                Ok(asker.frame(&attached).map(welcome).into_iter().collect())
-            }
-            Err(refusal) => self.refuse(&asker, refusal),
-        }
+        let identity = match self.check_attach(now, model, &recipient, &body, attach) {
+            Ok(identity) => identity,
+            Err(refusal) => return self.refuse(&recipient, refusal),
+        };
+
+        self.attached.add(now.mono, recipient.endpoint, identity);
+        self.counts.attached += 1;
+        let answer = Kind::Attached(Attached { idle_after_ms: millis(IDLE) });
+        let Some(frame) = recipient.frame(&answer) else { return Ok(Vec::new()) };
+        Ok(vec![Effect::Welcome { endpoint: recipient.endpoint, frame }])
     }
 
     /// Checks whether the endpoint may attach. Returns the identity from its certificate, if the access link requires
     /// one.
-    fn attachable(
+    fn check_attach(
         &mut self,
         now: Now,
         model: &Model,
-        asker: &Recipient,
+        recipient: &Recipient,
         body: &AttachBody,
         attach: &Attach,
     ) -> Result<Option<EndpointIdentity>, Refused> {
-        let endpoint = asker.endpoint;
+        let endpoint = recipient.endpoint;
         if body.gateway != self.gateway || body.mac != endpoint.mac {
             let text = format!(
                 "{} attaches to gateway {}, but the frame is from {} and this is gateway {}",
@@ -110,57 +116,97 @@ impl Attachments {
             );
             return Err(Refused::new(RefusalCode::AddressMismatch, text));
         }
-        if !self.members.has_room(endpoint) {
+        if !self.attached.has_room(endpoint) {
             let text = "too many endpoints are attached at this port or gateway; try again later";
             return Err(Refused::retry(RefusalCode::Limit, text));
         }
-        if !self.requires_certificates(model, asker) {
+
+        if !self.requires_certificates(model, recipient) {
             return Ok(None);
         }
+        self.verify_certificate(now, model, endpoint, attach).map(Some)
+    }
+
+    /// Verifies the chain and the signature of an `Attach`, within the rate limit.
+    fn verify_certificate(
+        &mut self,
+        now: Now,
+        model: &Model,
+        endpoint: Endpoint,
+        attach: &Attach,
+    ) -> Result<EndpointIdentity, Refused> {
         if attach.chain.is_empty() {
             return Err(authentication_required());
         }
         if !self.verifications.admit(now.mono, endpoint.port, 1) {
             return Err(Refused::busy());
         }
+
         let identity = self.authorities.verify_endpoint(now.unix, &attach.chain, endpoint.mac)?;
         if !is_signed(&identity.public_key, Domain::Attach, &attach.body, &attach.signature) {
             let text = "the signature does not verify: another key, or another message was signed";
             return Err(Refused::new(RefusalCode::BadSignature, text));
         }
-        let proof = EndpointIdentity {
+
+        let identity = EndpointIdentity {
             name: identity.name,
             keys: identity.chain,
             not_after: identity.not_after,
             warn_from: identity.warn_from,
             authority: identity.authority,
         };
-        check(now, model, &proof)?;
-        Ok(Some(proof))
+        check_certificate(now, model, &identity)?;
+        Ok(identity)
     }
 
-    fn requires_certificates(&self, model: &Model, asker: &Recipient) -> bool {
-        model.access_link(&self.link_of(asker)).is_some_and(|link| link.authenticate)
+    fn requires_certificates(&self, model: &Model, recipient: &Recipient) -> bool {
+        model.access_link(&self.link_of(recipient)).is_some_and(|link| link.authenticate)
     }
 
-    /// Checks that an endpoint may request metalinks: it is attached, and its certificate is still valid.
-    pub(super) fn is_attached(&mut self, now: Now, model: &Model, asker: &Recipient) -> Result<(), Refused> {
-        let (endpoint, asks_for_certificates) = (asker.endpoint, self.requires_certificates(model, asker));
-        let Some(proof) = self.members.restart_idle_time(now.mono, &endpoint) else {
+    /// Checks that an endpoint may request metalinks: it is attached, and its certificate is still valid. Restarts its
+    /// idle time, and detaches it if it no longer meets the conditions.
+    pub(super) fn check_attached(&mut self, now: Now, model: &Model, recipient: &Recipient) -> Result<(), Refused> {
+        let endpoint = recipient.endpoint;
+        let requires_certificates = self.requires_certificates(model, recipient);
+        let Some(identity) = self.attached.restart_idle_time(now.mono, &endpoint) else {
             let text = "the endpoint is not attached; discover and attach";
             return Err(Refused::new(RefusalCode::NotAttached, text));
         };
-        let holds = match proof {
-            Some(proof) => check(now, model, proof),
-            None if asks_for_certificates => Err(authentication_required()),
+
+        let result = match identity {
+            Some(identity) => check_certificate(now, model, identity),
+            None if requires_certificates => Err(authentication_required()),
             None => Ok(()),
         };
-        holds.inspect_err(|_| self.members.remove(&endpoint))
+        if result.is_err() {
+            self.attached.remove(&endpoint);
+        }
+        result
+    }
+}
+
+/// Adds as many metanets as fit in `room` bytes, and sets whether there are more. The endpoint asks for those with a
+/// further `Discover`, which names the last metanet that it has.
+fn add_metanets(offer: &mut Offer, model: &Model, discover: &Discover, mut room: usize) {
+    let start = discover.after.map_or(Bound::Unbounded, |id| Bound::Excluded(destination(id)));
+    offer.more = false;
+    for metanet in model.metanets_from(start) {
+        let offered = OfferedMetanet {
+            id: metanet_id(metanet.id),
+            name: metanet.name.clone(),
+            shared_mli: model.shared_mli(metanet.id).map(|mli| mli.0),
+        };
+        let Some(left) = room.checked_sub(offered.offer_len()) else {
+            offer.more = true;
+            return;
+        };
+        room = left;
+        offer.metanets.push(offered);
     }
 }
 
 /// The input of a cookie: port and MAC address.
-fn source(Endpoint { port, mac: MacAddr(mac) }: Endpoint) -> Vec<u8> {
+fn cookie_source(Endpoint { port, mac: MacAddr(mac) }: Endpoint) -> Vec<u8> {
     [&port.to_be_bytes()[..], &mac].concat()
 }
 
@@ -171,12 +217,12 @@ fn authentication_required() -> Refused {
 }
 
 /// Checks that the certificate has not expired and its key is not revoked.
-fn check(now: Now, model: &Model, proof: &EndpointIdentity) -> Result<(), Refused> {
-    if let Some(key) = model.revoked(&proof.keys) {
+fn check_certificate(now: Now, model: &Model, identity: &EndpointIdentity) -> Result<(), Refused> {
+    if let Some(key) = model.revoked(&identity.keys) {
         let text = format!("a key is revoked; get a certificate with another one than {key}");
         return Err(Refused::new(RefusalCode::Revoked, text));
     }
-    if proof.not_after <= now.unix.as_secs() {
+    if identity.not_after <= now.unix.as_secs() {
         return Err(Refused::new(RefusalCode::ChainExpired, "the endpoint's certificate has expired; renew it"));
     }
     Ok(())
@@ -184,8 +230,9 @@ fn check(now: Now, model: &Model, proof: &EndpointIdentity) -> Result<(), Refuse
 
 #[doc(hidden)]
 impl Attachments {
+    /// The certificates of the attached endpoints, for warnings about their expiry.
     pub fn certificates(&self) -> impl Iterator<Item = SeenCertificate> {
-        self.members.identities().map(|(endpoint, known)| SeenCertificate {
+        self.attached.identities().map(|(endpoint, known)| SeenCertificate {
             warn_from: known.warn_from,
             not_after: known.not_after,
             holder: format!("endpoint {} ({})", known.name, endpoint.mac),
@@ -193,9 +240,16 @@ impl Attachments {
     }
 
     /// Detaches and returns the endpoints of removed authorities.
-    pub fn detach_distrusted(&mut self) -> std::collections::BTreeSet<crate::model::Endpoint> {
-        let distrusted = self.members.identities().filter(|(_, known)| !self.authorities.has(known.authority.short()));
-        let endpoints: Vec<_> = distrusted.map(|(endpoint, _)| endpoint).collect();
-        endpoints.into_iter().inspect(|endpoint| self.members.remove(endpoint)).collect()
+    pub fn detach_distrusted(&mut self) -> BTreeSet<Endpoint> {
+        let distrusted: BTreeSet<Endpoint> = self
+            .attached
+            .identities()
+            .filter(|(_, identity)| !self.authorities.has(identity.authority.short()))
+            .map(|(endpoint, _)| endpoint)
+            .collect();
+        for endpoint in &distrusted {
+            self.attached.remove(endpoint);
+        }
+        distrusted
     }
 }

@@ -1,4 +1,8 @@
 //! `Renew` and `Release`: lease renewal and release of metalinks.
+//!
+//! A metalink lasts until its lease ends, so its endpoint renews the lease again and again. The cluster records
+//! renewals and releases; `connect` handles its replies. Without a quorum, the gateway extends leases by itself for a
+//! short time, so that endpoints keep their metalinks.
 
 use std::mem::discriminant;
 
@@ -22,91 +26,109 @@ const MIN_RENEWAL_FRACTION: u64 = 4;
 const MAX_EXTENSION_MS: u64 = 60_000;
 
 impl Attachments {
+    /// Handles a `Renew` request for the metalink with this number.
     pub(super) fn renew(
         &mut self,
         now: Now,
         model: &Model,
-        asker: Recipient,
+        recipient: Recipient,
         mli: u32,
     ) -> Result<Vec<Effect>, Dropped> {
-        let metalink = match self.own_metalink(model, &asker, Mli(mli)) {
-            Ok(Some(metalink)) if now.unix_ms() < metalink.until || !self.has_quorum => metalink.clone(),
-            // The cluster has ended a lease that only this gateway had extended, so the endpoint need not pause.
-            Ok(_) if now.unix_ms() < self.extended_until => {
-                return self.refuse(&asker, Refused::retry(RefusalCode::NoSuchMetalink, no_such_metalink().text));
-            }
-            Ok(_) => return self.refuse(&asker, no_such_metalink()),
-            Err(refusal) => return self.refuse(&asker, refusal),
+        let found = match self.own_metalink(model, &recipient, Mli(mli)) {
+            Ok(found) => found,
+            Err(refusal) => return self.refuse(&recipient, refusal),
         };
-        let lasts = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
+        // Without a quorum, the replicated lease may have ended while this gateway extends it.
+        let renewable = found.filter(|metalink| now.unix_ms() < metalink.until || !self.has_quorum);
+        let Some(mut metalink) = renewable.cloned() else {
+            let mut refusal = no_such_metalink();
+            if now.unix_ms() < self.extended_until {
+                // The cluster has ended a lease that only this gateway had extended, so the endpoint need not pause.
+                refusal = Refused::retry(refusal.code, refusal.text);
+            }
+            return self.refuse(&recipient, refusal);
+        };
+
+        let lease_ms = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
         // A clock that was set back must not promise more than a lease.
-        let metalink = Metalink { until: metalink.until.min(now.unix_ms().saturating_add(lasts)), ..metalink };
+        metalink.until = metalink.until.min(now.unix_ms().saturating_add(lease_ms));
         let by_policy = PolicyEffect::at_next_renewal(model, &metalink);
 
         if !self.has_quorum {
             if by_policy == PolicyEffect::Ends {
                 let text = "the metanet no longer admits the endpoint automatically, so its lease is not extended";
-                return self.refuse(&asker, Refused::new(RefusalCode::NotAdmitted, text));
+                return self.refuse(&recipient, Refused::new(RefusalCode::NotAdmitted, text));
             }
-            let extended = now.unix_ms().saturating_add(lasts.min(MAX_EXTENSION_MS));
+            let extended = now.unix_ms().saturating_add(lease_ms.min(MAX_EXTENSION_MS));
             self.extended_until = self.extended_until.max(extended);
-            let metalink = Metalink { until: metalink.until.max(extended), ..metalink };
-            return Ok(self.send_connected(now, &asker, &metalink));
+            metalink.until = metalink.until.max(extended);
+            return Ok(self.send_connected(now, &recipient, &metalink));
         }
 
-        let is_fresh = metalink.until.saturating_sub(now.unix_ms()) > lasts - lasts / MIN_RENEWAL_FRACTION;
+        let left_ms = metalink.until.saturating_sub(now.unix_ms());
+        let is_fresh = left_ms > lease_ms - lease_ms / MIN_RENEWAL_FRACTION;
+        // A metalink yields when a long-term claim needs its capacity, and the cluster then refuses the renewal.
         let is_unchanged = !metalink.yields && by_policy == PolicyEffect::Keeps;
         if is_fresh && is_unchanged {
-            return Ok(self.send_connected(now, &asker, &metalink));
+            return Ok(self.send_connected(now, &recipient, &metalink));
         }
+
         let id = metalink.id();
-        let token = self.begin(now, asker, Mli(mli), Purpose::Renew(Box::new(metalink)))?;
+        let token = self.begin(now, recipient, Mli(mli), Purpose::Renew(Box::new(metalink)))?;
         Ok(token.map(|token| Effect::Renew { token, metalink: id }).into_iter().collect())
     }
 
+    /// Handles a `Release` request for the metalink with this number.
     pub(super) fn release(
         &mut self,
         now: Now,
         model: &Model,
-        asker: Recipient,
+        recipient: Recipient,
         mli: u32,
     ) -> Result<Vec<Effect>, Dropped> {
-        match self.own_metalink(model, &asker, Mli(mli)) {
+        match self.own_metalink(model, &recipient, Mli(mli)) {
             Ok(Some(metalink)) => {
                 let command = Command::ReleaseMetalink { at: now.unix_ms(), metalink: metalink.id() };
-                let token = self.begin(now, asker, Mli(mli), Purpose::Release(Mli(mli)))?;
+                let token = self.begin(now, recipient, Mli(mli), Purpose::Release(Mli(mli)))?;
                 Ok(token.map(|token| Effect::Propose { token, command }).into_iter().collect())
             }
             // The metalink was released before, or its lease has ended, so the request is fulfilled.
-            Ok(None) => Ok(asker.answer(&Kind::Released(Released { mli })).into_iter().collect()),
-            Err(refusal) => self.refuse(&asker, refusal),
+            Ok(None) => Ok(recipient.answer(&Kind::Released(Released { mli })).into_iter().collect()),
+            Err(refusal) => self.refuse(&recipient, refusal),
         }
     }
 
-    pub(super) fn send_released(&mut self, model: &Model, asker: &Recipient, mli: Mli) -> Vec<Effect> {
-        if self.own_metalink(model, asker, mli).is_ok() {
+    /// Confirms a release that the cluster has committed.
+    pub(super) fn send_released(&mut self, model: &Model, recipient: &Recipient, mli: Mli) -> Vec<Effect> {
+        // The endpoint needs no notice of its own release. But the number may already belong to another endpoint.
+        if self.own_metalink(model, recipient, mli).is_ok() {
             self.notified.forget(mli);
         }
-        asker.answer(&Kind::Released(Released { mli: mli.0 })).into_iter().collect()
+        recipient.answer(&Kind::Released(Released { mli: mli.0 })).into_iter().collect()
     }
 
     /// Adds a pending request; `None` if the same one is pending, because its outcome answers this one, too.
-    fn begin(&mut self, now: Now, asker: Recipient, mli: Mli, purpose: Purpose) -> Result<Option<Token>, Dropped> {
-        let (endpoint, subject) = (asker.endpoint, Subject::Mli(mli));
+    fn begin(&mut self, now: Now, recipient: Recipient, mli: Mli, purpose: Purpose) -> Result<Option<Token>, Dropped> {
+        let subject = Subject::Mli(mli);
         let is_repeated = |pending: &Purpose| discriminant(pending) == discriminant(&purpose);
-        if self.flights.redirect_answer(&asker, subject, is_repeated)? {
+        if self.pending.redirect_answer(&recipient, subject, is_repeated)? {
             return Ok(None);
         }
-        self.flights.begin(now.mono, PendingRequest { asker: Some(asker), endpoint, subject, purpose }).map(Some)
+        self.pending.begin(now.mono, PendingRequest::answering(recipient, subject, purpose)).map(Some)
     }
 
     /// The endpoint's metalink with this number; `None` if the number is free.
     ///
     /// # Errors
     /// The metalink belongs to another endpoint. The refusal does not reveal that it exists.
-    fn own_metalink<'a>(&self, model: &'a Model, asker: &Recipient, mli: Mli) -> Result<Option<&'a Metalink>, Refused> {
+    fn own_metalink<'a>(
+        &self,
+        model: &'a Model,
+        recipient: &Recipient,
+        mli: Mli,
+    ) -> Result<Option<&'a Metalink>, Refused> {
         match model.metalink(MetalinkId { gateway: self.gateway, mli }) {
-            Some(metalink) if metalink.endpoint != asker.endpoint => Err(no_such_metalink()),
+            Some(metalink) if metalink.endpoint != recipient.endpoint => Err(no_such_metalink()),
             found => Ok(found),
         }
     }

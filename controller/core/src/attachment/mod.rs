@@ -2,6 +2,10 @@
 //! Diversified Internet", §§3.2 and 3.3). `proto/dmux/control/v1/metalink.proto` describes the messages and their
 //! order.
 //!
+//! A *metalink* is a channel with a promised rate between an endpoint and a *metanet*, the network of one protocol and
+//! provider. Frames name their metalink by its number, the MLI. Two numbers are reserved: MLI 0 for discovery and
+//! attachment, and the *control MLI* for the requests of attached endpoints.
+//!
 //! [`Attachments`] is pure: it takes the time, the replicated state and a punted frame, and returns [`Effect`]s for the
 //! caller to carry out. It owns the state that is not replicated: attached endpoints and pending requests.
 //!
@@ -76,7 +80,7 @@ use attached::AttachedEndpoints;
 use frames::PuntedFrame;
 use moves::WrongGuesses;
 use notices::NotifiedMetalinks;
-use pending::Flights;
+use pending::PendingTable;
 
 pub use crate::admission::{AdmissionConfig as AttachmentsConfig, ProposalFailed, Token};
 pub use approvals::{
@@ -208,6 +212,7 @@ impl Dropped {
 /// Numbers of answers and of dropped frames since the start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Counts {
+    /// Answers to Discover.
     pub offers: u64,
     /// Attachments, including repeated ones.
     pub attached: u64,
@@ -225,13 +230,18 @@ pub struct Attachments {
     gateway: GatewayId,
     authorities: Authorities,
     cookies: Cookies,
+    /// The switch's ports on access LANs, by number.
     ports: BTreeMap<u16, LanPort>,
-    members: AttachedEndpoints,
-    flights: Flights,
-    wishes: ApprovalRequests,
+    attached: AttachedEndpoints,
+    /// The requests that wait for the cluster or the switch.
+    pending: PendingTable,
+    /// The requests that wait for a metanet owner.
+    approvals: ApprovalRequests,
     notified: NotifiedMetalinks,
     wrong_guesses: WrongGuesses,
+    /// The unused capacity that is lent to metalinks.
     loans: Arc<Loans>,
+    // Rate limits: three by port, and one by endpoint.
     discoveries: SourceLimiter<u16>,
     attachments: SourceLimiter<u16>,
     verifications: SourceLimiter<u16>,
@@ -250,9 +260,9 @@ impl Attachments {
             authorities: config.authorities,
             cookies: Cookies::new(&config.secret),
             ports: site.lan_ports(),
-            members: AttachedEndpoints::default(),
-            flights: Flights::default(),
-            wishes: ApprovalRequests::default(),
+            attached: AttachedEndpoints::default(),
+            pending: PendingTable::default(),
+            approvals: ApprovalRequests::default(),
             notified: NotifiedMetalinks::default(),
             wrong_guesses: WrongGuesses::default(),
             loans: Arc::default(),
@@ -284,7 +294,7 @@ impl Attachments {
         let before = std::mem::replace(&mut self.ports, site.lan_ports());
         for (number, old) in before {
             if self.ports.get(&number).is_none_or(|new| new.link != old.link) {
-                self.members.remove_port(number);
+                self.attached.remove_port(number);
             }
         }
     }
@@ -301,14 +311,15 @@ impl Attachments {
         port: PortId,
         frame: &[u8],
     ) -> Result<Vec<Effect>, Dropped> {
-        let outcome = self.heard(now, model, reason, port, frame);
+        let outcome = self.dispatch(now, model, reason, port, frame);
         if let Err(dropped) = &outcome {
             *self.counts.dropped.entry(dropped.name()).or_default() += 1;
         }
         outcome
     }
 
-    fn heard(
+    /// Decodes a frame, within the rate limits, and passes its message to the handler for it.
+    fn dispatch(
         &mut self,
         now: Now,
         model: &Model,
@@ -316,9 +327,10 @@ impl Attachments {
         port: PortId,
         frame: &[u8],
     ) -> Result<Vec<Effect>, Dropped> {
-        let place = self.ports.get(&port.get()).ok_or(Dropped::Port(port))?.clone();
-        let heard = PuntedFrame::parse(&place, reason, frame)?;
-        let endpoint = Endpoint { port: port.get(), mac: heard.src };
+        let lan_port = self.ports.get(&port.get()).ok_or(Dropped::Port(port))?.clone();
+        let punted = PuntedFrame::parse(&lan_port, reason, frame)?;
+        let endpoint = Endpoint { port: port.get(), mac: punted.src };
+
         // Limit the rate before the message is decoded, so that a flood costs no more than this.
         let admitted = match reason {
             PuntReason::Discovery => self.discoveries.admit(now.mono, endpoint.port, 1),
@@ -327,37 +339,46 @@ impl Attachments {
         if !admitted {
             return Err(Dropped::Rate);
         }
-        let (nonce, kind) = heard.message()?;
-        let asker = Recipient::new(place, endpoint, &heard, nonce);
-        match kind {
-            Err(bad) => self.refuse(&asker, Refused::new(bad.code(), bad.to_string())),
-            Ok(kind) if reason == PuntReason::Discovery => match kind {
-                Kind::Discover(discover) => self.discover(now, model, &asker, &discover),
-                Kind::Attach(attach) => self.attach(now, model, &asker, &attach),
+
+        let (nonce, kind) = punted.message()?;
+        let recipient = Recipient::new(lan_port, endpoint, &punted, nonce);
+        let kind = match kind {
+            Ok(kind) => kind,
+            Err(error) => return self.refuse(&recipient, Refused::new(error.code(), error.to_string())),
+        };
+
+        if reason == PuntReason::Discovery {
+            return match kind {
+                Kind::Discover(discover) => self.discover(now, model, &recipient, &discover),
+                Kind::Attach(attach) => self.attach(now, model, &recipient, &attach),
                 _ => Err(Dropped::Kind),
-            },
-            Ok(kind) => {
-                let request = match kind {
-                    Kind::Connect(connect) => Request::Connect(connect),
-                    Kind::Renew(renew) => Request::Renew(renew.mli),
-                    Kind::Release(release) => Request::Release(release.mli),
-                    _ => return Err(Dropped::Kind),
-                };
-                self.request(now, model, asker, request)
-            }
+            };
         }
+        let request = match kind {
+            Kind::Connect(connect) => Request::Connect(connect),
+            Kind::Renew(renew) => Request::Renew(renew.mli),
+            Kind::Release(release) => Request::Release(release.mli),
+            _ => return Err(Dropped::Kind),
+        };
+        self.request(now, model, recipient, request)
     }
 
     /// Handles a request of an attached endpoint.
-    fn request(&mut self, now: Now, model: &Model, asker: Recipient, request: Request) -> Result<Vec<Effect>, Dropped> {
-        if let Err(refusal) = self.is_attached(now, model, &asker) {
-            return self.refuse(&asker, refusal);
+    fn request(
+        &mut self,
+        now: Now,
+        model: &Model,
+        recipient: Recipient,
+        request: Request,
+    ) -> Result<Vec<Effect>, Dropped> {
+        if let Err(refusal) = self.check_attached(now, model, &recipient) {
+            return self.refuse(&recipient, refusal);
         }
-        let asker = asker.with_proven_address();
+        let recipient = recipient.with_proven_address();
         match request {
-            Request::Connect(connect) => self.connect(now, model, asker, connect),
-            Request::Renew(mli) => self.renew(now, model, asker, mli),
-            Request::Release(mli) => self.release(now, model, asker, mli),
+            Request::Connect(connect) => self.connect(now, model, recipient, connect),
+            Request::Renew(mli) => self.renew(now, model, recipient, mli),
+            Request::Release(mli) => self.release(now, model, recipient, mli),
         }
     }
 
@@ -369,8 +390,8 @@ impl Attachments {
         token: Token,
         outcome: Result<Reply, ProposalFailed>,
     ) -> Vec<Effect> {
-        match self.flights.take(token) {
-            Some(flight) => self.on_proposal_outcome(now, model, flight, outcome),
+        match self.pending.take(token) {
+            Some(pending) => self.on_proposal_outcome(now, model, pending, outcome),
             // The request has timed out before, and the endpoint repeats it.
             None => Vec::new(),
         }
@@ -384,24 +405,27 @@ impl Attachments {
         token: Token,
         outcome: Result<(), NotProgrammed>,
     ) -> Vec<Effect> {
-        match self.flights.take(token) {
-            Some(flight) => self.on_provisioning_outcome(now, model, flight, outcome),
+        match self.pending.take(token) {
+            Some(pending) => self.on_provisioning_outcome(now, model, pending, outcome),
             None => Vec::new(),
         }
     }
 
     /// Handles timeouts. Returns the effects and the next deadline.
     pub fn tick(&mut self, now: Now, model: &Model) -> (Vec<Effect>, Option<Duration>) {
-        while self.flights.take_overdue(now.mono).is_some() {}
-        self.members.expire(now.mono, |endpoint| {
-            let place = self.ports.get(&endpoint.port);
-            place.is_some_and(|place| {
-                model.has_metalinks(&LinkKey { gateway: self.gateway, name: place.link.clone() }, endpoint)
-            })
+        // A request that has timed out gets no answer. The endpoint repeats it.
+        while self.pending.take_overdue(now.mono).is_some() {}
+
+        // An idle endpoint stays attached while it has metalinks.
+        self.attached.expire(now.mono, |endpoint| {
+            let Some(lan_port) = self.ports.get(&endpoint.port) else { return false };
+            model.has_metalinks(&LinkKey { gateway: self.gateway, name: lan_port.link.clone() }, endpoint)
         });
-        let withdrawn = self.wishes.expire(now.mono);
-        let effects = withdrawn.into_iter().map(|wish| Effect::Close(wish, ApprovalOutcome::Withdrawn)).collect();
-        let deadlines = [self.flights.next_deadline(), self.members.next_deadline(), self.wishes.next_deadline()];
+
+        let undecided = self.approvals.expire(now.mono);
+        let effects = undecided.into_iter().map(|request| Effect::Close(request, ApprovalOutcome::Withdrawn)).collect();
+
+        let deadlines = [self.pending.next_deadline(), self.attached.next_deadline(), self.approvals.next_deadline()];
         (effects, deadlines.into_iter().flatten().min())
     }
 
@@ -412,12 +436,12 @@ impl Attachments {
 
     /// The endpoints that have attached (true) or detached (false) since the last call.
     pub fn take_changes(&mut self) -> BTreeMap<Endpoint, bool> {
-        self.members.take_changes()
+        self.attached.take_changes()
     }
 
     /// The number of attached endpoints.
     pub fn len(&self) -> usize {
-        self.members.len()
+        self.attached.len()
     }
 
     /// Whether no endpoint is attached.
@@ -431,8 +455,8 @@ impl Attachments {
     }
 
     /// The access link from which the request came.
-    fn link_of(&self, asker: &Recipient) -> LinkKey {
-        LinkKey { gateway: self.gateway, name: asker.place.link.clone() }
+    fn link_of(&self, recipient: &Recipient) -> LinkKey {
+        LinkKey { gateway: self.gateway, name: recipient.lan_port.link.clone() }
     }
 
     fn count_refusal(&mut self, code: RefusalCode) {

@@ -24,7 +24,8 @@ pub(super) const MAX_WRONG_GUESSES: u8 = 4;
 pub(super) struct WrongGuesses(BTreeMap<Mli, u8>);
 
 impl WrongGuesses {
-    /// Whether `request` succeeds the number of the metalink's claim. Counts it otherwise.
+    /// Whether `request` is the number that follows that of the metalink's claim. Any other number counts as a wrong
+    /// guess.
     fn accepts(&mut self, metalink: &Metalink, request: u64) -> bool {
         let wrong = self.0.entry(metalink.mli).or_default();
         if *wrong >= MAX_WRONG_GUESSES || metalink.request < MIN_SECRET_NUMBER {
@@ -49,12 +50,12 @@ impl Attachments {
     pub(super) fn metalink_left_behind(
         &mut self,
         model: &Model,
-        asker: &Recipient,
+        recipient: &Recipient,
         connect: &Connect,
     ) -> Option<MetalinkId> {
-        let has_certificate = !self.members.keys(&asker.endpoint).is_empty();
-        for &port in self.ports.keys().filter(|port| **port != asker.endpoint.port) {
-            let endpoint = Endpoint { port, ..asker.endpoint };
+        let has_certificate = !self.attached.keys(&recipient.endpoint).is_empty();
+        for &port in self.ports.keys().filter(|port| **port != recipient.endpoint.port) {
+            let endpoint = Endpoint { port, ..recipient.endpoint };
             let owner = Owner { gateway: self.gateway, endpoint, metanet: destination(connect.metanet) };
             let Some(metalink) = model.metalink_of(&owner) else { continue };
 
@@ -71,14 +72,13 @@ impl Attachments {
     pub(super) fn release_for_move(
         &mut self,
         now: Now,
-        asker: Recipient,
+        recipient: Recipient,
         connect: Connect,
         metalink: MetalinkId,
     ) -> Result<Vec<Effect>, Dropped> {
-        let endpoint = asker.endpoint;
         let subject = Subject::Metanet(destination(connect.metanet));
-        let request = PendingRequest { asker: Some(asker), endpoint, subject, purpose: Purpose::Move(connect) };
-        let token = self.flights.begin(now.mono, request)?;
+        let request = PendingRequest::answering(recipient, subject, Purpose::Move(connect));
+        let token = self.pending.begin(now.mono, request)?;
 
         let command = Command::ReleaseMetalink { at: now.unix_ms(), metalink };
         Ok(vec![Effect::Propose { token, command }])

@@ -1,4 +1,8 @@
 //! Notices to endpoints: unsolicited messages about changed or revoked metalinks and about changed loans.
+//!
+//! Operators and other controllers change metalinks too, and a *loan* of unused capacity changes a metalink's rate.
+//! This module keeps the state that each endpoint knows, and sends a notice when the real state differs. A notice with
+//! rate 0 says that the metalink has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +28,9 @@ pub(super) struct NotifiedMetalinks {
 struct NotifiedMetalink {
     endpoint: Endpoint,
     metanet: Destination,
+    /// The rate with the loan, bit/s.
     rate: u64,
+    /// The lease will not be renewed, because a long-term claim needs the capacity.
     yields: bool,
 }
 
@@ -39,21 +45,29 @@ impl Attachments {
     /// Returns notices about metalinks that other parties than their endpoints have changed in the replicated state.
     pub fn replicated_changed(&mut self, now: Now, model: &Model) -> Vec<Effect> {
         let since = std::mem::replace(&mut self.notified.applied, model.applied());
-        let own = self.gateway;
-        let touched: BTreeSet<Mli> = match model.changes_after(since).filter(|_| since > 0) {
-            Some(changes) => changes
-                .into_iter()
-                .filter_map(|change| if let Change::Metalink(id) = change { Some(id) } else { None })
-                .filter(|id| id.gateway == own)
-                .map(|id| id.mli)
-                .collect(),
-            None => model
-                .metalinks_of(own)
-                .map(|metalink| metalink.mli)
-                .chain(self.notified.metalinks.keys().copied())
-                .collect(),
-        };
+        let touched = self.metalinks_changed_since(model, since);
         touched.into_iter().filter_map(|mli| self.notice(now, model, mli)).collect()
+    }
+
+    /// This gateway's metalinks that may have changed after a log index.
+    fn metalinks_changed_since(&self, model: &Model, index: u64) -> BTreeSet<Mli> {
+        let mut touched = BTreeSet::new();
+        if index > 0
+            && let Some(changes) = model.changes_after(index)
+        {
+            for change in changes {
+                if let Change::Metalink(id) = change
+                    && id.gateway == self.gateway
+                {
+                    touched.insert(id.mli);
+                }
+            }
+        } else {
+            // This is the first call, or the journal does not reach back that far. So any metalink may have changed.
+            touched.extend(model.metalinks_of(self.gateway).map(|metalink| metalink.mli));
+            touched.extend(self.notified.metalinks.keys());
+        }
+        touched
     }
 
     /// Replaces the loans and returns notices to the affected endpoints.
@@ -63,40 +77,45 @@ impl Attachments {
         touched.into_iter().filter_map(|mli| self.notice(now, model, mli)).collect()
     }
 
+    /// Updates the stored state of a metalink. Returns a notice if its endpoint knows another state.
     fn notice(&mut self, now: Now, model: &Model, mli: Mli) -> Option<Effect> {
         let current = model.metalink(MetalinkId { gateway: self.gateway, mli });
-        if current.is_none() {
-            self.wrong_guesses.forget(mli);
-        }
-
-        let known = current.map(|metalink| {
+        let before = if let Some(metalink) = current {
             let Metalink { endpoint, metanet, yields, .. } = *metalink;
-            NotifiedMetalink { endpoint, metanet, rate: self.current_rate(metalink), yields }
-        });
-        let before = match known {
-            Some(known) => self.notified.metalinks.insert(mli, known),
-            None => self.notified.metalinks.remove(&mli),
+            let state = NotifiedMetalink { endpoint, metanet, rate: self.current_rate(metalink), yields };
+            // A new metalink needs no notice, because the answer to `Connect` has its state.
+            let before = self.notified.metalinks.insert(mli, state)?;
+            if before == state {
+                return None;
+            }
+            before
+        } else {
+            self.wrong_guesses.forget(mli);
+            self.notified.metalinks.remove(&mli)?
         };
-        let before = before.filter(|before| Some(*before) != known)?;
+
         // The endpoint itself has requested a change, and the answer contains the new state.
-        if self.flights.is_busy(before.endpoint, before.metanet, mli) {
+        if self.pending.is_busy(before.endpoint, before.metanet, mli) {
             return None;
         }
-        let current = current.filter(|metalink| metalink.endpoint == before.endpoint);
-        let notice = Notice {
-            mli: mli.0,
-            metanet: metanet_id(before.metanet),
-            rate: current.map_or(0, |metalink| self.current_rate(metalink)),
-            lease_ms: current.map_or(0, |metalink| metalink.until.saturating_sub(now.unix_ms())),
-            yields: current.is_some_and(|metalink| metalink.yields),
-        };
+
+        // The metalink has also ended if its number belongs to another endpoint now.
+        let mut notice =
+            Notice { mli: mli.0, metanet: metanet_id(before.metanet), rate: 0, lease_ms: 0, yields: false };
+        if let Some(metalink) = current
+            && metalink.endpoint == before.endpoint
+        {
+            notice.rate = self.current_rate(metalink);
+            notice.lease_ms = metalink.until.saturating_sub(now.unix_ms());
+            notice.yields = metalink.yields;
+        }
         self.send_notice(before.endpoint, notice)
     }
 
     /// A notice without a change, which the endpoint answers with a renewal. `None` while it has a request under way.
     #[doc(hidden)]
     pub fn reminder(&self, now: Now, metalink: &Metalink) -> Option<Effect> {
-        if self.flights.is_busy(metalink.endpoint, metalink.metanet, metalink.mli) {
+        if self.pending.is_busy(metalink.endpoint, metalink.metanet, metalink.mli) {
             return None;
         }
         let notice = Notice {
@@ -110,9 +129,9 @@ impl Attachments {
     }
 
     fn send_notice(&self, endpoint: Endpoint, notice: Notice) -> Option<Effect> {
-        let place = self.ports.get(&endpoint.port)?;
+        let lan_port = self.ports.get(&endpoint.port)?;
         let message = metalink::encode(0, &Kind::Notice(notice)).ok()?;
-        let vlan = Some(frames::provisioned(place));
-        Some(Effect::Send(frames::outgoing(place, endpoint.mac, vlan, CONTROL_MLI, &message)))
+        let vlan = Some(frames::provisioned(lan_port));
+        Some(Effect::Send(frames::outgoing(lan_port, endpoint.mac, vlan, CONTROL_MLI, &message)))
     }
 }

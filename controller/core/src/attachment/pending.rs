@@ -1,4 +1,7 @@
 //! Pending requests to the cluster or the switch: limited in number, and at most one for each metalink.
+//!
+//! An endpoint repeats a request until it has an answer. A repetition starts nothing new: it only becomes the frame
+//! that is answered ([`PendingTable::redirect_answer`]).
 
 use std::time::Duration;
 
@@ -20,7 +23,9 @@ pub const PROGRAM_DEADLINE: Duration = Duration::from_secs(10);
 /// The object of an endpoint's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
+    /// `Connect` names a metanet.
     Metanet(Destination),
+    /// `Renew` and `Release` name a metalink by its number.
     Mli(Mli),
 }
 
@@ -32,10 +37,13 @@ impl Subject {
 /// The purpose of a pending request.
 #[derive(Debug, Clone)]
 pub(super) enum Purpose {
+    /// The cluster is asked for a new metalink.
     Connect(Connect),
     /// The endpoint's metalink at another port is being released, and this request follows.
     Move(Connect),
+    /// The cluster is asked to renew the lease of this metalink.
     Renew(Box<Metalink>),
+    /// The cluster is asked to end the metalink.
     Release(Mli),
     /// The metanet owner granted the request. There is no answer, because the endpoint repeats its request.
     Grant(Owner),
@@ -47,32 +55,39 @@ pub(super) enum Purpose {
 #[derive(Debug, Clone)]
 pub(super) struct PendingRequest {
     /// The recipient of the answer: the sender of the last repetition. `None` after a grant of the metanet owner.
-    pub(super) asker: Option<Recipient>,
+    pub(super) recipient: Option<Recipient>,
     pub(super) endpoint: Endpoint,
     pub(super) subject: Subject,
     pub(super) purpose: Purpose,
 }
 
+impl PendingRequest {
+    /// A request whose outcome is sent to `recipient`.
+    pub(super) fn answering(recipient: Recipient, subject: Subject, purpose: Purpose) -> Self {
+        Self { endpoint: recipient.endpoint, recipient: Some(recipient), subject, purpose }
+    }
+}
+
 /// The pending requests: at most one for each subject, [`MAX_IN_FLIGHT_PER_ENDPOINT`] for each endpoint, and
 /// [`MAX_IN_FLIGHT`] in all.
-pub(super) type Flights = PendingRequests<(Endpoint, Subject), PendingRequest>;
+pub(super) type PendingTable = PendingRequests<(Endpoint, Subject), PendingRequest>;
 
-impl Flights {
+impl PendingTable {
     /// Whether a request for the subject is pending. If so, its answer goes to this repetition.
     ///
     /// # Errors
     /// [`Dropped::Busy`] if `is_repeated` rejects the pending request, because its answer would be a wrong one.
     pub(super) fn redirect_answer(
         &mut self,
-        asker: &Recipient,
+        recipient: &Recipient,
         subject: Subject,
         is_repeated: impl FnOnce(&Purpose) -> bool,
     ) -> Result<bool, Dropped> {
-        let Some(flight) = self.get_mut(&(asker.endpoint, subject)) else { return Ok(false) };
-        if !is_repeated(&flight.purpose) {
+        let Some(pending) = self.get_mut(&(recipient.endpoint, subject)) else { return Ok(false) };
+        if !is_repeated(&pending.purpose) {
             return Err(Dropped::Busy);
         }
-        flight.asker = Some(asker.clone());
+        pending.recipient = Some(recipient.clone());
         Ok(true)
     }
 
@@ -85,17 +100,19 @@ impl Flights {
     ///
     /// # Errors
     /// [`Dropped::Busy`] if there are too many, or one for the same subject.
-    pub(super) fn begin(&mut self, now: Duration, flight: PendingRequest) -> Result<Token, Dropped> {
-        let subject = (flight.endpoint, flight.subject);
-        let theirs = self.subjects_from((flight.endpoint, Subject::LEAST)).take_while(|(e, _)| *e == flight.endpoint);
-        let is_full = theirs.count() >= MAX_IN_FLIGHT_PER_ENDPOINT || self.len() >= MAX_IN_FLIGHT;
-        if is_full || self.get(&subject).is_some() {
+    pub(super) fn begin(&mut self, now: Duration, pending: PendingRequest) -> Result<Token, Dropped> {
+        let key = (pending.endpoint, pending.subject);
+        let from_endpoint_on = self.subjects_from((pending.endpoint, Subject::LEAST));
+        let of_endpoint = from_endpoint_on.take_while(|(endpoint, _)| *endpoint == pending.endpoint).count();
+        let is_full = of_endpoint >= MAX_IN_FLIGHT_PER_ENDPOINT || self.len() >= MAX_IN_FLIGHT;
+        if is_full || self.get(&key).is_some() {
             return Err(Dropped::Busy);
         }
-        let patience = match flight.purpose {
+
+        let timeout = match pending.purpose {
             Purpose::Program(_) => PROGRAM_DEADLINE,
             _ => PROPOSAL_DEADLINE,
         };
-        Ok(self.put(now + patience, subject, flight))
+        Ok(self.put(now + timeout, key, pending))
     }
 }

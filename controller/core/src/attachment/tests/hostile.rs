@@ -198,10 +198,10 @@ fn pending_requests_are_limited() {
     let mut modest = bench.attached(4, 1);
     let wish = modest.wish(VIDEO, 1, Lease::Short);
     assert_eq!(bench.sends(&mut modest, &wish), Ok(vec![]));
-    assert_eq!(bench.attachments.flights.len(), MAX_IN_FLIGHT_PER_ENDPOINT + 1);
+    assert_eq!(bench.attachments.pending.len(), MAX_IN_FLIGHT_PER_ENDPOINT + 1);
     // All pending requests time out in the end.
     bench.pass(Duration::from_secs(30));
-    assert_eq!(bench.attachments.flights.len(), 0);
+    assert_eq!(bench.attachments.pending.len(), 0);
 }
 
 proptest! {

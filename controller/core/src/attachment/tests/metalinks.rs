@@ -26,7 +26,7 @@ fn a_metalink_is_confirmed_once_the_switch_has_it() {
         yields: false,
     };
     assert_eq!(answers, [(station.endpoint(), station.nonce, Kind::Connected(connected))]);
-    assert_eq!(bench.attachments.flights.len(), 0);
+    assert_eq!(bench.attachments.pending.len(), 0);
 
     // The answer is lost: the repetition returns the same metalink without a proposal.
     bench.programs = Some(Ok(()));
@@ -92,7 +92,7 @@ fn a_repeated_request_finds_its_claim_after_a_provisioning_timeout() {
     let wish = station.wish(VIDEO, 10, Lease::Long);
     assert_eq!(bench.sends(&mut station, &wish), Ok(vec![]));
     bench.pass(PROGRAM_DEADLINE);
-    assert_eq!(bench.attachments.flights.len(), 0);
+    assert_eq!(bench.attachments.pending.len(), 0);
     bench.programs = Some(Ok(()));
     assert!(matches!(bench.asks(&mut station, &wish), Kind::Connected(_)));
     assert_eq!(bench.proposals(), 1, "it was claimed all the time");
