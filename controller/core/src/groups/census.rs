@@ -1,8 +1,8 @@
 //! Number of flows of each group member, from the switch's flow cells.
 //!
-//! The switch does not count flows. So the cells are read periodically, and a cell with another flow than before is a
-//! new one. Flows that begin and are replaced between two readings are missed: with [`INTERVAL`], that needs more than
-//! 6,000 new flows a second.
+//! The switch stores each flow in a *cell* of its registers ([`Cell`]), but does not count flows. So the controller reads
+//! the cells periodically, and a cell with another flow than before counts as a new flow. Flows that begin and are
+//! replaced between two readings are missed: with [`INTERVAL`], that needs more than 6,000 new flows a second.
 
 use std::collections::HashMap;
 use std::net::SocketAddrV4;
@@ -36,14 +36,16 @@ impl std::ops::AddAssign for MemberFlows {
 pub struct CellUse {
     /// Cells that a new flow cannot take.
     pub used: u64,
+    /// All cells that flows can use.
     pub all: u64,
 }
 
 /// The result of a reading.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FlowCounts {
-    /// By the member's group, which differs from the flow's with a scope or a range of ports; and by
-    /// the member's address and port in the switch ([`Share::end`](super::Share::end)).
+    /// The flows by the [number](Cell::group_number) and the transport of the member's group, and by the member's
+    /// address and port in the switch ([`Share::end`](super::Share::end)). The member's group differs from the group
+    /// that the client addresses if that one has a scope or a range of ports.
     members: HashMap<(u16, Transport, SocketAddrV4), MemberFlows>,
     pub tcp: CellUse,
     pub udp: CellUse,
@@ -52,6 +54,7 @@ pub struct FlowCounts {
 }
 
 impl FlowCounts {
+    /// The flows of a member. `end` is its address and port in the switch.
     pub fn of(&self, group: GroupAddress, end: SocketAddrV4) -> MemberFlows {
         self.members.get(&(Cell::group_number(group), group.transport, end)).copied().unwrap_or_default()
     }
@@ -72,11 +75,20 @@ pub struct UsedCells {
     pub cells: Vec<(usize, Cell)>,
 }
 
+impl UsedCells {
+    /// The cells that the flows of one transport protocol can use, at all source addresses of the gateway together.
+    pub(super) fn cells_per_transport(&self) -> u64 {
+        let addresses = self.size as u64 / u64::from(2 * FLOWS);
+        addresses * FLOWS_PER_ADDRESS
+    }
+}
+
 /// State between two readings.
 #[derive(Debug, Default)]
 pub struct FlowCensus {
     /// The index of each used cell, ascending, and a hash of its flow.
     flows: Vec<(usize, u32)>,
+    /// The time of the last reading.
     at: Option<Duration>,
 }
 
@@ -84,19 +96,33 @@ impl FlowCensus {
     /// Counts the flows. `clock_us` is the switch's time.
     pub fn count(&mut self, now: Duration, clock_us: u64, used: &UsedCells) -> FlowCounts {
         let elapsed = self.at.replace(now).map_or(Duration::ZERO, |before| now.saturating_sub(before));
-        let mut counts = FlowCounts { elapsed, ..FlowCounts::default() };
-        let mut before = std::mem::take(&mut self.flows).into_iter().peekable();
-        for &(index, cell) in used.cells.iter().filter(|(_, cell)| cell.left(clock_us).is_some()) {
-            while before.next_if(|(earlier, _)| *earlier < index).is_some() {}
+        let all = used.cells_per_transport();
+        let unused = CellUse { used: 0, all };
+        let mut counts = FlowCounts { elapsed, tcp: unused, udp: unused, ..FlowCounts::default() };
+
+        let mut previous = std::mem::take(&mut self.flows).into_iter().peekable();
+        for &(index, cell) in &used.cells {
+            let has_expired = cell.left(clock_us).is_none();
+            if has_expired {
+                continue;
+            }
+
+            // Both readings are ordered by index, so one pass finds the cell's previous flow.
+            while previous.next_if(|(earlier, _)| *earlier < index).is_some() {}
+            let hash = flow_hash(&cell);
+            let is_new = !elapsed.is_zero() && previous.peek() != Some(&(index, hash));
+            self.flows.push((index, hash));
+
             let group = cell.flow(index).group;
             let number = cell.serving_group().unwrap_or_else(|| Cell::group_number(group));
-            let flows = counts.members.entry((number, group.transport, cell.member())).or_default();
-            let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32;
-            if before.peek() != Some(&(index, flow)) && !elapsed.is_zero() {
-                flows.new += 1;
+            let of_member = counts.members.entry((number, group.transport, cell.member())).or_default();
+            if is_new {
+                of_member.new += 1;
             }
-            self.flows.push((index, flow));
-            flows.running += u64::from(cell.is_running(clock_us));
+            if cell.is_running(clock_us) {
+                of_member.running += 1;
+            }
+
             if !cell.has_ended() {
                 match group.transport {
                     Transport::Tcp => counts.tcp.used += 1,
@@ -104,10 +130,13 @@ impl FlowCensus {
                 }
             }
         }
-        let addresses = used.size as u64 / u64::from(2 * FLOWS);
-        (counts.tcp.all, counts.udp.all) = (addresses * FLOWS_PER_ADDRESS, addresses * FLOWS_PER_ADDRESS);
         counts
     }
+}
+
+/// A hash of the client, the group and the member in a cell. It changes when another flow takes the cell.
+fn flow_hash(cell: &Cell) -> u32 {
+    mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Limits the log lines about group members: one for each change, and while there are many changes, a summary.
+//!
+//! The controller asks [`ChangeLog::admits`] before it logs that a member has joined, left or changed its state. When a
+//! period's lines are used up, changes are only counted, and [`ChangeLog::summary`] returns their number at its end.
 
 use std::time::Duration;
 
@@ -9,34 +12,42 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// The changes of the current period.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
+    /// The end of the period.
     end: Duration,
+    /// The changes that were logged in it.
     lines: u32,
+    /// The changes that were not logged, and wait for the summary.
     omitted: u32,
 }
 
 impl ChangeLog {
     /// Whether to log a change. Otherwise it is counted for the summary.
     pub fn admits(&mut self, now: Duration) -> bool {
+        // A new period begins only when the summary of the last one has been taken.
         if now >= self.end && self.omitted == 0 {
-            (self.end, self.lines) = (now + PERIOD, 0);
+            self.end = now + PERIOD;
+            self.lines = 0;
         }
-        let admits = self.lines < MAX_LINES;
-        if admits {
-            self.lines += 1;
-        } else {
+
+        if self.lines >= MAX_LINES {
             self.omitted += 1;
+            return false;
         }
-        admits
+        self.lines += 1;
+        true
     }
 
     /// The number of changes without a line, at the end of a period that has any.
     pub fn summary(&mut self, now: Duration) -> Option<u32> {
-        (now >= self.end && self.omitted > 0).then(|| std::mem::take(&mut self.omitted))
+        if now < self.due()? {
+            return None;
+        }
+        Some(std::mem::take(&mut self.omitted))
     }
 
     /// Time of the next summary.
     pub fn due(&self) -> Option<Duration> {
-        (self.omitted > 0).then_some(self.end)
+        if self.omitted > 0 { Some(self.end) } else { None }
     }
 }
 

@@ -1,4 +1,14 @@
 //! The summary of a group's members at one gateway that other gateways receive.
+//!
+//! A gateway sends new flows to the gateways with the best members, in proportion to their number and weight. Regular
+//! members rank before backups, and backups before *silent* members: those that are overdue, failing or drained.
+//!
+//! [`Count`] is a released type with two fields, so its field `backups` also holds flags and the mean weight:
+//!
+//! ```text
+//!    31        30       29 ........ 17   16 ........................................ 0
+//!  │ SILENT │ MOVABLE │ WEIGHT         │ NUMBER of backups, or with SILENT of silent ones │
+//! ```
 
 use super::{Share, Shares};
 
@@ -28,7 +38,28 @@ const MOVABLE: u32 = 1 << 30;
 /// In `backups`: all members there are silent.
 const SILENT: u32 = 1 << 31;
 
+/// The precedence of a member for new flows, the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Regular,
+    Backup,
+    Silent,
+}
+
+impl Tier {
+    fn of(share: &Share) -> Self {
+        if share.silent {
+            Self::Silent
+        } else if share.backup {
+            Self::Backup
+        } else {
+            Self::Regular
+        }
+    }
+}
+
 impl Count {
+    /// No members.
     pub const NONE: Self = Self { members: 0, backups: 0 };
 
     /// The count for a group's members at this gateway. Silent ones count only if there are no others: then the gateway
@@ -37,28 +68,29 @@ impl Count {
         let mut count = Self::NONE;
         let mut silent = 0;
         for share in shares.values() {
-            match share {
-                Share { silent: true, .. } => silent += 1,
-                Share { backup: true, .. } => count.backups += 1,
-                _ => count.members += 1,
+            match Tier::of(share) {
+                Tier::Regular => count.members += 1,
+                Tier::Backup => count.backups += 1,
+                Tier::Silent => silent += 1,
             }
         }
         if count == Self::NONE { Self::only_silent(silent) } else { count }
     }
 
-    /// The same with the mean weight of the members that would get new flows.
+    /// As [`of`](Self::of), with the mean weight of the members that would get new flows.
     pub(crate) fn weighted(shares: &Shares) -> Self {
-        let rank = |share: &Share| if share.silent { 2 } else { u8::from(share.backup) };
-        let Some(best) = shares.values().map(rank).min() else { return Self::NONE };
-        let weights = shares.values().filter(|share| rank(share) == best).map(|share| f64::from(share.weight));
+        let Some(best) = shares.values().map(Tier::of).min() else { return Self::NONE };
+        let weights = shares.values().filter(|share| Tier::of(share) == best).map(|share| f64::from(share.weight));
         let mean = weights.clone().sum::<f64>() / weights.count() as f64;
         Self::of(shares).with_mean_weight(mean as f32)
     }
 
+    /// The count of regular members and backups.
     pub(crate) fn live(members: u32, backups: u32) -> Self {
         Self { members, backups: backups.min(NUMBER) }
     }
 
+    /// The count of a gateway whose members are all silent.
     pub(crate) fn only_silent(members: u32) -> Self {
         if members == 0 { Self::NONE } else { Self { members: 0, backups: members.min(NUMBER) | SILENT } }
     }
@@ -66,6 +98,7 @@ impl Count {
     /// Sets the mean weight. It is unknown if it is below 1, as from earlier releases.
     pub(crate) fn with_mean_weight(self, weight: f32) -> Self {
         let code = if weight >= 1.0 && self.total() > 0 {
+            // The bits of positive floats are ordered like their values, so the code is the rounded distance from 1.
             let above_one = weight.to_bits() - 1_f32.to_bits();
             let rounded = (above_one + (1 << (DROPPED_BITS - 1))) >> DROPPED_BITS;
             (rounded + 1).min(WEIGHT >> WEIGHT_SHIFT)
@@ -80,8 +113,10 @@ impl Count {
         ((self.backups & WEIGHT) >> WEIGHT_SHIFT) as u16
     }
 
+    /// Sets the mean weight from a [`weight_code`](Self::weight_code).
     pub(super) fn with_weight_code(self, code: u16) -> Self {
-        Self { backups: self.backups & !WEIGHT | u32::from(code) << WEIGHT_SHIFT & WEIGHT, ..self }
+        let weight = (u32::from(code) << WEIGHT_SHIFT) & WEIGHT;
+        Self { backups: (self.backups & !WEIGHT) | weight, ..self }
     }
 
     /// Mean weight of the members; without any, of the backups or the silent ones.
@@ -98,13 +133,15 @@ impl Count {
     /// Sets [`MOVABLE`], for members of any state.
     pub(crate) fn with_movable_flows(self, are_movable: bool) -> Self {
         let flag = if are_movable && self.total() > 0 { MOVABLE } else { 0 };
-        Self { backups: self.backups & !MOVABLE | flag, ..self }
+        Self { backups: (self.backups & !MOVABLE) | flag, ..self }
     }
 
+    /// Whether [`MOVABLE`] is set.
     pub(crate) fn has_movable_flows(self) -> bool {
         self.backups & MOVABLE != 0
     }
 
+    /// Whether all members are silent, and other gateways should move their flows away.
     pub(crate) fn is_shedding(self) -> bool {
         self.has_movable_flows() && self.silent() > 0
     }
@@ -131,23 +168,28 @@ impl Count {
         let rank = |count: Self| (count.members, count.live_backups(), count.silent(), count.backups & WEIGHT);
         let (better, worse) = if rank(self) >= rank(other) { (self, other) } else { (other, self) };
         let merged = better.with_mean_weight(better.mean_weight().or(worse.mean_weight()).unwrap_or_default());
+
         // Rendezvous proxies of earlier releases drop the flag.
         let is_of_same_state = (worse.silent() > 0) == (better.silent() > 0);
-        merged.with_movable_flows(better.has_movable_flows() || is_of_same_state && worse.has_movable_flows())
+        merged.with_movable_flows(better.has_movable_flows() || (is_of_same_state && worse.has_movable_flows()))
     }
 
     /// Whether the reported count `told` is still a valid approximation: off by at most `inaccuracy` percent, and zero
     /// only for zero.
     pub fn is_close(self, told: Self, inaccuracy: u32) -> bool {
-        let figures = |count: Self| {
-            let weight = count.mean_weight().unwrap_or_default();
-            [count.members.into(), count.live_backups().into(), count.silent().into(), f64::from(weight)]
-        };
-        let close = |(now, told): (f64, f64)| {
-            (now == 0.0) == (told == 0.0) && (now - told).abs() * 100.0 <= told * f64::from(inaccuracy)
-        };
-        self.has_movable_flows() == told.has_movable_flows() && figures(self).into_iter().zip(figures(told)).all(close)
+        let weight = self.mean_weight().unwrap_or_default();
+        let told_weight = told.mean_weight().unwrap_or_default();
+        self.has_movable_flows() == told.has_movable_flows()
+            && is_within(self.members.into(), told.members.into(), inaccuracy)
+            && is_within(self.live_backups().into(), told.live_backups().into(), inaccuracy)
+            && is_within(self.silent().into(), told.silent().into(), inaccuracy)
+            && is_within(weight.into(), told_weight.into(), inaccuracy)
     }
+}
+
+/// Whether `actual` differs from `reported` by at most `percent` of the latter, and is zero only if that is zero.
+fn is_within(actual: f64, reported: f64, percent: u32) -> bool {
+    (actual == 0.0) == (reported == 0.0) && (actual - reported).abs() * 100.0 <= reported * f64::from(percent)
 }
 
 #[cfg(test)]

@@ -1,4 +1,18 @@
-//! Flow records in the switch's registers (p4src/arch/v1model/flows.p4).
+//! The flows of anycast groups as the switch stores them (p4src/arch/v1model/flows.p4). The controller reads them to
+//! count, restore and end flows, so this module must agree with the P4 program bit by bit.
+//!
+//! The switch pins each flow to a member in one *cell*: the elements with the same index in four registers ([`Cell`]).
+//! The gateway translates the flow's source to one of its own addresses and ports, and these follow from the index:
+//!
+//! ```text
+//!  index    │ number of the gateway's address (4) │ is TCP (1) │ the gateway's port (16) │
+//!  client   │ client's address (32) │ client's port (16) │ group's port (16) │
+//!  group    │ group's address (32) │
+//!  member   │ member's address (32) │ member's port (16) │ number of the member's group (16) │
+//!  until    │ flags (8) │ expiry time in ticks (24) │
+//! ```
+//!
+//! A *tick* is 2²⁰ µs of the switch's clock, about a second.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -25,8 +39,9 @@ pub(super) const HALF_OPEN: u32 = 1 << 30;
 /// Flag in `flow_until`: both sides have ended the flow, or UDP has an answer to each question. A new flow may replace
 /// it.
 pub(super) const ENDED: u32 = 1 << 27;
-/// Flags in `flow_until` of a TCP connection: it was reset; the member has sent its FIN through this gateway.
+/// Flag in `flow_until`: the TCP connection was reset.
 const RESET: u32 = 1 << 26;
+/// Flag in `flow_until`: the member has sent its FIN through this gateway.
 const MEMBER_FIN: u32 = 1 << 25;
 /// Lifetime of a closing TCP connection without packets, in ticks.
 const CLOSING_LIFETIME: u32 = 229;
@@ -36,6 +51,8 @@ const HALF_CLOSED_IDLE: u32 = 4;
 const MEMBER_BITS: u32 = 48;
 /// Width of the time in `flow_until`, in ticks of 2^20 µs.
 const TIME_BITS: u32 = 24;
+const TIME_MASK: u32 = (1 << TIME_BITS) - 1;
+/// A tick has 2 to this power µs.
 pub(super) const TICK_BITS: u32 = 20;
 /// The longest lifetime of a flow without packets, in ticks.
 pub(super) const MAX_LIFETIME: u32 = 7110;
@@ -57,24 +74,32 @@ pub struct Cell {
 }
 
 impl Flow {
-    /// The cells in which the flow may be stored, in the order of the search. The low 16 bits are the gateway's port,
-    /// the highest four the index of its address, up to `last_address`.
+    /// The indices of the cells in which the flow may be stored, in the order of the switch's search. `last_address` is
+    /// the number of the gateway's last source address for flows.
     pub fn cells(&self, last_address: u8) -> impl Iterator<Item = u32> {
-        let (client, group) = (self.client.ip().octets(), self.group.address.ip().octets());
-        let (client_port, port) = (self.client.port().to_be_bytes(), self.group.address.port().to_be_bytes());
-        let part = if self.group.transport == Transport::Tcp { FLOWS } else { 0 };
-        let hash = crc32fast::hash(&[&client[..], &group, &client_port, &port].concat());
-        let set = move |number: u32| {
-            let port = match (number << 3) as u16 {
-                port if port < FIRST_PORT => port | 0x8000,
-                port => port,
-            };
-            let port = if port == DMUX_PORT & !7 { port + 8 } else { port };
-            let address = number >> 13 & 0xf & u32::from(last_address);
-            let first = (address * 2 * FLOWS) + part + u32::from(port);
+        let hash = crc32fast::hash(&self.fields().in_order());
+        // The lowest and the highest 17 bits of the hash each select a set of cells.
+        let sets = [hash & 0x1_ffff, hash >> 15];
+        let transport_offset = self.transport_offset();
+        sets.into_iter().flat_map(move |set| {
+            let first = first_cell_of(set, last_address) + transport_offset;
             first..first + SET
-        };
-        [hash & 0x1_ffff, hash >> 15].into_iter().flat_map(set)
+        })
+    }
+
+    /// The inputs of the switch's hashes.
+    fn fields(&self) -> HashFields {
+        HashFields {
+            client: self.client.ip().octets(),
+            group: self.group.address.ip().octets(),
+            client_port: self.client.port().to_be_bytes(),
+            group_port: self.group.address.port().to_be_bytes(),
+        }
+    }
+
+    /// The index of the first cell of the flow's transport protocol, among the cells of one address.
+    fn transport_offset(&self) -> u32 {
+        if self.group.transport == Transport::Tcp { FLOWS } else { 0 }
     }
 
     /// The hash that selects the member, if the client's flows are balanced separately.
@@ -85,17 +110,12 @@ impl Flow {
 
     /// The two possible cells in programs of older releases.
     pub fn former_cells(&self) -> [u32; 2] {
-        let (client, group) = (self.client.ip().octets(), self.group.address.ip().octets());
-        let (client_port, port) = (self.client.port().to_be_bytes(), self.group.address.port().to_be_bytes());
-        let part = if self.group.transport == Transport::Tcp { FLOWS } else { 0 };
-        let cell = |fields: [&[u8]; 4]| {
-            let port = match (crc32fast::hash(&fields.concat()) & 0xffff) as u16 {
-                port if port < FIRST_PORT => port | 0x8000,
-                port => port,
-            };
-            part + u32::from(if port == DMUX_PORT { DMUX_PORT + 1 } else { port })
-        };
-        [cell([&client, &group, &client_port, &port]), cell([&port, &client_port, &group, &client])]
+        let fields = self.fields();
+        [fields.in_order(), fields.reversed()].map(|input| {
+            let port = above_reserved_ports(crc32fast::hash(&input) as u16);
+            let port = if port == DMUX_PORT { DMUX_PORT + 1 } else { port };
+            self.transport_offset() + u32::from(port)
+        })
     }
 
     /// Whether a cell belongs to this flow.
@@ -104,6 +124,45 @@ impl Flow {
         let client = u64::from(self.client.ip().to_bits()) << 32 | ports;
         cell.until != 0 && cell.client == client && cell.group == self.group.address.ip().to_bits()
     }
+}
+
+/// The addresses and ports of a flow, in network byte order.
+struct HashFields {
+    client: [u8; 4],
+    group: [u8; 4],
+    client_port: [u8; 2],
+    group_port: [u8; 2],
+}
+
+impl HashFields {
+    fn in_order(&self) -> Vec<u8> {
+        [&self.client[..], &self.group, &self.client_port, &self.group_port].concat()
+    }
+
+    fn reversed(&self) -> Vec<u8> {
+        [&self.group_port[..], &self.client_port, &self.group, &self.client].concat()
+    }
+}
+
+/// The index of the first UDP cell of a set. The set's number has 4 bits for the address, and then 13 for the ports.
+fn first_cell_of(set: u32, last_address: u8) -> u32 {
+    let address = (set >> 13) & 0xf & u32::from(last_address);
+    let mut port = u32::from(above_reserved_ports((set * SET) as u16));
+    let has_dmux_port = port == u32::from(DMUX_PORT) / SET * SET;
+    if has_dmux_port {
+        port += SET;
+    }
+    address * 2 * FLOWS + port
+}
+
+/// Moves a port that is reserved for services into the upper half of the ports.
+fn above_reserved_ports(port: u16) -> u16 {
+    if port < FIRST_PORT { port | 0x8000 } else { port }
+}
+
+/// A number of ticks as a time.
+fn ticks(count: u32) -> Duration {
+    Duration::from_micros(u64::from(count) << TICK_BITS)
 }
 
 impl Cell {
@@ -120,24 +179,28 @@ impl Cell {
         tunnel_number(group).max(1)
     }
 
+    /// Whether the TCP connection is closing.
     pub fn is_closing(&self) -> bool {
         self.until & CLOSING != 0
     }
 
+    /// Whether the client has sent only one packet.
     pub(super) fn is_half_open(&self) -> bool {
         self.until & HALF_OPEN != 0
     }
 
-    /// For TCP: it has begun, and is not closing.
+    /// Whether the TCP connection is neither half-open nor closing.
     pub(super) fn is_established(&self) -> bool {
         self.until & (HALF_OPEN | CLOSING) == 0
     }
 
-    /// Remaining time by the switch's clock in µs; `None` if the flow has ended.
+    /// The time until the flow expires; `None` if it has expired. `now_us` is the switch's clock.
     pub fn left(&self, now_us: u64) -> Option<Duration> {
-        let left = self.until.wrapping_sub((now_us >> TICK_BITS) as u32) & ((1 << TIME_BITS) - 1);
+        let now_ticks = (now_us >> TICK_BITS) as u32;
+        // The time wraps around, so an expired flow seems to have more left than any lifetime.
+        let left = self.until.wrapping_sub(now_ticks) & TIME_MASK;
         // The caller's clock is extrapolated, and may be a tick behind the switch's.
-        (left <= MAX_LIFETIME + 1).then(|| Duration::from_micros(u64::from(left) << TICK_BITS))
+        if left <= MAX_LIFETIME + 1 { Some(ticks(left)) } else { None }
     }
 
     /// The expiry times of the flows at the switch's time, and of those that packets extend while they are read.
@@ -145,7 +208,7 @@ impl Cell {
     pub fn unexpired(now_us: u64) -> Window {
         Window {
             register_id: registers::FLOW_UNTIL.id,
-            mask: (1 << TIME_BITS) - 1,
+            mask: TIME_MASK.into(),
             first: now_us >> TICK_BITS,
             length: (2 * MAX_LIFETIME).into(),
         }
@@ -160,10 +223,15 @@ impl Cell {
     /// connection runs after the client's FIN for as long as the client acknowledges data.
     #[doc(hidden)]
     pub fn is_running(&self, now_us: u64) -> bool {
-        let Some(left) = self.left(now_us).filter(|_| self.until != 0) else { return false };
+        let is_empty = self.until == 0;
+        if is_empty {
+            return false;
+        }
+        let Some(left) = self.left(now_us) else { return false };
+
         let is_half_closed = self.is_closing() && self.until & (RESET | MEMBER_FIN) == 0;
-        let is_recent = left >= Duration::from_micros(u64::from(CLOSING_LIFETIME - HALF_CLOSED_IDLE) << TICK_BITS);
-        !self.has_ended() || is_half_closed && is_recent
+        let has_recent_packet = left >= ticks(CLOSING_LIFETIME - HALF_CLOSED_IDLE);
+        !self.has_ended() || (is_half_closed && has_recent_packet)
     }
 
     /// The client, and the group whose address it uses. `index` is that of the cell.
@@ -185,9 +253,11 @@ impl Cell {
         }
     }
 
-    /// The number of that group.
+    /// The [number](Self::group_number) of the group as whose member the server has the flow; `None` in programs of
+    /// earlier releases.
     pub(super) fn serving_group(&self) -> Option<u16> {
-        (self.member >> MEMBER_BITS != 0).then_some(self.member as u16)
+        let has_number = self.member >> MEMBER_BITS != 0;
+        if has_number { Some(self.member as u16) } else { None }
     }
 
     /// The gateway's address and port for the flow in the cell with this index. `first` is its first flow address.

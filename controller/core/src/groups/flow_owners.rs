@@ -1,5 +1,10 @@
-//! The members and gateways that the switch's flow cells name. A controller restores them from a restarted switch, and ends
-//! the flows of those that have left, and the idlest ones of a full table.
+//! What the controller does with the flow cells that it has read from its switch. Each cell pins one flow to a member,
+//! or to another gateway.
+//!
+//! - [`UsedCells::records`] restores these members and gateways after a restart of the switch, which has kept its flows
+//!   but not its tables.
+//! - [`UsedCells::idlest`] chooses the connections to end when the table is nearly full.
+//! - [`EndedFlow`] tells both ends of a TCP connection that the controller has cleared its cell.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -12,7 +17,7 @@ use dmux_wire::ipv4::TCP;
 use dmux_wire::{Ipv4, Ipv6};
 
 use super::census::{CellUse, UsedCells};
-use super::flow::{FLOWS, FLOWS_PER_ADDRESS, MAX_LIFETIME, TICK_BITS};
+use super::flow::{MAX_LIFETIME, TICK_BITS};
 use super::records::{self, MemberFlags};
 use super::{Cell, Count, Share, tunnel_number};
 use crate::arp_icmp::{Outgoing, icmpv6};
@@ -36,7 +41,9 @@ pub struct KeptRecords {
 /// How the flows of a server reach it.
 #[derive(Debug, Clone, Copy, Default)]
 struct Ways {
+    /// By direct server return (DSR), in a tunnel.
     direct: bool,
+    /// With the gateway's address as their source (SNAT).
     translated: bool,
 }
 
@@ -49,6 +56,7 @@ pub struct EndedFlow {
 }
 
 impl CellUse {
+    /// Whether so many cells are in use that new flows may find none.
     pub fn is_full(&self) -> bool {
         self.used * 100 > self.all * FULL_PERCENT
     }
@@ -60,6 +68,7 @@ pub fn member_key(cell: &Cell) -> MemberKey {
     MemberKey { dst: *member.ip(), dst_port: member.port(), group: cell.serving_group().unwrap_or(0) }
 }
 
+/// An entry of `group_bucket` with a record as its action.
 fn record(group: GroupAddress, action: GroupBucketAction) -> AnyEntry {
     let key = GroupBucketKey {
         dst: *group.address.ip(),
@@ -82,7 +91,7 @@ impl UsedCells {
         // The switch replaces half-open flows by itself. If they counted, a flood of forged SYNs would end real connections.
         let mut flows: Vec<_> = self.open(Some(clock_us)).copied().collect();
         flows.retain(|(index, cell)| cell.flow(*index).group.transport == Transport::Tcp && !cell.is_half_open());
-        let all = self.size as u64 / u64::from(2 * FLOWS) * FLOWS_PER_ADDRESS;
+        let all = self.cells_per_transport();
         let used = flows.len() as u64;
         if !(CellUse { used, all }).is_full() {
             return Vec::new();
@@ -109,9 +118,8 @@ impl UsedCells {
         for (index, cell) in self.open(clock_us).filter(|(_, cell)| !cell.is_closing()) {
             let own_group = cell.flow(*index).group;
             let number = cell.serving_group().unwrap_or(Cell::group_number(own_group));
-            let Some(group) = serving_group(own_group, by_number.get(&number).map_or(&[], Vec::as_slice)) else {
-                continue;
-            };
+            let with_number = by_number.get(&number).map_or(&[][..], Vec::as_slice);
+            let Some(group) = serving_group(own_group, with_number) else { continue };
 
             let end = cell.member();
             let is_tunnelled = end.port() == tunnel_number(group);
@@ -191,6 +199,7 @@ impl EndedFlow {
     }
 }
 
+/// A TCP segment with only the ACK flag, and 0 as both sequence numbers.
 fn acknowledgement(from: SocketAddr, to: SocketAddr) -> Option<Outgoing> {
     let header = Tcp { src_port: from.port(), dst_port: to.port(), flags: Tcp::ACK, ..Tcp::default() };
     let mut segment = Vec::new();
@@ -209,6 +218,7 @@ mod tests {
 
     use super::*;
     use crate::groups::flow::HALF_OPEN;
+    use crate::groups::flow::{FLOWS, FLOWS_PER_ADDRESS};
     use crate::model::{Command, Group, GroupPolicy};
 
     const WEB: &str = "198.51.100.20:80/tcp";

@@ -1,4 +1,11 @@
-//! Members at other gateways, as reported by the rendezvous proxies.
+//! The ingress proxy: this gateway's knowledge of the other gateways at which each group has members.
+//!
+//! Each group has a few *rendezvous proxies*, gateways that collect the member counts of all gateways. This gateway
+//! asks every other gateway for the changes in its collection, and [`IngressProxy::at`] merges the answers. A proxy
+//! numbers its changes, and begins a new *era* when it may have lost some.
+//!
+//! After a restart, the locations that the switch still has are *adopted*, so that flows survive until the proxies
+//! answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +21,7 @@ use crate::model::GroupAddress;
 #[derive(Debug, Clone, Default)]
 struct ProxyReport {
     era: u64,
+    /// The number of the last change that this gateway has.
     seen: u64,
     groups: BTreeMap<GroupAddress, MembersByGateway>,
     /// Whether it answered the last request.
@@ -23,50 +31,56 @@ struct ProxyReport {
 /// This gateway in its role as an ingress proxy.
 #[derive(Debug, Clone, Default)]
 pub struct IngressProxy {
-    heard: BTreeMap<GatewayId, ProxyReport>,
+    reports: BTreeMap<GatewayId, ProxyReport>,
     /// The groups that the switch had when this controller started, with the gateways of their flows.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
     /// Gateways that answer no probes. They get no reports, so their controllers may answer with outdated ones.
     unreachable: BTreeSet<GatewayId>,
+    /// The groups whose locations may have changed since the last [`take_changes`](Self::take_changes).
     changed: BTreeSet<GroupAddress>,
 }
 
 impl IngressProxy {
-    /// Parameters of the next request to a gateway: the last known change and its era.
+    /// The era and the number of the last change that this gateway has from another one, for the next request to it.
     pub fn seen(&self, by: GatewayId) -> (u64, u64) {
-        self.heard.get(&by).map_or((0, 0), |heard| (heard.era, heard.seen))
+        self.reports.get(&by).map_or((0, 0), |report| (report.era, report.seen))
     }
 
     /// Handles a gateway's answer; `None` if there are no changes. Returns whether the gateway may have lost this
     /// gateway's reports.
-    pub fn handle_changes(&mut self, by: GatewayId, news: Option<MembershipDelta>) -> bool {
-        let heard = self.heard.entry(by).or_default();
-        if !std::mem::replace(&mut heard.answers, true) {
-            self.changed.extend(heard.groups.keys().chain(self.adopted.keys()));
+    pub fn handle_changes(&mut self, by: GatewayId, delta: Option<MembershipDelta>) -> bool {
+        let report = self.reports.entry(by).or_default();
+        if !report.answers {
+            report.answers = true;
+            self.changed.extend(report.groups.keys().chain(self.adopted.keys()));
         }
-        let Some(news) = news else { return false };
-        let is_new = heard.era != news.era;
-        (heard.era, heard.seen) = (news.era, news.seen);
-        if news.all {
-            self.changed.extend(heard.groups.keys());
-            heard.groups.clear();
+        let Some(delta) = delta else { return false };
+
+        let is_new_era = report.era != delta.era;
+        report.era = delta.era;
+        report.seen = delta.seen;
+        if delta.all {
+            self.changed.extend(report.groups.keys());
+            report.groups.clear();
         }
-        for (group, at) in news.groups {
+        for (group, locations) in delta.groups {
             self.changed.insert(group);
-            if at.is_empty() {
-                heard.groups.remove(&group);
+            if locations.is_empty() {
+                report.groups.remove(&group);
             } else {
-                heard.groups.insert(group, at);
+                report.groups.insert(group, locations);
             }
         }
-        is_new
+        is_new_era
     }
 
     /// Records that a gateway does not answer. Its reports are used only for groups without an answering proxy.
     pub fn silent(&mut self, by: GatewayId) {
-        if let Some(heard) = self.heard.get_mut(&by).filter(|heard| heard.answers) {
-            heard.answers = false;
-            self.changed.extend(heard.groups.keys());
+        if let Some(report) = self.reports.get_mut(&by)
+            && report.answers
+        {
+            report.answers = false;
+            self.changed.extend(report.groups.keys());
         }
     }
 
@@ -77,29 +91,26 @@ impl IngressProxy {
 
     /// Marks the locations of all groups as possibly changed.
     pub fn mark_all_changed(&mut self) {
-        let heard = self.heard.values().flat_map(|heard| heard.groups.keys());
-        self.changed.extend(heard.chain(self.adopted.keys()));
+        let reported = self.reports.values().flat_map(|report| report.groups.keys());
+        self.changed.extend(reported.chain(self.adopted.keys()));
     }
 
     /// The locations of a group according to a proxy, if that answers.
     pub(super) fn report(&self, by: GatewayId, group: GroupAddress) -> Option<&MembersByGateway> {
-        self.heard.get(&by).filter(|heard| heard.answers).map(|heard| heard.groups.get(&group).unwrap_or(NOWHERE))
+        let report = self.reports.get(&by)?;
+        if report.answers { Some(report.groups.get(&group).unwrap_or(NOWHERE)) } else { None }
     }
 
+    /// Sets the gateways that answer no probes.
     pub(super) fn set_unreachable(&mut self, gateways: BTreeSet<GatewayId>) {
         self.unreachable = gateways;
     }
 
     /// Drops the reports of removed gateways.
     pub fn retain(&mut self, is_gateway: impl Fn(GatewayId) -> bool) {
-        let changed = &mut self.changed;
-        self.heard.retain(|&gateway, heard| {
-            let stays = is_gateway(gateway);
-            if !stays {
-                changed.extend(heard.groups.keys());
-            }
-            stays
-        });
+        for (_, report) in self.reports.extract_if(.., |gateway, _| !is_gateway(*gateway)) {
+            self.changed.extend(report.groups.keys());
+        }
     }
 
     /// Restores the locations from a switch's entries, so that existing flows survive a restart of the controller.
@@ -115,45 +126,65 @@ impl IngressProxy {
         }
     }
 
-    /// The gateways with members of a group, according to those of its rendezvous proxies among `gateways` that answer.
-    /// `own` is this gateway's own state as one of them, and whether it had time to receive all reports.
+    /// The other gateways with members of a group. The group's rendezvous proxies are chosen from `gateways`.
+    ///
+    /// The last argument is about this gateway: its id, the locations that it has as a rendezvous proxy, and whether it
+    /// has run for long enough to have received all reports.
     pub fn at(
         &self,
         group: GroupAddress,
         gateways: impl IntoIterator<Item = GatewayId>,
-        (gateway, own, is_told): (GatewayId, &MembersByGateway, bool),
+        (own_id, own_locations, has_all_reports): (GatewayId, &MembersByGateway, bool),
     ) -> MembersByGateway {
         let proxies = rendezvous_proxies(group, gateways);
-        let answers = |proxy: &GatewayId| match self.heard.get(proxy) {
-            Some(heard) => heard.answers,
-            None => *proxy == gateway && is_told,
-        };
-        let known = proxies.iter().any(answers);
-        let heard = self.heard.iter().filter(|(by, heard)| heard.answers && !self.unreachable.contains(by) || !known);
-        let heard = heard.filter_map(|(_, heard)| heard.groups.get(&group));
-        let mut all = MembersByGateway::new();
-        for (&at, &count) in heard.chain([own]).flatten() {
-            let most = all.entry(at).or_default();
-            *most = most.merge(count);
-        }
-        if let Some(adopted) = self.adopted.get(&group) {
-            // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect.
-            all.retain(|at, _| is_told || adopted.contains_key(at));
-            // A gateway whose controller is away still serves, but cannot report that.
-            let is_replaced = |at: &GatewayId| {
-                proxies.iter().any(|proxy| self.heard.contains_key(proxy)) || known && self.heard.contains_key(at)
-            };
-            for (&at, &count) in adopted.iter().filter(|(at, _)| !is_replaced(at)) {
-                all.entry(at).or_insert(count);
+        let has_answering_proxy = proxies.iter().any(|proxy| match self.reports.get(proxy) {
+            Some(report) => report.answers,
+            None => *proxy == own_id && has_all_reports,
+        });
+
+        // Outdated reports are better than none, so they count while no proxy of the group answers.
+        let mut locations = MembersByGateway::new();
+        for (by, report) in &self.reports {
+            let is_current = report.answers && !self.unreachable.contains(by);
+            if (is_current || !has_answering_proxy)
+                && let Some(reported) = report.groups.get(&group)
+            {
+                merge_into(&mut locations, reported);
             }
         }
-        all.remove(&gateway);
-        all
+        merge_into(&mut locations, own_locations);
+
+        if let Some(adopted) = self.adopted.get(&group) {
+            // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect.
+            if !has_all_reports {
+                locations.retain(|gateway, _| adopted.contains_key(gateway));
+            }
+            // An adopted location stays until a report can replace it. A gateway whose controller is away still serves,
+            // but cannot report that.
+            let has_heard_a_proxy = proxies.iter().any(|proxy| self.reports.contains_key(proxy));
+            for (&gateway, &count) in adopted {
+                let is_replaced = has_heard_a_proxy || (has_answering_proxy && self.reports.contains_key(&gateway));
+                if !is_replaced {
+                    locations.entry(gateway).or_insert(count);
+                }
+            }
+        }
+
+        locations.remove(&own_id);
+        locations
     }
 
     /// The groups with possibly changed locations since the last call.
     pub fn take_changes(&mut self) -> BTreeSet<GroupAddress> {
         std::mem::take(&mut self.changed)
+    }
+}
+
+/// Adds the locations that one proxy reports.
+fn merge_into(locations: &mut MembersByGateway, reported: &MembersByGateway) {
+    for (&gateway, &count) in reported {
+        let merged = locations.entry(gateway).or_default();
+        *merged = merged.merge(count);
     }
 }
 

@@ -1,4 +1,8 @@
-//! Reports the members that have joined at this gateway to the groups' rendezvous proxies.
+//! The join proxy: reports the number of members that have joined at this gateway to each group's rendezvous proxies.
+//!
+//! The *rendezvous proxies* of a group are a few gateways that collect these counts for all others. The first report to
+//! a proxy is complete. Later ones have only the counts that have changed by more than the proxy's *inaccuracy*, which
+//! a busy proxy raises. The caller sends the reports, and says whether they have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +20,11 @@ pub struct MemberReport {
     pub counts: Vec<(GroupAddress, Count)>,
 }
 
-/// The state of a rendezvous proxy, as reported by this gateway.
+/// What one rendezvous proxy has got from this gateway.
 #[derive(Debug, Clone, Default)]
 struct ReportedCounts {
     counts: BTreeMap<GroupAddress, Count>,
+    /// The error of counts that the proxy allows, in percent.
     inaccuracy: u32,
     /// The proxy has received a complete report.
     has_full_report: bool,
@@ -30,9 +35,10 @@ struct ReportedCounts {
 /// This gateway in its role as a join proxy.
 #[derive(Debug, Clone, Default)]
 pub struct JoinProxy {
+    /// The groups with members here.
     counts: BTreeMap<GroupAddress, Count>,
     candidates: Candidates,
-    told: BTreeMap<GatewayId, ReportedCounts>,
+    reported: BTreeMap<GatewayId, ReportedCounts>,
 }
 
 impl JoinProxy {
@@ -57,68 +63,76 @@ impl JoinProxy {
             return;
         }
         self.candidates = candidates;
-        self.told.retain(|gateway, _| self.candidates.gateways.contains(gateway));
-        let told = self.told.values().flat_map(|told| told.counts.keys());
-        for group in self.counts.keys().chain(told).copied().collect::<BTreeSet<_>>() {
+        self.reported.retain(|gateway, _| self.candidates.gateways.contains(gateway));
+
+        let reported_groups = self.reported.values().flat_map(|reported| reported.counts.keys());
+        let groups: BTreeSet<_> = self.counts.keys().chain(reported_groups).copied().collect();
+        for group in groups {
             self.queue_reports(group);
         }
     }
 
     /// Determines which proxies need a report about a group.
     fn queue_reports(&mut self, group: GroupAddress) {
-        let now = self.counts.get(&group).copied().unwrap_or_default();
+        let count = self.counts.get(&group).copied().unwrap_or_default();
         let proxies = self.candidates.proxies(group);
         for proxy in &proxies {
-            self.told.entry(*proxy).or_default();
+            self.reported.entry(*proxy).or_default();
         }
-        for (proxy, told) in &mut self.told {
+
+        for (proxy, reported) in &mut self.reported {
             // A previous rendezvous proxy of the group gets a count of zero.
-            let now = if proxies.contains(proxy) { now } else { Count::NONE };
-            let known = told.counts.get(&group).copied().unwrap_or_default();
-            if now.is_close(known, told.inaccuracy) {
-                told.due.remove(&group);
+            let wanted = if proxies.contains(proxy) { count } else { Count::NONE };
+            let known = reported.counts.get(&group).copied().unwrap_or_default();
+            if wanted.is_close(known, reported.inaccuracy) {
+                reported.due.remove(&group);
             } else {
-                told.due.insert(group);
+                reported.due.insert(group);
             }
         }
     }
 
-    /// The next report for a gateway, if there is one. Counts as received unless [`lost`](Self::lost) is called.
+    /// The next report for a gateway, if there is one. It counts as received unless [`report_lost`](Self::report_lost)
+    /// is called.
     pub fn next_report(&mut self, to: GatewayId) -> Option<MemberReport> {
         let candidates = &self.candidates;
-        let mine = |group: &GroupAddress| candidates.proxies(*group).contains(&to);
-        let told = self.told.get_mut(&to)?;
-        let all = !told.has_full_report;
+        let is_proxy_of = |group: &GroupAddress| candidates.proxies(*group).contains(&to);
+        let reported = self.reported.get_mut(&to)?;
+        let all = !reported.has_full_report;
         if all {
-            told.due = self.counts.keys().copied().filter(|group| mine(group)).collect();
-        } else if told.due.is_empty() {
+            reported.due = self.counts.keys().copied().filter(|group| is_proxy_of(group)).collect();
+        } else if reported.due.is_empty() {
             return None;
         }
-        let mut counts = Vec::with_capacity(told.due.len());
-        for group in std::mem::take(&mut told.due) {
-            let count = self.counts.get(&group).copied().filter(|_| mine(&group)).unwrap_or_default();
+
+        let mut counts = Vec::with_capacity(reported.due.len());
+        for group in std::mem::take(&mut reported.due) {
+            let count = match self.counts.get(&group) {
+                Some(count) if is_proxy_of(&group) => *count,
+                _ => Count::NONE,
+            };
             if count == Count::NONE {
-                told.counts.remove(&group);
+                reported.counts.remove(&group);
             } else {
-                told.counts.insert(group, count);
+                reported.counts.insert(group, count);
             }
             counts.push((group, count));
         }
-        told.has_full_report = true;
+        reported.has_full_report = true;
         Some(MemberReport { all, counts })
     }
 
     /// A gateway has received a report. `inaccuracy` is the allowed error of counts from then on, in percent.
     pub fn report_received(&mut self, by: GatewayId, inaccuracy: u32) {
-        if let Some(told) = self.told.get_mut(&by) {
-            told.inaccuracy = inaccuracy;
+        if let Some(reported) = self.reported.get_mut(&by) {
+            reported.inaccuracy = inaccuracy;
         }
     }
 
     /// A gateway may have missed a report, or lost its state.
     pub fn report_lost(&mut self, by: GatewayId) {
-        if let Some(told) = self.told.get_mut(&by) {
-            *told = ReportedCounts::default();
+        if let Some(reported) = self.reported.get_mut(&by) {
+            *reported = ReportedCounts::default();
         }
     }
 }

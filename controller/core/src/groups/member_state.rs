@@ -1,4 +1,7 @@
-//! States of anycast group members.
+//! The states of the members of anycast groups: what a server reports ([`ServerReport`]), what operators see
+//! ([`MemberStatus`]), and the changes for the log ([`MemberChange`]).
+//!
+//! A member stays while it renews its *lease*. With direct server return (DSR), it answers clients without the gateway.
 
 use std::fmt;
 use std::net::SocketAddrV4;
@@ -91,6 +94,7 @@ pub struct ServerReport {
 }
 
 impl ServerReport {
+    /// The report of a server without any fault or option.
     pub const fn healthy(share: Share) -> Self {
         Self {
             share,

@@ -1,4 +1,13 @@
 //! The members of anycast groups at this gateway, with their leases and the operators' settings.
+//!
+//! ```text
+//!  joins and renewals, checks, settings ──▶ Members ──┬─ changes_due ──▶ the plan, and other gateways
+//!  the switch's entries, after a restart ──▶          └─ take_events ──▶ the log
+//! ```
+//!
+//! Each member has a `Renewal` with what its server has reported, and one deadline. At the first deadline it becomes
+//! *silent*, and gets no new flows; at the second it is removed. Its [`Share`] follows from the renewal and the
+//! settings.
 
 mod renewal;
 #[cfg(test)]
@@ -53,15 +62,17 @@ pub(crate) fn longest_stay(lease: Duration) -> Duration {
 /// The members of all groups at this gateway.
 #[derive(Debug, Default)]
 pub struct Members {
+    /// The shares for the plan.
     groups: BTreeMap<GroupAddress, Shares>,
     renewals: BTreeMap<(GroupAddress, SocketAddrV4), Renewal>,
     settings: BTreeMap<GroupAddress, Settings>,
     /// Time at which each member becomes silent, or a silent one is removed.
-    until: BTreeMap<(GroupAddress, SocketAddrV4), Duration>,
-    by_end: BTreeSet<(Duration, GroupAddress, SocketAddrV4)>,
+    deadlines: BTreeMap<(GroupAddress, SocketAddrV4), Duration>,
+    by_deadline: BTreeSet<(Duration, GroupAddress, SocketAddrV4)>,
+    /// The groups whose shares or flags the caller has not taken yet.
     changed: BTreeSet<GroupAddress>,
     /// The earliest time for the next update of each group.
-    rests: BTreeMap<GroupAddress, Duration>,
+    next_updates: BTreeMap<GroupAddress, Duration>,
     /// Changes of states since the last [`Self::take_events`].
     events: Vec<MemberChange>,
     /// Set for good by [`Self::distrust_restored`], because the switch may be read only afterwards.
@@ -103,14 +114,15 @@ impl Members {
         report: ServerReport,
     ) -> Result<(), TooManyMembers> {
         let key = (group, member);
-        if self.until.len() >= MAX_MEMBERS && !self.until.contains_key(&key) {
+        if self.deadlines.len() >= MAX_MEMBERS && !self.deadlines.contains_key(&key) {
             return Err(TooManyMembers);
         }
 
         let is_late = self.renewals.get(&key).is_some_and(|renewal| now >= renewal.lease_end);
         let lease = self.lease();
-        let patience = if is_late { lease_of(self.until.len() * LATE_FACTOR) } else { lease };
-        let least = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
+        // After a late renewal, the gateway waits longer than the lease that it tells the server.
+        let patience = if is_late { lease_of(self.deadlines.len() * LATE_FACTOR) } else { lease };
+        let shortest = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
 
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
@@ -119,13 +131,14 @@ impl Members {
         if renewal.has_movable_flows() != had_movable_flows {
             self.changed.insert(group);
         }
-        renewal.lease_end = now + lease.max(least);
+
+        renewal.lease_end = now + lease.max(shortest);
         renewal.idle_removal = if report.is_idle { Some(now + renewal.idle_stay(group.transport)) } else { None };
         renewal.first_renewal_due = None;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
 
-        self.keep(group, member, now + patience.max(least));
+        self.set_deadline(group, member, now + patience.max(shortest));
         self.update_share(group, member);
         Ok(())
     }
@@ -138,7 +151,7 @@ impl Members {
             && end < renewal.lease_end
         {
             renewal.lease_end = end;
-            self.keep(group, member, end);
+            self.set_deadline(group, member, end);
         }
     }
 
@@ -155,7 +168,10 @@ impl Members {
     #[doc(hidden)]
     pub fn close_flows(&mut self, group: GroupAddress, member: SocketAddrV4) -> bool {
         let is_drained = self.settings_of(group, member).draining;
-        let Some(renewal) = self.renewals.get_mut(&(group, member)).filter(|_| is_drained) else { return false };
+        if !is_drained {
+            return false;
+        }
+        let Some(renewal) = self.renewals.get_mut(&(group, member)) else { return false };
         renewal.flags.is_closed = true;
         self.update_share(group, member);
         true
@@ -194,7 +210,7 @@ impl Members {
 
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.
     pub fn lease(&self) -> Duration {
-        lease_of(self.until.len())
+        lease_of(self.deadlines.len())
     }
 
     /// Limits each member that is restored from the switch, now or later, to its first lease unless it renews. The
@@ -205,12 +221,13 @@ impl Members {
             return;
         }
         self.distrusts_restored = true;
-        for ((group, member), end) in self.until.clone() {
-            self.keep(group, member, end);
+        for ((group, member), end) in self.deadlines.clone() {
+            self.set_deadline(group, member, end);
         }
     }
 
-    fn keep(&mut self, group: GroupAddress, member: SocketAddrV4, mut end: Duration) {
+    /// Sets the time at which a member becomes silent or, if it is silent, is removed.
+    fn set_deadline(&mut self, group: GroupAddress, member: SocketAddrV4, mut end: Duration) {
         let key = (group, member);
         if self.distrusts_restored
             && let Some(limit) = self.renewals.get(&key).and_then(|renewal| renewal.first_renewal_due)
@@ -218,25 +235,28 @@ impl Members {
             end = end.min(limit);
         }
 
-        if let Some(before) = self.until.insert(key, end) {
-            self.by_end.remove(&(before, group, member));
+        if let Some(before) = self.deadlines.insert(key, end) {
+            self.by_deadline.remove(&(before, group, member));
         }
-        self.by_end.insert((end, group, member));
+        self.by_deadline.insert((end, group, member));
     }
 
     fn settings_of(&self, group: GroupAddress, member: SocketAddrV4) -> MemberSettings {
         self.settings.get(&group).and_then(|members| members.get(&member)).copied().unwrap_or_default()
     }
 
-    /// Follows a change of a member's renewal or settings.
+    /// Derives a member's state, flags and share anew, after a change of its renewal or its settings.
     fn update_share(&mut self, group: GroupAddress, member: SocketAddrV4) {
         let settings = self.settings_of(group, member);
         let Some(renewal) = self.renewals.get_mut(&(group, member)) else { return };
-        let (share, now) = (renewal.share(settings), Some(renewal.state(settings)));
-        let before = std::mem::replace(&mut renewal.state, now);
-        if before != now {
-            self.events.push(MemberChange { group, member, before, now });
+        let share = renewal.share(settings);
+
+        let state = Some(renewal.state(settings));
+        if renewal.state != state {
+            self.events.push(MemberChange { group, member, before: renewal.state, now: state });
+            renewal.state = state;
         }
+
         let flags = renewal.flags(settings);
         let flags_before = std::mem::replace(&mut renewal.planned_flags, flags);
         let share_before = self.groups.entry(group).or_default().insert(member, share);
@@ -247,8 +267,8 @@ impl Members {
 
     /// Removes a member at its request. Returns whether it existed.
     pub fn leave(&mut self, group: GroupAddress, member: SocketAddrV4) -> bool {
-        let Some(end) = self.until.remove(&(group, member)) else { return false };
-        self.by_end.remove(&(end, group, member));
+        let Some(end) = self.deadlines.remove(&(group, member)) else { return false };
+        self.by_deadline.remove(&(end, group, member));
         if let Some(Renewal { state: before, .. }) = self.renewals.remove(&(group, member)) {
             self.events.push(MemberChange { group, member, before, now: None });
         }
@@ -283,7 +303,7 @@ impl Members {
 
     /// Marks members as silent or removes them when their time has passed. Returns the time of the next call.
     pub fn tick(&mut self, now: Duration) -> Option<Duration> {
-        while let Some(&(end, group, member)) = self.by_end.first() {
+        while let Some(&(end, group, member)) = self.by_deadline.first() {
             if end > now {
                 return Some(end);
             }
@@ -291,10 +311,12 @@ impl Members {
                 Some(renewal) if !renewal.flags.is_silent => {
                     renewal.flags.is_silent = true;
                     let removal = renewal.idle_removal.unwrap_or(end + renewal.grace(group.transport));
-                    self.keep(group, member, removal);
+                    self.set_deadline(group, member, removal);
                     self.update_share(group, member);
                 }
-                _ => drop(self.leave(group, member)),
+                _ => {
+                    self.leave(group, member);
+                }
             }
         }
         None
@@ -302,48 +324,57 @@ impl Members {
 
     /// Restores the members from a switch's entries, so that a restart of the controller changes none of them.
     pub fn adopt_entries<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry>) {
-        let events = self.events.len();
+        let earlier_events = self.events.len();
         let held = records::read(held);
         // Many members have long leases, and renew them rarely.
-        let longest = lease_of(held.values().map(|held| held.members.len()).sum()).max(LEASE);
+        let total = held.values().map(|held| held.members.len()).sum();
+        let lease = lease_of(total).max(LEASE);
+
         for (group, held) in held {
             let is_alone = held.members.len() == 1;
             for (member, (share, flags)) in held.members {
-                let may_be_idle = is_alone && INNER_PREFIX.contains(*member.ip());
-                let longest = if may_be_idle { longest.max(IDLE_RENEWAL + SHORTEST_LEASE) } else { longest };
-                match self.renewals.get_mut(&(group, member)) {
-                    // Its renewal was faster than the reading of the switch, but lacks what only the gateway knows.
-                    Some(renewal) if !renewal.is_standby && !renewal.flags.is_stopping => {
-                        renewal.flags.is_unreachable |= flags.is_unreachable;
-                        renewal.flags.is_closed = flags.is_closed;
-                        renewal.flags.was_translated = renewal.share.direct && (flags.was_translated || !share.direct);
-                    }
-                    Some(renewal) => {
-                        let flags = MemberFlags { is_stopping: renewal.flags.is_stopping, is_silent: false, ..flags };
-                        *renewal = Renewal::new(share, flags);
-                    }
-                    None if self.until.len() >= MAX_MEMBERS => continue,
-                    None => {
-                        let renewal = Renewal { first_renewal_due: Some(now + longest), ..Renewal::new(share, flags) };
-                        self.renewals.insert((group, member), renewal);
-                        let lease = match flags {
-                            MemberFlags { is_silent: true, .. } if may_be_idle => {
-                                longest.max(renewal.grace(group.transport))
-                            }
-                            MemberFlags { is_silent: true, .. } => renewal.grace(group.transport),
-                            MemberFlags { is_stopping: true, .. } => SHORTEST_LEASE,
-                            _ => longest,
-                        };
-                        self.keep(group, member, now + lease);
-                    }
+                if let Some(renewal) = self.renewals.get_mut(&(group, member)) {
+                    // The server's renewal was faster than the reading of the switch.
+                    renewal.merge_restored(share, flags);
+                } else if self.deadlines.len() < MAX_MEMBERS {
+                    // Only a joined machine that is its group's only member can have had an idle lease.
+                    let may_be_idle = is_alone && INNER_PREFIX.contains(*member.ip());
+                    self.restore(now, (group, member), Renewal::new(share, flags), lease, may_be_idle);
+                } else {
+                    continue;
                 }
                 self.update_share(group, member);
             }
         }
+
         // The first plan for the switch has to be complete, and so do the first reports to other gateways.
-        self.rests.clear();
-        // They have joined before this controller started.
-        self.events.truncate(events);
+        self.next_updates.clear();
+        // These members have joined before this controller started, so they are not logged.
+        self.events.truncate(earlier_events);
+    }
+
+    /// Adds a member that is known only from the switch. `lease` is the longest usual lease that it may have had.
+    fn restore(
+        &mut self,
+        now: Duration,
+        (group, member): (GroupAddress, SocketAddrV4),
+        mut renewal: Renewal,
+        lease: Duration,
+        may_be_idle: bool,
+    ) {
+        let renews_within = if may_be_idle { lease.max(IDLE_RENEWAL + SHORTEST_LEASE) } else { lease };
+        renewal.first_renewal_due = Some(now + renews_within);
+        self.renewals.insert((group, member), renewal);
+
+        let wait = if renewal.flags.is_silent {
+            let grace = renewal.grace(group.transport);
+            if may_be_idle { grace.max(renews_within) } else { grace }
+        } else if renewal.flags.is_stopping {
+            SHORTEST_LEASE
+        } else {
+            renews_within
+        };
+        self.set_deadline(group, member, now + wait);
     }
 
     /// The groups with members here.
@@ -363,7 +394,7 @@ impl Members {
         })
     }
 
-    /// Some live members of a group, with exceptions. `seed` varies the selection.
+    /// Up to `count` members of a group that are not silent and not in `exclude`. `seed` varies the selection.
     pub fn sample(
         &self,
         group: GroupAddress,
@@ -371,16 +402,20 @@ impl Members {
         exclude: &BTreeSet<SocketAddrV4>,
         seed: u64,
     ) -> Vec<SocketAddrV4> {
-        let members = self.groups.get(&group).into_iter().flatten();
-        let known = members.filter(|(member, share)| !share.silent && !exclude.contains(member));
-        let mut drawn: Vec<_> = known
-            .map(|(&member, _)| (mix(seed ^ u64::from(member.ip().to_bits()) << 16 ^ u64::from(member.port())), member))
-            .collect();
-        let count = count.min(MAX_SAMPLED_MEMBERS);
-        if drawn.len() > count && count > 0 {
-            drawn.select_nth_unstable(count - 1);
+        // The members with the lowest hashes are a random sample.
+        let mut ranked = Vec::new();
+        for (&member, share) in self.groups.get(&group).into_iter().flatten() {
+            if !share.silent && !exclude.contains(&member) {
+                let address = (u64::from(member.ip().to_bits()) << 16) | u64::from(member.port());
+                ranked.push((mix(seed ^ address), member));
+            }
         }
-        drawn.into_iter().take(count).map(|(_, member)| member).collect()
+
+        let count = count.min(MAX_SAMPLED_MEMBERS);
+        if ranked.len() > count && count > 0 {
+            ranked.select_nth_unstable(count - 1);
+        }
+        ranked.into_iter().take(count).map(|(_, member)| member).collect()
     }
 
     /// The members that have joined, left or changed their state since the last call.
@@ -390,33 +425,36 @@ impl Members {
 
     /// The groups with changed members since the last call, and these members.
     pub fn take_changes(&mut self) -> BTreeMap<GroupAddress, Shares> {
-        self.rests.clear();
+        self.next_updates.clear();
         let changes = self.changes_due(Duration::ZERO);
-        self.rests.clear();
+        self.next_updates.clear();
         changes
     }
 
-    /// Those of the changes that are due. The larger a group, the longer the interval.
+    /// As [`take_changes`](Self::take_changes), but leaves out the groups that were returned too recently. The larger a
+    /// group, the longer its interval.
     pub fn changes_due(&mut self, now: Duration) -> BTreeMap<GroupAddress, Shares> {
-        let rests = |group: &GroupAddress| self.rests.get(group).is_some_and(|until| *until > now);
-        let (later, due): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut self.changed).into_iter().partition(rests);
-        self.changed = later;
         let mut changes = BTreeMap::new();
-        for group in due {
+        for group in std::mem::take(&mut self.changed) {
+            if self.next_updates.get(&group).is_some_and(|earliest| now < *earliest) {
+                self.changed.insert(group);
+                continue;
+            }
+
             let shares = self.groups.get(&group).cloned().unwrap_or_default();
             if shares.is_empty() {
-                self.rests.remove(&group);
+                self.next_updates.remove(&group);
             } else {
                 let members = u32::try_from(shares.len()).unwrap_or(u32::MAX);
-                self.rests.insert(group, now.saturating_add(PACE * members));
+                self.next_updates.insert(group, now.saturating_add(PACE * members));
             }
             changes.insert(group, shares);
         }
         changes
     }
 
-    /// Time of the next change.
+    /// The time at which [`changes_due`](Self::changes_due) returns a group that it has left out.
     pub fn next_change(&self) -> Option<Duration> {
-        self.changed.iter().filter_map(|group| self.rests.get(group)).min().copied()
+        self.changed.iter().filter_map(|group| self.next_updates.get(group)).min().copied()
     }
 }

@@ -1,4 +1,17 @@
 //! Encoding of messages between controllers (proto/dmux/peers/v1/peers.proto).
+//!
+//! The controllers of one cluster exchange the member counts of anycast groups, and a few facts about routers. "Peer"
+//! means another controller of the cluster here. Each request has its reply:
+//!
+//! | request | reply |
+//! | --- | --- |
+//! | [`PeerRequest::Joined`] | [`encode_inaccuracy`] |
+//! | [`PeerRequest::Follow`] | [`encode_news`] |
+//! | [`PeerRequest::Draw`] | [`encode_drawn`] |
+//! | [`unheard_request`] | [`encode_unheard`] |
+//! | [`Poll`], a datagram between the switches | the same [`Poll`] with `news` |
+//!
+//! A gateway numbers the changes of its counts. It begins a new *era* when it may have lost some.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -40,18 +53,12 @@ pub struct MemberQuery {
 }
 
 impl PeerRequest {
+    /// The request as a `Question` message.
     pub fn encode(&self) -> Bytes {
         let what = match self {
             Self::Joined(MemberReport { all, counts }) => {
-                let count = |&(group, count): &(GroupAddress, Count)| peers::Count {
-                    group: Some(group_message(group)),
-                    members: count.members,
-                    backups: count.live_backups() + count.silent(),
-                    are_silent: count.silent() > 0,
-                    mean_weight: count.mean_weight().unwrap_or_default(),
-                    is_shedding: count.has_movable_flows(),
-                };
-                What::Joined(peers::Joined { all: *all, counts: counts.iter().map(count).collect() })
+                let counts = counts.iter().map(|&(group, count)| count_message(group, count)).collect();
+                What::Joined(peers::Joined { all: *all, counts })
             }
             Self::Follow((era, seen)) => What::Follow(peers::Follow { era: *era, seen: *seen }),
             Self::Draw(MemberQuery { group, count, exclude }) => What::Draw(peers::Draw {
@@ -63,24 +70,24 @@ impl PeerRequest {
         peers::Question { what: Some(what), ..Default::default() }.encode_to_vec().into()
     }
 
-    /// The error is a sentence for the sender of the request.
+    /// Reads a request. The error is a sentence for its sender.
     pub fn decode(bytes: Bytes) -> Result<Self, String> {
         let question = peers::Question::decode(bytes).map_err(|e| format!("the request does not decode: {e}"))?;
         match question.what.ok_or("this release of dmux does not support the request")? {
             What::Joined(peers::Joined { all, counts }) => {
-                let count = |peers::Count { group: name, members, backups, are_silent, mean_weight, is_shedding }| {
-                    let count = received_count(members, backups, are_silent);
-                    Some((group(name?)?, count.with_mean_weight(mean_weight).with_movable_flows(is_shedding)))
-                };
-                let counts = counts.into_iter().map(count).collect::<Option<_>>().ok_or("a group has no address")?;
+                let counts =
+                    counts.into_iter().map(read_count).collect::<Option<_>>().ok_or("a group has no address")?;
                 Ok(Self::Joined(MemberReport { all, counts }))
             }
             What::Follow(peers::Follow { era, seen }) => Ok(Self::Follow((era, seen))),
             What::Call(_) | What::Turn(_) => Err("this request is handled by a different service".into()),
             What::Draw(peers::Draw { group: name, count, exclude }) => {
-                let group = name.and_then(group).ok_or("a group has no address")?;
-                let exclude =
-                    exclude.into_iter().map(host).collect::<Option<_>>().ok_or("a port is not between 1 and 65535")?;
+                let group = name.and_then(read_group).ok_or("a group has no address")?;
+                let exclude = exclude
+                    .into_iter()
+                    .map(read_host)
+                    .collect::<Option<_>>()
+                    .ok_or("a port is not between 1 and 65535")?;
                 Ok(Self::Draw(MemberQuery { group, count: (count as usize).min(MAX_SAMPLED_MEMBERS), exclude }))
             }
         }
@@ -96,13 +103,11 @@ pub fn unheard_request(in_doubt: &[RegistrationKey]) -> Bytes {
 
 /// The routers in doubt, if this is such a request.
 pub fn decode_unheard_request(bytes: &Bytes) -> Option<Vec<RegistrationKey>> {
-    peers::Question::decode(bytes.clone())
-        .ok()
-        .filter(|question| question.unheard)?
-        .in_doubt
-        .into_iter()
-        .map(router)
-        .collect()
+    let question = peers::Question::decode(bytes.clone()).ok()?;
+    if !question.unheard {
+        return None;
+    }
+    question.in_doubt.into_iter().map(read_router).collect()
 }
 
 /// The reply to [`unheard_request`].
@@ -110,32 +115,41 @@ pub fn encode_unheard(routers: impl Iterator<Item = RegistrationKey>) -> Bytes {
     peers::Unheard { routers: routers.map(router_message).collect() }.encode_to_vec().into()
 }
 
+/// Reads what [`encode_unheard`] has written.
 pub fn decode_unheard(bytes: Bytes) -> Option<BTreeSet<RegistrationKey>> {
-    peers::Unheard::decode(bytes).ok()?.routers.into_iter().map(router).collect()
+    peers::Unheard::decode(bytes).ok()?.routers.into_iter().map(read_router).collect()
 }
 
 /// A poll for a gateway's own counts; with `news`, its answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Poll {
     pub nonce: u64,
+    /// The era and the number of the last change that the polling gateway has.
     pub seen: (u64, u64),
     pub news: Option<MembershipDelta>,
 }
 
 impl Poll {
-    /// The most bytes of an answer's groups.
+    /// The padding of a request: the most bytes that the groups of an answer take. So a forged request causes no larger
+    /// answer.
     const PADDING: usize = 46 * GROUPS_PER_POLL;
 
+    /// The payload of the datagram.
     pub fn encode(self) -> Vec<u8> {
         let Self { nonce, seen: (era, seen), news } = self;
         let padding = vec![0; if news.is_none() { Self::PADDING } else { 0 }];
         peers::Poll { nonce, era, seen, news: encode_news(news).into(), padding }.encode_to_vec()
     }
 
+    /// Reads a datagram; `None` if it is invalid, or a request without its padding.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let peers::Poll { nonce, era, seen, news, padding } = peers::Poll::decode(bytes).ok()?;
         let news = decode_news(news.into()).ok()?;
-        (news.is_some() || padding.len() >= Self::PADDING).then_some(Self { nonce, seen: (era, seen), news })
+        let is_unpadded_request = news.is_none() && padding.len() < Self::PADDING;
+        if is_unpadded_request {
+            return None;
+        }
+        Some(Self { nonce, seen: (era, seen), news })
     }
 }
 
@@ -144,6 +158,7 @@ pub fn encode_inaccuracy(percent: u32) -> Bytes {
     peers::Noted { inaccuracy_percent: percent }.encode_to_vec().into()
 }
 
+/// Reads what [`encode_inaccuracy`] has written.
 pub fn decode_inaccuracy(bytes: Bytes) -> Result<u32, String> {
     peers::Noted::decode(bytes).map(|noted| noted.inaccuracy_percent).map_err(|e| e.to_string())
 }
@@ -151,42 +166,18 @@ pub fn decode_inaccuracy(bytes: Bytes) -> Result<u32, String> {
 /// The reply to [`PeerRequest::Follow`]; empty without changes.
 pub fn encode_news(news: Option<MembershipDelta>) -> Bytes {
     let Some(MembershipDelta { era, seen, all, groups }) = news else { return Bytes::new() };
-    let at = |(gateway, count): (GatewayId, Count)| peers::At {
-        gateway: gateway.0.into(),
-        members: count.members,
-        backups: count.live_backups() + count.silent(),
-        are_silent: count.silent() > 0,
-        mean_weight: count.mean_weight().unwrap_or_default(),
-        is_shedding: count.has_movable_flows(),
-    };
-    let members = |(group, elsewhere): (GroupAddress, MembersByGateway)| peers::Members {
-        group: Some(group_message(group)),
-        at: elsewhere.into_iter().map(at).collect(),
-    };
-    peers::News { era, seen, all, groups: groups.into_iter().map(members).collect() }.encode_to_vec().into()
+    let groups = groups.into_iter().map(|(group, locations)| locations_message(group, locations)).collect();
+    peers::News { era, seen, all, groups }.encode_to_vec().into()
 }
 
+/// Reads what [`encode_news`] has written.
 pub fn decode_news(bytes: Bytes) -> Result<Option<MembershipDelta>, String> {
     if bytes.is_empty() {
         return Ok(None);
     }
     let peers::News { era, seen, all, groups } = peers::News::decode(bytes).map_err(|e| e.to_string())?;
-    let at = |peers::At { gateway, members, backups, are_silent, mean_weight, is_shedding }| {
-        let count = received_count(members, backups, are_silent);
-        Some((
-            GatewayId(u16::try_from(gateway).ok()?),
-            count.with_mean_weight(mean_weight).with_movable_flows(is_shedding),
-        ))
-    };
-    let members = |peers::Members { group: name, at: all }| {
-        Some((group(name?)?, all.into_iter().map(at).collect::<Option<MembersByGateway>>()?))
-    };
-    let groups = groups.into_iter().map(members).collect::<Option<_>>();
+    let groups = groups.into_iter().map(read_locations).collect::<Option<_>>();
     Ok(Some(MembershipDelta { era, seen, all, groups: groups.ok_or("a group or a gateway is invalid")? }))
-}
-
-fn received_count(members: u32, backups: u32, are_silent: bool) -> Count {
-    if are_silent { Count::only_silent(backups) } else { Count::live(members, backups) }
 }
 
 /// The reply to [`PeerRequest::Draw`].
@@ -194,24 +185,73 @@ pub fn encode_drawn(members: &[SocketAddrV4]) -> Bytes {
     peers::Drawn { members: members.iter().copied().map(host_message).collect() }.encode_to_vec().into()
 }
 
+/// Reads what [`encode_drawn`] has written.
 pub fn decode_drawn(bytes: Bytes) -> Result<Vec<SocketAddrV4>, String> {
     let drawn = peers::Drawn::decode(bytes).map_err(|e| e.to_string())?;
-    drawn.members.into_iter().map(host).collect::<Option<_>>().ok_or_else(|| "a port is not between 1 and 65535".into())
+    drawn
+        .members
+        .into_iter()
+        .map(read_host)
+        .collect::<Option<_>>()
+        .ok_or_else(|| "a port is not between 1 and 65535".into())
+}
+
+// The rest converts single values. Each `read_` function returns `None` if a field is missing or out of range.
+
+fn count_message(group: GroupAddress, count: Count) -> peers::Count {
+    peers::Count {
+        group: Some(group_message(group)),
+        members: count.members,
+        backups: count.live_backups() + count.silent(),
+        are_silent: count.silent() > 0,
+        mean_weight: count.mean_weight().unwrap_or_default(),
+        is_shedding: count.has_movable_flows(),
+    }
+}
+
+fn read_count(message: peers::Count) -> Option<(GroupAddress, Count)> {
+    let peers::Count { group, members, backups, are_silent, mean_weight, is_shedding } = message;
+    Some((read_group(group?)?, received_count(members, backups, are_silent, mean_weight, is_shedding)))
+}
+
+fn locations_message(group: GroupAddress, locations: MembersByGateway) -> peers::Members {
+    let mut at = Vec::with_capacity(locations.len());
+    for (gateway, count) in locations {
+        let peers::Count { members, backups, are_silent, mean_weight, is_shedding, .. } = count_message(group, count);
+        at.push(peers::At { gateway: gateway.0.into(), members, backups, are_silent, mean_weight, is_shedding });
+    }
+    peers::Members { group: Some(group_message(group)), at }
+}
+
+fn read_locations(message: peers::Members) -> Option<(GroupAddress, MembersByGateway)> {
+    let group = read_group(message.group?)?;
+    let mut locations = MembersByGateway::new();
+    for peers::At { gateway, members, backups, are_silent, mean_weight, is_shedding } in message.at {
+        let gateway = GatewayId(u16::try_from(gateway).ok()?);
+        locations.insert(gateway, received_count(members, backups, are_silent, mean_weight, is_shedding));
+    }
+    Some((group, locations))
+}
+
+/// A count from the fields of a message. Silent members are sent as backups, with a flag.
+fn received_count(members: u32, backups: u32, are_silent: bool, mean_weight: f32, is_shedding: bool) -> Count {
+    let count = if are_silent { Count::only_silent(backups) } else { Count::live(members, backups) };
+    count.with_mean_weight(mean_weight).with_movable_flows(is_shedding)
 }
 
 fn router_message(key: RegistrationKey) -> peers::Router {
     peers::Router { protocol: key.protocol.0.into(), host: Some(host_message(key.router)) }
 }
 
-fn router(message: peers::Router) -> Option<RegistrationKey> {
-    Some(RegistrationKey { protocol: ProtocolId(message.protocol.try_into().ok()?), router: host(message.host?)? })
+fn read_router(message: peers::Router) -> Option<RegistrationKey> {
+    Some(RegistrationKey { protocol: ProtocolId(message.protocol.try_into().ok()?), router: read_host(message.host?)? })
 }
 
 fn host_message(host: SocketAddrV4) -> peers::Host {
     peers::Host { address: host.ip().to_bits(), port: host.port().into() }
 }
 
-fn host(message: peers::Host) -> Option<SocketAddrV4> {
+fn read_host(message: peers::Host) -> Option<SocketAddrV4> {
     Some(SocketAddrV4::new(message.address.into(), u16::try_from(message.port).ok()?))
 }
 
@@ -219,7 +259,7 @@ fn group_message(GroupAddress { address, transport }: GroupAddress) -> peers::Gr
     peers::Group { address: address.ip().to_bits(), port: address.port().into(), protocol: transport.number().into() }
 }
 
-fn group(message: peers::Group) -> Option<GroupAddress> {
+fn read_group(message: peers::Group) -> Option<GroupAddress> {
     let address = SocketAddrV4::new(message.address.into(), u16::try_from(message.port).ok()?);
     Some(GroupAddress { address, transport: Transport::numbered(u8::try_from(message.protocol).ok()?)? })
 }

@@ -1,6 +1,9 @@
 //! Members of anycast groups that have joined at this gateway, with their health checks; and [`Proxies`], which finds
 //! the gateways with further members.
 //!
+//! An anycast group is a load-balanced address and port, and its members are the backend servers. A member joins at one
+//! gateway, and stays while it renews its *lease*. The switch pins each flow to a member.
+//!
 //! ```text
 //!               joins, or is found in the switch when the controller starts          no renewal for a lease
 //!  no member ─────────────────────────────────────────────────────────────▶ member ──────────────────────────▶ silent member
@@ -13,7 +16,7 @@
 //! slow. So it is with members whose health checks fail, and with those that an operator drains ([`MemberState`]).
 //!
 //! Members are not replicated ("soft state", §3.1 of the paper): a restarted controller restores them from its switch,
-//! and learns within a lease which of them are still alive. Operators' settings of members are
+//! and learns within a lease which of them are still alive. Only the operators' settings of members are replicated
 //! ([`MemberSettings`](crate::model::MemberSettings)).
 //!
 //! | module | content |
@@ -97,7 +100,8 @@ impl Share {
     /// Default: equal weight.
     pub const EQUAL: Self = Self { weight: 1, backup: false, direct: false, silent: false };
 
-    /// The address and port by which the switch identifies the member.
+    /// The address and port by which the switch identifies the member. A DSR member has the [`tunnel_number`] as its
+    /// port.
     pub fn end(&self, group: GroupAddress, member: SocketAddrV4) -> SocketAddrV4 {
         if self.direct { SocketAddrV4::new(*member.ip(), tunnel_number(group)) } else { member }
     }
@@ -106,7 +110,8 @@ impl Share {
     #[doc(hidden)]
     pub fn ends(&self, group: GroupAddress, member: SocketAddrV4) -> impl Iterator<Item = SocketAddrV4> + use<> {
         let end = self.end(group, member);
-        (end != member).then_some(end).into_iter().chain([member])
+        let direct_end = if end == member { None } else { Some(end) };
+        direct_end.into_iter().chain([member])
     }
 }
 

@@ -6,6 +6,10 @@
 //!                        └──────────────▶ RendezvousProxy of this one ────────────────────┘
 //! ```
 //!
+//! Each gateway has all three roles. As *join proxy* it reports its own member counts. As *rendezvous proxy* of some groups
+//! it collects the counts of all gateways. As *ingress proxy* it follows the changes at the rendezvous proxies. A proxy
+//! numbers its changes, and begins a new *era* when it may have lost some.
+//!
 //! "Towards a Global IP Anycast Service", §3.2 and §3.3. Unlike in the paper, a gateway polls all rendezvous proxies
 //! before a client needs them, so that the first packet of a flow takes the same path as the rest. The cost is a
 //! periodic request to each other gateway, and an entry in the switch for each group that has members anywhere.
@@ -38,11 +42,13 @@ pub struct Proxies {
     ingress: IngressProxy,
     /// The last processed change of its own rendezvous proxy.
     seen: u64,
+    /// The era of its own rendezvous proxy at that time.
     era: u64,
     /// The groups whose last locations were not empty.
     listed: BTreeSet<GroupAddress>,
-    told_at: Duration,
-    is_told: bool,
+    /// The end of the [`STARTUP_DELAY`].
+    startup_end: Duration,
+    has_started_up: bool,
     /// The members in the switch have been restored.
     is_restored: bool,
 }
@@ -59,8 +65,8 @@ impl Proxies {
             seen: 0,
             era,
             listed: BTreeSet::new(),
-            told_at: now + STARTUP_DELAY,
-            is_told: false,
+            startup_end: now + STARTUP_DELAY,
+            has_started_up: false,
             is_restored: false,
         }
     }
@@ -71,6 +77,7 @@ impl Proxies {
         self.update_own_rendezvous(now);
     }
 
+    /// Delivers this gateway's report to its own rendezvous proxy, which needs no message.
     fn update_own_rendezvous(&mut self, now: Duration) {
         if let Some(MemberReport { all, counts }) = self.join.next_report(self.own) {
             self.rendezvous.joined(now, self.own, all, counts);
@@ -83,7 +90,7 @@ impl Proxies {
         self.set_gateways_of(now, all, unreachable, prefixes);
     }
 
-    /// The same, with the anycast prefixes that only some of them announce.
+    /// As [`set_gateways`](Self::set_gateways), with the anycast prefixes that only some gateways announce.
     pub fn set_gateways_of(
         &mut self,
         now: Duration,
@@ -93,6 +100,7 @@ impl Proxies {
     ) {
         self.rendezvous.hears(now, self.own);
         self.rendezvous.forget(now, |gateway| all.contains(&gateway));
+
         let mut gateways: BTreeSet<GatewayId> = all.difference(unreachable).copied().collect();
         gateways.insert(self.own);
         let candidates = Candidates { gateways, prefixes };
@@ -127,19 +135,23 @@ impl Proxies {
     }
 
     /// The changes for another gateway that has those up to `seen` of an era.
-    pub fn news(&mut self, now: Duration, for_: GatewayId, (era, seen): (u64, u64)) -> Option<MembershipDelta> {
-        self.rendezvous.hears(now, for_);
-        self.rendezvous.news(era, seen).filter(|_| now >= self.told_at)
+    pub fn news(&mut self, now: Duration, requester: GatewayId, (era, seen): (u64, u64)) -> Option<MembershipDelta> {
+        self.rendezvous.hears(now, requester);
+        if now < self.startup_end {
+            return None;
+        }
+        self.rendezvous.news(era, seen)
     }
 
-    /// Parameters of the next request to another gateway: the last known change and its era.
+    /// The era and the number of the last change that this gateway has from another one, for the next request to it.
     pub fn seen(&self, by: GatewayId) -> (u64, u64) {
         self.ingress.seen(by)
     }
 
     /// Handles another gateway's answer.
     pub fn handle_changes(&mut self, by: GatewayId, news: Option<MembershipDelta>) {
-        if self.ingress.handle_changes(by, news) {
+        let may_have_lost_reports = self.ingress.handle_changes(by, news);
+        if may_have_lost_reports {
             self.join.report_lost(by);
         }
     }
@@ -162,49 +174,65 @@ impl Proxies {
 
     /// The groups with changed locations since the last call, and these locations.
     pub fn take_changes(&mut self, now: Duration) -> BTreeMap<GroupAddress, MembersByGateway> {
-        if !self.is_told && now >= self.told_at {
-            self.is_told = true;
+        if !self.has_started_up && now >= self.startup_end {
+            self.has_started_up = true;
             self.ingress.mark_all_changed();
         }
-        // A new era may have dropped changes.
-        if std::mem::replace(&mut self.era, self.rendezvous.era()) != self.era {
-            self.listed.iter().for_each(|group| self.ingress.mark_changed(*group));
-        }
-        for group in self.rendezvous.changed_since(self.seen) {
-            self.ingress.mark_changed(group);
-        }
-        self.seen = self.rendezvous.changes();
-        let changed = self.ingress.take_changes();
-        let at = |group| {
-            let own = (self.own, self.rendezvous.at(group), self.is_told);
-            self.ingress.at(group, self.candidates.of(group), own)
-        };
-        let changes: BTreeMap<_, _> = changed.into_iter().map(|group| (group, at(group))).collect();
-        for (group, at) in &changes {
-            if at.is_empty() {
-                self.listed.remove(group)
+        self.follow_own_rendezvous();
+
+        let mut changes = BTreeMap::new();
+        for group in self.ingress.take_changes() {
+            let own = (self.own, self.rendezvous.at(group), self.has_started_up);
+            let locations = self.ingress.at(group, self.candidates.of(group), own);
+            if locations.is_empty() {
+                self.listed.remove(&group);
             } else {
-                self.listed.insert(*group)
-            };
+                self.listed.insert(group);
+            }
+            changes.insert(group, locations);
         }
         changes
     }
 
+    /// Marks the groups that have changed at this gateway's own rendezvous proxy.
+    fn follow_own_rendezvous(&mut self) {
+        // A new era may have dropped changes.
+        if self.era != self.rendezvous.era() {
+            self.era = self.rendezvous.era();
+            for &group in &self.listed {
+                self.ingress.mark_changed(group);
+            }
+        }
+
+        for group in self.rendezvous.changed_since(self.seen) {
+            self.ingress.mark_changed(group);
+        }
+        self.seen = self.rendezvous.changes();
+    }
+
     /// The gateways about whose members the group's answering rendezvous proxies disagree, because one misses reports.
     pub(super) fn disputed(&self, group: GroupAddress) -> BTreeSet<GatewayId> {
-        let report =
-            |proxy| if proxy == self.own { Some(self.rendezvous.at(group)) } else { self.ingress.report(proxy, group) };
-        let reports: Vec<_> = self.candidates.proxies(group).into_iter().filter_map(report).collect();
-        let class = |count: &Count| (count.members > 0, count.silent() > 0);
-        let differs = |(at, count): &(&GatewayId, &Count)| {
-            reports.iter().any(|other| other.get(at).map(class) != Some(class(count)))
-        };
-        reports.iter().copied().flatten().filter(differs).map(|(at, _)| *at).collect()
+        let mut reports = Vec::new();
+        for proxy in self.candidates.proxies(group) {
+            let report =
+                if proxy == self.own { Some(self.rendezvous.at(group)) } else { self.ingress.report(proxy, group) };
+            reports.extend(report);
+        }
+
+        // Numbers may be inaccurate, so only the kinds of members are compared.
+        let kinds = |count: &Count| (count.members > 0, count.silent() > 0);
+        let mut disputed = BTreeSet::new();
+        for (gateway, count) in reports.iter().copied().flatten() {
+            if reports.iter().any(|other| other.get(gateway).map(kinds) != Some(kinds(count))) {
+                disputed.insert(*gateway);
+            }
+        }
+        disputed
     }
 
     /// The next time at which something changes without a message.
     pub fn due(&self) -> Option<Duration> {
-        (!self.is_told).then_some(self.told_at)
+        if self.has_started_up { None } else { Some(self.startup_end) }
     }
 }
 

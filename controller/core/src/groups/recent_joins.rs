@@ -1,5 +1,8 @@
 //! The live members that the gateways have gained in the last seconds. A server may join at the next gateway before the
 //! probes show that its own has died, because BGP can be faster.
+//!
+//! When a gateway stops answering, `remote` counts the members that join elsewhere, to tell whether its servers have
+//! moved. This module supplies those that have joined just before.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,7 +11,7 @@ use dmux_wire::GatewayId;
 
 use crate::model::GroupAddress;
 
-/// Longer than a gateway that is not watched takes to be missed.
+/// The time for which changes are kept. It is longer than probes need to notice the failure of any gateway.
 const WINDOW: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -33,7 +36,8 @@ impl RecentJoins {
         }
     }
 
-    /// The members that each group has gained at all gateways but one.
+    /// The members that each group has gained at all gateways other than `gateway`. Groups that have lost members are
+    /// left out.
     pub fn beside(&mut self, now: Duration, gateway: GatewayId) -> BTreeMap<GroupAddress, u32> {
         self.forget_old(now);
 

@@ -1,8 +1,9 @@
 //! Records: the state of a group's members and gateways, stored in the switch for the next start of the controller.
 //!
-//! Members are not replicated, and buckets show neither weights nor why a member has none. So each member that differs
-//! from the default has an entry in `group_bucket` that no hash selects. A restarted controller plans from these the
-//! entries that the switch has already.
+//! A hash of each new flow selects one of its group's *buckets*, entries of the table `group_bucket` that name a member or
+//! another gateway. Members are not replicated, and buckets show neither weights nor why a member has no bucket. So each
+//! member that differs from the default has a *record*: a further entry of that table, which no hash selects. From the
+//! buckets and the records ([`read`]), a restarted controller plans the entries that the switch has already.
 //!
 //! Records keep the form of release 4118787, because an upgraded controller reads that form from the switch. A separate
 //! P4 action would add a second form.
@@ -16,7 +17,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dmux_tables::internal::{AnyEntry, ForwardingMethod, GroupAction, GroupBucketAction, MemberAction};
+use dmux_tables::internal::{
+    AnyEntry, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketKey, MemberAction, MemberKey,
+};
 
 use super::count::Count;
 use super::flow::Cell;
@@ -25,6 +28,7 @@ use crate::model::{GroupAddress, Transport};
 
 /// Distinguishes a record from a bucket: with it `other` is in 0.0.0.0/8, as no server is.
 const MARK: u32 = 1 << 23;
+/// Flags of both members and gateways. See [`Share`] and [`MemberFlags`].
 const BACKUP: u32 = 1 << 22;
 const SILENT: u32 = 1 << 21;
 const SHEDDING: u32 = 1 << 20;
@@ -75,6 +79,7 @@ pub(crate) fn reported_count(shares: &Shares, flags: &FlagsByMember) -> Count {
     Count::weighted(&open).with_shedding(open.keys().all(|member| flags_of(member).is_shedding))
 }
 
+/// The action of a record. `end` is the address and port of the member or gateway in the switch.
 fn record(end: SocketAddrV4, way: ForwardingMethod, bits: u32, weight: u16) -> GroupBucketAction {
     GroupBucketAction::ToMemberBy {
         dst: *end.ip(),
@@ -86,6 +91,7 @@ fn record(end: SocketAddrV4, way: ForwardingMethod, bits: u32, weight: u16) -> G
     }
 }
 
+/// The union of the flags that are set.
 fn bits(flags: &[(u32, bool)]) -> u32 {
     flags.iter().filter(|(_, is_set)| *is_set).map(|(bit, _)| bit).sum()
 }
@@ -102,6 +108,7 @@ pub(crate) fn of_member(
     if is_default && has_bucket {
         return None;
     }
+
     let bits = bits(&[
         (BACKUP, share.backup),
         (SILENT, flags.is_silent),
@@ -126,14 +133,22 @@ pub(crate) fn of_gateway(
     is_weighted: bool,
     has_bucket: bool,
 ) -> Option<GroupBucketAction> {
-    let (class, number) = match (count.members, count.live_backups()) {
-        (0, 0) => (SILENT | bits(&[(SHEDDING, count.is_shedding())]), count.silent()),
-        (0, backups) => (BACKUP, backups),
-        (members, _) => (0, members),
+    // The record describes the gateway's best members.
+    let (flags, number) = if count.members > 0 {
+        (0, count.members)
+    } else if count.live_backups() > 0 {
+        (BACKUP, count.live_backups())
+    } else {
+        (bits(&[(SILENT, true), (SHEDDING, count.is_shedding())]), count.silent())
     };
+    let is_default = flags == 0 && !is_weighted;
+    if is_default && has_bucket {
+        return None;
+    }
+
     let (number, weight) = if is_weighted { (number.min(NUMBER), count.weight_code()) } else { (1, 0) };
     let end = SocketAddrV4::new(gateway, tunnel_number(group));
-    (is_weighted || class != 0 || !has_bucket).then(|| record(end, ForwardingMethod::Proxy, class | number, weight))
+    Some(record(end, ForwardingMethod::Proxy, flags | number, weight))
 }
 
 /// The record of a gateway that gets no new flows, because it does not answer.
@@ -141,7 +156,7 @@ pub(crate) fn of_awaited_gateway(group: GroupAddress, gateway: Ipv4Addr) -> Grou
     record(SocketAddrV4::new(gateway, tunnel_number(group)), ForwardingMethod::Proxy, AWAITED | 1, 0)
 }
 
-/// The address of the gateway, if the entry is such a record.
+/// The address of the gateway, if the entry is a record of [`of_awaited_gateway`].
 pub(super) fn awaited_gateway(entry: &AnyEntry) -> Option<Ipv4Addr> {
     let AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, way, other, .. }) = *entry else { return None };
     let flags = other.to_bits() & !NUMBER;
@@ -162,35 +177,47 @@ pub(super) struct HeldGroup {
 /// Sources of knowledge about a member or gateway, the most exact first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
-    Record {
-        bits: u32,
-        weight: u16,
-    },
+    /// It has a record with these flags and this weight.
+    Record { bits: u32, weight: u16 },
     /// It gets new flows of this gateway's clients.
     Bucket,
     /// It only keeps its flows. Earlier releases write no records.
     Entry,
 }
 
+/// What one entry shows about a member or gateway.
+struct Finding {
+    group: GroupAddress,
+    /// The address and port of the member or gateway in the switch.
+    end: SocketAddrV4,
+    way: ForwardingMethod,
+    evidence: Evidence,
+}
+
 impl HeldGroup {
     /// Adds a member or gateway, unless it is known.
-    fn add(&mut self, group: GroupAddress, end: SocketAddrV4, way: ForwardingMethod, evidence: Evidence) {
+    fn add(&mut self, finding: Finding) {
+        let Finding { group, end, way, evidence } = finding;
         let (bits, weight) = match evidence {
             Evidence::Record { bits, weight } => (bits, weight),
             Evidence::Bucket => (0, 0),
             Evidence::Entry => (BACKUP, 0),
         };
         let has = |flag: u32| bits & flag != 0;
+
         if way == ForwardingMethod::Proxy {
             let number = (bits & NUMBER).max(1);
-            let count = match (has(SILENT), has(BACKUP)) {
-                (true, _) => Count::only_silent(number).with_shedding(has(SHEDDING)),
-                (false, true) => Count::live(0, number),
-                (false, false) => Count::live(number, 0),
+            let count = if has(SILENT) {
+                Count::only_silent(number).with_shedding(has(SHEDDING))
+            } else if has(BACKUP) {
+                Count::live(0, number)
+            } else {
+                Count::live(number, 0)
             };
             self.gateways.entry(*end.ip()).or_insert(count.with_weight_code(weight));
             return;
         }
+
         let direct = way == ForwardingMethod::Direct;
         // A DSR member serves the group's own port.
         let member = if direct { SocketAddrV4::new(*end.ip(), group.address.port()) } else { end };
@@ -213,59 +240,89 @@ fn group_at(dst: Ipv4Addr, dst_port: u16, protocol: u8) -> Option<GroupAddress> 
     Some(GroupAddress { address: SocketAddrV4::new(dst, dst_port), transport: Transport::numbered(protocol)? })
 }
 
-/// The groups in a switch's entries.
+/// The groups in a switch's entries, with their members and gateways.
 pub(super) fn read<'a>(held: impl Iterator<Item = &'a AnyEntry>) -> BTreeMap<GroupAddress, HeldGroup> {
     let held: Vec<_> = held.collect();
-    let mut last_buckets = BTreeMap::new();
-    let mut by_number: HashMap<u16, BTreeSet<GroupAddress>> = HashMap::new();
-    for entry in &held {
-        if let AnyEntry::Group(key, action) = **entry
-            && let Some(group) = group_at(key.dst, key.dst_port, key.protocol)
-        {
-            let (GroupAction::ToMembers { mask, .. }
-            | GroupAction::ToMembersBy { mask, .. }
-            | GroupAction::ToCopies { mask, .. }) = action;
-            last_buckets.insert(group, mask);
-            by_number.entry(Cell::group_number(group)).or_default().insert(group);
-        }
-    }
-    let mut found = Vec::new();
+    let index = GroupIndex::of(&held);
+
+    let mut findings = Vec::new();
     for entry in held {
         match *entry {
-            AnyEntry::GroupBucket(key, action) => {
-                let Some(group) = group_at(key.dst, key.dst_port, key.protocol) else { continue };
-                let is_selected = last_buckets.get(&group).is_none_or(|last| key.bucket <= *last);
-                let plain = if is_selected { Evidence::Bucket } else { Evidence::Entry };
-                let (dst, dst_port, way, evidence) = match action {
-                    GroupBucketAction::ToMember { dst, dst_port } => {
-                        (dst, dst_port, ForwardingMethod::Translated, plain)
-                    }
-                    GroupBucketAction::ToProxy { dst, number } => (dst, number, ForwardingMethod::Proxy, plain),
-                    GroupBucketAction::ToMemberBy { dst, dst_port, way, other, other_port: weight, .. } => {
-                        let bits = other.to_bits() ^ MARK;
-                        (dst, dst_port, way, if bits < MARK { Evidence::Record { bits, weight } } else { plain })
-                    }
-                };
-                found.push((evidence, group, SocketAddrV4::new(dst, dst_port), way));
-            }
-            AnyEntry::Member(key, action) => {
-                let way = match action {
-                    MemberAction::KnownMember => ForwardingMethod::Translated,
-                    MemberAction::KnownProxy => ForwardingMethod::Proxy,
-                    MemberAction::KnownDirect => ForwardingMethod::Direct,
-                };
-                // A number of two groups does not show which of them has the member.
-                let only = by_number.get(&key.group).filter(|groups| groups.len() == 1).and_then(BTreeSet::first);
-                found
-                    .extend(only.map(|group| (Evidence::Entry, *group, SocketAddrV4::new(key.dst, key.dst_port), way)));
-            }
+            AnyEntry::GroupBucket(key, action) => findings.extend(index.read_bucket(key, action)),
+            AnyEntry::Member(key, action) => findings.extend(index.read_member(key, action)),
             _ => {}
         }
     }
-    found.sort_by_key(|(evidence, ..)| *evidence);
+
+    // The first finding about a member counts, so the most exact ones come first.
+    findings.sort_by_key(|finding| finding.evidence);
     let mut groups: BTreeMap<GroupAddress, HeldGroup> = BTreeMap::new();
-    for (evidence, group, end, way) in found {
-        groups.entry(group).or_default().add(group, end, way, evidence);
+    for finding in findings {
+        groups.entry(finding.group).or_default().add(finding);
     }
     groups
+}
+
+/// What the table `group` says about the entries of the other tables.
+#[derive(Default)]
+struct GroupIndex {
+    /// The highest bucket that a hash can select.
+    last_buckets: BTreeMap<GroupAddress, u16>,
+    /// The groups by their [number](Cell::group_number), which is all that the table `member` has of them.
+    by_number: HashMap<u16, BTreeSet<GroupAddress>>,
+}
+
+impl GroupIndex {
+    fn of(held: &[&AnyEntry]) -> Self {
+        let mut index = Self::default();
+        for entry in held {
+            let AnyEntry::Group(key, action) = **entry else { continue };
+            let Some(group) = group_at(key.dst, key.dst_port, key.protocol) else { continue };
+            let (GroupAction::ToMembers { mask, .. }
+            | GroupAction::ToMembersBy { mask, .. }
+            | GroupAction::ToCopies { mask, .. }) = action;
+            index.last_buckets.insert(group, mask);
+            index.by_number.entry(Cell::group_number(group)).or_default().insert(group);
+        }
+        index
+    }
+
+    /// Reads an entry of `group_bucket`: a bucket or a record.
+    fn read_bucket(&self, key: GroupBucketKey, action: GroupBucketAction) -> Option<Finding> {
+        let group = group_at(key.dst, key.dst_port, key.protocol)?;
+        let is_selected = self.last_buckets.get(&group).is_none_or(|last| key.bucket <= *last);
+        let mut evidence = if is_selected { Evidence::Bucket } else { Evidence::Entry };
+
+        let (end, way) = match action {
+            GroupBucketAction::ToMember { dst, dst_port } => {
+                (SocketAddrV4::new(dst, dst_port), ForwardingMethod::Translated)
+            }
+            GroupBucketAction::ToProxy { dst, number } => (SocketAddrV4::new(dst, number), ForwardingMethod::Proxy),
+            GroupBucketAction::ToMemberBy { dst, dst_port, way, other, other_port, .. } => {
+                let is_record = (MARK..2 * MARK).contains(&other.to_bits());
+                if is_record {
+                    evidence = Evidence::Record { bits: other.to_bits() & !MARK, weight: other_port };
+                }
+                (SocketAddrV4::new(dst, dst_port), way)
+            }
+        };
+        Some(Finding { group, end, way, evidence })
+    }
+
+    /// Reads an entry of `member`, which lets a member or gateway keep its flows.
+    fn read_member(&self, key: MemberKey, action: MemberAction) -> Option<Finding> {
+        let groups = self.by_number.get(&key.group)?;
+        // A number of two groups does not show which of them has the member.
+        if groups.len() != 1 {
+            return None;
+        }
+
+        let way = match action {
+            MemberAction::KnownMember => ForwardingMethod::Translated,
+            MemberAction::KnownProxy => ForwardingMethod::Proxy,
+            MemberAction::KnownDirect => ForwardingMethod::Direct,
+        };
+        let end = SocketAddrV4::new(key.dst, key.dst_port);
+        Some(Finding { group: *groups.first()?, end, way, evidence: Evidence::Entry })
+    }
 }

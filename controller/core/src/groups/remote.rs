@@ -1,7 +1,8 @@
-//! Members at other gateways, also while controllers are dead or cut off.
+//! The member counts of other gateways that the plan uses, also while controllers are dead or cut off.
 //!
-//! The counts of the rendezvous proxies hold while this controller and the gateway's call each other, and the proxies
-//! agree. Otherwise this controller keeps that gateway's counts itself, for as long as its switch answers probes:
+//! Usually these are the counts from the *rendezvous proxies*, the gateways that collect them ([`Proxies`]). Those
+//! counts hold while this controller and the other gateway's can call each other, and the proxies agree. Otherwise this
+//! controller *keeps* that gateway's counts itself, for as long as its switch answers probes:
 //!
 //! | source | result |
 //! | --- | --- |
@@ -9,9 +10,8 @@
 //! | it does not, so its members are *unchecked* | the last counts, as backups |
 //! | its switch answers a query about a group without live members | one backup |
 //!
-//! In all cases, members count as silent while checks through their gateway fail. A gateway whose switch stops answering
-//! keeps its TCP connections for `TCP_PATIENCE`, whatever the rendezvous proxies say meanwhile. They wait only for
-//! `RESTART_PATIENCE` if its servers have moved: as many members have joined at other gateways since as it had.
+//! In all cases, members count as silent while checks through their gateway fail. `outages` handles the gateways
+//! whose switches stop answering.
 
 mod outages;
 
@@ -25,7 +25,7 @@ use dmux_wire::GatewayId;
 use self::outages::Outage;
 use super::recent_joins::RecentJoins;
 use super::{Count, FORGET_AFTER, MembersByGateway, MembershipDelta, Proxies, RendezvousProxy, records};
-use crate::model::{GroupAddress, Transport};
+use crate::model::GroupAddress;
 
 /// Interval between polls of a gateway, and the minimum for each polled one: 100 polls a second at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,18 +49,51 @@ pub enum Contact {
 /// The counts of one gateway, in place of those of the rendezvous proxies.
 #[derive(Debug, Default)]
 struct KeptCounts {
+    /// The gateway's members of each group.
     counts: BTreeMap<GroupAddress, Count>,
     /// The era and the number of the last change in an answer.
     seen: (u64, u64),
     /// Groups that the parts of a complete list have not named yet.
     unconfirmed: BTreeSet<GroupAddress>,
+    /// The time until which the gateway is polled.
     polled_until: Duration,
     next_poll: Duration,
+    /// The last time at which its controller answered.
     controller_heard: Duration,
+    /// The last time at which its switch answered probes.
     switch_heard: Duration,
     /// The counts are from recent answers to polls.
     is_exact: bool,
+    /// Its controller has not answered for long, so nobody checks its members.
     is_unchecked: bool,
+}
+
+impl KeptCounts {
+    /// Follows the passing of time: the members become unchecked, and are forgotten in the end. Adds the affected groups
+    /// to `changed`.
+    fn age(&mut self, now: Duration, max_silence: Duration, changed: &mut BTreeSet<GroupAddress>) {
+        let is_unchecked = now >= self.controller_heard + max_silence;
+        if self.is_unchecked != is_unchecked {
+            self.is_unchecked = is_unchecked;
+            if is_unchecked {
+                self.is_exact = false;
+            }
+            changed.extend(self.counts.keys());
+        }
+
+        if now >= self.switch_heard + FORGET_AFTER {
+            self.seen = Default::default();
+            changed.extend(std::mem::take(&mut self.counts).into_keys());
+        }
+    }
+}
+
+/// A disagreement between the rendezvous proxies of a group.
+#[derive(Debug)]
+struct Dispute {
+    since: Duration,
+    /// The gateways about whose members they disagree.
+    gateways: BTreeSet<GatewayId>,
 }
 
 /// The counts that the plan uses.
@@ -74,9 +107,10 @@ pub struct RemoteMembers {
     reported: BTreeMap<GroupAddress, MembersByGateway>,
     recent_joins: RecentJoins,
     /// Disagreements of rendezvous proxies, each with its start.
-    disputes: BTreeMap<GroupAddress, (Duration, BTreeSet<GatewayId>)>,
+    disputes: BTreeMap<GroupAddress, Dispute>,
     kept: BTreeMap<GatewayId, KeptCounts>,
     outages: BTreeMap<GatewayId, Outage>,
+    /// The groups and gateways through which checks get no answer.
     failed: BTreeSet<(GroupAddress, GatewayId)>,
     changed: BTreeSet<GroupAddress>,
 }
@@ -98,6 +132,7 @@ impl RemoteMembers {
         }
     }
 
+    /// Sets the count of a group's members at this gateway.
     pub fn set_own_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
         self.own_counts.joined(now, self.own, false, [(group, count)]);
 
@@ -123,7 +158,9 @@ impl RemoteMembers {
     ) {
         for (group, held) in records::read(held) {
             for (address, count) in held.gateways {
-                if let Some(kept) = gateway(address).and_then(|at| self.kept.get_mut(&at)).filter(|kept| !kept.is_exact)
+                if let Some(id) = gateway(address)
+                    && let Some(kept) = self.kept.get_mut(&id)
+                    && !kept.is_exact
                 {
                     kept.counts.insert(group, count);
                     self.changed.insert(group);
@@ -147,23 +184,22 @@ impl RemoteMembers {
     ) {
         self.follow_outages(now, contacts, unreachable);
 
-        let lasting = self.disputes.values().filter(|(since, _)| now >= *since + REPORT_TIME);
-        let disputed: BTreeSet<_> = lasting.flat_map(|(_, gateways)| gateways).copied().collect();
+        // A short dispute is usual, because a report does not reach all proxies at once.
+        let lasting = self.disputes.values().filter(|dispute| now >= dispute.since + REPORT_TIME);
+        let disputed: BTreeSet<_> = lasting.flat_map(|dispute| &dispute.gateways).copied().collect();
         let max_silence = UNCHECKED_AFTER.max(3 * self.poll_interval());
-        let reported_at =
-            |gateway| self.reported.iter().filter_map(move |(group, at)| Some((*group, *at.get(&gateway)?)));
 
         for (&gateway, &contact) in contacts {
             let needs_polls = contact == Contact::Failing || disputed.contains(&gateway);
             if needs_polls || contact == Contact::Awaited {
-                let new = || KeptCounts {
-                    counts: reported_at(gateway).collect(),
+                self.kept.entry(gateway).or_insert_with(|| KeptCounts {
+                    counts: counts_at(&self.reported, gateway).collect(),
                     controller_heard: now,
                     switch_heard: now,
                     ..KeptCounts::default()
-                };
-                self.kept.entry(gateway).or_insert_with(new);
+                });
             }
+
             let Some(kept) = self.kept.get_mut(&gateway) else { continue };
             if needs_polls {
                 kept.polled_until = now + REPORT_TIME;
@@ -174,23 +210,21 @@ impl RemoteMembers {
             if !unreachable.contains(&gateway) {
                 kept.switch_heard = now;
             }
-
-            let is_unchecked = now >= kept.controller_heard + max_silence;
-            if std::mem::replace(&mut kept.is_unchecked, is_unchecked) != is_unchecked {
-                kept.is_exact &= !is_unchecked;
-                self.changed.extend(kept.counts.keys());
-            }
-            if now >= kept.switch_heard + FORGET_AFTER {
-                kept.seen = Default::default();
-                self.changed.extend(std::mem::take(&mut kept.counts).into_keys());
-            }
+            kept.age(now, max_silence, &mut self.changed);
         }
 
-        let is_over = |gateway: &GatewayId, kept: &mut KeptCounts| {
-            contacts.get(gateway).is_none_or(|contact| *contact == Contact::Working && now >= kept.polled_until)
-        };
-        for (gateway, kept) in self.kept.extract_if(.., is_over) {
-            self.changed.extend(kept.counts.into_iter().chain(reported_at(gateway)).map(|(group, _)| group));
+        self.drop_needless_counts(now, contacts);
+    }
+
+    /// Stops keeping the counts of gateways that are removed, or for which the rendezvous proxies hold again.
+    fn drop_needless_counts(&mut self, now: Duration, contacts: &BTreeMap<GatewayId, Contact>) {
+        let needless = self.kept.extract_if(.., |gateway, kept| match contacts.get(gateway) {
+            Some(contact) => *contact == Contact::Working && now >= kept.polled_until,
+            None => true,
+        });
+        for (gateway, kept) in needless {
+            self.changed.extend(kept.counts.into_keys());
+            self.changed.extend(counts_at(&self.reported, gateway).map(|(group, _)| group));
         }
     }
 
@@ -201,12 +235,14 @@ impl RemoteMembers {
     /// The gateways to poll now, each with the last known change.
     pub fn due_polls(&mut self, now: Duration) -> Vec<(GatewayId, (u64, u64))> {
         let next_poll = now + self.poll_interval();
-        let due = self.kept.iter_mut().filter(|(_, kept)| (kept.next_poll..kept.polled_until).contains(&now));
-        due.map(|(gateway, kept)| {
-            kept.next_poll = next_poll;
-            (*gateway, kept.seen)
-        })
-        .collect()
+        let mut polls = Vec::new();
+        for (&gateway, kept) in &mut self.kept {
+            if kept.next_poll <= now && now < kept.polled_until {
+                kept.next_poll = next_poll;
+                polls.push((gateway, kept.seen));
+            }
+        }
+        polls
     }
 
     /// Handles the answer to a poll for the changes after `asked`.
@@ -219,6 +255,7 @@ impl RemoteMembers {
             kept.next_poll = now;
             return;
         }
+
         kept.controller_heard = now;
         kept.is_exact = true;
         kept.seen = (news.era, news.seen);
@@ -234,6 +271,8 @@ impl RemoteMembers {
             };
             self.changed.insert(*group);
         }
+
+        // A full answer may have a sequel. Only after the last part are the unnamed groups known to be gone.
         if news.groups.len() >= GROUPS_PER_POLL {
             kept.next_poll = now;
             return;
@@ -275,14 +314,17 @@ impl RemoteMembers {
     /// The groups with possibly changed locations since the last call, and these locations.
     pub fn take_changes(&mut self, now: Duration, proxies: &mut Proxies) -> BTreeMap<GroupAddress, MembersByGateway> {
         for (group, at) in proxies.take_changes(now) {
-            let since = self.disputes.remove(&group).map_or(now, |(since, _)| since);
-            let disputed = Some(proxies.disputed(group)).filter(|disputed| !disputed.is_empty());
-            self.disputes.extend(disputed.map(|disputed| (group, (since, disputed))));
+            let since = self.disputes.remove(&group).map_or(now, |dispute| dispute.since);
+            let gateways = proxies.disputed(group);
+            if !gateways.is_empty() {
+                self.disputes.insert(group, Dispute { since, gateways });
+            }
             self.on_report(now, group, at);
         }
         std::mem::take(&mut self.changed).into_iter().map(|group| (group, self.at(group))).collect()
     }
 
+    /// Takes the new locations of a group from the rendezvous proxies.
     fn on_report(&mut self, now: Duration, group: GroupAddress, at: MembersByGateway) {
         let before = self.reported.remove(&group).unwrap_or_default();
         for gateway in before.keys().chain(at.keys()).collect::<BTreeSet<_>>() {
@@ -290,11 +332,14 @@ impl RemoteMembers {
             self.recent_joins.note(now, group, *gateway, live(&before), live(&at));
         }
 
-        for (gateway, kept) in self.kept.iter_mut().filter(|(gateway, _)| before.get(gateway) != at.get(gateway)) {
+        for (gateway, kept) in &mut self.kept {
+            if before.get(gateway) == at.get(gateway) {
+                continue;
+            }
             kept.next_poll = now;
-            // A missing count may only have been forgotten.
-            if let Some(count) = at.get(gateway).filter(|_| !kept.is_exact || now > kept.controller_heard + REPORT_TIME)
-            {
+            // Recent answers to polls are better than a report. And a missing count may only have been forgotten.
+            let has_recent_answer = kept.is_exact && now <= kept.controller_heard + REPORT_TIME;
+            if !has_recent_answer && let Some(count) = at.get(gateway) {
                 kept.is_exact = false;
                 kept.counts.insert(group, *count);
             }
@@ -308,6 +353,7 @@ impl RemoteMembers {
         }
     }
 
+    /// The locations of a group: the reported ones, corrected by kept counts, failed checks and outages.
     fn at(&self, group: GroupAddress) -> MembersByGateway {
         let mut all = self.reported.get(&group).cloned().unwrap_or_default();
         for (&gateway, kept) in &self.kept {
@@ -321,33 +367,31 @@ impl RemoteMembers {
             };
         }
 
-        for (_, count) in
-            all.iter_mut().filter(|(at, count)| count.silent() == 0 && self.failed.contains(&(group, **at)))
-        {
-            *count = silenced(*count);
+        for (&gateway, count) in &mut all {
+            if count.silent() == 0 && self.failed.contains(&(group, gateway)) {
+                *count = silenced(*count);
+            }
         }
 
-        for (&gateway, outage) in &self.outages {
-            if let Some(&last) = outage.last_counts.get(&group) {
-                all.entry(gateway).or_insert(silenced(last));
-            }
-            let is_given_up = outage.is_long || self.have_moved(gateway, outage, group, &all);
-            if let Some(count) = all.get_mut(&gateway)
-                && is_given_up
-                && group.transport == Transport::Tcp
-            {
-                *count = count.with_movable_flows(true);
-            }
-        }
+        self.apply_outages(group, &mut all);
         all
     }
 }
 
+/// The reported counts of one gateway.
+fn counts_at(
+    reported: &BTreeMap<GroupAddress, MembersByGateway>,
+    gateway: GatewayId,
+) -> impl Iterator<Item = (GroupAddress, Count)> {
+    reported.iter().filter_map(move |(group, locations)| Some((*group, *locations.get(&gateway)?)))
+}
+
+/// The members that are not silent.
 fn live_members(count: Count) -> u32 {
     count.total() - count.silent()
 }
 
-/// The same members, as a last resort.
+/// The same members as silent ones, which get new flows only if there are no others.
 fn silenced(count: Count) -> Count {
     Count::only_silent(count.total()).with_movable_flows(count.has_movable_flows())
 }

@@ -1,4 +1,9 @@
 //! Rendezvous proxies: for each group, a few gateways that store at which gateways its members have joined.
+//!
+//! Every gateway reports its member counts to a group's rendezvous proxies, as a *join proxy*. Every gateway also asks
+//! them for the changes since its last request. So a rendezvous proxy numbers its changes, and keeps each group under
+//! the number of its last change. When it drops state that others may not have seen, it begins a new *era*, and a
+//! gateway that asks with an earlier era gets the complete list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,28 +24,31 @@ pub const FORGET_AFTER: Duration = Duration::from_secs(300);
 const MAX_EMPTY: usize = 10_000;
 /// Maximum groups in one answer.
 const MAX_NEWS: usize = 10_000;
-/// Messages per second up to which counts have to be exact. At [`BUSIEST`] the allowed error is [`MAX_INACCURACY`].
+/// Messages per second up to which counts have to be exact.
 const BUSY: u32 = 100;
+/// Messages per second from which counts may have the largest error.
 const BUSIEST: u32 = 1000;
-/// In percent.
+/// The largest error of counts that a busy proxy allows, in percent.
 pub const MAX_INACCURACY: u32 = 50;
 
 /// The gateways at which a group's members have joined, with their number.
 pub type MembersByGateway = BTreeMap<GatewayId, Count>;
 
+/// The locations of a group without members.
 pub(super) const NOWHERE: &MembersByGateway = &MembersByGateway::new();
 
 /// The rendezvous proxies of a group among these gateways, in order of precedence. Every gateway computes the same
 /// ones, and a gateway that is added or removed affects only its own groups (rendezvous hashing).
 pub fn rendezvous_proxies(group: GroupAddress, gateways: impl IntoIterator<Item = GatewayId>) -> Vec<GatewayId> {
     let address = u64::from(group.address.ip().to_bits());
-    let group = mix(address << 32 | u64::from(group.address.port()) << 16 | u64::from(group.transport.number()));
-    let mut ranked: Vec<_> =
-        gateways.into_iter().map(|gateway| (mix(group ^ mix(u64::from(gateway.0) + 1)), gateway)).collect();
-    let first = RENDEZVOUS_PROXIES.min(ranked.len());
-    if first < ranked.len() {
-        ranked.select_nth_unstable_by(first, |a, b| b.cmp(a));
-        ranked.truncate(first);
+    let group_hash = mix(address << 32 | u64::from(group.address.port()) << 16 | u64::from(group.transport.number()));
+    let score = |gateway: GatewayId| mix(group_hash ^ mix(u64::from(gateway.0) + 1));
+
+    // The gateways with the highest scores win. Only those are sorted.
+    let mut ranked: Vec<_> = gateways.into_iter().map(|gateway| (score(gateway), gateway)).collect();
+    if ranked.len() > RENDEZVOUS_PROXIES {
+        ranked.select_nth_unstable_by(RENDEZVOUS_PROXIES, |a, b| b.cmp(a));
+        ranked.truncate(RENDEZVOUS_PROXIES);
     }
     ranked.sort_unstable_by(|a, b| b.cmp(a));
     ranked.into_iter().map(|(_, gateway)| gateway).collect()
@@ -50,16 +58,23 @@ pub fn rendezvous_proxies(group: GroupAddress, gateways: impl IntoIterator<Item 
 /// those that announce the prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Candidates {
+    /// The gateways that answer.
     pub gateways: BTreeSet<GatewayId>,
+    /// The anycast prefixes that only some gateways announce.
     pub prefixes: Vec<AnycastPrefix>,
 }
 
 impl Candidates {
+    /// The candidates for one group.
     pub fn of(&self, group: GroupAddress) -> impl Iterator<Item = GatewayId> {
-        let own = AnycastPrefix::of(&self.prefixes, *group.address.ip()).map(|known| &known.gateways);
-        self.gateways.iter().copied().filter(move |gateway| own.is_none_or(|own| own.contains(gateway)))
+        let announcers = AnycastPrefix::of(&self.prefixes, *group.address.ip()).map(|known| &known.gateways);
+        self.gateways
+            .iter()
+            .copied()
+            .filter(move |gateway| announcers.is_none_or(|announcers| announcers.contains(gateway)))
     }
 
+    /// The rendezvous proxies of a group.
     pub fn proxies(&self, group: GroupAddress) -> Vec<GatewayId> {
         rendezvous_proxies(group, self.of(group))
     }
@@ -89,15 +104,42 @@ struct GroupLocations {
 pub struct RendezvousProxy {
     era: u64,
     groups: BTreeMap<GroupAddress, GroupLocations>,
+    /// Each group under the number of its last change.
     by_change: BTreeMap<u64, GroupAddress>,
+    /// The number of the last change.
     changes: u64,
     /// Groups without members, by their last change.
     empty: BTreeSet<u64>,
-
     /// Time of the last message from each join proxy.
     heard: BTreeMap<GatewayId, Duration>,
-    /// Start of the current second, and the number of messages in it and in the second before.
-    busy: (Duration, u32, u32),
+    load: ReportRate,
+}
+
+/// The number of reports per second that a rendezvous proxy receives.
+#[derive(Debug, Clone, Default)]
+struct ReportRate {
+    second_start: Duration,
+    this_second: u32,
+    last_second: u32,
+}
+
+impl ReportRate {
+    fn count_report(&mut self, now: Duration) {
+        let elapsed = now.saturating_sub(self.second_start).as_secs();
+        if elapsed > 0 {
+            self.last_second = if elapsed == 1 { self.this_second } else { 0 };
+            self.this_second = 0;
+            self.second_start = now;
+        }
+        self.this_second += 1;
+    }
+
+    /// The allowed error of counts in percent. It rises linearly from [`BUSY`] to [`BUSIEST`], so that fewer changes are
+    /// reported.
+    fn inaccuracy(&self) -> u32 {
+        let rate = self.this_second.max(self.last_second).clamp(BUSY, BUSIEST);
+        MAX_INACCURACY * (rate - BUSY) / (BUSIEST - BUSY)
+    }
 }
 
 impl RendezvousProxy {
@@ -109,9 +151,8 @@ impl RendezvousProxy {
             by_change: BTreeMap::new(),
             changes: 0,
             empty: BTreeSet::new(),
-
             heard: BTreeMap::new(),
-            busy: (Duration::ZERO, 0, 0),
+            load: ReportRate::default(),
         }
     }
 
@@ -124,19 +165,26 @@ impl RendezvousProxy {
         counts: impl IntoIterator<Item = (GroupAddress, Count)>,
     ) -> u32 {
         self.hears(now, from);
-        let told: BTreeMap<_, _> = counts.into_iter().collect();
+        let reported: BTreeMap<_, _> = counts.into_iter().collect();
         if all {
-            let gone = |(group, known): (&GroupAddress, &GroupLocations)| {
-                (known.at.contains_key(&from) && !told.contains_key(group)).then_some(*group)
-            };
-            for group in self.groups.iter().filter_map(gone).collect::<Vec<_>>() {
-                self.set(group, from, Count::NONE);
+            // A complete report leaves out the groups that have no members there any more.
+            for group in self.groups_at(from) {
+                if !reported.contains_key(&group) {
+                    self.set(group, from, Count::NONE);
+                }
             }
         }
-        for (group, count) in told {
+        for (group, count) in reported {
             self.set(group, from, count);
         }
-        self.inaccuracy(now)
+
+        self.load.count_report(now);
+        self.load.inaccuracy()
+    }
+
+    /// The groups with members at a gateway.
+    fn groups_at(&self, gateway: GatewayId) -> Vec<GroupAddress> {
+        self.groups.iter().filter(|(_, known)| known.at.contains_key(&gateway)).map(|(group, _)| *group).collect()
     }
 
     /// Records that a join proxy is alive.
@@ -144,42 +192,40 @@ impl RendezvousProxy {
         self.heard.insert(from, now);
     }
 
+    /// Sets a group's count at one gateway. A different count is a numbered change.
     fn set(&mut self, group: GroupAddress, at: GatewayId, count: Count) {
         let known = self.groups.entry(group).or_default();
         let before = if count == Count::NONE { known.at.remove(&at) } else { known.at.insert(at, count) };
         if before.unwrap_or_default() == count {
-            if known.changed == 0 {
+            let is_just_created = known.changed == 0;
+            if is_just_created {
                 self.groups.remove(&group);
             }
             return;
         }
+
         self.by_change.remove(&known.changed);
         self.empty.remove(&known.changed);
         self.changes += 1;
         known.changed = self.changes;
         self.by_change.insert(self.changes, group);
+
         if known.at.is_empty() {
             self.empty.insert(self.changes);
             if self.empty.len() > MAX_EMPTY {
-                // A gateway that lacks these removals needs the complete list.
-                self.era = self.era.wrapping_add(1);
-                for group in std::mem::take(&mut self.empty).iter().filter_map(|change| self.by_change.remove(change)) {
-                    self.groups.remove(&group);
-                }
+                self.drop_empty_groups();
             }
         }
     }
 
-    fn inaccuracy(&mut self, now: Duration) -> u32 {
-        let (since, count, before) = &mut self.busy;
-        let elapsed = now.saturating_sub(*since).as_secs();
-        if elapsed > 0 {
-            *before = if elapsed == 1 { *count } else { 0 };
-            (*since, *count) = (now, 0);
+    fn drop_empty_groups(&mut self) {
+        // A gateway that lacks these removals needs the complete list.
+        self.era = self.era.wrapping_add(1);
+        for change in std::mem::take(&mut self.empty) {
+            if let Some(group) = self.by_change.remove(&change) {
+                self.groups.remove(&group);
+            }
         }
-        *count += 1;
-        let busy = (*count).max(*before).clamp(BUSY, BUSIEST) - BUSY;
-        MAX_INACCURACY * busy / (BUSIEST - BUSY)
     }
 
     /// The changes after number `seen` of an era; `None` if there are none.
@@ -187,19 +233,21 @@ impl RendezvousProxy {
         self.first_changes(era, seen, MAX_NEWS)
     }
 
-    /// The same for at most this number of groups.
+    /// As [`news`](Self::news), with at most `most` groups. The caller asks again for the rest.
     pub(super) fn first_changes(&self, era: u64, seen: u64, most: usize) -> Option<MembershipDelta> {
         let all = era != self.era;
         let from = if all { 0 } else { seen };
         if !all && from >= self.changes {
             return None;
         }
+
         let mut news = MembershipDelta { era: self.era, seen: self.changes, all, groups: Vec::new() };
         for (&change, &group) in self.by_change.range(from + 1..) {
             if news.groups.len() == most {
                 return Some(news);
             }
             let at = self.at(group);
+            // A complete list need not name the groups without members.
             if !all || !at.is_empty() {
                 news.groups.push((group, at.clone()));
             }
@@ -218,6 +266,7 @@ impl RendezvousProxy {
         self.by_change.range(seen + 1..).map(|(_, group)| *group)
     }
 
+    /// The current era.
     pub(super) fn era(&self) -> u64 {
         self.era
     }
@@ -229,18 +278,17 @@ impl RendezvousProxy {
 
     /// Drops the members of removed or silent gateways. A silent one that returns has to send a complete report.
     pub fn forget(&mut self, now: Duration, is_gateway: impl Fn(GatewayId) -> bool) {
-        let is_gone = |(&gateway, &heard): (&GatewayId, &Duration)| {
-            (!is_gateway(gateway) || heard + FORGET_AFTER <= now).then_some(gateway)
-        };
-        for gateway in self.heard.iter().filter_map(is_gone).collect::<Vec<_>>() {
-            self.heard.remove(&gateway);
-            let had =
-                |(group, known): (&GroupAddress, &GroupLocations)| known.at.contains_key(&gateway).then_some(*group);
-            let had: Vec<_> = self.groups.iter().filter_map(had).collect();
-            if !had.is_empty() {
+        let gone: Vec<_> = self
+            .heard
+            .extract_if(.., |gateway, heard_at| !is_gateway(*gateway) || *heard_at + FORGET_AFTER <= now)
+            .collect();
+        for (gateway, _) in gone {
+            let groups = self.groups_at(gateway);
+            // The new era tells the gateway, if it returns, that its reports are lost.
+            if !groups.is_empty() {
                 self.era = self.era.wrapping_add(1);
             }
-            for group in had {
+            for group in groups {
                 self.set(group, gateway, Count::NONE);
             }
         }

@@ -1,4 +1,7 @@
 //! Figures about the groups with members at this gateway, for the metrics.
+//!
+//! The controller marks [`Statistics`] as outdated when a member changes or the flows have been counted, and updates it
+//! when that is due. The metrics read the latest result.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -33,6 +36,7 @@ pub struct FlowFigures {
     pub total: u64,
 }
 
+/// The figures of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupFigures {
     /// Number of members in each state.
@@ -40,6 +44,7 @@ pub struct GroupFigures {
     pub flows: FlowFigures,
 }
 
+/// The figures of all groups, from one update.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupStatistics {
     pub groups: BTreeMap<GroupAddress, GroupFigures>,
@@ -53,6 +58,7 @@ pub struct GroupStatistics {
 #[derive(Debug, Default)]
 pub struct Statistics {
     latest: Arc<GroupStatistics>,
+    /// The earliest time of the next update.
     next: Duration,
     /// A member has changed since the last update.
     is_outdated: bool,
@@ -61,46 +67,60 @@ pub struct Statistics {
 }
 
 impl Statistics {
+    /// The result of the last update.
     pub fn latest(&self) -> Arc<GroupStatistics> {
         self.latest.clone()
     }
 
+    /// Notes that a member has joined, left or changed its state.
     pub fn mark_changed(&mut self) {
         self.is_outdated = true;
     }
 
+    /// Notes that the switch's flows have been counted again.
     pub fn mark_counted(&mut self) {
-        (self.is_outdated, self.is_counted) = (true, true);
+        self.is_outdated = true;
+        self.is_counted = true;
     }
 
     /// Time of the next update; `None` if nothing has changed.
     pub fn due(&self) -> Option<Duration> {
-        self.is_outdated.then_some(self.next)
+        if self.is_outdated { Some(self.next) } else { None }
     }
 
+    /// Computes the figures anew. `flows` is the last count of the switch's flows, if there is one.
     pub fn update(&mut self, now: Duration, members: &[ListedMember], flows: Option<&FlowCounts>) {
         let is_counted = std::mem::take(&mut self.is_counted);
         let mut statistics =
             GroupStatistics { cells: flows.map(|counts| [counts.tcp, counts.udp]), ..Default::default() };
+
         for &ListedMember { group, member, status, flows } in members {
             let flows = flows.map(|(flows, _)| flows).unwrap_or_default();
+            // The new flows of a count are added to the totals only once.
             let new = if is_counted { flows.new } else { 0 };
-            let figures = statistics.groups.entry(group).or_insert_with(|| {
-                let total = self.latest.groups.get(&group).map_or(0, |before| before.flows.total);
-                let flows = FlowFigures { running: 0, total };
-                GroupFigures { states: MemberState::all().map(|state| (state, 0)).collect(), flows }
-            });
+
+            let figures = statistics.groups.entry(group).or_insert_with(|| self.initial_figures(group));
             *figures.states.entry(status.state).or_default() += 1;
             figures.flows.running += flows.running;
             figures.flows.total += new;
+
             if members.len() <= MAX_LISTED_MEMBERS {
                 let total = self.latest.members.get(&(group, member)).map_or(0, |before| before.total);
                 let flows = FlowFigures { running: flows.running, total: total + new };
                 statistics.members.insert((group, member), flows);
             }
         }
+
         self.latest = Arc::new(statistics);
-        (self.is_outdated, self.next) = (false, now + MIN_INTERVAL);
+        self.is_outdated = false;
+        self.next = now + MIN_INTERVAL;
+    }
+
+    /// The figures of a group before its members are added: only the total of its flows so far.
+    fn initial_figures(&self, group: GroupAddress) -> GroupFigures {
+        let total = self.latest.groups.get(&group).map_or(0, |before| before.flows.total);
+        let states = MemberState::all().map(|state| (state, 0)).collect();
+        GroupFigures { states, flows: FlowFigures { running: 0, total } }
     }
 }
 

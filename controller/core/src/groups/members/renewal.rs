@@ -1,4 +1,8 @@
 //! One member at this gateway: what its server has reported last, and what follows from that for the plan.
+//!
+//! `Members` keeps a [`Renewal`] for each member. A member has direct server return (DSR), or else its flows are
+//! *translated* (SNAT). It is *silent* when its lease has ended, and keeps its flows for a *grace* time after that. A
+//! group's only member may have a long *idle lease*.
 
 use std::time::Duration;
 
@@ -17,6 +21,7 @@ pub(super) const IDLE_RENEWAL: Duration = Duration::from_secs(IDLE_LEASE.as_secs
 pub(super) struct Renewal {
     /// The share that the server requested.
     pub share: Share,
+    /// What the server has reported, and what the gateway has found.
     pub flags: MemberFlags,
     /// Its flows move to other members while checks fail, and while it is silent.
     pub closes_on_failure: bool,
@@ -39,6 +44,7 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
+    /// A member that has not been planned yet.
     pub fn new(share: Share, flags: MemberFlags) -> Self {
         Self {
             share,
@@ -55,6 +61,7 @@ impl Renewal {
         }
     }
 
+    /// The member's state. If several apply, the first of this list counts.
     pub fn state(&self, settings: MemberSettings) -> MemberState {
         match self.flags {
             MemberFlags { is_stopping: true, .. } => MemberState::Stopping,
@@ -81,22 +88,40 @@ impl Renewal {
         let is_known = self.state.is_some();
         self.flags.is_silent = false;
         self.flags.has_moved = report.has_moved;
+        // Such a report only renews the lease of a member. It does not change its share.
         if is_known && (report.is_standby || report.has_moved) {
             return;
         }
+
         self.flags.is_stopping = report.is_stopping;
         // A server that stops reports failing checks, for gateways of earlier releases.
         if is_known && report.is_stopping {
             return;
         }
-        self.flags.was_translated =
-            report.share.direct && (self.flags.was_translated || is_known && !self.share.direct);
+
+        let has_translated_flows = self.flags.was_translated || (is_known && !self.share.direct);
+        self.flags.was_translated = report.share.direct && has_translated_flows;
         self.flags.is_failing = report.is_failing && !report.is_stopping;
         self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };
         self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
         self.never_waits = report.close_on_failure == Some(true);
         self.is_standby = report.is_standby;
         self.is_shared = report.is_at_several_gateways && report.share.direct;
+    }
+
+    /// Adds what the switch has recorded about a member that has already renewed at this controller.
+    pub fn merge_restored(&mut self, share: Share, flags: MemberFlags) {
+        if self.is_standby || self.flags.is_stopping {
+            // Such a renewal would not have changed the member that the switch has.
+            let flags = MemberFlags { is_stopping: self.flags.is_stopping, is_silent: false, ..flags };
+            *self = Self::new(share, flags);
+            return;
+        }
+
+        // The renewal is newer, but lacks what only the gateway knows.
+        self.flags.is_unreachable |= flags.is_unreachable;
+        self.flags.is_closed = flags.is_closed;
+        self.flags.was_translated = self.share.direct && (flags.was_translated || !share.direct);
     }
 
     /// The time between the end of its lease and its removal.

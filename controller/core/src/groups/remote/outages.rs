@@ -1,11 +1,16 @@
-//! Gateways whose switches answer no probes.
+//! Gateways whose switches answer no probes, and how long the TCP connections to their members wait for them.
+//!
+//! Such a gateway gets no new flows. But it may only be restarting, so it keeps its TCP connections for
+//! [`TCP_PATIENCE`], whatever the rendezvous proxies say meanwhile. Then its flows become *movable*: other members may
+//! take them. That happens already after [`RESTART_PATIENCE`] if its servers have moved, that is if as many members
+//! have joined at other gateways since as it had.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
-use super::{Contact, REPORT_TIME, RemoteMembers, live_members};
+use super::{Contact, REPORT_TIME, RemoteMembers, counts_at, live_members, silenced};
 use crate::groups::{Count, MembersByGateway, TCP_PATIENCE};
 use crate::model::{GroupAddress, Transport};
 
@@ -20,13 +25,13 @@ pub(super) struct Outage {
     /// The switch answers again since then. Its reports may take [`REPORT_TIME`] longer.
     ended: Option<Duration>,
     /// It has lasted for [`TCP_PATIENCE`].
-    pub(super) is_long: bool,
+    is_long: bool,
     /// It has lasted for [`RESTART_PATIENCE`].
     is_no_restart: bool,
     /// The live members of these groups at all other gateways, shortly before it began.
     pub(super) members_beside: BTreeMap<GroupAddress, u32>,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
-    pub(super) last_counts: BTreeMap<GroupAddress, Count>,
+    last_counts: BTreeMap<GroupAddress, Count>,
 }
 
 impl Outage {
@@ -38,6 +43,8 @@ impl Outage {
 }
 
 impl RemoteMembers {
+    /// Begins, advances and ends the outages. `contacts` has all other gateways, and `unreachable` those that answer no
+    /// probes.
     pub(super) fn follow_outages(
         &mut self,
         now: Duration,
@@ -64,6 +71,7 @@ impl RemoteMembers {
                     let outage = self.begin_outage(now, gateway);
                     self.outages.insert(gateway, outage);
                 }
+                // The gateway has failed again before its outage was over.
                 Some(outage) if outage.ended.is_some() => {
                     outage.since = now;
                     outage.ended = None;
@@ -79,6 +87,23 @@ impl RemoteMembers {
                     self.changed.extend(outage.last_counts.keys());
                 }
                 Some(_) => {}
+            }
+        }
+    }
+
+    /// Adds the gateways in an outage to a group's locations, and marks those for which flows wait no longer.
+    pub(super) fn apply_outages(&self, group: GroupAddress, locations: &mut MembersByGateway) {
+        for (&gateway, outage) in &self.outages {
+            if let Some(&last) = outage.last_counts.get(&group) {
+                locations.entry(gateway).or_insert(silenced(last));
+            }
+
+            let is_given_up = outage.is_long || self.have_moved(gateway, outage, group, locations);
+            if is_given_up
+                && group.transport == Transport::Tcp
+                && let Some(count) = locations.get_mut(&gateway)
+            {
+                *count = count.with_movable_flows(true);
             }
         }
     }
@@ -102,24 +127,18 @@ impl RemoteMembers {
     }
 
     /// Whether the servers of a gateway that does not answer have joined at others.
-    pub(super) fn have_moved(
-        &self,
-        gateway: GatewayId,
-        outage: &Outage,
-        group: GroupAddress,
-        all: &MembersByGateway,
-    ) -> bool {
-        let (Some(last), Some(before)) = (outage.last_counts.get(&group), outage.members_beside.get(&group)) else {
-            return false;
-        };
+    fn have_moved(&self, gateway: GatewayId, outage: &Outage, group: GroupAddress, all: &MembersByGateway) -> bool {
+        let Some(last) = outage.last_counts.get(&group) else { return false };
+        let Some(before) = outage.members_beside.get(&group) else { return false };
         let arrivals = self.members_beside(gateway, group, all).saturating_sub(*before);
         outage.ended.is_none() && outage.is_no_restart && arrivals >= last.total()
     }
 
+    /// A gateway's counts of the TCP groups.
     fn tcp_counts_at(&self, gateway: GatewayId) -> BTreeMap<GroupAddress, Count> {
         let mut counts = match self.kept.get(&gateway) {
             Some(kept) => kept.counts.clone(),
-            None => self.reported.iter().filter_map(|(group, at)| Some((*group, *at.get(&gateway)?))).collect(),
+            None => counts_at(&self.reported, gateway).collect(),
         };
         counts.retain(|group, _| group.transport == Transport::Tcp);
         counts
