@@ -1,4 +1,8 @@
-//! The sending end of a connection: the differences between the replica and what the peer has got.
+//! The sending end of a connection to a peer, another operator's cluster.
+//!
+//! The [`Exporter`] remembers what it has sent: this cluster's description, its revoked keys, its gateways, and the
+//! routers that `choice` selects. Each [`poll`](Exporter::poll) compares that with the local copy of the replicated
+//! state, and returns the differences as numbered updates. An empty update is a heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -7,7 +11,7 @@ use std::time::Duration;
 use dmux_wire::{GatewayId, Now, ProtocolId};
 use prost::Message;
 
-use super::choice::Choice;
+use super::choice::{Choice, ChosenRouter};
 use super::wire::item::Kind;
 use super::{HEARTBEAT, MAX_MESSAGE, Subscription, messages, wire};
 use crate::model::peering::{ClusterId, Description, PeeringRefusal, Reason};
@@ -34,19 +38,22 @@ struct SentRouter {
 pub struct Exporter {
     peer: ClusterId,
     subscription: Subscription,
-    number: u64,
+    /// The number of the last update.
+    last_number: u64,
     /// The log index of the last comparison.
     applied: u64,
     next_heartbeat: Duration,
-    next_complete: Duration,
+    next_full_comparison: Duration,
+    // The rest is what the peer has got.
     description: Option<Description>,
     destinations: Vec<Destination>,
     revoked: BTreeSet<Fingerprint>,
+    /// The name and the address of each gateway.
     gateways: BTreeMap<GatewayId, (String, Ipv4Addr)>,
     routers: BTreeMap<ProtocolId, BTreeMap<RegistrationKey, SentRouter>>,
 }
 
-/// Items by their place in an update.
+/// The differences that one poll has found. Removals are sent first, because they make room within the peer's quotas.
 #[derive(Default)]
 struct Items {
     removals: Vec<Kind>,
@@ -54,14 +61,15 @@ struct Items {
 }
 
 impl Exporter {
+    /// An exporter that has sent nothing yet.
     pub fn new(peer: ClusterId, subscription: Subscription) -> Self {
         Self {
             peer,
             subscription,
-            number: 0,
+            last_number: 0,
             applied: 0,
             next_heartbeat: Duration::ZERO,
-            next_complete: Duration::ZERO,
+            next_full_comparison: Duration::ZERO,
             description: None,
             destinations: Vec::new(),
             revoked: BTreeSet::new(),
@@ -75,22 +83,24 @@ impl Exporter {
         self.next_heartbeat
     }
 
-    /// The updates to send now.
+    /// The updates to send now. An error ends the connection.
     pub fn poll(&mut self, now: Now, model: &Model) -> Result<Vec<wire::Message>, PeeringRefusal> {
         let peer = model.peer(self.peer).ok_or_else(|| Reason::NotPeer.because("the peering is removed"))?;
         let description = model.description(Some(self.peer))?;
-        let cluster = (self.description.as_ref() != Some(&description)).then(|| messages::to_cluster(&description));
+        let is_described = self.description.as_ref() == Some(&description);
+        let new_description = if is_described { None } else { Some(messages::to_cluster(&description)) };
         self.description = Some(description);
 
+        // Usually the journal of the state tells what to compare. `None` stands for everything.
         let subscription = self.subscription.clone();
         let choice = Choice::new(model, peer, &subscription, now.unix_ms());
         let destinations = choice.destinations();
-        let is_complete = cluster.is_some() || destinations != self.destinations || now.mono >= self.next_complete;
-        let changes = model.changes_after(self.applied).filter(|_| !is_complete);
+        let compares_all = !is_described || destinations != self.destinations || now.mono >= self.next_full_comparison;
+        let changes = if compares_all { None } else { model.changes_after(self.applied) };
         self.destinations = destinations;
         self.applied = model.applied();
         if changes.is_none() {
-            self.next_complete = now.mono + COMPARE_ALL_EVERY;
+            self.next_full_comparison = now.mono + COMPARE_ALL_EVERY;
         }
 
         let mut items = Items::default();
@@ -101,36 +111,31 @@ impl Exporter {
         for protocol in self.changed_protocols(model, changes) {
             self.compare_routers(model, &choice, protocol, &mut items);
         }
-        if cluster.is_none()
-            && items.removals.is_empty()
-            && items.additions.is_empty()
-            && now.mono < self.next_heartbeat
-        {
+
+        let has_changes = !is_described || !items.removals.is_empty() || !items.additions.is_empty();
+        if !has_changes && now.mono < self.next_heartbeat {
             return Ok(Vec::new());
         }
         self.next_heartbeat = now.mono + HEARTBEAT;
-        Ok(self.updates(cluster, items))
+        Ok(self.updates(new_description, items))
     }
 
-    /// The protocols to compare; all without `changes`.
+    /// The protocols whose routers may differ from those that were sent. Without `changes`, that is all of them.
     fn changed_protocols(&self, model: &Model, changes: Option<Vec<Change>>) -> BTreeSet<ProtocolId> {
         let Some(changes) = changes else {
-            return self
-                .destinations
-                .iter()
-                .map(|destination| destination.protocol)
-                .chain(self.routers.keys().copied())
-                .collect();
+            let exported = self.destinations.iter().map(|destination| destination.protocol);
+            return exported.chain(self.routers.keys().copied()).collect();
         };
-        let was_sent =
-            |key: &RegistrationKey| self.routers.get(&key.protocol).is_some_and(|sent| sent.contains_key(key));
-        let protocol = |change| match change {
-            Change::Registration(key) if model.signed_registration(&key).is_some() || was_sent(&key) => {
-                Some(key.protocol)
+
+        let mut protocols = BTreeSet::new();
+        for change in changes {
+            let Change::Registration(key) = change else { continue };
+            let was_sent = self.routers.get(&key.protocol).is_some_and(|sent| sent.contains_key(&key));
+            if was_sent || model.signed_registration(&key).is_some() {
+                protocols.insert(key.protocol);
             }
-            _ => None,
-        };
-        changes.into_iter().filter_map(protocol).collect()
+        }
+        protocols
     }
 
     fn compare_revocations(&mut self, model: &Model, items: &mut Items) {
@@ -146,6 +151,7 @@ impl Exporter {
     fn compare_gateways(&mut self, model: &Model, items: &mut Items) {
         let new = model.gateways().map(|gateway| (gateway.id, (gateway.name.clone(), gateway.unicast))).collect();
         let old = std::mem::replace(&mut self.gateways, new);
+
         let gone = old.keys().filter(|id| !self.gateways.contains_key(id));
         items.removals.extend(gone.map(|id| Kind::NoGateway(id.0.into())));
         for (id, (name, unicast)) in self.gateways.iter().filter(|(id, gateway)| old.get(id) != Some(gateway)) {
@@ -155,14 +161,18 @@ impl Exporter {
     }
 
     fn compare_routers(&mut self, model: &Model, choice: &Choice<'_>, protocol: ProtocolId, items: &mut Items) {
+        // The destinations share the peer's quota of routers equally.
         let limit = self.subscription.max_routers as usize / self.destinations.len().max(1);
         let destinations = self.destinations.iter().filter(|destination| destination.protocol == protocol);
+
+        // Each chosen router is taken out of `old`, so those that remain there are gone.
         let mut old = self.routers.remove(&protocol).unwrap_or_default();
         let mut new = BTreeMap::new();
-        for (key, draining) in destinations.flat_map(|destination| choice.routers(*destination, limit)) {
-            let Some((registered, signed)) = model.registration(&key).zip(model.signed_registration(&key)) else {
-                continue;
-            };
+        for ChosenRouter { key, is_draining: draining } in
+            destinations.flat_map(|destination| choice.routers(*destination, limit))
+        {
+            let Some(registered) = model.registration(&key) else { continue };
+            let Some(signed) = model.signed_registration(&key) else { continue };
             let gateway = registered.registration.gateway;
             let rtt_us = model.router_rtt(&key);
             let router = SentRouter { signature: signed.signature.first_chunk().copied(), gateway, draining, rtt_us };
@@ -179,12 +189,14 @@ impl Exporter {
             }
             new.insert(key, router);
         }
+
         items.removals.extend(old.into_keys().map(|key| Kind::NoRouter(messages::to_router_key(key))));
         if !new.is_empty() {
             self.routers.insert(protocol, new);
         }
     }
 
+    /// Packs the items into numbered updates. All but the last have the flag `more`.
     fn updates(&mut self, cluster: Option<wire::Cluster>, items: Items) -> Vec<wire::Message> {
         let mut last = wire::Update { cluster, ..wire::Update::default() };
         let mut bytes = last.encoded_len();
@@ -198,11 +210,14 @@ impl Exporter {
             bytes += item.encoded_len();
             last.items.push(item);
         }
-        let numbered = |update| {
-            self.number += 1;
-            let update = wire::Update { number: self.number, applied: self.applied, ..update };
-            wire::Message { kind: Some(wire::message::Kind::Update(update)) }
-        };
-        updates.into_iter().chain([last]).map(numbered).collect()
+        updates.push(last);
+
+        let mut messages = Vec::new();
+        for update in updates {
+            self.last_number += 1;
+            let update = wire::Update { number: self.last_number, applied: self.applied, ..update };
+            messages.push(wire::Message { kind: Some(wire::message::Kind::Update(update)) });
+        }
+        messages
     }
 }

@@ -1,5 +1,14 @@
 //! The first messages of a connection, and the authentication of the other controller.
 //!
+//! ```text
+//!  importer (TLS client)                                   exporter (TLS server)
+//!     hello ── its description, and a token or its wanted imports ──▶ admit
+//!  welcomed ◀─ a welcome with the exporter's description, or a refusal ─┘
+//! ```
+//!
+//! A *description* names a cluster, its addresses and its CAs. With the token of an invitation, a cluster becomes a peer.
+//! Without one, an existing peer subscribes to the exports.
+//!
 //! TLS proves only that each side has the key of its first certificate. Whose certificate that is depends on the token or
 //! the peer that the connection is for, so the chain is verified here.
 
@@ -40,10 +49,12 @@ pub fn authenticate(
     authorities: &BTreeSet<Fingerprint>,
 ) -> Result<Fingerprint, PeeringRefusal> {
     let refuse = |why: &str| Reason::Certificate.because(format!("the controller's certificate {why}"));
+
     let keys = chain.iter().take(MAX_PRESENTED).map(|der| certificate_fingerprint(der).map(|(key, _)| key));
     let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(|_| refuse("cannot be read"))?;
     let chain: Vec<_> = chain.iter().take(MAX_PRESENTED).map(|der| CertificateDer::from(der.as_slice())).collect();
     let (leaf, issuers) = chain.split_first().ok_or_else(|| refuse("is missing"))?;
+
     if let Some(key) = model.revoked(&keys[..1]) {
         return Err(refuse(&format!("has the revoked key {key}")));
     }
@@ -52,6 +63,8 @@ pub fn authenticate(
         Side::Client => KeyUsage::client_auth(),
         Side::Server => KeyUsage::server_auth(),
     };
+
+    // Each presented certificate of a known authority is tried as the trust anchor.
     let mut refusal = refuse("is not of an authority that is known for its cluster; peer again with a new token");
     for (key, certificate) in keys[1..].iter().zip(issuers).filter(|(key, _)| authorities.contains(key)) {
         let Ok(anchor) = webpki::anchor_from_trusted_cert(certificate) else { continue };
@@ -106,6 +119,8 @@ pub fn welcome(model: &Model, to: ClusterId) -> Result<wire::Message, PeeringRef
     Ok(wire::Message { kind: Some(Kind::Welcome(welcome)) })
 }
 
+/// The message that refuses a request. It has this cluster's history and log index, by which the other side tells a
+/// removed peering from lost state.
 pub fn refusal(model: &Model, refusal: &PeeringRefusal) -> wire::Message {
     let refusal = wire::Refusal {
         reason: refusal.reason.code().into(),
@@ -116,6 +131,7 @@ pub fn refusal(model: &Model, refusal: &PeeringRefusal) -> wire::Message {
     wire::Message { kind: Some(Kind::Refusal(refusal)) }
 }
 
+/// Checks that this release has the oldest version of the protocol that the other side can use.
 fn check_version(oldest: u32) -> Result<(), PeeringRefusal> {
     if oldest <= VERSION {
         return Ok(());
@@ -140,7 +156,9 @@ pub fn admit(model: &Model, now: Now, chain: &[Vec<u8>], message: wire::Message)
     check_version(hello.oldest_version)?;
     let description = messages::description(hello.cluster)?;
     let cluster = description.cluster;
-    if !hello.secret.is_empty() {
+
+    let has_token = !hello.secret.is_empty();
+    if has_token {
         let authority = authenticate(model, now, chain, Side::Client, &description.controller_authorities)?;
         let invitation = fingerprint(&hello.secret);
         let name = model.check_invitation(now.unix_ms(), &invitation, cluster, authority)?;
@@ -148,6 +166,7 @@ pub fn admit(model: &Model, now: Now, chain: &[Vec<u8>], message: wire::Message)
         model.check_prefix_of(&description)?;
         return Ok(Request::Redeem(cluster, Box::new(PeeringChange::Redeem { invitation, description, authority })));
     }
+
     let peer = model.peer(cluster).ok_or_else(|| Reason::NotPeer.because("this cluster is not among its peers"))?;
     authenticate(model, now, chain, Side::Client, &peer.description.controller_authorities)?;
     peer.check_history(&description, None)?;
@@ -158,8 +177,9 @@ pub fn admit(model: &Model, now: Now, chain: &[Vec<u8>], message: wire::Message)
     ))
 }
 
-/// The refusal in a peer's message. [`Reason::NotPeer`] stays only if the peer has removed the peering.
+/// Interprets a peer's refusal. [`Reason::NotPeer`] stays only if the peer has really removed the peering.
 pub(super) fn refused_by(model: &Model, from: ClusterId, refusal: &wire::Refusal) -> PeeringRefusal {
+    // A controller that lags, or whose cluster has lost its state, does not know of the peering either.
     let is_current = model.peer(from).is_some_and(|peer| {
         peer.is_confirmed && peer.description.history == refusal.history && peer.applied <= refusal.applied
     });
@@ -180,6 +200,7 @@ pub fn welcomed(model: &Model, from: ClusterId, message: wire::Message) -> Resul
         _ => return Err(messages::malformed("kind")),
     };
     check_version(welcome.oldest_version)?;
+
     let description = messages::description(welcome.cluster)?;
     if description.cluster != from {
         return Err(Reason::Conflict.because(format!("another cluster, {}, has its address", description.name)));

@@ -1,4 +1,13 @@
-//! The receiving end of a connection: verifies a peer's exports, and makes the replica match them.
+//! The receiving end of a connection to a peer, another operator's cluster. It runs at this cluster's leader.
+//!
+//! ```text
+//!  updates ── receive ──▶ what the peer exports ── step ──▶ commands that make the replica match
+//!                         (revoked keys, gateways, routers)
+//! ```
+//!
+//! The *replica* is the local copy of the replicated state. [`Importer::receive`] only stores an update, and marks its
+//! items as *unchecked*. [`Importer::step`] verifies these and compares them with the replica. A periodic *audit* marks
+//! everything as unchecked. An imported router is called an *offer*.
 //!
 //! A fault of the connection ends it before anything of the faulty change is used. A router or gateway that is not
 //! acceptable is left out alone. All work for one peer is paid from one [`Budget`], so a flood delays only that peer.
@@ -54,18 +63,27 @@ pub enum Step {
     Wait(Duration),
 }
 
+#[derive(Debug)]
+struct ReceivedGateway {
+    gateway: ForeignGateway,
+    /// The reason of its last refusal.
+    refused: Option<Reason>,
+}
+
 /// The imports from one peer on one connection.
 #[derive(Debug)]
 pub struct Importer {
     subscription: Subscription,
     description: Description,
+    /// The number of the last update.
     number: u64,
+    /// The peer's log index in that update.
     applied: u64,
-    /// The begin of a change whose last update is missing.
+    /// The start of a change that has several updates, while its last one is missing. No step uses half a change.
     incomplete_since: Option<Duration>,
     revoked: BTreeSet<Fingerprint>,
-    /// Each with the reason of its last refusal.
-    gateways: BTreeMap<GatewayId, (ForeignGateway, Option<Reason>)>,
+    /// The peer's gateways.
+    gateways: BTreeMap<GatewayId, ReceivedGateway>,
     routers: BTreeMap<RegistrationKey, ReceivedRouter>,
     /// Number of routers by destination.
     destinations: BTreeMap<Destination, usize>,
@@ -124,34 +142,42 @@ impl Importer {
             }
             _ => return Err(messages::malformed("kind")),
         };
+
         self.budget.spend(now.mono, 1 + update.items.len() as u32);
         if update.number != self.number + 1 {
             return Err(Reason::Numbering.because(format!("update {} follows update {}", update.number, self.number)));
         }
         self.number = update.number;
         self.applied = update.applied;
+
         if update.cluster.is_some() {
             let description = messages::description(update.cluster)?;
-            if (description.cluster, description.history) != (self.peer(), self.description.history) {
+            if description.cluster != self.peer() || description.history != self.description.history {
                 return Err(messages::malformed("cluster"));
             }
             self.budget.spend(now.mono, Budget::COMMAND);
             self.description = description;
         }
+
         // Items of later releases are ignored.
         for kind in update.items.into_iter().filter_map(|item| item.kind) {
-            self.take(kind)?;
+            self.store_item(kind)?;
             self.check_quotas()?;
         }
-        let since = self.incomplete_since.unwrap_or(now.mono);
-        self.incomplete_since = update.more.then_some(since);
-        if update.more && now.mono > since + CHANGE_WITHIN {
+
+        if !update.more {
+            self.incomplete_since = None;
+            return Ok(());
+        }
+        let since = *self.incomplete_since.get_or_insert(now.mono);
+        if now.mono > since + CHANGE_WITHIN {
             return Err(Reason::Quota.because(format!("a change takes more than {} s", CHANGE_WITHIN.as_secs())));
         }
         Ok(())
     }
 
-    fn take(&mut self, kind: Kind) -> Result<(), PeeringRefusal> {
+    /// Stores one item of an update.
+    fn store_item(&mut self, kind: Kind) -> Result<(), PeeringRefusal> {
         // A removal cancels the check of its addition, so `unchecked` stays within the quotas and the replica's size.
         match kind {
             Kind::Revoked(key) => {
@@ -162,18 +188,22 @@ impl Importer {
             Kind::NotRevoked(key) => {
                 let key = messages::fingerprint(&key)?;
                 self.unchecked.remove(&Export::Revoked(key));
-                self.unchecked.extend(self.revoked.remove(&key).then_some(Export::NotRevoked(key)));
+                if self.revoked.remove(&key) {
+                    self.unchecked.insert(Export::NotRevoked(key));
+                }
             }
             Kind::Gateway(wire::Gateway { id, name, address }) => {
                 let id = messages::gateway_id(id)?;
                 let gateway = ForeignGateway { peer: self.peer(), id, name: printable(&name), unicast: address.into() };
-                self.gateways.insert(id, (gateway, None));
+                self.gateways.insert(id, ReceivedGateway { gateway, refused: None });
                 self.unchecked.insert(Export::Gateway(id));
             }
             Kind::NoGateway(id) => {
                 let id = messages::gateway_id(id)?;
                 self.unchecked.remove(&Export::Gateway(id));
-                self.unchecked.extend(self.gateways.remove(&id).map(|_| Export::NoGateway(id)));
+                if self.gateways.remove(&id).is_some() {
+                    self.unchecked.insert(Export::NoGateway(id));
+                }
             }
             Kind::Router(router) => {
                 let router = ReceivedRouter::new(router)?;
@@ -194,11 +224,15 @@ impl Importer {
         Ok(())
     }
 
+    /// Forgets a received router. Returns whether there was one.
     fn remove_router(&mut self, key: &RegistrationKey) -> bool {
         let Some(destination) = self.routers.remove(key).map(|old| old.destination()) else { return false };
-        match self.destinations.get_mut(&destination) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.destinations.remove(&destination)),
+        if let Some(count) = self.destinations.get_mut(&destination)
+            && *count > 1
+        {
+            *count -= 1;
+        } else {
+            self.destinations.remove(&destination);
         }
         true
     }
@@ -211,12 +245,12 @@ impl Importer {
             ("gateways", self.gateways.len(), MAX_GATEWAYS),
             ("revocations", self.revoked.len(), MAX_REVOCATIONS),
         ];
-        match quotas.into_iter().find(|(_, count, quota)| count > quota) {
-            Some((what, _, quota)) => {
-                Err(Reason::Quota.because(format!("it exports more than its quota of {quota} {what}")))
+        for (what, count, quota) in quotas {
+            if count > quota {
+                return Err(Reason::Quota.because(format!("it exports more than its quota of {quota} {what}")));
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Whether the connection still requests what the settings import.
@@ -226,13 +260,15 @@ impl Importer {
 
     /// The next change that makes the replica match the exports.
     pub fn step(&mut self, now: Now, model: &Model, log: &mut RefusalLog) -> Step {
-        let Some(peer) = model.peer(self.peer()).filter(|_| self.incomplete_since.is_none()) else {
+        let Some(peer) = model.peer(self.peer()) else { return Step::Wait(now.mono + AUDIT_EVERY) };
+        if self.incomplete_since.is_some() {
             return Step::Wait(now.mono + AUDIT_EVERY);
-        };
+        }
         // Reading stops before the budget is overdrawn this far, so a flood cannot starve the steps.
         if now.mono < self.budget.credit_at() {
             return Step::Wait(self.budget.credit_at());
         }
+
         let change = if peer.description != self.description {
             self.budget.spend(now.mono, Budget::DESCRIPTION);
             self.audit();
@@ -242,6 +278,7 @@ impl Importer {
         } else if !self.unchecked.is_empty() {
             return Step::Wait(now.mono);
         } else if peer.lost.is_some() {
+            // The replica matches the exports, so the peer no longer counts as lost.
             PeeringChange::SetLost { peer: self.peer(), why: None }
         } else {
             return Step::Wait(self.next_audit);
@@ -250,34 +287,43 @@ impl Importer {
         Step::Propose(Box::new(change))
     }
 
+    /// Checks a batch of the unchecked exports. Returns the change for those that differ from the replica.
     fn import(&mut self, now: Now, model: &Model, peer: &PeerCluster, log: &mut RefusalLog) -> Option<PeeringChange> {
         if now.mono >= self.next_audit {
             self.next_audit = now.mono + AUDIT_EVERY;
             self.uncheck_all(peer);
         }
+
         let mut items = Vec::new();
         let mut verifications = 0;
         while items.len() < MAX_ITEMS && verifications < MAX_VERIFICATIONS {
             let Some(export) = self.unchecked.pop_first() else { break };
             items.extend(self.difference(now, model, peer, export, &mut verifications, log));
         }
+
         // Revocations and gateways make each replica settle all offers of the peer.
         let settles_all = items.iter().any(|item| matches!(item, Item::Revocation { .. } | Item::Gateway { .. }));
-        self.budget.spend(now.mono, verifications + items.len() as u32 + u32::from(settles_all) * Budget::SETTLEMENT);
-        let (revision, applied) = (peer.revision, self.applied);
-        (!items.is_empty()).then(|| PeeringChange::Import { peer: self.peer(), revision, applied, items })
+        let settlement = if settles_all { Budget::SETTLEMENT } else { 0 };
+        self.budget.spend(now.mono, verifications + items.len() as u32 + settlement);
+
+        if items.is_empty() {
+            return None;
+        }
+        Some(PeeringChange::Import { peer: self.peer(), revision: peer.revision, applied: self.applied, items })
     }
 
+    /// Marks as unchecked all that the peer exports, and all that only the replica has.
     fn uncheck_all(&mut self, peer: &PeerCluster) {
-        let unchecked = &mut self.unchecked;
-        unchecked.extend(peer.revoked.difference(&self.revoked).copied().map(Export::NotRevoked));
-        unchecked.extend(self.revoked.difference(&peer.revoked).copied().map(Export::Revoked));
-        unchecked
-            .extend(peer.gateways.keys().filter(|id| !self.gateways.contains_key(id)).copied().map(Export::NoGateway));
-        unchecked.extend(self.gateways.keys().copied().map(Export::Gateway));
-        unchecked
-            .extend(peer.offers.keys().filter(|key| !self.routers.contains_key(key)).copied().map(Export::NoRouter));
-        unchecked.extend(self.routers.keys().copied().map(Export::Router));
+        self.unchecked.extend(peer.revoked.difference(&self.revoked).copied().map(Export::NotRevoked));
+        self.unchecked.extend(self.revoked.difference(&peer.revoked).copied().map(Export::Revoked));
+
+        let removed_gateways = peer.gateways.keys().filter(|id| !self.gateways.contains_key(id));
+        self.unchecked.extend(removed_gateways.copied().map(Export::NoGateway));
+        self.unchecked.extend(self.gateways.keys().copied().map(Export::Gateway));
+
+        let removed_routers = peer.offers.keys().filter(|key| !self.routers.contains_key(key));
+        self.unchecked.extend(removed_routers.copied().map(Export::NoRouter));
+        self.unchecked.extend(self.routers.keys().copied().map(Export::Router));
     }
 
     /// The item that makes the replica match one export, if they differ.
@@ -293,28 +339,50 @@ impl Importer {
         match export {
             Export::Revoked(key) | Export::NotRevoked(key) => {
                 let is_revoked = self.revoked.contains(&key);
-                (is_revoked != peer.revoked.contains(&key)).then_some(Item::Revocation { key, is_revoked })
-            }
-            Export::Gateway(id) | Export::NoGateway(id) => {
-                let known = peer.gateways.get(&id).and_then(|alias| model.foreign_gateway(*alias));
-                let wanted = self.gateways.get_mut(&id).and_then(|(gateway, refused)| {
-                    log.add_once(refused, model.check_foreign_gateway(gateway).map(|()| &*gateway))
-                });
-                match wanted {
-                    _ if wanted == known => None,
-                    Some(gateway) => Some(Item::Gateway { id, name: gateway.name.clone(), unicast: gateway.unicast }),
-                    None => Some(Item::NoGateway { id }),
+                if is_revoked == peer.revoked.contains(&key) {
+                    return None;
                 }
+                Some(Item::Revocation { key, is_revoked })
             }
+
+            Export::Gateway(id) | Export::NoGateway(id) => self.gateway_difference(model, peer, id, log),
+
             Export::Router(key) | Export::NoRouter(key) => {
-                let wanted =
-                    self.routers.get_mut(&key).and_then(|router| router.offer(now, model, peer, verifications, log));
-                match wanted {
-                    _ if wanted == peer.offers.get(&key) && !model.has_waiting_offer(&key) => None,
-                    Some(offer) => Some(Item::Router { key, offer: offer.clone() }),
-                    None => peer.offers.contains_key(&key).then_some(Item::NoRouter { key }),
+                let replicated = peer.offers.get(&key);
+                let received = self.routers.get_mut(&key);
+                let Some(offer) = received.and_then(|router| router.offer(now, model, peer, verifications, log)) else {
+                    return replicated.is_some().then_some(Item::NoRouter { key });
+                };
+                // An offer that waits in the replica is proposed again, because it may be usable by now.
+                if replicated == Some(offer) && !model.has_waiting_offer(&key) {
+                    return None;
                 }
+                Some(Item::Router { key, offer: offer.clone() })
             }
+        }
+    }
+
+    fn gateway_difference(
+        &mut self,
+        model: &Model,
+        peer: &PeerCluster,
+        id: GatewayId,
+        log: &mut RefusalLog,
+    ) -> Option<Item> {
+        // The replica has the gateways of peers under aliases, because their ids may collide with this cluster's.
+        let replicated = peer.gateways.get(&id).and_then(|alias| model.foreign_gateway(*alias));
+        let mut acceptable = None;
+        if let Some(ReceivedGateway { gateway, refused }) = self.gateways.get_mut(&id) {
+            let outcome = model.check_foreign_gateway(gateway).map(|()| &*gateway);
+            acceptable = log.add_once(refused, outcome);
+        }
+
+        if acceptable == replicated {
+            return None;
+        }
+        match acceptable {
+            Some(gateway) => Some(Item::Gateway { id, name: gateway.name.clone(), unicast: gateway.unicast }),
+            None => Some(Item::NoGateway { id }),
         }
     }
 }
@@ -323,6 +391,9 @@ impl Importer {
 pub fn lapsed_offers(now: Now, peer: &PeerCluster) -> Option<PeeringChange> {
     let lapsed = peer.offers.iter().filter(|(_, offer)| offer.not_after <= now.unix.as_secs());
     let items: Vec<_> = lapsed.take(MAX_ITEMS).map(|(key, _)| Item::NoRouter { key: *key }).collect();
+    if items.is_empty() {
+        return None;
+    }
     let PeerCluster { revision, applied, .. } = *peer;
-    (!items.is_empty()).then_some(PeeringChange::Import { peer: peer.description.cluster, revision, applied, items })
+    Some(PeeringChange::Import { peer: peer.description.cluster, revision, applied, items })
 }

@@ -1,5 +1,8 @@
 //! Peering of clusters (IPdmux §III-D), without IO. [`model::peering`](crate::model::peering) has the replicated state.
 //!
+//! A *peer* is another operator's cluster. A cluster *exports* some of its routers to a peer, with its gateways and its
+//! revoked keys, and the peer *imports* them. Each direction has its own connection.
+//!
 //! ```text
 //!   exporter's replica ─▶ Exporter ─▶ numbered updates ─▶ Importer ─▶ commands ─▶ importer's log
 //!      (any listener)                                   (the leader)

@@ -1,4 +1,10 @@
-//! The token of an invitation.
+//! The token of an invitation: one line of text that the inviting operator gives to the invited one.
+//!
+//! ```text
+//! dmux-peer-1.<base64url of the protobuf message and its CRC-32>
+//! ```
+//!
+//! The CRC tells a mistyped token from a wrong one. Invitations of machines use the same form with another prefix.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,10 +27,14 @@ const MAX_TEXT: usize = 16 << 10;
 /// All that another cluster needs to find this one, to recognise it, and to be accepted by it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
+    /// The inviting cluster.
     pub cluster: ClusterId,
     pub name: String,
+    /// The addresses of its listeners.
     pub addresses: Vec<String>,
+    /// The keys of the CAs of its controllers.
     pub authorities: BTreeSet<Fingerprint>,
+    /// Proves the invitation to the inviting cluster.
     pub secret: [u8; 32],
     /// Ms since the Unix epoch.
     pub expires_at: u64,
@@ -38,6 +48,7 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
+    /// A token of the cluster with this description.
     pub fn new(own: Description, secret: [u8; 32], expires_at: u64) -> Self {
         let Description { cluster, name, addresses, controller_authorities: authorities, .. } = own;
         Self { cluster, name, addresses, authorities, secret, expires_at }
@@ -48,14 +59,17 @@ impl Token {
         fingerprint(&self.secret)
     }
 
+    /// The [`invitation`](Self::invitation) of a token with this secret.
     pub fn invitation_of(secret: &[u8; 32]) -> Fingerprint {
         fingerprint(secret)
     }
 
+    /// The token as text, for another cluster.
     pub fn text(&self) -> String {
         self.text_after(PREFIX)
     }
 
+    /// The token as text, with any prefix.
     pub fn text_after(&self, prefix: &str) -> String {
         let mut bytes = wire::Token {
             cluster: self.cluster.0,
@@ -75,7 +89,7 @@ impl Token {
         Self::parse_after(PREFIX, "dmux peer invite", text)
     }
 
-    /// The same for the tokens of any `command`.
+    /// As [`parse`](Self::parse), for a token with any prefix. The error names the `command` that prints such tokens.
     pub fn parse_after(prefix: &str, command: &str, text: &str) -> Result<Self, PeeringRefusal> {
         let text: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT).collect();
         let Some((version, content)) = text.strip_prefix(prefix).and_then(|rest| rest.split_once('.')) else {
@@ -85,18 +99,26 @@ impl Token {
         if version.parse().is_ok_and(|version: u32| version > VERSION) {
             return Err(Reason::LaterRelease.because("the token is of a later release; upgrade dmux here"));
         }
-        let token = Self::decode(content).filter(|_| version == VERSION.to_string());
+        let token = if version == VERSION.to_string() { Self::decode(content) } else { None };
         token.ok_or_else(|| Reason::TokenInvalid.because("the token is mistyped or cut off; copy it again"))
     }
 
+    /// Reads the part after the dot; `None` if it is damaged.
     fn decode(content: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(content).ok()?;
         let (bytes, crc) = bytes.split_last_chunk()?;
-        let token = wire::Token::decode(bytes).ok().filter(|_| crc32fast::hash(bytes).to_be_bytes() == *crc)?;
+        if crc32fast::hash(bytes).to_be_bytes() != *crc {
+            return None;
+        }
+
+        let token = wire::Token::decode(bytes).ok()?;
+        if !(1..=MAX_LISTENERS).contains(&token.addresses.len()) {
+            return None;
+        }
         Some(Self {
             cluster: ClusterId(token.cluster),
             name: token.name,
-            addresses: Some(token.addresses).filter(|all| (1..=MAX_LISTENERS).contains(&all.len()))?,
+            addresses: token.addresses,
             authorities: messages::fingerprints(&token.controller_authorities).ok()?,
             secret: token.secret.try_into().ok()?,
             expires_at: token.expires_at_ms,
@@ -105,6 +127,7 @@ impl Token {
 
     /// Checks all that the accepting cluster can check by itself, so that a fault here does not use the token up.
     pub fn check(&self, model: &Model, at: u64, name: Option<&str>) -> Result<(), PeeringRefusal> {
+        // This fails if the cluster is not set up for peering.
         model.description(None)?;
         model.check_new_peer(self.cluster, &self.authorities, &self.name, name)?;
         if let Some(peer) = model.peer(self.cluster).filter(|peer| peer.invitation == self.invitation()) {

@@ -1,4 +1,7 @@
-//! The rate of the work that one peer can cause.
+//! Limits the rate of the work that one peer can cause, so that a flood from it delays nobody else.
+//!
+//! The importer pays for all work in units, after it has done the work. When it has spent too much, it first stops
+//! reading the peer's messages, and a little later also stops its *steps*, which write the imports to the cluster.
 
 use std::time::Duration;
 
@@ -13,6 +16,7 @@ const BURST: Duration = Duration::from_secs(2);
 /// The further work that steps may do when reading has stopped.
 const CREDIT: Duration = Duration::from_millis(100);
 
+/// The work that one peer has caused lately: a token bucket that may be overdrawn.
 #[derive(Debug, Default)]
 pub(super) struct Budget(RateLimiter);
 
@@ -24,6 +28,7 @@ impl Budget {
     /// Further units of a changed description, which may be large, too.
     pub const DESCRIPTION: u32 = 500;
 
+    /// Pays for work that is done.
     pub fn spend(&mut self, now: Duration, units: u32) {
         self.0.spend(now, UNIT * units);
     }

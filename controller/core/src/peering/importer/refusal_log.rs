@@ -1,4 +1,7 @@
-//! Refusals of a peer's messages, until the cluster has counted them.
+//! Collects the refusals of a peer's messages and exports, and has the cluster count them.
+//!
+//! The counts are replicated so that an operator sees them at any controller. A peer can cause refusals at any rate, so
+//! they are written in batches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,20 +22,29 @@ pub struct RefusalLog {
 }
 
 impl RefusalLog {
+    /// Counts a refusal.
     pub fn add(&mut self, refusal: &PeeringRefusal) {
         let (count, text) = self.pending.entry(refusal.reason).or_default();
         *count += 1;
         text.clone_from(&refusal.text);
     }
 
-    /// Counts a refusal unless it has the `last` reason of the same export, because audits check it again.
+    /// Returns the value of `outcome`, or counts its refusal. `last` holds the reason for which the same export was
+    /// refused last time. That reason is not counted again, because audits check each export again and again.
     pub(super) fn add_once<T>(&mut self, last: &mut Option<Reason>, outcome: Result<T, PeeringRefusal>) -> Option<T> {
-        let refusal = outcome.as_ref().err();
-        let before = std::mem::replace(last, refusal.map(|refusal| refusal.reason));
-        if let Some(refusal) = refusal.filter(|_| before != *last) {
-            self.add(refusal);
+        match outcome {
+            Ok(value) => {
+                *last = None;
+                Some(value)
+            }
+            Err(refusal) => {
+                if *last != Some(refusal.reason) {
+                    *last = Some(refusal.reason);
+                    self.add(&refusal);
+                }
+                None
+            }
         }
-        outcome.ok()
     }
 
     /// The change that counts the pending refusals, if one is due.
@@ -41,11 +53,13 @@ impl RefusalLog {
             return None;
         }
         self.next_write = now.mono + WRITE_EVERY;
-        let total = |(reason, (count, text)): (Reason, (u64, String))| {
+
+        // The change has totals, not increments, so applying it twice does no harm.
+        let mut refusals = BTreeMap::new();
+        for (reason, (count, text)) in std::mem::take(&mut self.pending) {
             let before = peer.refusals.get(reason.code()).map_or(0, |known| known.count);
-            (reason.code().to_owned(), RefusalCount { count: before + count, at: now.unix_ms(), text })
-        };
-        let refusals = std::mem::take(&mut self.pending).into_iter().map(total).collect();
+            refusals.insert(reason.code().to_owned(), RefusalCount { count: before + count, at: now.unix_ms(), text });
+        }
         Some(PeeringChange::Count { peer: peer.description.cluster, refusals })
     }
 }

@@ -1,4 +1,8 @@
 //! One router that a peer exports, and its verification.
+//!
+//! The importer does not take the peer's word. The peer sends the router's own signed registration with its certificate
+//! chain, and this module verifies both, as if the router had registered here. The result is an [`Offer`], the form in
+//! which the replicated state has a peer's router.
 
 use std::time::Duration;
 
@@ -16,11 +20,15 @@ use crate::registration::is_signed;
 /// Pause before a failed verification is repeated, because certificates become valid, and authorities are renewed.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
+/// A router as the peer has sent it.
 #[derive(Debug)]
 pub(super) struct ReceivedRouter {
     message: wire::Router,
+    /// The router's registration, decoded from `message`.
     body: RegisterBody,
+    /// The peer's gateway at which the router is registered.
     gateway: GatewayId,
+    /// The key of the CA that the peer names for the router.
     authority: Fingerprint,
     /// The outcome of the last verification, and its time.
     verified: Option<(Result<Offer, PeeringRefusal>, Duration)>,
@@ -29,6 +37,7 @@ pub(super) struct ReceivedRouter {
 }
 
 impl ReceivedRouter {
+    /// Decodes a router, without verifying it. An error ends the connection.
     pub fn new(message: wire::Router) -> Result<Self, PeeringRefusal> {
         if prost::Message::encoded_len(&message) > 2 * SignedRegistration::MAX_BYTES {
             return Err(messages::malformed("size of a router"));
@@ -44,15 +53,18 @@ impl ReceivedRouter {
         })
     }
 
+    /// The router's protocol and address.
     pub fn key(&self) -> RegistrationKey {
         RegistrationKey { protocol: self.body.protocol, router: self.body.router }
     }
 
+    /// The protocol and the provider that the router serves.
     pub fn destination(&self) -> Destination {
         Destination { protocol: self.body.protocol, provider: self.body.provider }
     }
 
-    /// The router as an offer, if it is acceptable now. Signatures are checked last, and once.
+    /// The router as an offer, if it is acceptable now; otherwise the refusal goes to `log`. The costly signatures are
+    /// checked last, and the result is kept. Each such check adds one to `verifications`.
     pub fn offer(
         &mut self,
         now: Now,
@@ -65,6 +77,7 @@ impl ReceivedRouter {
             Ok(authority) => authority,
             Err(refusal) => return log.add_once(&mut self.refused, Err(refusal)),
         };
+
         let is_due = match &self.verified {
             None => true,
             Some((Ok(offer), _)) => offer.not_after < now.unix.as_secs(),
@@ -75,10 +88,13 @@ impl ReceivedRouter {
             let untrusted = |why| Reason::Untrusted.because(format!("router {}: {why}", self.body.router));
             self.verified = Some((self.verify(now, authority).map_err(untrusted), now.mono));
         }
+
         let (outcome, _) = self.verified.as_ref()?;
         log.add_once(&mut self.refused, outcome.as_ref().map_err(Clone::clone))
     }
 
+    /// Verifies the chain against the CA's certificate, and the registration's signature. The error is a text for
+    /// operators.
     fn verify(&self, now: Now, authority: &[u8]) -> Result<Offer, String> {
         let RegisterBody { protocol, provider, router, weight, sequence, .. } = self.body;
         let authority = Authorities::from_der(&[authority.to_vec()]).map_err(|error| error.to_string())?;
@@ -87,6 +103,7 @@ impl ReceivedRouter {
         if !is_signed(&identity.public_key, Domain::Register, &self.message.body, &self.message.signature) {
             return Err("its registration is not signed with its certificate's key".into());
         }
+
         Ok(Offer {
             provider,
             weight,
