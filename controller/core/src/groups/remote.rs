@@ -104,14 +104,16 @@ pub struct RemoteMembers {
     own_counts: RendezvousProxy,
     /// The number of live members here.
     own_members: BTreeMap<GroupAddress, u32>,
+    /// The locations according to the rendezvous proxies.
     reported: BTreeMap<GroupAddress, MembersByGateway>,
     recent_joins: RecentJoins,
-    /// Disagreements of rendezvous proxies, each with its start.
+    /// The groups whose rendezvous proxies disagree.
     disputes: BTreeMap<GroupAddress, Dispute>,
     kept: BTreeMap<GatewayId, KeptCounts>,
     outages: BTreeMap<GatewayId, Outage>,
     /// The groups and gateways through which checks get no answer.
     failed: BTreeSet<(GroupAddress, GatewayId)>,
+    /// The groups whose locations may have changed since the last [`take_changes`](Self::take_changes).
     changed: BTreeSet<GroupAddress>,
 }
 

@@ -353,7 +353,7 @@ impl Importer {
                 let Some(offer) = received.and_then(|router| router.offer(now, model, peer, verifications, log)) else {
                     return replicated.is_some().then_some(Item::NoRouter { key });
                 };
-                // An offer that waits in the replica is proposed again, because it may be usable by now.
+                // An offer for which the replica had no room is proposed again when there is room.
                 if replicated == Some(offer) && !model.has_waiting_offer(&key) {
                     return None;
                 }

@@ -164,7 +164,7 @@ fn is_signed_by(identity: &Identity, request: &Join) -> bool {
 
 /// Checks that a join comes from the address that the member must have.
 fn check_source(body: &JoinBody, source: Ipv4Addr, is_from_group: bool) -> Result<(), Refused> {
-    // These group addresses are not routed, so no server can send from one.
+    // A group with only an IPv6 address has a hidden IPv4 address inside dmux, from which no server can send.
     let is_internal_address = twin::HIDDEN.contains(*body.group.ip());
     let must_be_from_group = body.direct && !body.leaves && !is_internal_address;
     if must_be_from_group && !is_from_group {
