@@ -1,4 +1,12 @@
 //! The controller's configuration file (TOML). Every key is documented in docs/reference/configuration.md.
+//!
+//! ```text
+//!  text ──▶ `spellings` ──▶ `file` ──▶ ConfigFile ─┬─ ControllerConfig: the keys of the first release, checked by `check`
+//!                                                  └─ RoutingConfig, [peering], [issuer]: later keys
+//! ```
+//!
+//! This module has the sections of [`ControllerConfig`]. Applications construct these structs, so they get no further
+//! fields.
 
 mod announce;
 mod builder;
@@ -198,7 +206,7 @@ impl DmuxConfig {
             })?;
             services.insert(ServiceIndex(index), address);
         }
-        let timers = Timers { keepalive_ms: self.keepalive_ms, expire_after_ms: self.expire_after_ms };
+
         let mut protocols = BTreeMap::new();
         for (id, config) in &self.protocols {
             let id = id.parse().map_err(|_| {
@@ -206,19 +214,17 @@ impl DmuxConfig {
             })?;
             protocols.insert(ProtocolId(id), config.clone());
         }
-        let draining = DrainTimers { learn_ms: self.drain_learn_ms, idle_ms: self.drain_idle_ms };
-        let (dmux_prefix, registration) = (self.prefix, self.registration);
-        let (all_pairs_up_to, dampening) = (self.all_pairs_up_to, self.dampening);
+
         let config = Config {
             version: 1,
-            dmux_prefix,
+            dmux_prefix: self.prefix,
             services,
-            registration,
-            timers,
+            registration: self.registration,
+            timers: Timers { keepalive_ms: self.keepalive_ms, expire_after_ms: self.expire_after_ms },
             protocols,
-            all_pairs_up_to,
-            draining,
-            dampening,
+            all_pairs_up_to: self.all_pairs_up_to,
+            draining: DrainTimers { learn_ms: self.drain_learn_ms, idle_ms: self.drain_idle_ms },
+            dampening: self.dampening,
         };
         config.check().map_err(|why| format!("dmux.{why}"))?;
         Ok(config)
@@ -274,6 +280,8 @@ impl TimerConfig {
     }
 }
 
+// The defaults of keys, for serde.
+
 fn drain_learn_ms() -> u32 {
     DrainTimers::default().learn_ms
 }
@@ -315,7 +323,7 @@ fn read_text(path: &Path) -> Result<String, ConfigError> {
 }
 
 impl ControllerConfig {
-    /// Reads and checks a file. Relative paths in it are relative to the file's folder.
+    /// Reads and checks a file. Relative paths in it are relative to the file's directory.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         Self::parse(&read_text(path)?, path)
     }
@@ -324,6 +332,8 @@ impl ControllerConfig {
     /// messages and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let ConfigFile { controller, routing, peering, issuer, admin_group, scrapers } = ConfigFile::parse(text, path)?;
+
+        // `ControllerConfig` cannot hold the later keys, and ignoring them would be unsafe.
         if !scrapers.is_empty() {
             return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no metrics.allow".into() });
         }
@@ -338,7 +348,7 @@ impl ControllerConfig {
         Ok(controller)
     }
 
-    /// Makes relative paths relative to a folder.
+    /// Makes relative paths relative to a directory.
     fn resolve_paths(&mut self, base: &Path) {
         for file in [&mut self.data, &mut self.authority] {
             *file = base.join(&*file);

@@ -1,4 +1,7 @@
 //! `[announce]`: how neighbours learn the anycast prefixes of this gateway.
+//!
+//! The controller either speaks BGP to the site's upstream routers, or writes routes into the kernel for a routing
+//! daemon. This module only reads and checks the keys.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -17,6 +20,10 @@ const BFD_MS: std::ops::RangeInclusive<u32> = 10..=10_000;
 const MIN_HOLD_S: u16 = 3;
 /// Maximum restart time: the field has 12 bits (RFC 4724 §3).
 const MAX_RESTART_S: u16 = 4095;
+/// Stands for a 32-bit AS number where only 16 bits fit (RFC 4893 §9).
+const AS_TRANS: u32 = 23_456;
+/// Reserved, like the last 32-bit number (RFC 7300).
+const LAST_16_BIT_AS: u32 = 65_535;
 
 /// How routes reach the neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
@@ -110,6 +117,8 @@ impl TryFrom<String> for Community {
     }
 }
 
+// The defaults of keys, for serde.
+
 fn restart_s() -> u16 {
     10
 }
@@ -123,7 +132,7 @@ fn bgp_port() -> u16 {
 }
 
 impl AnnounceConfig {
-    /// Makes relative paths relative to the configuration file's folder.
+    /// Makes relative paths relative to the configuration file's directory.
     pub(super) fn resolve_paths(&mut self, base: &Path) {
         for file in self.neighbours.iter_mut().filter_map(|neighbour| neighbour.password_file.as_mut()) {
             *file = base.join(&*file);
@@ -133,19 +142,19 @@ impl AnnounceConfig {
     /// Returns the first invalid value and its correction as an error. `gateway` is the gateway's address.
     pub(super) fn check(&self, gateway: Ipv4Addr) -> Result<(), String> {
         if self.via == AnnounceVia::Kernel {
-            return match self.neighbours.is_empty() {
-                true => Ok(()),
-                false => {
-                    Err("neighbours: with via = \"kernel\" the routing daemon has the sessions; delete them".into())
-                }
-            };
+            if !self.neighbours.is_empty() {
+                return Err("neighbours: with via = \"kernel\" the routing daemon has the sessions; delete them".into());
+            }
+            return Ok(());
         }
+
         if self.neighbours.is_empty() {
             return Err("neighbours: there is none; add an [[announce.neighbours]] for each router of the site".into());
         }
         if self.neighbours.len() > MAX_NEIGHBOURS {
             return Err(format!("neighbours: {} neighbours; give at most {MAX_NEIGHBOURS}", self.neighbours.len()));
         }
+
         check_as("as", self.local_as)?;
         if self.router_id.is_some_and(|id| id.is_unspecified()) {
             return Err("router_id: 0.0.0.0 is not an identifier; leave it out for the gateway's address".into());
@@ -156,6 +165,7 @@ impl AnnounceConfig {
         if self.hold_s < MIN_HOLD_S {
             return Err(format!("hold_s: {} is too short; give at least {MIN_HOLD_S}", self.hold_s));
         }
+
         for (at, neighbour) in self.neighbours.iter().enumerate() {
             let key = format!("neighbours[{at}]");
             neighbour.check(gateway).map_err(|why| format!("{key}.{why}"))?;
@@ -181,6 +191,7 @@ impl NeighbourConfig {
         if *source == Some(gateway) {
             return Err(format!("source: {gateway} belongs to the switch; give an address of this machine's kernel"));
         }
+
         if self.port == 0 {
             return Err("port: 0 is not a port; the port of BGP is 179".into());
         }
@@ -200,7 +211,7 @@ impl NeighbourConfig {
 /// Rejects AS numbers that no network can have (RFC 7607, RFC 4893 §9, RFC 7300).
 fn check_as(key: &str, number: u32) -> Result<(), String> {
     match number {
-        0 | 23_456 | 65_535 | u32::MAX => {
+        0 | AS_TRANS | LAST_16_BIT_AS | u32::MAX => {
             Err(format!("{key}: {number} is not an AS number of a network; private ones are 64512 to 65534"))
         }
         _ => Ok(()),

@@ -1,4 +1,7 @@
 //! A builder of configuration files, for labs, benchmarks and tests with many similar controllers.
+//!
+//! The builder holds a TOML table, and each method sets keys in it. It checks nothing: the controller's parser does
+//! that when it reads the text.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,10 +39,11 @@ impl ConfigBuilder {
     }
 
     /// Sets the first members of the cluster.
-    pub fn members(self, members: impl IntoIterator<Item = (u16, SocketAddr)>) -> Self {
-        members
-            .into_iter()
-            .fold(self, |draft, (node, raft)| draft.set(&format!("cluster.members.{node}"), raft.to_string()))
+    pub fn members(mut self, members: impl IntoIterator<Item = (u16, SocketAddr)>) -> Self {
+        for (node, raft) in members {
+            self = self.set(&format!("cluster.members.{node}"), raft.to_string());
+        }
+        self
     }
 
     /// Sets a key by its path, such as `timers.probe_ms`.
@@ -72,6 +76,7 @@ impl ConfigBuilder {
         self.next_hop_with(port, name, ("address", address.to_string()), prefixes)
     }
 
+    /// Adds a next hop with one key that identifies it, `mac` or `address`, and a route for each prefix.
     fn next_hop_with(self, port: u16, name: &str, (key, value): (&str, String), prefixes: &[impl AsRef<str>]) -> Self {
         let hop = format!("site.next_hops.{name}");
         let draft = self
@@ -121,6 +126,7 @@ impl ConfigBuilder {
         self.push("ports", [("number", number), ("role", role.into()), ("mac", mac.to_string().into())])
     }
 
+    /// Appends a table with these keys to an array of `[site]`.
     fn push<const N: usize>(mut self, list: &str, item: [(&str, Value); N]) -> Self {
         let item: Table = item.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let list = table(&mut self.0, ["site"].into_iter()).entry(list).or_insert_with(|| Value::Array(Vec::new()));
@@ -135,21 +141,23 @@ impl ConfigBuilder {
     /// # Errors
     /// The fault of the section.
     pub fn site(&self) -> Result<SiteConfig, SiteError> {
-        SiteConfig::parse(
-            &self.0.get("site").map_or_else(String::new, |site| toml::to_string(site).unwrap_or_default()),
-        )
+        let section = self.0.get("site");
+        let text = section.and_then(|site| toml::to_string(site).ok()).unwrap_or_default();
+        SiteConfig::parse(&text)
     }
 }
 
 /// The table at a path. Replaces other values on the way.
 fn table<'t, 'p>(root: &'t mut Table, path: impl Iterator<Item = &'p str>) -> &'t mut Table {
-    path.fold(root, |table, part| {
+    let mut table = root;
+    for part in path {
         let below = table.entry(part).or_insert_with(|| Table::new().into());
         if !below.is_table() {
             *below = Table::new().into();
         }
-        below.as_table_mut().expect("a table was put there")
-    })
+        table = below.as_table_mut().expect("a table was put there");
+    }
+    table
 }
 
 impl fmt::Display for ConfigBuilder {

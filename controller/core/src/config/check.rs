@@ -1,4 +1,7 @@
-//! Checks of a configuration's values.
+//! Checks the values of a [`ControllerConfig`] after parsing, and again after a reload.
+//!
+//! Each check stops at the first fault. Its error is the text for the operator: the key, what is wrong, and the
+//! correction.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,18 +21,35 @@ impl ControllerConfig {
         if self.node == 0 {
             return Err("node: 0 is not a node id; give a number from 1".into());
         }
+        self.check_gateway()?;
+        self.members()?;
+        self.dmux.to_cluster()?;
+        self.site.check_with(next_hop_addresses).map_err(|e| format!("site.{e}"))?;
+
+        if !self.api.listen.ip().is_loopback() {
+            return Err(format!(
+                "api.listen: {} is not a loopback address, and there is no authentication; listen on 127.0.0.1, and give \
+                 remote operators [api.remote]",
+                self.api.listen
+            ));
+        }
+        self.check_listeners()?;
+        self.check_timers()
+    }
+
+    fn check_gateway(&self) -> Result<(), String> {
         if self.gateway.id == 0 {
             return Err("gateway.id: 0 is not a gateway id; give a number from 1".into());
         }
         if self.gateway.name.is_empty() || self.gateway.name.len() > 64 {
             return Err("gateway.name: give a name of 1 to 64 bytes".into());
         }
+
         if let Some(flows) = self.gateway.flow_addresses {
-            let most = MAX_FLOW_ADDRESSES.ilog2() as u8;
-            if flows.length() < 32 - most {
+            let shortest_length = 32 - MAX_FLOW_ADDRESSES.ilog2() as u8;
+            if flows.length() < shortest_length {
                 return Err(format!(
-                    "gateway.flow_addresses: {flows} has more than {MAX_FLOW_ADDRESSES} addresses; give a /{} at most",
-                    32 - most
+                    "gateway.flow_addresses: {flows} has more than {MAX_FLOW_ADDRESSES} addresses; give a /{shortest_length} at most"
                 ));
             }
             if self.dmux.prefix.contains(flows.address()) || flows.contains(self.dmux.prefix.address()) {
@@ -39,22 +59,15 @@ impl ControllerConfig {
                 ));
             }
         }
-        self.members()?;
-        self.dmux.to_cluster()?;
-        self.site.check_with(next_hop_addresses).map_err(|e| format!("site.{e}"))?;
-        if !self.api.listen.ip().is_loopback() {
-            return Err(format!(
-                "api.listen: {} is not a loopback address, and there is no authentication; listen on 127.0.0.1, and give \
-                 remote operators [api.remote]",
-                self.api.listen
-            ));
-        }
-        self.check_listeners()?;
-        let t = &self.timers;
+        Ok(())
+    }
+
+    fn check_timers(&self) -> Result<(), String> {
+        let timers = &self.timers;
         for (key, ms) in [
-            ("timers.probe_ms", t.probe_ms),
-            ("timers.watch_ms", t.watch_ms),
-            ("timers.propose_ms", t.propose_ms),
+            ("timers.probe_ms", timers.probe_ms),
+            ("timers.watch_ms", timers.watch_ms),
+            ("timers.propose_ms", timers.propose_ms),
             ("cluster.heartbeat_ms", self.cluster.heartbeat_ms),
         ] {
             if Duration::from_millis(ms) < MIN_TIMER {
@@ -68,10 +81,11 @@ impl ControllerConfig {
                 MAX_HEARTBEAT.as_millis()
             ));
         }
+
         for (key, count) in [
-            ("timers.probe_misses", t.probe_misses),
-            ("timers.watch_misses", t.watch_misses),
-            ("timers.probes_per_second", t.probes_per_second),
+            ("timers.probe_misses", timers.probe_misses),
+            ("timers.watch_misses", timers.watch_misses),
+            ("timers.probes_per_second", timers.probes_per_second),
         ] {
             if count == 0 {
                 return Err(format!("{key}: 0 would make every gateway unreachable; give at least 1"));
@@ -80,7 +94,6 @@ impl ControllerConfig {
         Ok(())
     }
 
-    /// Checks that each of the controller's listeners has its own port.
     /// The addresses at which the controller listens, with their keys.
     pub(super) fn listeners(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         let remote = self.api.remote.as_ref().map(|remote| ("api.remote.listen", remote.listen));
@@ -91,6 +104,7 @@ impl ControllerConfig {
             .chain(metrics)
     }
 
+    /// Checks that the listener for other controllers is protected, and that each listener has its own port.
     fn check_listeners(&self) -> Result<(), String> {
         let cluster = self.cluster.listen;
         if self.cluster.tls.is_none() && !cluster.ip().is_loopback() {
@@ -99,6 +113,7 @@ impl ControllerConfig {
                  writes, or listen on 127.0.0.1"
             ));
         }
+
         let mut seen: Vec<(&str, SocketAddr)> = Vec::new();
         for (key, listen) in self.listeners() {
             if let Some((other, _)) = seen.iter().find(|(_, other)| is_taken(listen, *other)) {
@@ -112,9 +127,9 @@ impl ControllerConfig {
 
 /// Whether a listener at `other` prevents one at `address`.
 pub(super) fn is_taken(address: SocketAddr, other: SocketAddr) -> bool {
-    let (ip, other_ip) = (address.ip(), other.ip());
-    let overlap =
-        ip == other_ip || (ip.is_ipv4() == other_ip.is_ipv4() && (ip.is_unspecified() || other_ip.is_unspecified()));
+    let is_same_family = address.is_ipv4() == other.is_ipv4();
+    let has_wildcard = address.ip().is_unspecified() || other.ip().is_unspecified();
+    let overlap = address.ip() == other.ip() || (is_same_family && has_wildcard);
     // For port 0 the system chooses a free port.
     address.port() != 0 && address.port() == other.port() && overlap
 }

@@ -1,5 +1,7 @@
-//! A whole configuration file: the sections of [`ControllerConfig`], and later ones that programs of earlier releases
-//! do not construct.
+//! A whole configuration file, and the checks that span several of its sections.
+//!
+//! Applications construct [`ControllerConfig`] themselves, so it keeps the keys of the first release. [`ConfigFile`]
+//! wraps it, and has all later keys. The error of each check is a text that names the key and its correction.
 
 mod keys;
 
@@ -26,8 +28,8 @@ use crate::site::{Port, PortRole};
 pub struct RoutingConfig {
     /// `[announce]`; `None`: an operator announces the prefixes by other means.
     pub announce: Option<AnnounceConfig>,
-    /// Addresses of the next hops that have one in place of a MAC address, by name. Their [`NextHop::mac`] is
-    /// [`MacAddr::ZERO`].
+    /// Addresses of the next hops that have one in place of a MAC address, by name. Their [`mac`](crate::site::NextHop::mac)
+    /// is zero.
     pub next_hop_addresses: BTreeMap<String, Ipv4Addr>,
     /// Time without an ARP answer after which a next hop is unreachable, by name, where it is not the default.
     pub arp_timeouts: BTreeMap<String, Duration>,
@@ -104,6 +106,7 @@ impl ConfigFile {
             toml::from_str(text).map_err(|e| ConfigError::Parse { path: path.to_owned(), source: Box::new(e) })?;
         let invalid = |text| ConfigError::Value { path: path.to_owned(), text };
         let mut file = keys.into_file().map_err(invalid)?;
+
         let base = path.parent().unwrap_or(Path::new("."));
         file.controller.resolve_paths(base);
         if let Some(announce) = &mut file.routing.announce {
@@ -115,6 +118,7 @@ impl ConfigFile {
         if let Some(peering) = &mut file.peering {
             peering.resolve_paths(base);
         }
+
         file.controller.check(&file.routing.next_hop_addresses).map_err(invalid)?;
         file.check().map_err(invalid)?;
         Ok(file)
@@ -138,6 +142,7 @@ impl ConfigFile {
             || self.scrapers.iter().any(|prefix| *prefix == AnyPrefix::containing(client, prefix.length()))
     }
 
+    /// Checks the later keys. `ControllerConfig::check` checks the others.
     pub(super) fn check(&self) -> Result<(), String> {
         if let Some(MetricsConfig { listen }) = &self.metrics
             && !listen.ip().is_loopback()
@@ -148,36 +153,49 @@ impl ConfigFile {
                  may read the metrics, as in allow = [\"192.0.2.9\"]"
             ));
         }
+
         if let Some(peering) = &self.peering {
             peering.check(self).map_err(|why| format!("peering.{why}"))?;
         }
         if let Some(issuer) = &self.issuer {
             issuer.check().map_err(|why| format!("issuer.{why}"))?;
         }
+
         if !self.routing.arp_gateways.is_empty() && !self.routing.arp_gateways.contains(&self.gateway.id) {
             return Err(format!("site.arp_gateways: list all gateways of the LAN, also this one, {}", self.gateway.id));
         }
         if let Some(ipv6) = &self.routing.ipv6 {
             ipv6.check(&self.site).map_err(|why| format!("site.ipv6.{why}"))?;
         }
-        let mut next_hops = self
-            .routing
-            .announce
-            .iter()
-            .flat_map(|announce| &announce.neighbours)
-            .filter_map(|neighbour| neighbour.ipv6_next_hop);
-        if let Some(other) =
-            next_hops.find(|hop| self.routing.ipv6.as_ref().is_none_or(|ipv6| !ipv6.addresses.contains(hop)))
-        {
-            return Err(format!("announce.neighbours: add the ipv6_next_hop {other} to site.ipv6.addresses"));
-        }
-        let gateway = self.gateway.address;
         if let Some(announce) = &self.routing.announce {
-            announce.check(gateway).map_err(|why| format!("announce.{why}"))?;
+            self.check_ipv6_next_hops(announce)?;
+            announce.check(self.gateway.address).map_err(|why| format!("announce.{why}"))?;
         }
+
+        self.check_next_hop_addresses()?;
+        for (at, port) in self.site.ports.iter().enumerate() {
+            if let Some(own) = self.routing.port_addresses.get(&port.number) {
+                self.check_port_address(port, own).map_err(|why| format!("site.ports[{at}].address: {own} {why}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each IPv6 next hop that BGP announces is an address of the gateway.
+    fn check_ipv6_next_hops(&self, announce: &AnnounceConfig) -> Result<(), String> {
+        for next_hop in announce.neighbours.iter().filter_map(|neighbour| neighbour.ipv6_next_hop) {
+            let is_own = self.routing.ipv6.as_ref().is_some_and(|ipv6| ipv6.addresses.contains(&next_hop));
+            if !is_own {
+                return Err(format!("announce.neighbours: add the ipv6_next_hop {next_hop} to site.ipv6.addresses"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_next_hop_addresses(&self) -> Result<(), String> {
         for (name, address) in &self.routing.next_hop_addresses {
             let wrong = |why: &str| Err(format!("site.next_hops.{name}.address: {address} {why}"));
-            if *address == gateway {
+            if *address == self.gateway.address {
                 return wrong("is the gateway's own address; give that of the next router");
             }
             if !is_unicast(*address) {
@@ -187,14 +205,10 @@ impl ConfigFile {
                 return wrong("lies in the dmux-prefix, which leads to all gateways; give that of the next router");
             }
         }
-        for (at, port) in self.site.ports.iter().enumerate() {
-            if let Some(own) = self.routing.port_addresses.get(&port.number) {
-                self.check_port_address(port, own).map_err(|why| format!("site.ports[{at}].address: {own} {why}"))?;
-            }
-        }
         Ok(())
     }
 
+    /// Checks the gateway's address at a port. The error continues a sentence that begins with the address.
     fn check_port_address(&self, port: &Port, own: &PortAddress) -> Result<(), String> {
         const REMEDY: &str = "give the gateway a free address in the port's network";
         if port.role != PortRole::Wan {
@@ -206,12 +220,14 @@ impl ConfigFile {
         if self.dmux.prefix.contains(own.address) {
             return Err(format!("lies in the dmux-prefix, which leads to all gateways; {REMEDY}"));
         }
+
         let neighbours = self.routing.announce.iter().flat_map(|announce| &announce.neighbours);
         let of_sessions = neighbours.flat_map(|neighbour| neighbour.source.into_iter().chain([neighbour.address]));
         let mut taken = of_sessions.chain(self.routing.next_hop_addresses.values().copied());
         if taken.any(|address| address == own.address) {
             return Err(format!("belongs to a router or to this machine's kernel; {REMEDY}"));
         }
+
         for (name, address) in &self.routing.next_hop_addresses {
             let is_behind_port = self.site.next_hops.get(name).is_some_and(|hop| hop.port == port.number);
             if is_behind_port && !own.network.contains(*address) {

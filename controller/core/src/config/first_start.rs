@@ -1,4 +1,8 @@
-//! Checks of values that only the first start uses.
+//! Checks of the values that only a controller's first start uses: the first members of a new cluster, and the
+//! gateway's address.
+//!
+//! The cluster stores these values, and a mistake in them is hard to undo. Later starts ignore `cluster.members`. Each
+//! error is the text for the operator.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,6 +33,7 @@ impl ControllerConfig {
                 self.cluster.listen.port()
             ));
         }
+
         let mut seen = BTreeMap::new();
         for (id, address) in &members {
             let wrong = |why: String| format!("cluster.members.{id}: {address:?} {why}");
@@ -40,10 +45,12 @@ impl ControllerConfig {
                 return Err(wrong(format!("is node {other}'s address as well; each controller has its own")));
             }
         }
+
         self.check_gateway_address()?;
         Ok(members)
     }
 
+    /// Checks the `HOST:PORT` of a first member. The error continues a sentence that begins with that address.
     fn check_member(&self, address: &str) -> Result<(), String> {
         let Some((host, port)) = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()) else {
             return Err(format!("has no port; write \"{address}:{}\"", self.cluster.listen.port()));
@@ -51,6 +58,8 @@ impl ControllerConfig {
         if port.parse::<u16>().unwrap_or(0) == 0 {
             return Err("has no port from 1 to 65535; write HOST:PORT".into());
         }
+
+        // The host may also be a DNS name, which cannot be checked here.
         let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
         if ip.as_ref().is_ok_and(IpAddr::is_unspecified) {
             return Err("is not an address of a machine; write the one at which the others reach the controller".into());
@@ -72,7 +81,8 @@ impl ControllerConfig {
 
     /// Rejects addresses that the cluster refuses for a gateway.
     fn check_gateway_address(&self) -> Result<(), String> {
-        let (address, prefix) = (self.gateway.address, self.dmux.prefix);
+        let address = self.gateway.address;
+        let prefix = self.dmux.prefix;
         let wrong = |why: &str| Err(format!("gateway.address: {address} {why}"));
         if !is_host(address) {
             return wrong("is not an address that a host can have");

@@ -14,13 +14,14 @@ const LIFETIMES_S: std::ops::RangeInclusive<u32> = 60..=3650 * 86_400;
 pub struct IssuerConfig {
     /// The IPv4 address or DNS name at which other machines reach this one.
     pub host: String,
-    /// The folder with the site's authorities.
+    /// The directory with the site's CAs.
     pub authorities: PathBuf,
+    /// The lifetime of the certificates that machines get.
     pub certificate_lifetime_s: u32,
 }
 
 impl IssuerConfig {
-    /// The error begins with the key.
+    /// Checks the values. The error names the key and its correction.
     pub(super) fn check(&self) -> Result<(), String> {
         let is_name = self.host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
         if !is_name || !(1..=253).contains(&self.host.len()) {

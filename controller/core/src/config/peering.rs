@@ -1,4 +1,4 @@
-//! `[peering]`: the listener for other clusters.
+//! `[peering]`: the listener at which the controllers of peers, other operators' clusters, connect to this one.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -51,13 +51,14 @@ impl PeeringConfig {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
+    /// Makes relative paths relative to the configuration file's directory.
     pub(super) fn resolve_paths(&mut self, base: &Path) {
         for file in self.tls.iter_mut().flat_map(|tls| [&mut tls.cert, &mut tls.key, &mut tls.ca]) {
             *file = base.join(&*file);
         }
     }
 
-    /// The error begins with the key.
+    /// Checks the values, also against the rest of the file. The error names the key and its correction.
     pub(super) fn check(&self, config: &ControllerConfig) -> Result<(), String> {
         check_name(&self.name).map_err(|why| format!("name: {why}"))?;
         if self.tls.is_none() && config.cluster.tls.is_none() {
@@ -66,16 +67,19 @@ impl PeeringConfig {
         if let Some((other, _)) = config.listeners().find(|(_, other)| super::check::is_taken(self.listen, *other)) {
             return Err(format!("listen: {} is taken by {other}; give each a port of its own", self.listen));
         }
-        let has_port = |address: &str| {
-            let (host, port) = address.rsplit_once(':').unwrap_or_default();
-            !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic()) && matches!(port.parse(), Ok(1_u16..))
-        };
+
         match &self.advertise {
-            Some(address) if !has_port(address) => Err(format!("advertise: {address:?} is not HOST:PORT")),
+            Some(address) if !is_host_and_port(address) => Err(format!("advertise: {address:?} is not HOST:PORT")),
             None if self.listen.ip().is_unspecified() || self.listen.port() == 0 => {
                 Err(format!("advertise: peers cannot connect to {}; give the HOST:PORT that they can", self.listen))
             }
             _ => Ok(()),
         }
     }
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic());
+    is_host && port.parse::<u16>().is_ok_and(|port| port != 0)
 }

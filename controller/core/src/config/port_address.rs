@@ -23,12 +23,7 @@ impl TryFrom<String> for PortAddress {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let parse = |(address, length): (&str, &str)| {
-            let address = address.parse().ok()?;
-            let length = length.parse().ok().filter(|length| LENGTHS.contains(length))?;
-            Some(Self { address, network: Ipv4Prefix::containing(address, length) })
-        };
-        text.split_once('/').and_then(parse).ok_or_else(|| {
+        Self::parse(&text).ok_or_else(|| {
             format!("{text:?} is not an address with the prefix length of its network; write e.g. \"10.0.11.1/24\"")
         })
     }
@@ -41,6 +36,13 @@ impl fmt::Display for PortAddress {
 }
 
 impl PortAddress {
+    fn parse(text: &str) -> Option<Self> {
+        let (address, length) = text.split_once('/')?;
+        let address = address.parse().ok()?;
+        let length = length.parse().ok().filter(|length| LENGTHS.contains(length))?;
+        Some(Self { address, network: Ipv4Prefix::containing(address, length) })
+    }
+
     /// Whether a host can have the address: it is not the first or last one of its network, unless that has only two.
     pub(super) fn is_of_host(&self) -> bool {
         let host_mask = u32::MAX >> self.network.length();

@@ -1,4 +1,7 @@
 //! The keys of a changed file that a running controller adopts, and those that wait for its restart.
+//!
+//! A reload starts from the running configuration, and takes over the keys that can change at run time. The mixture is
+//! checked again, because a new value may not fit a running one.
 
 use super::{ConfigFile, RemoteApiConfig, TlsConfig};
 
@@ -12,15 +15,20 @@ pub struct Reload {
 }
 
 impl Reload {
+    /// Applies the `new` file to the `running` configuration.
+    ///
     /// # Errors
     /// A new value contradicts the running value of a key that needs a restart.
     pub fn new(running: &ConfigFile, new: &ConfigFile) -> Result<Self, String> {
         let needs_restart = restart_keys(running, new);
         let mut file = running.clone();
+
         let controller = &mut file.controller;
         controller.authority.clone_from(&new.authority);
         controller.site.clone_from(&new.site);
         controller.site.cpu_port = running.site.cpu_port;
+
+        // The files for TLS can change, but not the name that is expected, nor whether TLS is used.
         if tls_name(&running.cluster.tls) == tls_name(&new.cluster.tls) {
             controller.cluster.tls.clone_from(&new.cluster.tls);
         }
@@ -30,6 +38,7 @@ impl Reload {
         if let (Some(remote), Some(new)) = (&mut controller.api.remote, &new.api.remote) {
             *remote = RemoteApiConfig { listen: remote.listen, ..new.clone() };
         }
+
         if peering_listener(running) == peering_listener(new) {
             file.peering.clone_from(&new.peering);
         }
@@ -38,6 +47,8 @@ impl Reload {
         if metrics_listener(running) == metrics_listener(new) {
             file.scrapers.clone_from(&new.scrapers);
         }
+
+        // Routing can change, but not whether there is IPv6, nor the means of the announcement.
         file.routing.clone_from(&new.routing);
         if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
             file.routing.ipv6.clone_from(&running.routing.ipv6);
@@ -45,6 +56,7 @@ impl Reload {
         if via(running) != via(new) {
             file.routing.announce.clone_from(&running.routing.announce);
         }
+
         let checked = file.controller.check(&file.routing.next_hop_addresses).and_then(|()| file.check());
         checked.map_err(|why| format!("{why}; or restart the controller, to change {}", needs_restart.join(", ")))?;
         Ok(Self { file, needs_restart })
@@ -63,10 +75,12 @@ fn peering_listener(file: &ConfigFile) -> Option<std::net::SocketAddr> {
     file.peering.as_ref().map(|peering| peering.listen)
 }
 
+/// The means of the announcement, if there is one.
 fn via(file: &ConfigFile) -> Option<super::AnnounceVia> {
     file.routing.announce.as_ref().map(|announce| announce.via)
 }
 
+/// The keys that differ between the files, among those that need a restart.
 fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
     let remote = |file: &ConfigFile| file.api.remote.as_ref().map(|remote| remote.listen);
     let keys = [

@@ -1,5 +1,8 @@
-//! Sections of the file that have more keys than in the first release. Programs construct these structs and those of
-//! that release, so a further key goes into [`ConfigFile`](super::ConfigFile), which may grow.
+//! The sections `[gateway]`, `[switch]` and `[api]`. Each has one key more than in the first release.
+//!
+//! Applications construct these structs, so none of them can get a further field. Each section therefore has two:
+//! `…Config` with the keys of the first release, and `…Section`, which wraps it and adds the later key. Any further key
+//! goes into [`ConfigFile`](super::ConfigFile), which may grow.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};
@@ -10,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use super::{RemoteApiConfig, TlsConfig, one};
 use crate::model::Ipv4Prefix;
 
-/// Defines a section from the keys of the first release and a later one.
+/// Defines both structs of each section. The second one reads all keys from one TOML table, and dereferences to the first.
 macro_rules! sections {
     ($(#[$doc:meta] $first:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
        $section:ident { $(#[$later_doc:meta])* $later:ident: $later_type:ty, })*) => {$(

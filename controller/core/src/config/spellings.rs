@@ -1,4 +1,7 @@
 //! Values of the configuration file in the spellings of the command line: `"2s"`, `"yes"`, `"localhost:51710"`.
+//!
+//! The parser knows only plain values. So [`normalise`] rewrites the file's text before it is parsed, and keeps each
+//! value on its line, so that errors name the right one.
 
 use std::ops::Range;
 
@@ -17,6 +20,8 @@ pub(super) fn normalise(text: &str, home: Option<&str>) -> String {
     if let Ok(table) = DeTable::parse(text) {
         collect(table.get_ref(), home, &mut replacements);
     }
+
+    // Replacing from the end keeps the other spans valid.
     replacements.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
     let mut text = text.to_owned();
     for (span, plain) in replacements {
@@ -25,16 +30,20 @@ pub(super) fn normalise(text: &str, home: Option<&str>) -> String {
     text
 }
 
+/// Finds the strings in a table, at any depth, that have a plain form. Adds their spans in the text with that form.
 fn collect(table: &DeTable<'_>, home: Option<&str>, replacements: &mut Vec<(Range<usize>, String)>) {
     for (key, value) in table {
         match value.get_ref() {
             DeValue::String(text) => {
-                replacements.extend(plain(key.get_ref(), text, home).map(|plain| (value.span(), plain)))
+                if let Some(plain) = plain(key.get_ref(), text, home) {
+                    replacements.push((value.span(), plain));
+                }
             }
             DeValue::Table(table) => collect(table, home, replacements),
             DeValue::Array(items) => {
-                let tables = items.iter().filter_map(|item| item.get_ref().as_table());
-                tables.for_each(|table| collect(table, home, replacements));
+                for table in items.iter().filter_map(|item| item.get_ref().as_table()) {
+                    collect(table, home, replacements);
+                }
             }
             _ => {}
         }
@@ -50,6 +59,7 @@ fn plain(key: &str, text: &str, home: Option<&str>) -> Option<String> {
         _ if FLAGS.contains(&key) => parse_yes_or_no(text).ok().map(|is_set| is_set.to_string()),
         _ if NUMBERS.contains(&key) => text.parse::<u64>().ok().map(|number| number.to_string()),
         "listen" => text.strip_prefix("localhost:").map(|port| quoted(format!("127.0.0.1:{port}"))),
+        // A name is no path, even if it begins with `~/`.
         "name" => None,
         _ => Some(quoted(format!("{}/{}", home?, text.strip_prefix("~/")?))),
     }

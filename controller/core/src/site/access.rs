@@ -1,5 +1,8 @@
 //! Access links: the ports of a site that form one access LAN, and its VLANs for the substrate ("Network Access in a
 //! Diversified Internet", 3.2).
+//!
+//! A *metalink* is a channel with a promised rate between an endpoint on such a LAN and a *metanet*, the network of one
+//! protocol and provider. A *metaframe* is one packet of that protocol.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +10,7 @@ use dmux_tables::{AccessLinkIndex, PortId, Priority8, VlanId};
 use dmux_wire::{MacAddr, ORIGIN_LEN, SHIM_LEN};
 use serde::{Deserialize, Serialize};
 
-use super::{PortRole, SiteConfig, SiteError, value};
+use super::{PortRole, SiteConfig, SiteError, invalid};
 use crate::model::check_link_name;
 
 /// The highest VLAN id. 0 means "no VLAN" and 4095 is reserved (IEEE 802.1Q, 9.6).
@@ -50,6 +53,7 @@ fn default_mtu() -> u16 {
 }
 
 impl AccessLan {
+    /// Its ports as the switch names them.
     pub fn port_ids(&self) -> impl Iterator<Item = PortId> + '_ {
         // `SiteConfig::check` refuses invalid port numbers.
         self.ports.iter().filter_map(|&port| PortId::new(port))
@@ -91,21 +95,30 @@ impl SiteConfig {
 
     /// The ports of access LANs, by number. Incomplete if the configuration is invalid.
     pub(crate) fn lan_ports(&self) -> BTreeMap<u16, LanPort> {
-        let lan_port = |lan: &AccessLan, port: PortId| {
-            Some(LanPort {
-                link: lan.name.clone(),
-                port,
-                mac: self.ports.iter().find(|known| known.number == port.get())?.mac,
-                provisioned: lan.provisioned()?,
-                multipoint: VlanId::new(lan.multipoint_vid)?,
-                pcp: Priority8::new(lan.pcp)?,
-                queue: Priority8::new(lan.queue)?,
-                mtu: lan.mtu,
-                routed_mtu: self.routed_mtu(lan),
-            })
-        };
-        let all = self.access_links.iter().flat_map(|lan| lan.port_ids().filter_map(move |port| lan_port(lan, port)));
-        all.map(|port| (port.port.get(), port)).collect()
+        let mut ports = BTreeMap::new();
+        for lan in &self.access_links {
+            for port in lan.port_ids() {
+                if let Some(lan_port) = self.lan_port(lan, port) {
+                    ports.insert(port.get(), lan_port);
+                }
+            }
+        }
+        ports
+    }
+
+    /// `None` if a value is invalid.
+    fn lan_port(&self, lan: &AccessLan, port: PortId) -> Option<LanPort> {
+        Some(LanPort {
+            link: lan.name.clone(),
+            port,
+            mac: self.ports.iter().find(|known| known.number == port.get())?.mac,
+            provisioned: lan.provisioned()?,
+            multipoint: VlanId::new(lan.multipoint_vid)?,
+            pcp: Priority8::new(lan.pcp)?,
+            queue: Priority8::new(lan.queue)?,
+            mtu: lan.mtu,
+            routed_mtu: self.routed_mtu(lan),
+        })
     }
 
     /// The access links with their indices in the switch, from 1 in the order of the file.
@@ -120,56 +133,66 @@ pub(crate) fn check(site: &SiteConfig) -> Result<(), SiteError> {
     let mut link_of: BTreeMap<u16, &str> = BTreeMap::new();
     for (at, link) in site.access_links.iter().enumerate() {
         let key = |field: &str| format!("access_links[{at}].{field}");
-        check_link_name(&link.name).map_err(|why| value(key("name"), why))?;
+        check_link_name(&link.name).map_err(|why| invalid(key("name"), why))?;
         if site.access_links[..at].iter().any(|other| other.name == link.name) {
-            return Err(value(key("name"), format!("another access link is called `{}`, too", link.name)));
+            return Err(invalid(key("name"), format!("another access link is called `{}`, too", link.name)));
         }
-        if link.ports.is_empty() {
-            return Err(value(key("ports"), "there is none; name the ports that lead to this LAN".into()));
-        }
-        for &port in &link.ports {
-            match roles.get(&port) {
-                Some(PortRole::Access) => {}
-                Some(PortRole::Wan) => {
-                    let why = format!("port {port} has role \"wan\"; a port of an access link has role \"access\"");
-                    return Err(value(key("ports"), why));
-                }
-                None => {
-                    return Err(value(
-                        key("ports"),
-                        format!("there is no port {port}; add it as one of [[site.ports]]"),
-                    ));
-                }
-            }
-            if let Some(other) = link_of.insert(port, &link.name) {
-                let why = format!("port {port} is listed for `{other}` already; each port is of one access link, once");
-                return Err(value(key("ports"), why));
-            }
-        }
-        for (field, vid) in [("provisioned_vid", link.provisioned_vid), ("multipoint_vid", link.multipoint_vid)] {
-            if vid == 0 || vid > MAX_VID {
-                return Err(value(key(field), format!("{vid} is not a VLAN id; use 1 to {MAX_VID}")));
-            }
-        }
-        if link.provisioned_vid == link.multipoint_vid {
-            let why = format!("{} is the provisioned VLAN; provisioned traffic needs its own", link.multipoint_vid);
-            return Err(value(key("multipoint_vid"), why));
-        }
-        if link.mtu < MIN_MTU {
-            return Err(value(key("mtu"), format!("{} is below {MIN_MTU}; no metanet could use that", link.mtu)));
-        }
-        for (field, priority) in [("pcp", link.pcp), ("queue", link.queue)] {
-            if priority > MAX_PRIORITY {
-                return Err(value(key(field), format!("{priority} is above {MAX_PRIORITY}")));
-            }
-        }
+        check_ports(link, &roles, &mut link_of).map_err(|why| invalid(key("ports"), why))?;
+        check_frames(link, key)?;
     }
-    let lost = site.ports.iter().position(|p| p.role == PortRole::Access && !link_of.contains_key(&p.number));
-    match lost {
-        Some(at) => {
+
+    for (at, port) in site.ports.iter().enumerate() {
+        if port.role == PortRole::Access && !link_of.contains_key(&port.number) {
             let why = "no access link has this port; list it in `ports` of one of [[site.access_links]]".into();
-            Err(value(format!("ports[{at}].role"), why))
+            return Err(invalid(format!("ports[{at}].role"), why));
         }
-        None => Ok(()),
     }
+    Ok(())
+}
+
+/// Checks the ports of a link, and enters them in `link_of`, which has the link of each port so far.
+fn check_ports<'a>(
+    link: &'a AccessLan,
+    roles: &BTreeMap<u16, PortRole>,
+    link_of: &mut BTreeMap<u16, &'a str>,
+) -> Result<(), String> {
+    if link.ports.is_empty() {
+        return Err("there is none; name the ports that lead to this LAN".into());
+    }
+    for &port in &link.ports {
+        match roles.get(&port) {
+            Some(PortRole::Access) => {}
+            Some(PortRole::Wan) => {
+                return Err(format!("port {port} has role \"wan\"; a port of an access link has role \"access\""));
+            }
+            None => return Err(format!("there is no port {port}; add it as one of [[site.ports]]")),
+        }
+        if let Some(other) = link_of.insert(port, &link.name) {
+            return Err(format!("port {port} is listed for `{other}` already; each port is of one access link, once"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the VLANs, the MTU and the priorities of a link. `key` gives the path of one of its fields.
+fn check_frames(link: &AccessLan, key: impl Fn(&str) -> String) -> Result<(), SiteError> {
+    for (field, vid) in [("provisioned_vid", link.provisioned_vid), ("multipoint_vid", link.multipoint_vid)] {
+        if vid == 0 || vid > MAX_VID {
+            return Err(invalid(key(field), format!("{vid} is not a VLAN id; use 1 to {MAX_VID}")));
+        }
+    }
+    if link.provisioned_vid == link.multipoint_vid {
+        let why = format!("{} is the provisioned VLAN; provisioned traffic needs its own", link.multipoint_vid);
+        return Err(invalid(key("multipoint_vid"), why));
+    }
+
+    if link.mtu < MIN_MTU {
+        return Err(invalid(key("mtu"), format!("{} is below {MIN_MTU}; no metanet could use that", link.mtu)));
+    }
+    for (field, priority) in [("pcp", link.pcp), ("queue", link.queue)] {
+        if priority > MAX_PRIORITY {
+            return Err(invalid(key(field), format!("{priority} is above {MAX_PRIORITY}")));
+        }
+    }
+    Ok(())
 }

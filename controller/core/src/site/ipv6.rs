@@ -1,4 +1,7 @@
 //! `[site.ipv6]`: the gateway's IPv6 addresses and next hops.
+//!
+//! Each next hop lists the prefixes behind it. The switch divides the flows to a prefix into a fixed number of
+//! *shares*, and each share has one next hop (ECMP). `next_hops/ipv6.rs` resolves the next hops and assigns the shares.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -14,8 +17,10 @@ use crate::model::ipv6::is_routable;
 pub(crate) const SHARES: usize = 8;
 const MAX_ROUTES: usize = 1024;
 const MAX_ADDRESSES: usize = 64;
+/// The MTU that every IPv6 link must have (RFC 8200 §5).
 pub(crate) const MIN_MTU: u16 = 1280;
 
+/// `[site.ipv6]`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Ipv6Site {
@@ -24,6 +29,8 @@ pub struct Ipv6Site {
     pub next_hops: BTreeMap<String, Ipv6NextHop>,
 }
 
+/// `[site.ipv6.next_hops.NAME]`: an upstream router. It has either an `address`, which neighbour discovery resolves, or
+/// a `mac`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ipv6NextHop {
@@ -62,7 +69,9 @@ impl Ipv6Site {
     pub(crate) fn routes(&self) -> BTreeMap<Ipv6Prefix, Vec<(&str, &Ipv6NextHop)>> {
         let mut routes = BTreeMap::<_, Vec<_>>::new();
         for (name, hop) in &self.next_hops {
-            hop.prefixes.iter().for_each(|prefix| routes.entry(*prefix).or_default().push((name.as_str(), hop)));
+            for prefix in &hop.prefixes {
+                routes.entry(*prefix).or_default().push((name.as_str(), hop));
+            }
         }
         routes
     }
@@ -73,28 +82,38 @@ impl Ipv6Site {
             return Err(format!("addresses: give up to {MAX_ADDRESSES} global or unique local ones"));
         }
         for (name, hop) in &self.next_hops {
-            let why = match (hop.address, hop.mac) {
-                _ if !site.ports.iter().any(|port| (port.number, port.role) == (hop.port, PortRole::Wan)) => {
-                    "give a `port` with the role \"wan\""
-                }
-                _ if hop.mtu < MIN_MTU => "IPv6 needs an `mtu` of at least 1280",
-                _ if hop.timeout_ms.is_some_and(|ms| ms < 100) => "give a `timeout_ms` of at least 100",
-                (None, None) | (Some(_), Some(_)) => "give either the router's `address` or its `mac`",
-                (Some(address), _) if self.addresses.contains(&address) => {
-                    "this is the gateway's own `address`; give the router's"
-                }
-                (Some(address), _) if !is_routable(address) && !address.is_unicast_link_local() => {
-                    "no router can have this `address`"
-                }
-                (_, Some(mac)) if check_mac(String::new(), mac).is_err() => "give a unicast `mac`",
-                _ => continue,
-            };
-            return Err(format!("next_hops.{name}: {why}"));
+            self.check_next_hop(hop, site).map_err(|why| format!("next_hops.{name}: {why}"))?;
         }
         let routes = self.routes();
         if routes.len() > MAX_ROUTES || routes.values().any(|hops| hops.len() > SHARES) {
             return Err(format!("next_hops: give up to {MAX_ROUTES} prefixes, each with up to {SHARES} next hops"));
         }
         Ok(())
+    }
+
+    fn check_next_hop(&self, hop: &Ipv6NextHop, site: &SiteConfig) -> Result<(), &'static str> {
+        if !site.ports.iter().any(|port| port.number == hop.port && port.role == PortRole::Wan) {
+            return Err("give a `port` with the role \"wan\"");
+        }
+        if hop.mtu < MIN_MTU {
+            return Err("IPv6 needs an `mtu` of at least 1280");
+        }
+        if hop.timeout_ms.is_some_and(|ms| ms < 100) {
+            return Err("give a `timeout_ms` of at least 100");
+        }
+
+        match (hop.address, hop.mac) {
+            (None, None) | (Some(_), Some(_)) => Err("give either the router's `address` or its `mac`"),
+            (Some(address), None) => {
+                if self.addresses.contains(&address) {
+                    return Err("this is the gateway's own `address`; give the router's");
+                }
+                if !is_routable(address) && !address.is_unicast_link_local() {
+                    return Err("no router can have this `address`");
+                }
+                Ok(())
+            }
+            (None, Some(mac)) => check_mac(String::new(), mac).map_err(|_| "give a unicast `mac`"),
+        }
     }
 }

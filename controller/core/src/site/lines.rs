@@ -1,6 +1,9 @@
 //! The lines behind a site's ports: the rates at which their queues have to form in the gateway, and the promises that
 //! depend on it.
 //!
+//! A *line* is the link behind a port, which may be slower than the port. A *metalink* is a channel with a promised rate.
+//! Priorities keep that promise only where the queue forms, so the gateway sends no faster than the line carries.
+//!
 //! An uplink that metalinks use is divided as follows. A class may use what the others leave, except the kernel's part.
 //!
 //! ```text
@@ -73,6 +76,7 @@ pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gatew
         all = all.saturating_add(metalink.rate);
     }
 
+    // Routes may send all metalinks over any one uplink.
     if all > 0 {
         let uplinks = site.ports.iter().filter(|port| port.role == PortRole::Wan);
         lines.extend(uplinks.map(|port| (port.number, Line { rate: None, promised: all })));

@@ -104,6 +104,7 @@ pub struct Route {
     pub next_hops: Vec<String>,
 }
 
+/// The CPU port if the file names none.
 pub(crate) fn default_cpu_port() -> u16 {
     MAX_PORT
 }
@@ -154,9 +155,7 @@ impl SiteConfig {
     /// Parses and validates a site configuration.
     pub fn parse(text: &str) -> Result<Self, SiteError> {
         let site: Self = toml::from_str(text).map_err(|error| SiteError::Syntax {
-            line: error.span().map_or(1, |span| {
-                1 + text.as_bytes()[..span.start.min(text.len())].iter().filter(|&&b| b == b'\n').count()
-            }),
+            line: error.span().map_or(1, |span| line_at(text, span.start)),
             message: error.message().to_owned(),
         })?;
         site.check()?;
@@ -171,24 +170,34 @@ impl SiteConfig {
     /// Validates the configuration. The next hops in `addresses` have no MAC address, because it is resolved by ARP.
     pub(crate) fn check_with(&self, addresses: &BTreeMap<String, Ipv4Addr>) -> Result<(), SiteError> {
         if self.cpu_port == 0 || self.cpu_port > MAX_PORT {
-            return Err(value("cpu_port", format!("{} is not a port; use 1 to {MAX_PORT}", self.cpu_port)));
+            return Err(invalid("cpu_port", format!("{} is not a port; use 1 to {MAX_PORT}", self.cpu_port)));
         }
         self.check_ports()?;
         access::check(self)?;
         self.check_next_hops(addresses)?;
         self.check_routes()?;
+        self.check_punt_rates()?;
+        self.check_cells()
+    }
+
+    fn check_punt_rates(&self) -> Result<(), SiteError> {
         for (reason, rate) in &self.punt_rates {
             if rate.per_second == 0 || rate.burst == 0 {
-                return Err(value(
+                return Err(invalid(
                     format!("punt_rates.{reason}"),
                     "a rate or burst of 0 would silence the reason; use at least 1".into(),
                 ));
             }
         }
+        Ok(())
+    }
+
+    /// Checks that the next hops and ECMP groups fit into the switch. Their number does not depend on which are up.
+    fn check_cells(&self) -> Result<(), SiteError> {
         let reachability = next_hop_cells::Reachability { ports_down: &BTreeSet::new(), arp: &BTreeMap::new() };
         let cells = next_hop_cells::NextHopCells::new(self, reachability).len();
         if cells > MAX_NEXT_HOP_CELLS {
-            return Err(value(
+            return Err(invalid(
                 "routes",
                 format!(
                     "next hops and ECMP groups need {cells} cells of the nexthop table; {MAX_NEXT_HOP_CELLS} fit. Use fewer different groups"
@@ -215,22 +224,22 @@ impl SiteConfig {
 
     fn check_ports(&self) -> Result<(), SiteError> {
         if self.ports.is_empty() {
-            return Err(value("ports", "there is none; give at least one [[site.ports]] with role \"wan\"".into()));
+            return Err(invalid("ports", "there is none; give at least one [[site.ports]] with role \"wan\"".into()));
         }
         let mut seen = BTreeSet::new();
         for (at, port) in self.ports.iter().enumerate() {
             let key = format!("ports[{at}]");
             if port.number > MAX_PORT {
-                return Err(value(key + ".number", format!("{} is not a port; use 0 to {MAX_PORT}", port.number)));
+                return Err(invalid(key + ".number", format!("{} is not a port; use 0 to {MAX_PORT}", port.number)));
             }
             if port.number == 0 && port.role == PortRole::Access {
-                return Err(value(key + ".number", "a metalink cannot name port 0; use it as an uplink only".into()));
+                return Err(invalid(key + ".number", "a metalink cannot name port 0; use it as an uplink only".into()));
             }
             if port.number == self.cpu_port {
-                return Err(value(key + ".number", format!("{} is the CPU port", port.number)));
+                return Err(invalid(key + ".number", format!("{} is the CPU port", port.number)));
             }
             if !seen.insert(port.number) {
-                return Err(value(key + ".number", format!("port {} is listed twice", port.number)));
+                return Err(invalid(key + ".number", format!("port {} is listed twice", port.number)));
             }
             check_mac(key + ".mac", port.mac)?;
         }
@@ -241,13 +250,16 @@ impl SiteConfig {
         for (name, hop) in &self.next_hops {
             let key = format!("next_hops.{name}");
             if !self.ports.iter().any(|port| port.number == hop.port) {
-                return Err(value(
+                return Err(invalid(
                     key + ".port",
                     format!("there is no port {}; add it as one of [[site.ports]]", hop.port),
                 ));
             }
             if hop.mtu < MIN_MTU {
-                return Err(value(key + ".mtu", format!("{} is below {MIN_MTU}, the least that IPv4 allows", hop.mtu)));
+                return Err(invalid(
+                    key + ".mtu",
+                    format!("{} is below {MIN_MTU}, the least that IPv4 allows", hop.mtu),
+                ));
             }
             if !addresses.contains_key(name) {
                 check_mac(key + ".mac", hop.mac)?;
@@ -258,49 +270,58 @@ impl SiteConfig {
 
     fn check_routes(&self) -> Result<(), SiteError> {
         if self.routes.len() > MAX_ROUTES {
-            return Err(value("routes", format!("{} routes; at most {MAX_ROUTES} fit", self.routes.len())));
+            return Err(invalid("routes", format!("{} routes; at most {MAX_ROUTES} fit", self.routes.len())));
         }
         let mut seen = BTreeSet::new();
         for (at, route) in self.routes.iter().enumerate() {
             let key = format!("routes[{at}]");
             if !seen.insert(route.prefix) {
-                return Err(value(
+                return Err(invalid(
                     key + ".prefix",
                     format!("{} is routed twice; list all its next hops in one route", route.prefix),
                 ));
             }
-            if route.next_hops.is_empty() || route.next_hops.len() > MAX_GROUP {
-                return Err(value(
-                    key + ".next_hops",
-                    format!("{} next hops; give 1 to {MAX_GROUP}", route.next_hops.len()),
-                ));
+            self.check_route_next_hops(&route.next_hops).map_err(|why| invalid(key + ".next_hops", why))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the names of a route's next hops. The error is the text for that key.
+    fn check_route_next_hops(&self, names: &[String]) -> Result<(), String> {
+        /// The known names that an error lists.
+        const LISTED: usize = 8;
+
+        if names.is_empty() || names.len() > MAX_GROUP {
+            return Err(format!("{} next hops; give 1 to {MAX_GROUP}", names.len()));
+        }
+        let mut seen = BTreeSet::new();
+        for name in names {
+            if !self.next_hops.contains_key(name) {
+                let known: Vec<_> = self.next_hops.keys().take(LISTED).map(String::as_str).collect();
+                let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+                return Err(format!("no next hop is called `{name}` (known: {known}); add [site.next_hops.{name}]"));
             }
-            let mut members = BTreeSet::new();
-            for name in &route.next_hops {
-                if !self.next_hops.contains_key(name) {
-                    let known: Vec<_> = self.next_hops.keys().take(8).map(String::as_str).collect();
-                    let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-                    return Err(value(
-                        key + ".next_hops",
-                        format!("no next hop is called `{name}` (known: {known}); add [site.next_hops.{name}]"),
-                    ));
-                }
-                if !members.insert(name) {
-                    return Err(value(key + ".next_hops", format!("`{name}` is listed twice")));
-                }
+            if !seen.insert(name) {
+                return Err(format!("`{name}` is listed twice"));
             }
         }
         Ok(())
     }
 }
 
+/// The number of the line, from 1, that has the byte at this offset.
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count()
+}
+
 fn check_mac(key: String, mac: MacAddr) -> Result<(), SiteError> {
     if mac.is_multicast() || mac == MacAddr::ZERO {
-        return Err(value(key, format!("{mac} is not a unicast MAC address")));
+        return Err(invalid(key, format!("{mac} is not a unicast MAC address")));
     }
     Ok(())
 }
 
-pub(crate) fn value(key: impl Into<String>, why: String) -> SiteError {
+/// The error for an invalid value of a key.
+pub(crate) fn invalid(key: impl Into<String>, why: String) -> SiteError {
     SiteError::Value { key: key.into(), why }
 }

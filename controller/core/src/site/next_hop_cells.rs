@@ -1,4 +1,13 @@
-//! Cells of the `nexthop` table: one for each next hop, and a range of 2ⁿ cells for each ECMP group.
+//! Lays out the switch's table `nexthop` for a site. Its entries are numbered, and are called *cells* here.
+//!
+//! ```text
+//!  cell    1     2     3   │   4     5   │
+//!        hop a hop b hop c │ hop a hop c │ …
+//!        one for each hop  │ an ECMP group: 2ⁿ cells, of which a hash of the flow selects one
+//! ```
+//!
+//! A route names one cell or one group ([`Target`]). When a next hop fails, only the contents of its cells in groups
+//! change. The plan writes the cells, and `SiteConfig::check` counts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -51,7 +60,7 @@ impl Reachability<'_> {
     }
 }
 
-/// Members of an ECMP group get its flows if no other member is better.
+/// The state of a next hop, the best first. The members of an ECMP group in the best state get all its flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Usability {
     Up,
@@ -90,11 +99,19 @@ pub(crate) struct Cell<'a> {
     usability: Usability,
 }
 
+/// A member of an ECMP group that gets flows, with the number of its cells.
+struct UsableMember<'a> {
+    cell: Cell<'a>,
+    cells: usize,
+}
+
 /// The cells of a site. Their numbers depend on the configuration only, so a failure changes no route.
 #[derive(Debug)]
 pub(crate) struct NextHopCells<'a> {
     reachability: Reachability<'a>,
+    /// The first one has the number 1.
     cells: Vec<Cell<'a>>,
+    /// The target for each list of next hops. Routes with the same list share it.
     targets: BTreeMap<&'a [String], Target>,
 }
 
@@ -108,6 +125,7 @@ impl<'a> NextHopCells<'a> {
             this.cells.push(this.cell(name, hop));
             single.insert(name, Target::One(number));
         }
+
         for route in &site.routes {
             let names = route.next_hops.as_slice();
             if this.targets.contains_key(names) {
@@ -131,6 +149,7 @@ impl<'a> NextHopCells<'a> {
         Cell { hop, mac: self.reachability.mac(name, hop), usability: self.reachability.usability(name, hop) }
     }
 
+    /// Appends the cells of an ECMP group; `None` if it has no members.
     fn group(&mut self, members: Vec<Cell<'a>>) -> Option<Target> {
         let best = members.iter().map(|member| member.usability).min()?;
         let size = if members.len().is_power_of_two() {
@@ -139,29 +158,33 @@ impl<'a> NextHopCells<'a> {
             (members.len() * CELLS_PER_MEMBER).next_power_of_two()
         };
         let first = self.last().saturating_add(1);
-        let is_used = |member: &Cell<'_>| member.usability == best;
-        // Flows to next hops that are up do not move; all others are distributed evenly.
-        let own_cells = |at: usize| (size - at).div_ceil(members.len());
-        let mut used: Vec<_> = members
-            .iter()
-            .enumerate()
-            .filter(|(_, member)| is_used(member))
-            .map(|(at, member)| (own_cells(at), *member))
-            .collect();
-        for member in members.iter().copied().cycle().take(size) {
-            let heir = used.iter_mut().filter(|_| !is_used(&member)).min_by_key(|(cells, _)| *cells);
-            self.cells.push(heir.map_or(member, |(cells, heir)| {
-                *cells += 1;
-                *heir
-            }));
+
+        // The cells go to the members in turn. Each usable member starts with the number that it gets that way.
+        let mut usable = Vec::new();
+        for (position, member) in members.iter().enumerate() {
+            if member.usability == best {
+                usable.push(UsableMember { cell: *member, cells: (size - position).div_ceil(members.len()) });
+            }
+        }
+
+        // Flows to usable members do not move. The cells of the others go to the usable member that has the fewest.
+        for &member in members.iter().cycle().take(size) {
+            if member.usability == best {
+                self.cells.push(member);
+            } else if let Some(substitute) = usable.iter_mut().min_by_key(|usable| usable.cells) {
+                substitute.cells += 1;
+                self.cells.push(substitute.cell);
+            }
         }
         Some(Target::Group { first, mask: u16::try_from(size - 1).unwrap_or(u16::MAX) })
     }
 
+    /// The number of the last cell.
     fn last(&self) -> u16 {
         u16::try_from(self.cells.len()).unwrap_or(u16::MAX)
     }
 
+    /// The number of cells.
     pub(crate) fn len(&self) -> usize {
         self.cells.len()
     }
@@ -191,7 +214,10 @@ pub fn routes_by<'a>(
     site.routes.iter().filter_map(move |route| {
         let hops: Vec<_> =
             route.next_hops.iter().filter_map(|name| Some((name.as_str(), site.next_hops.get(name)?))).collect();
-        let elsewhere = hops.iter().any(|(name, hop)| !has_failed(name, hop) && reachability.is_up(name, hop));
-        hops.iter().any(|(name, hop)| has_failed(name, hop)).then_some((route, elsewhere))
+        if !hops.iter().any(|(name, hop)| has_failed(name, hop)) {
+            return None;
+        }
+        let has_alternative = hops.iter().any(|(name, hop)| !has_failed(name, hop) && reachability.is_up(name, hop));
+        Some((route, has_alternative))
     })
 }

@@ -1,4 +1,8 @@
 //! Rate limits: for the packets that a switch punts to its controller, and for metalinks.
+//!
+//! To *punt* a packet is to send it to the controller. Each reason for that has its own meter, so that a flood of one
+//! kind leaves room for the others. A *metalink* is an endpoint's channel with a promised rate, which a meter enforces.
+//! The plan writes these rates to the switch.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! The keys of a file.
+//! The keys of a configuration file as serde reads them, and their conversion to a [`ConfigFile`].
+//!
+//! The released structs, such as [`SiteConfig`] and [`NextHop`], cannot get further fields. So the structs here have
+//! all keys of their sections, and the conversion divides them: those of the first release go to [`ControllerConfig`],
+//! and most later ones to [`RoutingConfig`]. docs/reference/configuration.md explains each key.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,7 +27,7 @@ use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfi
 /// Shortest and longest time that a next hop may leave ARP requests unanswered.
 const ARP_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 100..=20_000;
 
-/// The keys of a file.
+/// The top level of a file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Keys {
@@ -50,6 +54,7 @@ pub(super) struct Keys {
     issuer: Option<IssuerConfig>,
 }
 
+/// `[metrics]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MetricsKeys {
@@ -58,7 +63,7 @@ struct MetricsKeys {
     allow: Vec<Scraper>,
 }
 
-/// An address or a prefix.
+/// An item of `metrics.allow`: an address or a prefix of the machines that may read the metrics.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct Scraper(AnyPrefix);
@@ -75,12 +80,14 @@ impl TryFrom<String> for Scraper {
 
     fn try_from(text: String) -> Result<Self, InvalidScraper> {
         if let Ok(address) = text.parse() {
+            // The length is cut to that of the address.
             return Ok(Self(AnyPrefix::containing(address, u8::MAX)));
         }
         text.parse().map(Self).map_err(|why| InvalidScraper { text, why })
     }
 }
 
+/// `[site]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SiteKeys {
@@ -107,6 +114,7 @@ struct SiteKeys {
     ipv6: Option<Ipv6Site>,
 }
 
+/// `[[site.ports]]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PortKeys {
@@ -136,6 +144,7 @@ impl TryFrom<String> for LineRate {
     }
 }
 
+/// `[site.next_hops.NAME]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NextHopKeys {
@@ -159,51 +168,68 @@ impl NextHopKeys {
             ms => Ok(ms.map(|ms| Duration::from_millis(ms.into()))),
         }
     }
+
+    /// The MAC address for [`NextHop::mac`], which is zero if ARP resolves it.
+    fn configured_mac(&self) -> Result<MacAddr, &'static str> {
+        match (self.mac, self.address) {
+            (Some(mac), None) => Ok(mac),
+            (None, Some(_)) => Ok(MacAddr::ZERO),
+            (None, None) => Err("give the neighbour's IPv4 `address`, or its `mac`"),
+            (Some(_), Some(_)) => Err(
+                "`address` and `mac` exclude each other, because the MAC address of an `address` is resolved by ARP; \
+                 delete one of them",
+            ),
+        }
+    }
 }
 
-impl Keys {
-    pub(super) fn into_file(self) -> Result<ConfigFile, String> {
-        let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, .. } = self;
-        let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates, .. } = site;
-        let mut routing = RoutingConfig { announce: self.announce, ..RoutingConfig::default() };
-        routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
-        routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
-        routing.has_priority_queues = site.has_priority_queues;
-        routing.skips_entrance_checks = site.check_entrance == Some(false);
-        routing.max_packet_rate = site.max_packet_rate;
-        routing.uplink_capacity = site.uplink_capacity.map(|rate| rate.0);
-        routing.arp_gateways = site.arp_gateways;
-        routing.ipv6 = site.ipv6;
-        if let Some(dscp) = site.metalink_dscp.filter(|dscp| *dscp != 0) {
+impl SiteKeys {
+    /// Divides the section into the keys of the first release and the later ones.
+    fn divide(self) -> Result<(SiteConfig, RoutingConfig), String> {
+        let mut routing = RoutingConfig {
+            port_addresses: self.ports.iter().filter_map(|port| Some((port.number, port.address?))).collect(),
+            port_rates: self.ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect(),
+            has_priority_queues: self.has_priority_queues,
+            skips_entrance_checks: self.check_entrance == Some(false),
+            max_packet_rate: self.max_packet_rate,
+            uplink_capacity: self.uplink_capacity.map(|rate| rate.0),
+            arp_gateways: self.arp_gateways,
+            ipv6: self.ipv6,
+            ..RoutingConfig::default()
+        };
+        if let Some(dscp) = self.metalink_dscp
+            && dscp != 0
+        {
             let invalid = || format!("site.metalink_dscp: {dscp} is above {}; expedited forwarding is 46", Dscp::MAX);
             routing.metalink_dscp = Some(Dscp::new(dscp).ok_or_else(invalid)?);
         }
 
-        let ports = ports.into_iter().map(|PortKeys { number, role, mac, .. }| Port { number, role, mac }).collect();
         let mut next_hops = BTreeMap::new();
-        for (name, hop) in keys {
+        for (name, hop) in self.next_hops {
             let timeout = hop.arp_timeout().map_err(|why| format!("site.next_hops.{name}.arp_timeout_ms: {why}"))?;
-            routing.arp_timeouts.extend(timeout.map(|timeout| (name.clone(), timeout)));
-            let NextHopKeys { port, mac, address, mtu, .. } = hop;
-            let mac = match (mac, address) {
-                (Some(mac), None) => mac,
-                (None, Some(address)) => {
-                    routing.next_hop_addresses.insert(name.clone(), address);
-                    MacAddr::ZERO
-                }
-                (None, None) => {
-                    return Err(format!("site.next_hops.{name}: give the neighbour's IPv4 `address`, or its `mac`"));
-                }
-                (Some(_), Some(_)) => {
-                    return Err(format!(
-                        "site.next_hops.{name}: `address` and `mac` exclude each other, because the MAC address of an \
-                         `address` is resolved by ARP; delete one of them"
-                    ));
-                }
-            };
-            next_hops.insert(name, NextHop { port, mac, mtu });
+            if let Some(timeout) = timeout {
+                routing.arp_timeouts.insert(name.clone(), timeout);
+            }
+            let mac = hop.configured_mac().map_err(|why| format!("site.next_hops.{name}: {why}"))?;
+            if let Some(address) = hop.address {
+                routing.next_hop_addresses.insert(name.clone(), address);
+            }
+            next_hops.insert(name, NextHop { port: hop.port, mac, mtu: hop.mtu });
         }
-        let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
+
+        let Self { cpu_port, ports, routes, access_links, punt_rates, .. } = self;
+        let ports = ports.into_iter().map(|PortKeys { number, role, mac, .. }| Port { number, role, mac }).collect();
+        Ok((SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates }, routing))
+    }
+}
+
+impl Keys {
+    /// Converts the keys. It checks only what the conversion needs; the error names the key and its correction.
+    pub(super) fn into_file(self) -> Result<ConfigFile, String> {
+        let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, .. } = self;
+        let (site, mut routing) = site.divide()?;
+        routing.announce = self.announce;
+
         let scrapers = metrics.iter().flat_map(|keys| &keys.allow).map(|scraper| scraper.0).collect();
         let metrics = metrics.map(|keys| MetricsConfig { listen: keys.listen });
         let controller =
