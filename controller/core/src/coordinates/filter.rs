@@ -1,20 +1,25 @@
-//! Stability filters for the samples and for the published coordinate (NSDI 2007, §4 and §5).
+//! The two filters that keep a gateway's network coordinate stable (Ledlie, Gardner, Seltzer, "Network Coordinates in
+//! the Wild", NSDI 2007, §4 and §5).
+//!
+//! [`PercentileFilter`] removes outliers from the round trips before they move the coordinate. [`Publisher`] decides
+//! when the coordinate has moved enough to be written to the cluster, because every gateway plans anew after that.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Coordinate, DIMENSIONS};
 
-/// Window of a link's moving percentile, in samples, and the rank that counts: the first quarter (the paper's MP filter
-/// with h = 4, p = 25).
+/// Window of a link's moving percentile, in samples (the paper's h).
 const LINK_WINDOW: usize = 4;
+/// The rank of the sample that counts: the lowest quarter (the paper's p = 25).
 const LINK_RANK: usize = 0;
 /// The published coordinate is the centroid of this many own coordinates, taken at this interval.
 const CENTROID: usize = 16;
 const CENTROID_EVERY: Duration = Duration::from_secs(1);
-/// A coordinate is published when it has moved by this fraction of the distance to the nearest neighbour (RELATIVE) …
+/// A coordinate is published when it has moved by this fraction of the distance to the nearest neighbour,
+/// and by at least 1 ms.
 pub const RELATIVE_CHANGE: f64 = 0.3;
-/// … and by at least this, because a smaller change affects no selection.
+/// The smallest move that is published, because a smaller one affects no selection.
 const MIN_CHANGE_US: f64 = 1_000.0;
 /// A coordinate is also published when its error has changed by this.
 const ERROR_CHANGE: u16 = 150;
@@ -41,13 +46,17 @@ impl PercentileFilter {
 /// Decides when a coordinate has moved enough to be published.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Publisher {
+    /// The last own coordinates, the oldest first.
     recent: VecDeque<Coordinate>,
+    /// The earliest time for the next of them.
     next_add: Duration,
     published: Option<Coordinate>,
+    /// The earliest time of the next publication.
     next: Duration,
 }
 
 impl Publisher {
+    /// Notes the gateway's current coordinate.
     pub fn add(&mut self, now: Duration, coordinate: Coordinate) {
         if now < self.next_add {
             return;
@@ -64,14 +73,16 @@ impl Publisher {
         if now < self.next || self.recent.len() < CENTROID / 2 {
             return None;
         }
+
         let centroid = self.centroid()?;
         if let Some(old) = &self.published {
             let moved = shift(old, &centroid);
-            let matters = nearest_us.map_or(0.0, |us| us as f64 * RELATIVE_CHANGE).max(MIN_CHANGE_US);
-            if moved <= matters && old.error_permille.abs_diff(centroid.error_permille) <= ERROR_CHANGE {
+            let threshold = nearest_us.map_or(0.0, |us| us as f64 * RELATIVE_CHANGE).max(MIN_CHANGE_US);
+            if moved <= threshold && old.error_permille.abs_diff(centroid.error_permille) <= ERROR_CHANGE {
                 return None;
             }
         }
+
         self.published = Some(centroid);
         self.next = now + PUBLISH_EVERY;
         Some(centroid)
@@ -82,6 +93,7 @@ impl Publisher {
         self.published = None;
     }
 
+    /// The mean of the recent coordinates.
     fn centroid(&self) -> Option<Coordinate> {
         let count = i64::try_from(self.recent.len()).ok().filter(|&n| n > 0)?;
         let mean = |get: &dyn Fn(&Coordinate) -> i64| self.recent.iter().map(get).sum::<i64>() / count;

@@ -1,4 +1,8 @@
-//! The coordinate of one gateway: its samples, neighbours and publications.
+//! Maintains the network coordinate of this gateway, from which other gateways estimate their distance to it.
+//!
+//! The controller asks the [`Mapper`] which gateways to probe, passes it the measured round trips, and writes the
+//! coordinate to the cluster when the mapper says so. In a small cluster the mapper is not *active*: all gateways are
+//! probed, and no coordinate is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,10 +17,13 @@ use super::{Coordinate, Vivaldi, by_coordinates};
 /// greater weight.
 const SAMPLE_EVERY: Duration = Duration::from_millis(900);
 
+/// The samples of the path to one neighbour.
 #[derive(Debug, Clone, Default)]
 struct Link {
-    quiet: PercentileFilter,
+    filter: PercentileFilter,
+    /// The earliest time of the next sample.
     next: Duration,
+    /// The filtered round trip.
     rtt_us: u64,
 }
 
@@ -29,6 +36,7 @@ pub struct Mapper {
     vivaldi: Vivaldi,
     links: BTreeMap<GatewayId, Link>,
     publisher: Publisher,
+    /// The neighbours: the gateways that are probed.
     chosen: BTreeSet<GatewayId>,
     next_choice: Duration,
     /// Number of gateways at the last choice of neighbours.
@@ -56,6 +64,7 @@ impl Mapper {
         self.active
     }
 
+    /// The current coordinate, which may not be published yet.
     pub fn coordinate(&self) -> Coordinate {
         self.vivaldi.coordinate()
     }
@@ -74,19 +83,27 @@ impl Mapper {
             self.chosen.clear();
             return gateways.iter().map(|(id, _)| *id).filter(|&id| id != self.own).collect();
         }
+
         if self.chosen.is_empty() || self.gateways != gateways.len() || now >= self.next_choice {
-            (self.next_choice, self.gateways) = (now + RECHOOSE, gateways.len());
-            let own = self.coordinate();
-            let distance = |id: &GatewayId, theirs: &Option<Coordinate>| match self.links.get(id) {
-                Some(link) => Some(link.rtt_us),
-                None => theirs.map(|theirs| own.distance_us(&theirs)),
-            };
-            let others = gateways.iter().filter(|(id, _)| *id != self.own);
-            let known: Vec<_> = others.map(|(id, theirs)| (*id, distance(id, theirs))).collect();
-            self.chosen = choose(self.seed, &known);
-            self.links.retain(|id, _| self.chosen.contains(id));
+            self.choose_neighbours(now, gateways);
         }
         self.chosen.clone()
+    }
+
+    fn choose_neighbours(&mut self, now: Duration, gateways: &[(GatewayId, Option<Coordinate>)]) {
+        self.next_choice = now + RECHOOSE;
+        self.gateways = gateways.len();
+
+        // A measured distance is better than one from the coordinates.
+        let own = self.coordinate();
+        let mut distances = Vec::new();
+        for (id, theirs) in gateways.iter().filter(|(id, _)| *id != self.own) {
+            let measured = self.links.get(id).map(|link| link.rtt_us);
+            distances.push((*id, measured.or_else(|| theirs.map(|theirs| own.distance_us(&theirs)))));
+        }
+
+        self.chosen = choose(self.seed, &distances);
+        self.links.retain(|id, _| self.chosen.contains(id));
     }
 
     /// Adds the measured round-trip time to another gateway, with that gateway's published coordinate, if any.
@@ -99,7 +116,7 @@ impl Mapper {
             return;
         }
         link.next = now + SAMPLE_EVERY;
-        link.rtt_us = link.quiet.next(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
+        link.rtt_us = link.filter.next(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
         if let Some(theirs) = theirs {
             self.vivaldi.update(link.rtt_us as f64, theirs);
         }

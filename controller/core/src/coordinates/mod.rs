@@ -46,15 +46,11 @@ pub struct Coordinate {
 impl Coordinate {
     /// The round-trip time to another coordinate, µs: the distance of the positions, plus both heights.
     pub fn distance_us(&self, other: &Self) -> u64 {
-        let square: f64 = self
-            .position
-            .iter()
-            .zip(&other.position)
-            .map(|(&a, &b)| {
-                let d = f64::from(a) - f64::from(b);
-                d * d
-            })
-            .sum();
+        let mut square = 0.0;
+        for (&own, &other) in self.position.iter().zip(&other.position) {
+            let difference = f64::from(own) - f64::from(other);
+            square += difference * difference;
+        }
         square.sqrt() as u64 + u64::from(self.height) + u64::from(other.height)
     }
 

@@ -20,6 +20,7 @@ pub(super) fn choose(seed: u64, others: &[(GatewayId, Option<u64>)]) -> BTreeSet
     let mut shuffled: Vec<_> = others.iter().map(|&(id, _)| (mix(seed ^ u64::from(id.0)), id)).collect();
     shuffled.sort_unstable();
     let mut chosen: BTreeSet<_> = shuffled.iter().take(RANDOM).map(|&(_, id)| id).collect();
+
     let mut near: Vec<_> = others.iter().filter_map(|&(id, us)| Some((us?, id))).collect();
     near.sort_unstable();
     let near = near.into_iter().map(|(_, id)| id);

@@ -1,4 +1,8 @@
 //! The Vivaldi algorithm (SIGCOMM 2004, §2.5 adaptive time step, §5.4 height vectors).
+//!
+//! Each node has a position, and a height for its access link. Their distance to another node's predicts the round
+//! trip. A measurement acts like a spring: it pushes this node away if the prediction was too short, and pulls it
+//! closer otherwise. The less sure the node is of its own place, compared with the other node, the further it moves.
 
 use super::{Coordinate, DIMENSIONS, MAX_US};
 
@@ -6,6 +10,8 @@ use super::{Coordinate, DIMENSIONS, MAX_US};
 const STEP: f64 = 0.25;
 /// Minimum height, µs, because a height of zero could not grow again.
 const MIN_HEIGHT: f64 = 100.0;
+/// Minimum error, so that no weight becomes zero.
+const MIN_ERROR: f64 = 0.001;
 /// Maximum error, which means that the position is unknown.
 const MAX_ERROR: f64 = 1.0;
 /// Minimum round-trip time, µs. Shorter ones are raised to it, because a relative error against almost nothing is
@@ -31,7 +37,8 @@ impl Vivaldi {
     /// Adds a measured round-trip time, µs, to a node with the coordinate `remote`.
     pub fn update(&mut self, rtt_us: f64, remote: &Coordinate) {
         let rtt = rtt_us.max(MIN_RTT);
-        let remote_error = (f64::from(remote.error_permille) / 1000.0).clamp(0.001, MAX_ERROR);
+        let remote_error = (f64::from(remote.error_permille) / 1000.0).clamp(MIN_ERROR, MAX_ERROR);
+
         let mut direction = [0.0; DIMENSIONS];
         for (d, (own, other)) in direction.iter_mut().zip(self.position.iter().zip(&remote.position)) {
             *d = own - f64::from(*other);
@@ -39,10 +46,13 @@ impl Vivaldi {
         let mut length = norm(&direction);
         let heights = self.height + f64::from(remote.height);
         let distance = length + heights;
+
         // Confidence in the remote coordinate relative to this one.
         let weight = self.error / (self.error + remote_error);
-        let off = (distance - rtt).abs() / rtt;
-        self.error = (off * STEP * weight + self.error * (1.0 - STEP * weight)).clamp(0.001, MAX_ERROR);
+        let sample_error = (distance - rtt).abs() / rtt;
+        self.error = (sample_error * STEP * weight + self.error * (1.0 - STEP * weight)).clamp(MIN_ERROR, MAX_ERROR);
+
+        // Two nodes at the same place have no direction between them.
         if length < 1.0 {
             direction = self.some_direction();
             length = norm(&direction);
@@ -67,6 +77,7 @@ impl Vivaldi {
         }
     }
 
+    /// A random direction, from a xorshift generator.
     fn some_direction(&mut self) -> [f64; DIMENSIONS] {
         std::array::from_fn(|_| {
             self.random ^= self.random << 13;

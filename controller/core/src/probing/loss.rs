@@ -1,4 +1,7 @@
 //! Probe loss: smoothing, and its effect on distances.
+//!
+//! The prober keeps a [`Loss`] for each other gateway. Gateways are ranked by [`distance_us`], so a lossy path counts
+//! as a longer one.
 
 /// Loss in thousandths that is ignored: one lost probe of the last twenty is not significant, and must not move
 /// clients.
@@ -16,15 +19,18 @@ const PARTS: u32 = 1 << 20;
 /// The smoothed loss ratio.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Loss {
+    /// The ratio times [`PARTS`].
     parts: u32,
 }
 
 impl Loss {
+    /// Adds the outcome of one probe to the moving average.
     pub(super) fn add(&mut self, lost: bool) {
         let target = if lost { PARTS } else { 0 };
         self.parts = self.parts - self.parts / SMOOTHING + target / SMOOTHING;
     }
 
+    /// The ratio in thousandths.
     pub(super) fn permille(self) -> u16 {
         let permille = u64::from(self.parts) * 1000 / u64::from(PARTS);
         u16::try_from(permille).unwrap_or(1000).min(1000)

@@ -2,6 +2,8 @@
 //! which probes to send and evaluates the replies. The switches make the time stamps; this module matches requests with
 //! replies.
 //!
+//! A *peer* is another gateway here. The *allowance* is the time after which an unanswered probe counts as lost.
+//!
 //! *Watched* peers are those whose routers are chosen, or are the backup. They are probed often, so that a failure is
 //! detected within `watch_misses` intervals and one allowance. All other peers are probed less often. All intervals are
 //! stretched by the same factor if the total would exceed `per_second`.

@@ -1,4 +1,16 @@
-//! State of one peer: its outstanding probes, its distance, and whether it answers.
+//! One probed gateway: its outstanding probes, its distance, and whether it answers. The `Prober` has a [`Peer`] for
+//! each.
+//!
+//! ```text
+//!              enough misses in a row
+//!  reachable ─────────────────────────────▶ unreachable
+//!      ▲        `RECOVERY_REPLIES` in a row      │
+//!      └─────────────────────────────────────────┘
+//! ```
+//!
+//! A probe is *overdue* when its allowance has passed. If a later probe was answered, it only adds to the path's loss.
+//! Otherwise it is a *miss*. A miss counts fully only if another gateway has replied meanwhile, as a *reference* that
+//! this gateway's own link works.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -22,6 +34,7 @@ const MIN_DISTANCE_CHANGE_US: u64 = 250;
 pub(super) struct ProbeSchedule {
     pub interval: Duration,
     pub misses: u32,
+    /// The silence after which misses count although no gateway replies.
     pub isolation_timeout: Duration,
 }
 
@@ -38,9 +51,19 @@ struct OutstandingProbe {
     is_reference: bool,
 }
 
+/// The probes that have just become overdue.
+struct Overdue {
+    /// The number of those after which a later probe was answered.
+    lost: u32,
+    /// Whether any of them is a miss.
+    has_missed: bool,
+}
+
+/// The state of one probed gateway.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub address: Ipv4Addr,
+    /// It is probed often, because clients depend on it.
     pub watched: bool,
     pub next_probe: Duration,
     /// The next probe is an extra one, as a reference peer.
@@ -51,10 +74,11 @@ pub(super) struct Peer {
     unanswered_since: Option<Duration>,
     outstanding: VecDeque<OutstandingProbe>,
     /// As this controller measures it, with its own delays and those of its switch.
-    answers: ResponseTime,
+    response_time: ResponseTime,
     /// Minimum round trip of the current window, and the end of the window.
     window: Option<Duration>,
     window_ends: Duration,
+    /// The smoothed round trip between the switches.
     smoothed: Duration,
     samples: u32,
     loss: Loss,
@@ -64,12 +88,15 @@ pub(super) struct Peer {
     missed_without_reference: u32,
     reachable: bool,
     /// Consecutive replies since the peer became unreachable.
-    returned: u32,
+    recovery_replies: u32,
+    /// The distance that the selection of routers uses.
     distance_us: Option<u64>,
+    /// The round trip in µs and the loss in thousandths that were last reported to the cluster.
     pub reported: Option<(u32, u16)>,
 }
 
 impl Peer {
+    /// A peer that counts as reachable until its probes are missed.
     pub fn new(address: Ipv4Addr, next_probe: Duration) -> Self {
         Self {
             address,
@@ -79,7 +106,7 @@ impl Peer {
             heard: None,
             unanswered_since: None,
             outstanding: VecDeque::new(),
-            answers: ResponseTime::default(),
+            response_time: ResponseTime::default(),
             window: None,
             window_ends: Duration::ZERO,
             smoothed: Duration::ZERO,
@@ -88,12 +115,13 @@ impl Peer {
             missed: 0,
             missed_without_reference: 0,
             reachable: true,
-            returned: 0,
+            recovery_replies: 0,
             distance_us: None,
             reported: None,
         }
     }
 
+    /// Lets the peer count as unreachable until it answers.
     pub fn assume_unreachable(&mut self) {
         self.reachable = false;
     }
@@ -109,10 +137,14 @@ impl Peer {
 
     /// Smoothed round trip in µs and loss, once there are enough samples.
     pub fn measured(&self) -> Option<(u32, u16)> {
-        let rtt = u32::try_from(self.smoothed.as_micros()).unwrap_or(u32::MAX);
-        (self.samples >= MIN_SAMPLES).then(|| (rtt, self.loss.permille()))
+        if self.samples < MIN_SAMPLES {
+            return None;
+        }
+        let rtt_us = u32::try_from(self.smoothed.as_micros()).unwrap_or(u32::MAX);
+        Some((rtt_us, self.loss.permille()))
     }
 
+    /// The state for the prober's callers.
     pub fn view(&self) -> PeerView {
         PeerView {
             rtt: (self.samples >= MIN_SAMPLES).then_some(self.smoothed),
@@ -125,10 +157,10 @@ impl Peer {
 
     /// The time after which an unanswered probe counts as lost.
     pub fn allowance(&self, now: Duration) -> Duration {
-        if self.answers.mean().is_none() {
+        if self.response_time.mean().is_none() {
             return MAX_ALLOWANCE;
         }
-        self.answers.margin(now).max(MIN_ALLOWANCE)
+        self.response_time.margin(now).max(MIN_ALLOWANCE)
     }
 
     /// Timeout of the first unanswered probe.
@@ -141,23 +173,25 @@ impl Peer {
         self.outstanding.iter().any(|sent| sent.sequence == sequence)
     }
 
+    /// The time of the last outstanding probe or of the last reply, whichever is later.
     pub fn last_sent(&self) -> Option<Duration> {
         self.outstanding.back().map(|sent| sent.at).max(self.heard)
     }
 
+    /// Records a probe that is sent now.
     pub fn sent(&mut self, now: Duration, sequence: u32) {
         while self.outstanding.len() >= MAX_OUTSTANDING {
             self.outstanding.pop_front();
         }
         let deadline = now + self.allowance(now);
-        let as_witness = std::mem::take(&mut self.is_reference_peer);
+        let is_reference = std::mem::take(&mut self.is_reference_peer);
         self.outstanding.push_back(OutstandingProbe {
             sequence,
             at: now,
             deadline,
             overdue: false,
             answered_later: false,
-            is_reference: as_witness,
+            is_reference,
         });
         self.unanswered_since.get_or_insert(now);
     }
@@ -173,43 +207,56 @@ impl Peer {
     }
 
     /// Counts the probes that have timed out. `others` is when a different peer last replied. Returns whether the peer
-    /// has become unreachable.
-    pub fn expire_probes(&mut self, now: Duration, pace: ProbeSchedule, others: Option<Duration>) -> bool {
-        let before = (self.missed, self.missed_without_reference);
+    /// has become unreachable, or its distance has changed.
+    pub fn expire_probes(&mut self, now: Duration, schedule: ProbeSchedule, others: Option<Duration>) -> bool {
+        let Overdue { lost, has_missed } = self.mark_overdue(now, schedule.interval, others);
+        if !self.reachable {
+            if has_missed {
+                self.recovery_replies = 0;
+            }
+            return false;
+        }
+
+        for _ in 0..lost {
+            self.loss.add(true);
+        }
+        if has_missed && self.has_missed_too_many(now, schedule) {
+            self.reachable = false;
+            return true;
+        }
+        lost > 0 && self.update_distance()
+    }
+
+    /// Marks the probes whose deadline has passed, and counts the misses among them.
+    fn mark_overdue(&mut self, now: Duration, interval: Duration, others: Option<Duration>) -> Overdue {
+        let misses_before = (self.missed, self.missed_without_reference);
         let mut lost = 0;
         for sent in self.outstanding.iter_mut().filter(|sent| !sent.overdue && sent.deadline <= now) {
             sent.overdue = true;
             if sent.is_reference {
                 continue;
             }
-            // A loss counts only if another peer replied meanwhile. Otherwise this gateway's own link may have failed.
-            let witnessed = others.is_some_and(|heard| heard + pace.interval > sent.at);
-            match (sent.answered_later, witnessed) {
-                (true, _) => lost += 1,
-                (false, true) => self.missed = self.missed.saturating_add(1),
-                (false, false) => self.missed_without_reference = self.missed_without_reference.saturating_add(1),
+
+            let has_reference = others.is_some_and(|heard| heard + interval > sent.at);
+            if sent.answered_later {
+                lost += 1;
+            } else if has_reference {
+                self.missed = self.missed.saturating_add(1);
+            } else {
+                self.missed_without_reference = self.missed_without_reference.saturating_add(1);
             }
         }
-        if !self.reachable {
-            if before != (self.missed, self.missed_without_reference) {
-                self.returned = 0;
-            }
-            return false;
-        }
-        for _ in 0..lost {
-            self.loss.add(true);
-        }
-        if before == (self.missed, self.missed_without_reference) {
-            return lost > 0 && self.renew_distance();
-        }
-        let misses = self.required_misses(pace.misses);
-        let silent = self.unanswered_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        let blind = silent >= pace.isolation_timeout.max(pace.interval * (misses + 1));
-        if self.missed >= misses || (blind && self.missed.saturating_add(self.missed_without_reference) >= misses) {
-            self.reachable = false;
-            return true;
-        }
-        lost > 0 && self.renew_distance()
+        Overdue { lost, has_missed: misses_before != (self.missed, self.missed_without_reference) }
+    }
+
+    fn has_missed_too_many(&self, now: Duration, schedule: ProbeSchedule) -> bool {
+        let required = self.required_misses(schedule.misses);
+        // Misses without a reference may be the fault of this gateway's own link, so they count only after a long silence.
+        let silence = self.unanswered_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+        let is_long_silence = silence >= schedule.isolation_timeout.max(schedule.interval * (required + 1));
+        let misses =
+            if is_long_silence { self.missed.saturating_add(self.missed_without_reference) } else { self.missed };
+        misses >= required
     }
 
     /// Number of consecutive misses that make the peer unreachable. Higher on a lossy path, so that the probability of
@@ -225,40 +272,56 @@ impl Peer {
         needed
     }
 
-    /// Handles the reply to a probe. `None` if no such probe is outstanding; otherwise whether the data for selection
-    /// changed.
+    /// Handles the reply to a probe, with the round trip between the switches as `sample`. `None` if no such probe is
+    /// outstanding; otherwise whether the distance or the reachability has changed.
     pub fn reply(&mut self, now: Duration, sequence: u32, sample: Duration, window: Duration) -> Option<bool> {
-        let at = self.outstanding.iter().position(|sent| sent.sequence == sequence)?;
-        let sent = self.outstanding[at];
-        self.outstanding.remove(at);
-        // Drop older probes that have timed out. Those that have not may still be answered.
-        let mut older = at;
-        self.outstanding.retain(|sent| {
-            let drop = older > 0 && sent.overdue;
-            older = older.saturating_sub(1);
-            !drop
-        });
-        self.outstanding.iter_mut().filter(|other| other.at < sent.at).for_each(|other| other.answered_later = true);
-        self.answers.add_round_trip(now, now.saturating_sub(sent.at));
+        let sent = self.take_outstanding(sequence)?;
+        self.response_time.add_round_trip(now, now.saturating_sub(sent.at));
         self.heard = Some(now);
         self.unanswered_since = self.outstanding.iter().find(|sent| !sent.answered_later).map(|sent| sent.at);
         let missed = std::mem::take(&mut self.missed);
         self.missed_without_reference = 0;
-        let mut changed = false;
-        if !self.reachable {
-            self.returned += 1;
-            if self.returned >= RECOVERY_REPLIES {
-                // The loss before the outage does not apply to the recovered path.
-                (self.reachable, self.loss, self.returned) = (true, Loss::default(), 0);
-                changed = true;
-            }
-        } else {
+
+        let was_reachable = self.reachable;
+        if was_reachable {
             // Added only after a reply, so that the misses of a failing peer do not count as path loss.
-            (0..missed).for_each(|_| self.loss.add(true));
+            for _ in 0..missed {
+                self.loss.add(true);
+            }
             self.loss.add(false);
+        } else {
+            self.recovery_replies += 1;
+            if self.recovery_replies >= RECOVERY_REPLIES {
+                self.reachable = true;
+                self.recovery_replies = 0;
+                // The loss before the outage does not apply to the recovered path.
+                self.loss = Loss::default();
+            }
         }
+
         self.smooth(now, sample, window);
-        Some(self.renew_distance() || changed)
+        let has_new_distance = self.update_distance();
+        Some(has_new_distance || self.reachable != was_reachable)
+    }
+
+    /// Removes an answered probe, and notes in the older ones that a later probe was answered.
+    fn take_outstanding(&mut self, sequence: u32) -> Option<OutstandingProbe> {
+        let position = self.outstanding.iter().position(|sent| sent.sequence == sequence)?;
+        let answered = self.outstanding.remove(position)?;
+
+        // Older probes that are overdue are dropped. The others may still be answered.
+        let mut index = 0;
+        self.outstanding.retain(|sent| {
+            let is_older = index < position;
+            index += 1;
+            !(is_older && sent.overdue)
+        });
+        for other in &mut self.outstanding {
+            if other.at < answered.at {
+                other.answered_later = true;
+            }
+        }
+        Some(answered)
     }
 
     /// Smooths the minimum of each window, because queues only ever increase a round trip. The window also gives
@@ -280,14 +343,15 @@ impl Peer {
         }
     }
 
-    fn renew_distance(&mut self) -> bool {
+    /// Takes the measurements as the distance, if they differ enough from it. Returns whether they did.
+    fn update_distance(&mut self) -> bool {
         let Some((rtt, loss)) = self.measured() else { return false };
         let new = distance_us(rtt, loss);
-        let news = self.distance_us.is_none_or(|old| old.abs_diff(new) > MIN_DISTANCE_CHANGE_US.max(old / 20));
-        if news {
+        let has_changed = self.distance_us.is_none_or(|old| old.abs_diff(new) > MIN_DISTANCE_CHANGE_US.max(old / 20));
+        if has_changed {
             self.distance_us = Some(new);
         }
-        news
+        has_changed
     }
 
     #[cfg(test)]

@@ -1,4 +1,13 @@
-//! The prober: schedules probes to all peers and evaluates the replies.
+//! The prober: schedules probes to all other gateways, its *peers*, and evaluates the replies.
+//!
+//! ```text
+//!  tick ──▶ ProbeRequest ──▶ this switch ──▶ the peer's switch ──▶ this switch ──▶ reply ─┬─▶ view: for the selection
+//!                                                                                         └─▶ report: for the cluster
+//! ```
+//!
+//! Peers that clients depend on are *watched*: they are probed more often than the rest. While a watched peer misses
+//! probes, a few others are probed as often, as a *reference* that this gateway's own link works. `peer` has the rules
+//! for one peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,6 +29,7 @@ pub struct Prober {
     isolation_timeout: Duration,
     timers: ProbeTimers,
     peers: BTreeMap<GatewayId, Peer>,
+    /// The state of the generator of sequence numbers.
     sequence: u64,
     next_report: Duration,
     /// Time of the next call of `tick`.
@@ -48,6 +58,7 @@ impl Prober {
         }
     }
 
+    /// Replaces [`ISOLATION_TIMEOUT`](super::ISOLATION_TIMEOUT).
     #[doc(hidden)]
     pub fn set_isolation_timeout(&mut self, timeout: Duration) {
         self.isolation_timeout = timeout;
@@ -58,14 +69,14 @@ impl Prober {
         let mut old = std::mem::take(&mut self.peers);
         let mut changed = false;
         for (id, address) in peers {
-            let kept = old.remove(&id).filter(|p| p.address == address);
+            let kept = old.remove(&id).filter(|peer| peer.address == address);
             changed |= kept.is_none();
             self.peers.insert(id, kept.unwrap_or_else(|| Peer::new(address, now)));
         }
         if changed || !old.is_empty() {
             self.version += 1;
             self.due = None;
-            self.set_stretch();
+            self.update_stretch();
         }
     }
 
@@ -81,18 +92,20 @@ impl Prober {
     /// Replaces the set of watched peers.
     pub fn watch(&mut self, now: Duration, watched: &BTreeSet<GatewayId>) {
         let newly: Vec<_> =
-            self.peers.iter().filter(|(id, p)| watched.contains(id) && !p.watched).map(|(&id, _)| id).collect();
+            self.peers.iter().filter(|(id, peer)| watched.contains(id) && !peer.watched).map(|(&id, _)| id).collect();
         for (id, peer) in &mut self.peers {
             peer.watched = watched.contains(id);
         }
-        self.set_stretch();
-        let soon = now + self.pace(true).interval;
+        self.update_stretch();
+
+        // A peer that is newly watched does not wait for the rest of its long interval.
+        let soon = now + self.schedule(true).interval;
         for id in newly {
             if let Some(peer) = self.peers.get_mut(&id) {
                 peer.next_probe = peer.next_probe.min(soon);
             }
         }
-        self.due = self.due.min(self.earliest());
+        self.due = self.due.min(self.next_deadline());
     }
 
     /// The probes that are due, and the time of the next call; `None` without peers.
@@ -100,15 +113,19 @@ impl Prober {
         self.detect_stall(now);
         self.expire_probes(now);
         self.probe_reference_peers();
+
+        // Watched peers come first, in case the rate limit does not allow all probes.
         let mut waiting: Vec<_> = self
             .peers
             .iter()
-            .filter(|(_, p)| p.next_probe <= now)
-            .map(|(&id, p)| (!p.watched, p.next_probe, id))
+            .filter(|(_, peer)| peer.next_probe <= now)
+            .map(|(&id, peer)| (!peer.watched, peer.next_probe, id))
             .collect();
         waiting.sort_unstable();
+
+        let slow = self.schedule(false);
+        let fast = self.schedule(true);
         let mut due = Vec::new();
-        let [slow, fast] = [self.pace(false), self.pace(true)];
         for (.., to) in waiting {
             if now < self.limiter.available_at(BURST) {
                 break;
@@ -122,7 +139,8 @@ impl Prober {
             peer.next_probe = now + if peer.watched { fast.interval } else { slow.interval };
             due.push(ProbeRequest { to, address: peer.address, sequence });
         }
-        self.due = self.earliest();
+
+        self.due = self.next_deadline();
         (due, self.due)
     }
 
@@ -137,8 +155,9 @@ impl Prober {
         self.detect_stall(now);
         let unexpected = ProbeError::Unexpected { from, sequence };
         let sample = stamps.round_trip();
-        let heard = self.peers.values().filter_map(|peer| peer.heard).max();
-        let (&id, peer) = self.peers.iter_mut().find(|(_, p)| p.address == from).ok_or(unexpected.clone())?;
+        let last_reply = self.peers.values().filter_map(|peer| peer.heard).max();
+        let (&id, peer) = self.peers.iter_mut().find(|(_, peer)| peer.address == from).ok_or(unexpected.clone())?;
+
         // Check the stamps only if the reply is expected, and complete the probe only if they are valid.
         let window = self.timers.interval;
         let sample = match sample {
@@ -147,7 +166,9 @@ impl Prober {
             Err(_) => return Err(unexpected),
         };
         let changed = peer.reply(now, sequence, sample, window).ok_or(unexpected)?;
-        self.version += u64::from(changed);
+        if changed {
+            self.version += 1;
+        }
 
         // Nobody watches an unreachable peer, so the further replies of its return would take seconds.
         if !peer.is_reachable() {
@@ -155,9 +176,11 @@ impl Prober {
         }
 
         // The first reply after all peers were silent: replies from other peers may follow at once.
-        let silence = heard.map_or(Duration::ZERO, |heard| now.saturating_sub(heard));
+        let silence = last_reply.map_or(Duration::ZERO, |at| now.saturating_sub(at));
         if silence > 3 * self.timers.watch_interval + MIN_ALLOWANCE {
-            self.peers.values_mut().for_each(|peer| peer.extend_deadlines(now, Duration::ZERO));
+            for peer in self.peers.values_mut() {
+                peer.extend_deadlines(now, Duration::ZERO);
+            }
         }
         Ok((id, sample))
     }
@@ -181,7 +204,7 @@ impl Prober {
     /// Maximum time from a watched peer's failure until it counts as unreachable, if the prober is not late and other
     /// peers answer: the misses, and the allowance of the last.
     pub fn detects_within(&self, peer: GatewayId) -> Option<Duration> {
-        let ProbeSchedule { interval, misses, .. } = self.pace(true);
+        let ProbeSchedule { interval, misses, .. } = self.schedule(true);
         let peer = self.peers.get(&peer)?;
         Some(interval * peer.required_misses(misses) + peer.allowance(peer.last_sent().unwrap_or_default()))
     }
@@ -190,17 +213,19 @@ impl Prober {
     /// (`Latency::is_news`). At most one report per `report_every`, except that the first measurement of a peer is
     /// reported at once.
     pub fn report(&mut self, now: Duration) -> Vec<LatencySample> {
-        let first = self.peers.values().any(|p| p.reported.is_none() && p.measured().is_some());
-        if now < self.next_report && !first {
+        let has_first_measurement =
+            self.peers.values().any(|peer| peer.reported.is_none() && peer.measured().is_some());
+        if now < self.next_report && !has_first_measurement {
             return Vec::new();
         }
+
         let mut samples = Vec::new();
         for (&to, peer) in &mut self.peers {
             let Some((rtt_us, loss_permille)) = peer.measured() else { continue };
             let sample = LatencySample { to, rtt_us, loss_permille };
-            let news = |(rtt_us, loss_permille)| Latency { rtt_us, loss_permille, measured_at: 0 }.is_news(&sample);
+            let differs = |(rtt_us, loss_permille)| Latency { rtt_us, loss_permille, measured_at: 0 }.is_news(&sample);
             // An unreachable peer has no new measurements.
-            if peer.is_reachable() && peer.reported.is_none_or(news) {
+            if peer.is_reachable() && peer.reported.is_none_or(differs) {
                 peer.reported = Some((rtt_us, loss_permille));
                 samples.push(sample);
             }
@@ -220,9 +245,10 @@ impl Prober {
         }
     }
 
-    fn pace(&self, watched: bool) -> ProbeSchedule {
-        let t = &self.timers;
-        let (interval, misses) = if watched { (t.watch_interval, t.watch_misses) } else { (t.interval, t.misses) };
+    /// The interval and the permitted misses of watched peers, or of the others.
+    fn schedule(&self, watched: bool) -> ProbeSchedule {
+        let interval = if watched { self.timers.watch_interval } else { self.timers.interval };
+        let misses = if watched { self.timers.watch_misses } else { self.timers.misses };
         ProbeSchedule {
             interval: interval.saturating_mul(self.stretch) / 1000,
             misses,
@@ -230,12 +256,13 @@ impl Prober {
         }
     }
 
-    fn set_stretch(&mut self) {
-        let watched = self.peers.values().filter(|p| p.watched).count();
+    /// Stretches all intervals as far as the rate limit requires.
+    fn update_stretch(&mut self) {
+        let watched = self.peers.values().filter(|peer| peer.watched).count();
         let slow = self.peers.len() - watched;
-        let witnesses = if watched > 0 { slow.min(REFERENCE_PEERS) } else { 0 };
+        let references = if watched > 0 { slow.min(REFERENCE_PEERS) } else { 0 };
         let rate = |peers: usize, interval: Duration| peers as f64 / interval.as_secs_f64().max(1e-3);
-        let wanted = rate(watched + witnesses, self.timers.watch_interval) + rate(slow, self.timers.interval);
+        let wanted = rate(watched + references, self.timers.watch_interval) + rate(slow, self.timers.interval);
         let stretch = (wanted / f64::from(self.timers.per_second.max(1))).max(1.0);
         self.stretch = (stretch * 1000.0).ceil() as u32;
     }
@@ -244,11 +271,14 @@ impl Prober {
     fn detect_stall(&mut self, now: Duration) {
         let late = self.due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late > STALL_THRESHOLD {
-            self.peers.values_mut().for_each(|peer| peer.extend_deadlines(now, late));
+            for peer in self.peers.values_mut() {
+                peer.extend_deadlines(now, late);
+            }
             self.due = Some(now);
         }
     }
 
+    /// Counts the probes that have timed out, at all peers.
     fn expire_probes(&mut self, now: Duration) {
         // The last two peers that replied: for each peer, one of them is a different peer.
         let mut heard: [Option<(Duration, GatewayId)>; 2] = [None; 2];
@@ -260,11 +290,15 @@ impl Prober {
                 heard[1] = this;
             }
         }
-        let [slow, fast] = [self.pace(false), self.pace(true)];
+
+        let slow = self.schedule(false);
+        let fast = self.schedule(true);
         for (&id, peer) in &mut self.peers {
             let others = heard.iter().flatten().find(|(_, other)| *other != id).map(|(at, _)| *at);
             let changed = peer.expire_probes(now, if peer.watched { fast } else { slow }, others);
-            self.version += u64::from(changed);
+            if changed {
+                self.version += 1;
+            }
         }
     }
 
@@ -273,10 +307,11 @@ impl Prober {
         if !self.peers.values().any(|peer| peer.watched && peer.is_in_doubt()) {
             return;
         }
-        let candidates = self.peers.iter().filter(|(_, p)| !p.watched && p.is_reachable() && p.measured().is_some());
+        let candidates =
+            self.peers.iter().filter(|(_, peer)| !peer.watched && peer.is_reachable() && peer.measured().is_some());
         let mut candidates: Vec<_> = candidates.map(|(&id, peer)| (peer.measured(), id)).collect();
         candidates.sort_unstable();
-        let interval = self.pace(true).interval;
+        let interval = self.schedule(true).interval;
         for (_, id) in candidates.into_iter().take(REFERENCE_PEERS) {
             if let Some(peer) = self.peers.get_mut(&id)
                 && let Some(last) = peer.last_sent()
@@ -287,7 +322,8 @@ impl Prober {
         }
     }
 
-    fn earliest(&self) -> Option<Duration> {
+    /// The time of the next probe or timeout.
+    fn next_deadline(&self) -> Option<Duration> {
         let probe = self.peers.values().map(|peer| peer.next_probe).min();
         let probe = probe.map(|at| at.max(self.limiter.available_at(BURST)));
         self.peers.values().filter_map(Peer::next_deadline).chain(probe).min()

@@ -1,4 +1,7 @@
 //! Time stamps of an answered probe.
+//!
+//! The switches stamp a probe on its way, so the round trip has none of the controllers' delays. Each difference is
+//! between stamps of the same switch, so the clocks need not agree.
 
 use std::time::Duration;
 
@@ -6,7 +9,7 @@ use super::ProbeError;
 
 /// Maximum plausible round trip. A higher one means that a clock jumped or the reply was forged.
 pub const MAX_RTT: Duration = Duration::from_secs(10);
-/// The time stamps of §3.3 have 48 bits and wrap.
+/// The time stamps have 48 bits and wrap.
 pub(crate) const STAMP_MASK: u64 = (1 << 48) - 1;
 
 /// The four time stamps of an answered probe, in µs, 48 bits each.
@@ -23,7 +26,7 @@ pub struct Stamps {
 }
 
 impl Stamps {
-    /// `(t_in − t_out) − (t_reflect_out − t_reflect_in)` modulo 2⁴⁸.
+    /// The time from `out` to `back`, less the time that the probe spent in the reflecting switch.
     pub fn round_trip(&self) -> Result<Duration, ProbeError> {
         let total = self.back.wrapping_sub(self.out) & STAMP_MASK;
         let held = self.reflect_out.wrapping_sub(self.reflect_in) & STAMP_MASK;
