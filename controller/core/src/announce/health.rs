@@ -9,7 +9,8 @@
 //!    └────────────────▶ Withdrawn ◀──────────────┘
 //! ```
 //!
-//! A switch that may be hanging is no fault yet. The prefixes only get a low preference, which ends with its next frame.
+//! The controller sends *test frames* through the switch's pipeline, to see that it forwards (`test_frames`). A switch
+//! that may be hanging is no fault yet. The prefixes only get a low preference, which ends with its next frame.
 //!
 //! All inputs are facts about this gateway alone. Quorum, other gateways, registered routers and changes of a plan that
 //! the switch has held once are no inputs, because a fault that all sites share would withdraw the prefixes everywhere.
@@ -135,11 +136,13 @@ enum Availability {
     },
 }
 
+/// The progress of an operator's drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Drain {
     No,
     /// Announced with a low preference.
     Until(Duration),
+    /// The prefixes are withdrawn.
     Done,
 }
 
@@ -171,12 +174,7 @@ impl Health {
         let can_test = conditions.owns_gateway && conditions.is_connected && conditions.is_programmed;
         let test_frame = self.test_frames.as_mut().and_then(|frames| frames.tick(now, can_test));
         self.availability = self.next_availability(now, self.fault(conditions));
-        self.drain = match (conditions.is_drained, self.drain, self.availability) {
-            (false, ..) => Drain::No,
-            (true, Drain::No, Availability::Up { since }) if since < now => Drain::Until(now + DRAIN_TIME),
-            (true, Drain::Until(until), Availability::Up { .. }) if now < until => Drain::Until(until),
-            (true, ..) => Drain::Done,
-        };
+        self.drain = self.next_drain(now, conditions.is_drained);
         Step { test_frame, due: self.due() }
     }
 
@@ -238,6 +236,7 @@ impl Health {
         self.test_frames.as_ref().map_or(0, TestFrames::lost)
     }
 
+    /// The state that follows from the gateway's health and from its drain.
     pub fn state(&self) -> State {
         match (self.availability, self.drain) {
             (Availability::Starting { .. }, Drain::Done) => State::Withdrawn,
@@ -251,7 +250,6 @@ impl Health {
     /// The reason of the state, for operators. Empty if there is nothing to explain.
     pub fn reason(&self) -> String {
         let is_drained = self.drain != Drain::No;
-        let drained = is_drained.then(|| "an operator drains the gateway".to_owned());
         let fault = match self.availability {
             Availability::Starting { fault, .. } | Availability::Down { fault, healthy_since: None } => {
                 Some(fault.to_string())
@@ -265,7 +263,13 @@ impl Health {
             }
             Availability::Down { .. } | Availability::Up { .. } => None,
         };
-        drained.into_iter().chain(fault).collect::<Vec<_>>().join("; ")
+
+        let mut reasons = Vec::new();
+        if is_drained {
+            reasons.push("an operator drains the gateway".to_owned());
+        }
+        reasons.extend(fault);
+        reasons.join("; ")
     }
 
     /// The announcement of these prefixes.
@@ -280,6 +284,7 @@ impl Health {
         }
     }
 
+    /// The present fault. If there are several, the first of this list is named.
     fn fault(&self, conditions: &Conditions) -> Option<Fault> {
         let hangs = self.switch_verdict() == Verdict::Dead;
         [
@@ -295,6 +300,7 @@ impl Health {
         .find_map(|(is_present, fault)| is_present.then_some(fault))
     }
 
+    /// The transitions of the health. A fault that follows soon after another one lengthens the hold-down.
     fn next_availability(&mut self, now: Duration, fault: Option<Fault>) -> Availability {
         match (self.availability, fault) {
             // The first decision does not wait, because neighbours may still have the routes of the previous process.
@@ -315,14 +321,28 @@ impl Health {
             (Availability::Down { .. }, Some(fault)) => Availability::Down { fault, healthy_since: None },
             (Availability::Down { fault, healthy_since }, None) => {
                 let since = healthy_since.unwrap_or(now);
-                match now >= since + self.hold_down {
-                    true => Availability::Up { since: now },
-                    false => Availability::Down { fault, healthy_since: Some(since) },
+                if now >= since + self.hold_down {
+                    Availability::Up { since: now }
+                } else {
+                    Availability::Down { fault, healthy_since: Some(since) }
                 }
             }
         }
     }
 
+    fn next_drain(&self, now: Duration, is_drained: bool) -> Drain {
+        if !is_drained {
+            return Drain::No;
+        }
+        // A low preference is of use only for prefixes that were announced before this call.
+        match (self.drain, self.availability) {
+            (Drain::No, Availability::Up { since }) if since < now => Drain::Until(now + DRAIN_TIME),
+            (Drain::Until(until), Availability::Up { .. }) if now < until => Drain::Until(until),
+            _ => Drain::Done,
+        }
+    }
+
+    /// The time of the next decision or test frame.
     fn due(&self) -> Option<Duration> {
         let decision = match (self.availability, self.drain) {
             (Availability::Starting { until, .. }, _) => Some(until),

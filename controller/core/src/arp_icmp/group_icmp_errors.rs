@@ -18,18 +18,25 @@ pub fn group_of_icmp_error(frame: &[u8]) -> Option<GroupAddress> {
     let (_, packet) = Ethernet::parse(frame).ok()?;
     let packet = Ipv4::parse(packet).ok().filter(|packet| packet.header.protocol == ipv4::ICMP)?;
     let message = Icmpv4Message::parse(packet.payload).ok()?;
+
+    // The error quotes the member's answer, whose source is the group's address and port.
     let (quoted, _) = Ipv4::parse_header(message.quoted).ok()?;
+    if packet.header.dst != quoted.header.src {
+        return None;
+    }
     let transport = Transport::numbered(quoted.header.protocol)?;
-    let port = quoted.payload.get(..2)?.try_into().ok().map(u16::from_be_bytes)?;
-    let address = SocketAddrV4::new(quoted.header.src, port);
-    (packet.header.dst == quoted.header.src).then_some(GroupAddress { address, transport })
+    let source_port = u16::from_be_bytes(*quoted.payload.first_chunk()?);
+    Some(GroupAddress { address: SocketAddrV4::new(quoted.header.src, source_port), transport })
 }
 
 /// Encapsulates the frame's packet in a tunnel from this gateway to another one.
 pub fn encapsulate(frame: &[u8], own: Ipv4Addr, to: Ipv4Addr) -> Result<Outgoing, WireError> {
     let (_, packet) = Ethernet::parse(frame)?;
-    let (protocol, packet) = super::icmpv6::packet(frame).map_or((TUNNEL, packet), |packet| (twin::TUNNEL, packet));
-    Ok(Outgoing::routed(&Ipv4::new(own, to, protocol).packet(packet)?))
+    let tunnelled = match super::icmpv6::packet(frame) {
+        Some(ipv6) => Ipv4::new(own, to, twin::TUNNEL).packet(ipv6)?,
+        None => Ipv4::new(own, to, TUNNEL).packet(packet)?,
+    };
+    Ok(Outgoing::routed(&tunnelled))
 }
 
 #[cfg(test)]

@@ -1,27 +1,46 @@
-//! Neighbour discovery (RFC 4861), and the answers to punted IPv6 packets (RFC 4443). `None` is a frame that needs none.
+//! The ICMPv6 messages of the controller: neighbour discovery (RFC 4861), and the errors about packets that the switch
+//! has punted (RFC 4443).
+//!
+//! Every ICMPv6 message begins with the same eight bytes:
+//!
+//! ```text
+//!  │ type │ code │ checksum (2) │ flags, or a value such as the MTU (4) │ body …
+//! ```
+//!
+//! The functions return `None` for a packet that is malformed or must not be answered.
 
 use std::net::Ipv6Addr;
 
 use dmux_wire::checksum::Sum;
 use dmux_wire::icmpv4::Icmpv4Error;
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN, UDP};
-use dmux_wire::{Ethernet, Ipv6, MacAddr};
+use dmux_wire::{Ethernet, Ipv6, MacAddr, ethernet};
 
 use super::refusal::{TCP, reset_segment};
 use super::{Egress, Outgoing};
 
-const ETHER_TYPE: u16 = 0x86dd;
+/// The MTU that every IPv6 link has. An error must fit into it.
 const MIN_MTU: u16 = 1280;
+/// The next header of a fragment.
 const FRAGMENT: u8 = 44;
 /// Length of the headers of ICMPv6 and of fragments.
 const HEADER: usize = 8;
-/// Types and codes.
+/// Offsets of fields in their headers.
+const NEXT_HEADER_AT: usize = 6;
+const ICMPV6_CHECKSUM_AT: usize = 2;
+const TCP_CHECKSUM_AT: usize = 16;
+
+/// Type and code of errors.
 const PORT_UNREACHABLE: [u8; 2] = [1, 4];
 const TOO_BIG: [u8; 2] = [2, 0];
 const TIME_EXCEEDED: [u8; 2] = [3, 0];
+/// Lower types are errors.
 const FIRST_INFORMATIONAL: u8 = 128;
+
+/// Types of neighbour discovery.
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
+/// Flags of an advertisement.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 /// The multicast group of all nodes on a link, and its MAC address.
@@ -30,32 +49,50 @@ const ALL_NODES_MAC: MacAddr = MacAddr([0x33, 0x33, 0, 0, 0, 1]);
 /// Types of options.
 const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
+/// The unit of an option's length in bytes. An option with a MAC address has one unit.
+const OPTION_UNIT: usize = 8;
+
+/// A neighbour advertisement that answers a solicitation.
+pub(crate) struct Advertisement {
+    /// The address that has asked.
+    pub destination: Ipv6Addr,
+    /// The address that was asked for.
+    pub target: Ipv6Addr,
+    /// The target's MAC address, if the message has it.
+    pub mac: Option<MacAddr>,
+}
 
 /// The IPv6 packet of a frame, without padding.
 pub fn packet(frame: &[u8]) -> Option<&[u8]> {
-    let (_, packet) = Ethernet::parse(frame).ok().filter(|(ethernet, _)| ethernet.ether_type == ETHER_TYPE)?;
-    packet.get(..IPV6_LEN + Ipv6::parse(packet).ok()?.1.len())
+    let (link_header, packet) = Ethernet::parse(frame).ok()?;
+    if link_header.ether_type != ethernet::IPV6 {
+        return None;
+    }
+    let (_, payload) = Ipv6::parse(packet).ok()?;
+    packet.get(..IPV6_LEN + payload.len())
 }
 
 /// A frame with a message of ICMPv6 or TCP, whose checksum it sets.
 fn frame([src, dst]: [MacAddr; 2], header: Ipv6, mut message: Vec<u8>) -> Option<Vec<u8>> {
-    let at = if header.next_header == TCP { 16 } else { 2 };
+    let at = if header.next_header == TCP { TCP_CHECKSUM_AT } else { ICMPV6_CHECKSUM_AT };
     message.get_mut(at..at + 2)?.fill(0);
     let sum =
         Sum::default().pseudo_v6(header.src, header.dst, header.next_header, message.len() as u32).bytes(&message);
     message[at..at + 2].copy_from_slice(&sum.finish().to_be_bytes());
 
     let mut frame = Vec::new();
-    Ethernet { dst, src, vlan: None, ether_type: ETHER_TYPE }.emit(&mut frame);
+    Ethernet { dst, src, vlan: None, ether_type: ethernet::IPV6 }.emit(&mut frame);
     header.emit(message.len(), &mut frame).ok()?;
     Some([frame, message].concat())
 }
 
+/// A frame that the switch routes, with a message of ICMPv6 or TCP.
 pub(crate) fn routed(header: Ipv6, message: Vec<u8>) -> Option<Outgoing> {
     Some(Outgoing { egress: Egress::Routed, frame: frame([MacAddr::ZERO; 2], header, message)? })
 }
 
-/// The target's multicast group takes the place of the broadcast address.
+/// A neighbour solicitation for `target`, from the gateway's own addresses to the MAC address `to`. If that is the
+/// broadcast address, the solicitation goes to the target's solicited-node multicast group (RFC 4291 §2.7.1).
 pub(crate) fn solicitation(
     (own_mac, own): (MacAddr, Ipv6Addr),
     (mut to, target): (MacAddr, Ipv6Addr),
@@ -66,45 +103,64 @@ pub(crate) fn solicitation(
         to = MacAddr([0x33, 0x33, 0xff, a, b, c]);
         dst = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c].into();
     }
-    let message = [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets(), &[SOURCE_MAC, 1], &own_mac.0].concat();
+    let message = discovery_message(SOLICITATION, 0, target, SOURCE_MAC, own_mac);
     frame([own_mac, to], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(own, dst, ICMPV6) }, message)
 }
 
 /// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours' caches.
 pub fn announcement(own_mac: MacAddr, target: Ipv6Addr) -> Option<Vec<u8>> {
-    let head = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
-    let message = [&head[..], &target.octets(), &[TARGET_MAC, 1], &own_mac.0].concat();
+    let message = discovery_message(ADVERTISEMENT, OVERRIDE, target, TARGET_MAC, own_mac);
     frame([own_mac, ALL_NODES_MAC], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(target, ALL_NODES, ICMPV6) }, message)
 }
 
-/// Destination, target and MAC address of a solicited advertisement. The switch has checked hop limit and checksum.
-pub(crate) fn advertisement(frame: &[u8]) -> Option<(Ipv6Addr, Ipv6Addr, Option<MacAddr>)> {
-    let (header, [ADVERTISEMENT, 0, _, _, flags, _, _, _, rest @ ..]) = Ipv6::parse(packet(frame)?).ok()? else {
-        return None;
-    };
-    let (target, mut options) = rest.split_first_chunk::<16>().filter(|_| flags & SOLICITED != 0)?;
-    let mut mac = None;
-    while let [kind, words, value @ ..] = options {
-        options = options.get(8 * usize::from(*words)..).filter(|_| *words > 0)?;
-        mac = value.first_chunk().copied().filter(|_| *kind == TARGET_MAC).map(MacAddr).or(mac);
-    }
-    Some((header.dst, (*target).into(), mac))
+/// A message of neighbour discovery with one option, a MAC address. Its checksum is not set yet.
+fn discovery_message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: MacAddr) -> Vec<u8> {
+    let header = [kind, 0, 0, 0, flags, 0, 0, 0];
+    let option_header = [option, 1];
+    [&header[..], &target.octets(), &option_header, &mac.0].concat()
 }
 
-/// From the packet's destination if `from` is none.
-fn error_about(packet: &[u8], from: Option<Ipv6Addr>, kind: [u8; 2], value: u16) -> Option<Outgoing> {
+/// Reads a solicited advertisement. The switch has checked its hop limit and checksum.
+pub(crate) fn advertisement(frame: &[u8]) -> Option<Advertisement> {
+    let (ip, message) = Ipv6::parse(packet(frame)?).ok()?;
+    let (&[kind, code, _, _, flags, ..], body) = message.split_first_chunk::<HEADER>()?;
+    if kind != ADVERTISEMENT || code != 0 || flags & SOLICITED == 0 {
+        return None;
+    }
+
+    let (target, mut options) = body.split_first_chunk::<16>()?;
+    let mut mac = None;
+    while let [option, units, value @ ..] = options {
+        // An option without a length makes the message invalid (RFC 4861 §4.6).
+        if *units == 0 {
+            return None;
+        }
+        options = options.get(OPTION_UNIT * usize::from(*units)..)?;
+        if *option == TARGET_MAC
+            && let Some(octets) = value.first_chunk()
+        {
+            mac = Some(MacAddr(*octets));
+        }
+    }
+    Some(Advertisement { destination: ip.dst, target: (*target).into(), mac })
+}
+
+/// An error about a packet, to its source. It comes from the packet's destination unless `from` is given.
+fn error_about(packet: &[u8], from: Option<Ipv6Addr>, type_and_code: [u8; 2], mtu: u16) -> Option<Outgoing> {
     let (header, payload) = Ipv6::parse(packet).ok()?;
+    // An error is never answered with an error (RFC 4443 §2.4).
     if header.next_header == ICMPV6 && *payload.first()? < FIRST_INFORMATIONAL {
         return None;
     }
-    let quote = &packet[..packet.len().min(usize::from(MIN_MTU) - IPV6_LEN - HEADER)];
-    routed(
-        Ipv6::new(from.unwrap_or(header.dst), header.src, ICMPV6),
-        [&kind[..], &[0; 4], &value.to_be_bytes(), quote].concat(),
-    )
+
+    let max_quote = usize::from(MIN_MTU) - IPV6_LEN - HEADER;
+    let quote = &packet[..packet.len().min(max_quote)];
+    let checksum = [0; 2];
+    let message = [&type_and_code[..], &checksum, &u32::from(mtu).to_be_bytes(), quote].concat();
+    routed(Ipv6::new(from.unwrap_or(header.dst), header.src, ICMPV6), message)
 }
 
-/// The counterpart of an error of IPv4.
+/// The ICMPv6 error about a packet that corresponds to this error of IPv4.
 pub fn error(packet: &[u8], from: Option<Ipv6Addr>, error: Icmpv4Error) -> Option<Outgoing> {
     match error {
         Icmpv4Error::TimeExceeded => error_about(packet, from, TIME_EXCEEDED, 0),
@@ -112,25 +168,33 @@ pub fn error(packet: &[u8], from: Option<Ipv6Addr>, error: Icmpv4Error) -> Optio
     }
 }
 
-/// A reset, or "port unreachable".
+/// The answer to a packet that nothing receives: a reset for TCP, and otherwise "port unreachable".
 pub fn refuse(packet: &[u8]) -> Option<Outgoing> {
-    match Ipv6::parse(packet).ok()? {
-        (Ipv6 { src, dst, next_header: TCP, .. }, segment) => {
-            routed(Ipv6::new(dst, src, TCP), reset_segment(segment).ok()?.into())
-        }
-        _ => error_about(packet, None, PORT_UNREACHABLE, 0),
+    let (Ipv6 { src, dst, next_header, .. }, payload) = Ipv6::parse(packet).ok()?;
+    if next_header != TCP {
+        return error_about(packet, None, PORT_UNREACHABLE, 0);
     }
+    let reset = reset_segment(dst.into(), src.into(), payload).ok()?;
+    routed(Ipv6::new(dst, src, TCP), reset)
 }
 
 /// Source address, protocol and source port of the packet that an error quotes.
 pub fn quoted_source(packet: &[u8]) -> Option<(Ipv6Addr, u8, u16)> {
-    let (Ipv6 { dst, next_header: ICMPV6, .. }, message @ [0..FIRST_INFORMATIONAL, ..]) = Ipv6::parse(packet).ok()?
-    else {
+    let (header, message) = Ipv6::parse(packet).ok()?;
+    let is_error = header.next_header == ICMPV6 && *message.first()? < FIRST_INFORMATIONAL;
+    if !is_error {
         return None;
-    };
-    let (protocol, ports) = match message.get(HEADER..)?.split_first_chunk::<IPV6_LEN>()? {
-        ([_, _, _, _, _, _, FRAGMENT, ..], rest) => (UDP, rest.get(HEADER..)?),
-        ([_, _, _, _, _, _, protocol, ..], rest) => (*protocol, rest),
-    };
-    Some((dst, protocol, u16::from_be_bytes(*ports.first_chunk()?)))
+    }
+
+    // The quote may be cut off, so it cannot be parsed as a packet.
+    let (quoted_header, mut transport_header) = message.get(HEADER..)?.split_first_chunk::<IPV6_LEN>()?;
+    let mut protocol = quoted_header[NEXT_HEADER_AT];
+    if protocol == FRAGMENT {
+        // TCP does not fragment its segments.
+        protocol = UDP;
+        transport_header = transport_header.get(HEADER..)?;
+    }
+    let source_port = u16::from_be_bytes(*transport_header.first_chunk()?);
+    // An error goes to the source of the packet that it quotes.
+    Some((header.dst, protocol, source_port))
 }

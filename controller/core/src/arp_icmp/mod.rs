@@ -71,12 +71,9 @@ pub fn answer_arp(
     let (ethernet, packet) = Ethernet::parse(frame)?;
     let request = Arp::parse(packet)?;
     // Ignore senders that claim this gateway's address or a multicast MAC: a reply would confirm it.
-    let honest = request.sender_mac == ethernet.src && !ethernet.src.is_multicast() && !ours(request.sender);
-    if ethernet.ether_type != ethernet::ARP
-        || request.operation != ArpOperation::Request
-        || !ours(request.target)
-        || !honest
-    {
+    let is_honest = request.sender_mac == ethernet.src && !ethernet.src.is_multicast() && !ours(request.sender);
+    let is_request = ethernet.ether_type == ethernet::ARP && request.operation == ArpOperation::Request;
+    if !is_request || !ours(request.target) || !is_honest {
         return Err(Unanswered::NotOurs);
     }
     Ok(Outgoing { egress: Egress::Port(port), frame: request.reply(mac).frame() })

@@ -18,34 +18,41 @@ const TUNNEL: u8 = 4;
 
 /// Path MTU and expiry by gateway address.
 #[derive(Debug, Default)]
-pub struct PathMtus(BTreeMap<Ipv4Addr, (u16, Duration)>);
+pub struct PathMtus(BTreeMap<Ipv4Addr, PathMtu>);
+
+#[derive(Debug)]
+struct PathMtu {
+    mtu: u16,
+    expires: Duration,
+}
 
 impl PathMtus {
     /// Handles an ICMP error about a tunnel from `own`. Returns whether the frame is one.
     pub fn record(&mut self, now: Duration, frame: &[u8], own: Ipv4Addr) -> bool {
         let Some((to, mtu)) = about_tunnel(frame, own) else { return false };
         let mtu = mtu.max(MIN_MTU);
-        let narrowest = self.0.get(&to).map_or(mtu, |(known, _)| mtu.min(*known));
-        self.0.insert(to, (narrowest, now + FORGET_AFTER));
+        let lowest = self.0.get(&to).map_or(mtu, |known| mtu.min(known.mtu));
+        self.0.insert(to, PathMtu { mtu: lowest, expires: now + FORGET_AFTER });
         true
     }
 
     /// The known path MTUs by the other gateway's address, and when the next one expires.
     pub fn current(&mut self, now: Duration) -> (BTreeMap<Ipv4Addr, u16>, Option<Duration>) {
-        self.0.retain(|_, (_, until)| *until > now);
-        let known = self.0.iter().map(|(to, (mtu, _))| (*to, *mtu)).collect();
-        (known, self.0.values().map(|(_, until)| *until).min())
+        self.0.retain(|_, path| path.expires > now);
+        let mtus = self.0.iter().map(|(to, path)| (*to, path.mtu)).collect();
+        (mtus, self.0.values().map(|path| path.expires).min())
     }
 }
 
+/// The far end of the tunnel and the reported MTU, if the frame is "fragmentation needed" about a tunnel from `own`.
 fn about_tunnel(frame: &[u8], own: Ipv4Addr) -> Option<(Ipv4Addr, u16)> {
     let (_, packet) = Ethernet::parse(frame).ok()?;
     let packet = Ipv4::parse(packet).ok().filter(|packet| packet.header.protocol == ipv4::ICMP)?;
     let message = Icmpv4Message::parse(packet.payload).ok()?;
     let Icmpv4Error::FragmentationNeeded { mtu } = message.error else { return None };
     let (quoted, _) = Ipv4::parse_header(message.quoted).ok()?;
-    (quoted.header.src == own && [TUNNEL, twin::TUNNEL].contains(&quoted.header.protocol))
-        .then_some((quoted.header.dst, mtu))
+    let is_tunnel = [TUNNEL, twin::TUNNEL].contains(&quoted.header.protocol);
+    if is_tunnel && quoted.header.src == own { Some((quoted.header.dst, mtu)) } else { None }
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 //! "port unreachable". Otherwise clients of a group without members, and both ends of a flow whose member has left,
 //! would wait for a timeout.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use dmux_wire::checksum::{self, Sum};
+use dmux_wire::checksum;
 use dmux_wire::icmpv4::{self, Icmpv4Error, Silence};
+use dmux_wire::internal::{Tcp, TcpSegment};
 pub(super) use dmux_wire::ipv4::TCP;
 use dmux_wire::{Ethernet, Ipv4, WireError, ipv4};
 
@@ -13,10 +14,9 @@ use super::{Outgoing, Unanswered};
 
 /// Length of a TCP header without options.
 const TCP_LEN: usize = 20;
-const FIN: u8 = 0x01;
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
+/// Offsets in a TCP header.
+const DATA_OFFSET_AT: usize = 12;
+const FLAGS_AT: usize = 13;
 /// First words of the ICMP errors "time exceeded" and "port unreachable" (RFC 792): type and code.
 const TIME_EXCEEDED: u16 = 0x0b00;
 const PORT_UNREACHABLE: u16 = 0x0303;
@@ -27,11 +27,13 @@ pub fn refuse(frame: &[u8]) -> Result<Outgoing, Unanswered> {
     if ethernet.dst.is_multicast() {
         return Err(Unanswered::NotOurs);
     }
+
     let parsed = Ipv4::parse(packet)?;
     let to = parsed.header.dst;
+    // This fails for packets that must get no ICMP error, such as those from a multicast address. They get no reset
+    // either.
     let error = icmpv4::error(to, packet, Icmpv4Error::TimeExceeded)?;
     match parsed.header.protocol {
-        // An ICMP error is not permitted about this packet, nor is a reset, for the same reasons.
         TCP => reset(to, parsed.header.src, parsed.payload),
         ipv4::UDP => Ok(Outgoing::routed(&port_unreachable(error))),
         _ => Err(Unanswered::NotOurs),
@@ -48,39 +50,43 @@ fn port_unreachable(mut packet: Vec<u8>) -> Vec<u8> {
     packet
 }
 
-/// A reset that the sender of this segment accepts (RFC 9293, 3.10.7.1).
-/// Its checksum is zero.
-pub(super) fn reset_segment(segment: &[u8]) -> Result<[u8; TCP_LEN], Unanswered> {
+/// The reset that the sender of this segment accepts (RFC 9293, 3.10.7.1), with its checksum. `from` and `to` are the
+/// addresses of the reset.
+pub(super) fn reset_segment(from: IpAddr, to: IpAddr, segment: &[u8]) -> Result<Vec<u8>, Unanswered> {
+    let TcpSegment { header: received, payload, .. } = parse_unless_reset(segment)?;
+
+    let mut header = Tcp { src_port: received.dst_port, dst_port: received.src_port, ..Tcp::default() };
+    if received.has(Tcp::ACK) {
+        header.flags = Tcp::RST;
+        header.sequence = received.acknowledgement;
+    } else {
+        // SYN and FIN each take one sequence number. The payload fits, because it comes from one IP packet.
+        let length = payload.len() as u32 + u32::from(received.has(Tcp::SYN)) + u32::from(received.has(Tcp::FIN));
+        header.flags = Tcp::RST | Tcp::ACK;
+        header.acknowledgement = received.sequence.wrapping_add(length);
+    }
+
+    let mut reset = Vec::with_capacity(TCP_LEN);
+    TcpSegment { header, options: &[], payload: &[] }.emit(from, to, &mut reset)?;
+    Ok(reset)
+}
+
+/// Parses a segment that may be answered.
+fn parse_unless_reset(segment: &[u8]) -> Result<TcpSegment<'_>, Unanswered> {
     let truncated = WireError::Truncated { what: "TCP header", need: TCP_LEN, have: segment.len() };
-    let (header, _) = segment.split_first_chunk::<TCP_LEN>().ok_or(truncated)?;
-    let [s0, s1, d0, d1, q0, q1, q2, q3, a0, a1, a2, a3, offset, flags, ..] = *header;
-    if flags & RST != 0 {
+    let header = segment.first_chunk::<TCP_LEN>().ok_or(truncated)?;
+    if u16::from(header[FLAGS_AT]) & Tcp::RST != 0 {
         // A reset is never answered, or two hosts could exchange them without end.
         return Err(Silence::IcmpError.into());
     }
-    let header_len = usize::from(offset >> 4) * 4;
-    let data = segment.len().checked_sub(header_len).filter(|_| header_len >= TCP_LEN);
-    let data = data.ok_or(WireError::BadLength { what: "TCP header", length: header_len })?;
-    let (sequence, acknowledged, flags) = if flags & ACK != 0 {
-        (u32::from_be_bytes([a0, a1, a2, a3]), 0, RST)
-    } else {
-        // At most 65,535, because it comes from an IPv4 packet.
-        let length = data as u32 + u32::from(flags & SYN != 0) + u32::from(flags & FIN != 0);
-        (0, u32::from_be_bytes([q0, q1, q2, q3]).wrapping_add(length), RST | ACK)
-    };
-    let mut answer = [0; TCP_LEN];
-    answer[..4].copy_from_slice(&[d0, d1, s0, s1]);
-    answer[4..8].copy_from_slice(&sequence.to_be_bytes());
-    answer[8..12].copy_from_slice(&acknowledged.to_be_bytes());
-    answer[12..14].copy_from_slice(&[(TCP_LEN as u8 / 4) << 4, flags]);
-    Ok(answer)
+
+    let length = usize::from(header[DATA_OFFSET_AT] >> 4) * 4;
+    Tcp::parse(segment).map_err(|_| WireError::BadLength { what: "TCP header", length }.into())
 }
 
 fn reset(from: Ipv4Addr, to: Ipv4Addr, segment: &[u8]) -> Result<Outgoing, Unanswered> {
-    let mut answer = reset_segment(segment)?;
-    let sum = Sum::default().pseudo_v4(from, to, TCP, TCP_LEN as u16).bytes(&answer).finish();
-    answer[16..18].copy_from_slice(&sum.to_be_bytes());
-    Ok(Outgoing::routed(&Ipv4::new(from, to, TCP).packet(&answer)?))
+    let reset = reset_segment(from.into(), to.into(), segment)?;
+    Ok(Outgoing::routed(&Ipv4::new(from, to, TCP).packet(&reset)?))
 }
 
 #[cfg(test)]
@@ -88,9 +94,15 @@ mod tests {
     use std::net::SocketAddrV4;
 
     use dmux_wire::MacAddr;
+    use dmux_wire::checksum::Sum;
     use dmux_wire::frame::udp_frame;
 
     use super::*;
+
+    const FIN: u8 = 0x01;
+    const SYN: u8 = 0x02;
+    const RST: u8 = 0x04;
+    const ACK: u8 = 0x10;
 
     const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
     const GROUP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);

@@ -8,11 +8,13 @@
 //!                                                             └─────────┘ digest from another port: it moved
 //! ```
 //!
+//! A *digest* is the message by which the switch reports a frame from an unknown source.
+//!
 //! Ageing is left to the switch, which sees every frame: a `lan_source` entry has an idle timeout ([`AGEING_TIME`]),
-//! and the switch sends (and repeats, §16.4) a notification when no frame hit the entry for that long. So an active
-//! host causes no messages and no writes, and the controller needs no timers. Digests are untrusted, because a host can
-//! send frames from any address. Each access link has a fixed share of the table and of the learning rate, so that
-//! forged addresses affect that link only.
+//! and the switch sends (and repeats, P4Runtime §16.4) a notification when no frame hit the entry for that long. So an
+//! active host causes no messages and no writes, and the controller needs no timers. Digests are untrusted, because a
+//! host can send frames from any address. Each access link has a fixed share of the table and of the learning rate, so
+//! that forged addresses affect that link only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +24,7 @@ use dmux_tables::internal::{AccessLinkIndex, AnyEntry, LanForwardAction, LanForw
 use dmux_wire::MacAddr;
 use thiserror::Error;
 
-use crate::site::{AccessLan, SiteConfig};
+use crate::site::SiteConfig;
 
 #[doc(hidden)]
 pub use crate::compat::mac_table::*;
@@ -71,16 +73,33 @@ pub enum LearnError {
 #[derive(Debug, Clone, Copy)]
 struct LearnedPort {
     port: PortId,
-    /// Time and serial number of the last digest.
-    last_digest: (Duration, u64),
+    last_digest: DigestTime,
 }
 
+/// The time of a digest. The serial number orders the digests of the same instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct DigestTime {
+    at: Duration,
+    serial: u64,
+}
+
+/// Where an address comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// Any host can cause digests, so their rate is limited.
+    Digest,
+    /// The address was learned before: by an earlier controller, or under an earlier configuration.
+    Restored,
+}
+
+/// The part of the table for one access link.
 #[derive(Debug)]
 struct LinkTable {
     ports: BTreeSet<PortId>,
     provisioned: Option<VlanId>,
     /// Addresses of the link, by their last digest.
-    by_age: BTreeSet<((Duration, u64), LanMac)>,
+    by_age: BTreeSet<(DigestTime, LanMac)>,
+    /// Limits the addresses that are learned or moved.
     changes: RateLimiter,
 }
 
@@ -88,6 +107,7 @@ struct LinkTable {
 #[derive(Debug)]
 pub struct MacTable {
     links: BTreeMap<AccessLinkIndex, LinkTable>,
+    /// The gateway's own MAC addresses.
     own: BTreeSet<MacAddr>,
     known: BTreeMap<LanMac, LearnedPort>,
     /// Changes since the last [`MacTable::take_changes`].
@@ -99,14 +119,18 @@ pub struct MacTable {
 impl MacTable {
     /// An empty table for a site.
     pub fn new(site: &SiteConfig) -> Self {
-        let link = |link: &AccessLan| LinkTable {
-            ports: link.port_ids().collect(),
-            provisioned: link.provisioned(),
-            by_age: BTreeSet::new(),
-            changes: RateLimiter::default(),
-        };
+        let mut links = BTreeMap::new();
+        for (index, lan) in site.links() {
+            let table = LinkTable {
+                ports: lan.port_ids().collect(),
+                provisioned: lan.provisioned(),
+                by_age: BTreeSet::new(),
+                changes: RateLimiter::default(),
+            };
+            links.insert(index, table);
+        }
         Self {
-            links: site.links().map(|(index, described)| (index, link(described))).collect(),
+            links,
             own: site.ports.iter().map(|port| port.mac).collect(),
             known: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -122,7 +146,7 @@ impl MacTable {
             // The index of an access link is its position in the file, which may have changed.
             if let Some((link, _)) = site.links().find(|(_, link)| link.ports.contains(&known.port.get())) {
                 // Rejected addresses are dropped, such as those of a VLAN that has become the provisioned one.
-                let _ = table.learn_at(known.last_digest.0, LanMac { link, ..*station }, known.port, false);
+                let _ = table.learn_at(known.last_digest.at, LanMac { link, ..*station }, known.port, Source::Restored);
             }
         }
         table
@@ -145,11 +169,12 @@ impl MacTable {
 
     /// Learns an address: the switch reported a frame from an unknown source at this port.
     pub fn heard(&mut self, now: Duration, station: LanMac, port: PortId) -> Result<(), LearnError> {
-        self.learn_at(now, station, port, true)
+        self.learn_at(now, station, port, Source::Digest)
     }
 
-    fn learn_at(&mut self, now: Duration, station: LanMac, port: PortId, limited: bool) -> Result<(), LearnError> {
-        let (share, links) = (self.share(), self.links.len());
+    fn learn_at(&mut self, now: Duration, station: LanMac, port: PortId, source: Source) -> Result<(), LearnError> {
+        let share = self.share();
+        let links = self.links.len();
         let link =
             self.links.get_mut(&station.link).filter(|link| link.ports.contains(&port)).ok_or(LearnError::Port)?;
         if self.own.contains(&station.mac) {
@@ -161,11 +186,14 @@ impl MacTable {
         if link.provisioned == Some(station.vid) {
             return Err(LearnError::Provisioned);
         }
+
         let before = self.known.get(&station).copied();
-        let is_news = before.is_none_or(|known| known.port != port);
-        if is_news && limited && !link.take_token(now, links) {
+        let is_new_or_moved = before.is_none_or(|known| known.port != port);
+        if is_new_or_moved && source == Source::Digest && !link.take_token(now, links) {
             return Err(LearnError::Rate);
         }
+
+        // A new address at a full link evicts the one with the oldest digest.
         if let Some(known) = before {
             link.by_age.remove(&(known.last_digest, station));
         } else if link.by_age.len() >= share
@@ -174,11 +202,12 @@ impl MacTable {
             self.known.remove(&oldest);
             self.changes.insert(oldest, None);
         }
+
         self.digest_serial += 1;
-        let heard = (now, self.digest_serial);
+        let heard = DigestTime { at: now, serial: self.digest_serial };
         link.by_age.insert((heard, station));
         self.known.insert(station, LearnedPort { port, last_digest: heard });
-        if is_news {
+        if is_new_or_moved {
             self.changes.insert(station, Some(port));
         }
         Ok(())
@@ -211,7 +240,7 @@ impl MacTable {
             // Digests are newer than the switch's entries.
             if sources.contains(&LanSourceKey { port, vid, src: dst }) && !self.known.contains_key(&station) {
                 // The next write deletes rejected entries from the switch.
-                let _ = self.learn_at(now, station, port, false);
+                let _ = self.learn_at(now, station, port, Source::Restored);
             }
         }
     }

@@ -1,4 +1,7 @@
 //! Resolution of IPv6 next hops by neighbour discovery (RFC 4861), with the rules and times of ARP.
+//!
+//! The switch divides the flows to each prefix into a fixed number of *shares*. [`Ipv6Resolver::routes`] gives each
+//! share a next hop that works, for the plan. `neighbour` has the state machine of one next hop.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -8,12 +11,13 @@ use dmux_tables::internal::{AnyEntry, Ipv6RouteAction, PortId};
 use dmux_wire::MacAddr;
 use dmux_wire::internal::Ipv6Prefix;
 
-use super::neighbour::{Contact, Neighbour};
+use super::neighbour::{Contact, Neighbour, ReplyError};
 use super::{State, is_unicast};
 use crate::arp_icmp::{Egress, Outgoing, icmpv6};
 use crate::site::SiteConfig;
 use crate::site::ipv6::{Ipv6NextHop, Ipv6Route, Ipv6Site, SHARES, link_local};
 
+/// Resolves the next hops of `[site.ipv6]` that have an address in place of a MAC address.
 #[derive(Debug, Default)]
 pub struct Ipv6Resolver {
     pub site: Ipv6Site,
@@ -24,19 +28,22 @@ impl Ipv6Resolver {
     /// The resolver of another configuration, with the state of the next hops that this one has, too.
     #[must_use]
     pub fn with_site(&self, ports: &SiteConfig, site: Ipv6Site) -> Self {
-        let neighbours = site.next_hops.iter().filter_map(|(name, hop)| {
-            let port_mac = ports.ports.iter().find(|port| port.number == hop.port)?.mac;
-            let mut new =
-                Neighbour::new(name.clone(), hop.address?, PortId::new(hop.port)?, port_mac, link_local(port_mac));
+        let mut neighbours = Vec::new();
+        for (name, hop) in &site.next_hops {
+            let Some(address) = hop.address else { continue };
+            let Some(port) = ports.ports.iter().find(|port| port.number == hop.port) else { continue };
+            let Some(port_id) = PortId::new(hop.port) else { continue };
+
+            let mut new = Neighbour::new(name.clone(), address, port_id, port.mac, link_local(port.mac));
             if let Some(ms) = hop.timeout_ms {
                 new.set_timeout(Duration::from_millis(ms.into()));
             }
-            if let Some(old) = self.neighbours.iter().find(|old| (old.port, old.address) == (new.port, new.address)) {
+            if let Some(old) = self.neighbours.iter().find(|old| old.port == new.port && old.address == new.address) {
                 new.inherit(old);
             }
-            Some(new)
-        });
-        Self { neighbours: neighbours.collect(), site }
+            neighbours.push(new);
+        }
+        Self { neighbours, site }
     }
 
     /// Adopts the MAC addresses that the switch held when the controller started, until an answer differs.
@@ -70,14 +77,25 @@ impl Ipv6Resolver {
 
     /// Handles a punted advertisement. Returns two stations the first time that both answer for one address.
     pub fn on_advertisement(&mut self, now: Duration, port: PortId, frame: &[u8]) -> Option<[MacAddr; 2]> {
-        let (to, target, mac) = icmpv6::advertisement(frame)?;
-        let asked =
-            self.neighbours.iter_mut().filter(|known| (known.port, known.own, known.address) == (port, to, target));
-        asked.fold(None, |duplicate, neighbour| {
-            // The answer to a unicast solicitation may omit the address, and a virtual router sends it from another one.
-            let mac = mac.or(neighbour.mac).filter(|mac| is_unicast(*mac) && *mac != neighbour.port_mac);
-            mac.and_then(|mac| neighbour.on_reply(now, mac).err()?).or(duplicate)
-        })
+        let advertisement = icmpv6::advertisement(frame)?;
+        let mut duplicate = None;
+        for neighbour in &mut self.neighbours {
+            let is_about_neighbour = neighbour.port == port && neighbour.address == advertisement.target;
+            if !is_about_neighbour || neighbour.own != advertisement.destination {
+                continue;
+            }
+
+            // The answer to a unicast solicitation may omit the MAC address. The frame's source cannot replace it,
+            // because a virtual router sends from another one.
+            let Some(mac) = advertisement.mac.or(neighbour.mac) else { continue };
+            if !is_unicast(mac) || mac == neighbour.port_mac {
+                continue;
+            }
+            if let Err(ReplyError::Duplicate { held, other }) = neighbour.on_reply(now, mac) {
+                duplicate = Some([held, other]);
+            }
+        }
+        duplicate
     }
 
     /// Whether a next hop may still answer its first requests.
@@ -100,22 +118,30 @@ impl Ipv6Resolver {
         self.neighbours.iter().find(|known| known.name == name).map(|known| (known.state, known.since, known.mac))
     }
 
-    /// Only the shares of an unreachable next hop move. If all next hops of a prefix are unreachable, they are used until
-    /// they are dead. Then the prefix has no route, so that answers leave by another gateway.
+    /// The next hop of each share of each prefix.
+    ///
+    /// Only the shares of an unreachable next hop move. If all next hops of a prefix are unreachable, they are used
+    /// until they are dead. Then the prefix has no route, so that answers leave by another gateway.
     pub fn routes(&self, ports_down: &BTreeSet<u16>) -> Vec<Ipv6Route> {
         let mut routes = Vec::new();
         for (prefix, hops) in self.site.routes() {
-            let with_link = |hop: &Ipv6NextHop| !ports_down.contains(&hop.port);
-            let has_reachable =
-                hops.iter().any(|(name, hop)| with_link(hop) && self.mac_of(name, hop, false).is_some());
-            let usable = |(name, hop): &(&str, &Ipv6NextHop)| {
-                let mac = self.mac_of(name, hop, !has_reachable)?;
-                with_link(hop).then_some(Ipv6Route { prefix, share: 0, port: hop.port, mac, mtu: hop.mtu })
-            };
+            let has_reachable = hops
+                .iter()
+                .any(|(name, hop)| !ports_down.contains(&hop.port) && self.mac_of(name, hop, false).is_some());
 
-            let mut substitutes = hops.iter().filter_map(usable).cycle();
-            for (share, hop) in (0..).zip(hops.iter().cycle().take(SHARES)) {
-                routes.extend(usable(hop).or_else(|| substitutes.next()).map(|route| Ipv6Route { share, ..route }));
+            // The route by each next hop, or `None` if that cannot be used.
+            let mut by_hop = Vec::new();
+            for (name, hop) in hops {
+                let mac = if ports_down.contains(&hop.port) { None } else { self.mac_of(name, hop, !has_reachable) };
+                by_hop.push(mac.map(|mac| Ipv6Route { prefix, share: 0, port: hop.port, mac, mtu: hop.mtu }));
+            }
+
+            // The shares go to the next hops in turn. Those of unusable ones go to the usable ones in turn.
+            let mut substitutes = by_hop.iter().flatten().cycle();
+            for (share, own) in (0..).zip(by_hop.iter().cycle().take(SHARES)) {
+                if let Some(route) = own.as_ref().or_else(|| substitutes.next()) {
+                    routes.push(Ipv6Route { share, ..*route });
+                }
             }
         }
         routes
@@ -127,7 +153,7 @@ impl Ipv6Resolver {
             return hop.mac;
         }
         let neighbour = self.neighbours.iter().find(|known| known.name == name)?;
-        let is_usable = neighbour.state == State::Reachable || is_last_resort && neighbour.may_be_alive();
+        let is_usable = neighbour.state == State::Reachable || (is_last_resort && neighbour.may_be_alive());
         if is_usable { neighbour.mac } else { None }
     }
 }

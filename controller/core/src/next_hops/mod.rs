@@ -28,7 +28,7 @@ use dmux_wire::arp::ArpOperation;
 use dmux_wire::{Arp, Ethernet, MacAddr, WireError, ethernet};
 use thiserror::Error;
 
-use self::neighbour::{Contact, Neighbour};
+use self::neighbour::{Contact, Neighbour, ReplyError};
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::config::RoutingConfig;
 use crate::site::{ArpEntry, SiteConfig};
@@ -108,17 +108,21 @@ impl Resolver {
 
     /// As [`new`](Self::new), with ARP timeouts and addresses of ports. `gateway` is the address at other ports.
     pub fn with_routing(site: &SiteConfig, routing: &RoutingConfig, gateway: Ipv4Addr) -> Self {
-        let neighbours = routing.next_hop_addresses.iter().filter_map(|(name, &address)| {
-            let number = site.next_hops.get(name)?.port;
-            let port = site.ports.iter().find(|port| port.number == number)?;
-            let own = routing.port_addresses.get(&number).map_or(gateway, |own| own.address);
-            let mut neighbour = Neighbour::new(name.clone(), address, PortId::new(number)?, port.mac, own);
+        let mut neighbours = Vec::new();
+        for (name, &address) in &routing.next_hop_addresses {
+            // A checked configuration has each next hop and its port.
+            let Some(hop) = site.next_hops.get(name) else { continue };
+            let Some(port) = site.ports.iter().find(|port| port.number == hop.port) else { continue };
+            let Some(port_id) = PortId::new(hop.port) else { continue };
+
+            let own = routing.port_addresses.get(&hop.port).map_or(gateway, |own| own.address);
+            let mut neighbour = Neighbour::new(name.clone(), address, port_id, port.mac, own);
             if let Some(timeout) = routing.arp_timeouts.get(name) {
                 neighbour.set_timeout(*timeout);
             }
-            Some(neighbour)
-        });
-        let neighbours: Vec<_> = neighbours.collect();
+            neighbours.push(neighbour);
+        }
+
         let mut ports: Vec<Port> = Vec::new();
         for &Neighbour { port: id, port_mac: mac, own, .. } in &neighbours {
             if ports.iter().all(|port| port.id != id) {
@@ -175,22 +179,13 @@ impl Resolver {
     /// Returns the frames to send, and when to call again. A port is usable if the switch is connected and the port has
     /// a link.
     pub fn tick(&mut self, now: Duration, is_usable: impl Fn(PortId) -> bool) -> (Vec<Outgoing>, Option<Duration>) {
-        let mut frames = Vec::new();
-        for port in &mut self.ports {
-            let was_usable = std::mem::replace(&mut port.is_usable, is_usable(port.id));
-            let is_early = port.announced.is_some_and(|last| now < last + ANNOUNCE_INTERVAL);
-            if port.is_usable && !was_usable && !is_early {
-                port.announced = Some(now);
-                // Updates the ARP caches of neighbours that have a different MAC address for the gateway (RFC 5227 §3).
-                let frame = Arp::request(port.mac, port.own, port.own).frame();
-                frames.push(Outgoing { egress: Egress::Port(port.id), frame });
-            }
-        }
+        let mut frames = self.announce(now, &is_usable);
         for neighbour in &mut self.neighbours {
             if !is_usable(neighbour.port) {
                 neighbour.pause();
                 continue;
             }
+
             let before = neighbour.resolution();
             let mut is_absent = false;
             if let Some(to) = neighbour.request(now) {
@@ -203,6 +198,22 @@ impl Resolver {
             }
         }
         (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.next_call).min())
+    }
+
+    /// Announces the gateway's address at the ports that have just become usable.
+    fn announce(&mut self, now: Duration, is_usable: impl Fn(PortId) -> bool) -> Vec<Outgoing> {
+        let mut frames = Vec::new();
+        for port in &mut self.ports {
+            let was_usable = std::mem::replace(&mut port.is_usable, is_usable(port.id));
+            let is_early = port.announced.is_some_and(|last| now < last + ANNOUNCE_INTERVAL);
+            if port.is_usable && !was_usable && !is_early {
+                port.announced = Some(now);
+                // Updates the ARP caches of neighbours that have a different MAC address for the gateway (RFC 5227 §3).
+                let frame = Arp::request(port.mac, port.own, port.own).frame();
+                frames.push(Outgoing { egress: Egress::Port(port.id), frame });
+            }
+        }
+        frames
     }
 
     /// Handles a punted ARP frame.
@@ -218,26 +229,28 @@ impl Resolver {
         if let Some(invalid) = [ethernet.src, reply.sender_mac].into_iter().find(|mac| !is_unicast(*mac)) {
             return Err(Ignored::InvalidMac(invalid));
         }
+
+        // Several next hops may have one address, with different MTUs. The reply is valid if one of them takes it.
         let mut outcome = Err(Ignored::Unsolicited);
-        // Several next hops may have one address, with different MTUs.
-        let asked = self.neighbours.iter_mut().filter(|neighbour| {
-            (neighbour.port, neighbour.address) == (port, reply.sender)
-                && (neighbour.port_mac, neighbour.own) == (reply.target_mac, reply.target)
-                && neighbour.port_mac != reply.sender_mac
-        });
-        for neighbour in asked {
+        for neighbour in &mut self.neighbours {
+            let is_from_neighbour = neighbour.port == port && neighbour.address == reply.sender;
+            let is_to_gateway = neighbour.port_mac == reply.target_mac && neighbour.own == reply.target;
+            let claims_own_mac = neighbour.port_mac == reply.sender_mac;
+            if !is_from_neighbour || !is_to_gateway || claims_own_mac {
+                continue;
+            }
+
             let before = neighbour.resolution();
-            let answered = neighbour.on_reply(now, reply.sender_mac).map_err(|both| {
-                both.map_or(Ignored::Unsolicited, |[mac, other]| Ignored::Duplicate {
-                    address: reply.sender,
-                    mac,
-                    other,
-                })
+            let answered = neighbour.on_reply(now, reply.sender_mac).map_err(|error| match error {
+                ReplyError::Unsolicited => Ignored::Unsolicited,
+                ReplyError::Duplicate { held, other } => Ignored::Duplicate { address: reply.sender, mac: held, other },
             });
             if before != neighbour.resolution() {
                 self.changed.push(neighbour.status());
             }
-            outcome = if outcome.is_ok() { outcome } else { answered };
+            if outcome.is_err() {
+                outcome = answered;
+            }
         }
         outcome
     }
@@ -261,20 +274,27 @@ impl Resolver {
 
     /// The ARP entries for the plan, by name.
     pub fn entries(&self) -> BTreeMap<String, ArpEntry> {
-        let entry = |neighbour: &Neighbour<Ipv4Addr>| ArpEntry {
-            address: neighbour.address,
-            mac: neighbour.mac,
-            is_reachable: neighbour.state == State::Reachable,
-        };
-        self.neighbours.iter().map(|neighbour| (neighbour.name.clone(), entry(neighbour))).collect()
+        let mut entries = BTreeMap::new();
+        for Neighbour { name, address, mac, state, .. } in &self.neighbours {
+            entries.insert(
+                name.clone(),
+                ArpEntry { address: *address, mac: *mac, is_reachable: *state == State::Reachable },
+            );
+        }
+        entries
     }
 
     /// Whether a next hop has answered this process and still does. `None` if all next hops have a configured MAC
     /// address.
     pub fn is_any_answering(&self) -> Option<bool> {
-        let answers =
-            |neighbour: &Neighbour<Ipv4Addr>| neighbour.answered_at.is_some() && neighbour.state == State::Reachable;
-        (!self.neighbours.is_empty()).then(|| self.neighbours.iter().any(answers))
+        if self.neighbours.is_empty() {
+            return None;
+        }
+        Some(
+            self.neighbours
+                .iter()
+                .any(|neighbour| neighbour.answered_at.is_some() && neighbour.state == State::Reachable),
+        )
     }
 }
 

@@ -1,4 +1,17 @@
 //! One next hop of either address family: when it is asked, and what its answers and its silence mean.
+//!
+//! ARP and IPv6 neighbour discovery share this state machine; the resolvers make the frames. The *held* station is the
+//! one whose MAC address is in use.
+//!
+//! ```text
+//!             answer               silent for the timeout               silent for `DEAD_AFTER` more
+//!  Resolving ────────▶ Reachable ─────────────────────────▶ Unreachable ────────────────────────────▶ dead
+//!                          ▲                                     │                                     │
+//!                          └──────────────── answer ─────────────┴─────────────────────────────────────┘
+//! ```
+//!
+//! A reachable next hop is asked by unicast, and by broadcast if it does not answer. Another station that answers a
+//! broadcast is only a *candidate*: it replaces the held one if that stays silent.
 
 use std::time::Duration;
 
@@ -27,6 +40,16 @@ pub enum Contact {
     Absent,
 }
 
+/// The reason why a reply does not simply count.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ReplyError {
+    /// No request waits for it, or it shows a duplicate that was reported before.
+    Unsolicited,
+    /// Two stations answer for the address. `held` stays in use.
+    Duplicate { held: MacAddr, other: MacAddr },
+}
+
+/// A next hop with an address of the type `A`.
 #[derive(Debug, Clone)]
 pub(super) struct Neighbour<A> {
     pub name: String,
@@ -60,6 +83,7 @@ fn patience(timeout: Duration) -> Patience {
 }
 
 impl<A: Clone> Neighbour<A> {
+    /// A next hop that has not been asked yet.
     pub fn new(name: String, address: A, port: PortId, port_mac: MacAddr, own: A) -> Self {
         Self {
             name,
@@ -93,6 +117,7 @@ impl<A: Clone> Neighbour<A> {
         self.liveness.patience = patience;
     }
 
+    /// The state and the MAC address. Callers compare them to notice a change.
     pub fn resolution(&self) -> (State, Option<MacAddr>) {
         (self.state, self.mac)
     }
@@ -102,11 +127,12 @@ impl<A: Clone> Neighbour<A> {
         self.state == State::Resolving && self.next_request.is_some() && self.unanswered <= ROUND
     }
 
-    /// Whether the last request was the first one after those.
+    /// Whether it has never answered, and the request that was just sent is the first after a whole round.
     pub fn has_just_missed_first_round(&self) -> bool {
         self.state == State::Resolving && self.unanswered == ROUND + 1
     }
 
+    /// What the requests of this process have shown.
     pub fn contact(&self) -> Contact {
         match self.answered_at {
             Some(at) => Contact::AnsweredAt(at),
@@ -115,6 +141,7 @@ impl<A: Clone> Neighbour<A> {
         }
     }
 
+    /// Whether it has a MAC address, and is not dead.
     pub fn may_be_alive(&self) -> bool {
         self.state != State::Resolving && !self.is_dead
     }
@@ -138,6 +165,7 @@ impl<A: Clone> Neighbour<A> {
         self.liveness.suspend();
     }
 
+    /// Forgets the present silence, because the switch may have dropped the answers.
     pub fn excuse_silence(&mut self) {
         self.liveness.suspend();
     }
@@ -149,6 +177,7 @@ impl<A: Clone> Neighbour<A> {
 
         let mut destination = None;
         if is_due && let Some(mac) = self.candidate.take() {
+            // The held station has not answered in time, so the candidate replaces it.
             self.answered(now, mac);
         } else {
             self.judge(now);
@@ -161,6 +190,7 @@ impl<A: Clone> Neighbour<A> {
         destination
     }
 
+    /// Updates the state from the length of the silence.
     fn judge(&mut self, now: Duration) {
         let verdict = self.liveness.verdict(now);
         if verdict != Verdict::Alive && self.state == State::Reachable && self.candidate.is_none() {
@@ -170,6 +200,7 @@ impl<A: Clone> Neighbour<A> {
         self.is_dead |= verdict == Verdict::Dead;
     }
 
+    /// Records a request, and schedules the next one. Returns the request's destination.
     fn ask(&mut self, now: Duration) -> MacAddr {
         let is_unicast_enough = self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS;
         self.unanswered = self.unanswered.saturating_add(1);
@@ -196,13 +227,14 @@ impl<A: Clone> Neighbour<A> {
     /// Handles a well-formed reply from the next hop's address to this gateway.
     ///
     /// # Errors
-    /// The reply was not asked for, or comes from a second station. The error has both stations the first time that they answer.
-    pub fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), Option<[MacAddr; 2]>> {
+    /// The reply was not asked for, or two stations answer.
+    pub fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), ReplyError> {
         let is_pending = self.unanswered > 0 && self.next_request.is_some();
         let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
         match self.mac {
             Some(held) if held != mac => {
-                if is_pending && is_broadcast && self.candidate.is_none_or(|candidate| candidate == mac) {
+                let is_only_candidate = self.candidate.is_none_or(|candidate| candidate == mac);
+                if is_pending && is_broadcast && is_only_candidate {
                     // The held station may answer, too.
                     self.candidate = Some(mac);
                     self.next_request = self.next_request.min(Some(now + self.answer_timeout()));
@@ -210,15 +242,19 @@ impl<A: Clone> Neighbour<A> {
                 }
                 Err(self.duplicate(held, mac))
             }
-            _ if !is_pending => Err(None),
+            _ if !is_pending => Err(ReplyError::Unsolicited),
             _ => {
-                let other = self.candidate.take();
+                let candidate = self.candidate.take();
                 self.answered(now, mac);
-                other.map_or(Ok(()), |other| Err(self.duplicate(mac, other)))
+                match candidate {
+                    Some(other) => Err(self.duplicate(mac, other)),
+                    None => Ok(()),
+                }
             }
         }
     }
 
+    /// Makes the station with this MAC address the held one, and reachable.
     fn answered(&mut self, now: Duration, mac: MacAddr) {
         // A station that is new here has not been slow, only absent.
         if self.mac == Some(mac) {
@@ -239,11 +275,12 @@ impl<A: Clone> Neighbour<A> {
         self.next_call = self.next_request;
     }
 
-    fn duplicate(&mut self, mac: MacAddr, other: MacAddr) -> Option<[MacAddr; 2]> {
+    /// The error for two stations with one address. It names them only the first time.
+    fn duplicate(&mut self, held: MacAddr, other: MacAddr) -> ReplyError {
         if self.is_duplicate_reported {
-            return None;
+            return ReplyError::Unsolicited;
         }
         self.is_duplicate_reported = true;
-        Some([mac, other])
+        ReplyError::Duplicate { held, other }
     }
 }

@@ -1,9 +1,20 @@
-//! Checks of members and ICMP errors, as bytes. A check by TCP is a SYN, which the server's program does not see.
+//! The packets by which a gateway checks the members of anycast groups, and the replies to them. The controller sends
+//! them through its switch, and the switch punts the replies.
+//!
+//! | function | packet | reply |
+//! | --- | --- | --- |
+//! | [`syn`], [`Ipv6Tunnel::syn`] | a TCP SYN to a member, which its application does not see | a SYN-ACK or a reset |
+//! | [`question`] | a UDP datagram that the member has chosen | any datagram, or an ICMP error |
+//! | [`through_gateway`] | a client's SYN in the tunnel to another gateway | that of the member there |
+//! | [`query`] | asks another gateway's switch whether a group has a member | the same packet |
+//! | [`ExpiringSyn`] | tests the IPv6 tunnel to another gateway | an acknowledgement by that controller |
+//! | [`sweep`] | makes this switch visit some of its flow cells | the same packet |
+//!
+//! A *nonce* is a random number that connects a check with its reply. [`CheckReply::parse`] reads the replies.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
 
 use dmux_wire::Ipv4Prefix;
-use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
 use dmux_wire::internal::{Tcp, TcpSegment, twin};
 pub(crate) use dmux_wire::ipv4::TCP;
@@ -21,13 +32,13 @@ pub(crate) const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 
 const TUNNEL_CHECK_NETWORK: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 1, 0, 0, 0, 0);
 /// IP protocol number of IP in IP.
 const TUNNEL: u8 = 4;
-const TCP_LEN: usize = 20;
-/// Flags of TCP.
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
+/// The receive window in checks by TCP.
 const WINDOW: u16 = 64_240;
 /// Length of a UDP header, and of an ICMP header.
 const SHORT_HEADER: usize = 8;
+/// Offset of the sequence number in a TCP header.
+const TCP_SEQUENCE_AT: usize = 4;
+/// The ICMP type "destination unreachable".
 const ICMP_UNREACHABLE: u8 = 3;
 
 /// Identifications of tunnels with a query and with its answer (p4src/arch/v1model/second_chance.p4).
@@ -37,28 +48,25 @@ pub const ANSWER: u16 = 0x8200;
 const SET: u64 = 8;
 const SETS: u64 = (1 << 16) / SET;
 
-fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u8) -> Result<Vec<u8>, WireError> {
-    let mut segment = [0; TCP_LEN];
-    segment[..2].copy_from_slice(&CHECK_PORT.to_be_bytes());
-    segment[2..4].copy_from_slice(&to.port().to_be_bytes());
-    segment[4..8].copy_from_slice(&sequence.to_be_bytes());
-    segment[12..14].copy_from_slice(&[(TCP_LEN as u8 / 4) << 4, flags]);
-    segment[14..16].copy_from_slice(&WINDOW.to_be_bytes());
-    let sum = Sum::default().pseudo_v4(from, *to.ip(), TCP, TCP_LEN as u16).bytes(&segment).finish();
-    segment[16..18].copy_from_slice(&sum.to_be_bytes());
+/// An IPv4 packet with a TCP segment from [`CHECK_PORT`].
+fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u16) -> Result<Vec<u8>, WireError> {
+    let header = Tcp { src_port: CHECK_PORT, dst_port: to.port(), sequence, flags, window: WINDOW, ..Tcp::default() };
+    let mut segment = Vec::new();
+    TcpSegment { header, options: &[], payload: &[] }.emit(from.into(), (*to.ip()).into(), &mut segment)?;
     Ipv4::new(from, *to.ip(), TCP).packet(&segment)
 }
 
 /// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server return.
 pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
-    routed(from, segment(from, to, nonce, SYN)?, tunnel_to)
+    routed(from, segment(from, to, nonce, Tcp::SYN)?, tunnel_to)
 }
 
 /// The reset that ends the half-open connection of such a SYN.
 pub fn reset(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
-    routed(from, segment(from, to, nonce.wrapping_add(1), RST)?, tunnel_to)
+    routed(from, segment(from, to, nonce.wrapping_add(1), Tcp::RST)?, tunnel_to)
 }
 
+/// The frame of a packet, in a tunnel from `from` if `tunnel_to` is given.
 fn routed(from: Ipv4Addr, mut packet: Vec<u8>, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
     if let Some(member) = tunnel_to {
         packet = Ipv4::new(from, member, TUNNEL).packet(&packet)?;
@@ -103,6 +111,7 @@ impl Ipv6Tunnel {
     }
 }
 
+/// An IPv6 packet with a TCP segment from [`CHECK_PORT`].
 fn ipv6_segment(ip: Ipv6, dst_port: u16, sequence: u32, flags: u16) -> Result<Vec<u8>, WireError> {
     let header = Tcp { src_port: CHECK_PORT, dst_port, sequence, flags, window: WINDOW, ..Tcp::default() };
     let segment = TcpSegment { header, options: &[], payload: &[] };
@@ -172,30 +181,39 @@ pub fn through_gateway(
     group: SocketAddrV4,
     nonce: u32,
 ) -> Result<[Outgoing; 2], WireError> {
-    let tunnel =
-        |packet: Vec<u8>| Ipv4::new(own, gateway, TUNNEL).packet(&packet).map(|packet| Outgoing::routed(&packet));
-    Ok([tunnel(segment(from, group, nonce, SYN)?)?, tunnel(segment(from, group, nonce.wrapping_add(1), RST)?)?])
+    let syn = segment(from, group, nonce, Tcp::SYN)?;
+    let reset = segment(from, group, nonce.wrapping_add(1), Tcp::RST)?;
+    Ok([routed(own, syn, Some(gateway))?, routed(own, reset, Some(gateway))?])
 }
 
 /// A packet that another gateway's switch returns if the group has a member there.
 pub fn query([own, gateway]: [Ipv4Addr; 2], group: GroupAddress, nonce: u32) -> Result<Outgoing, WireError> {
     let packet = match group.transport {
-        Transport::Tcp => segment(own, group.address, nonce, SYN)?,
-        Transport::Udp => Ethernet::parse(&question(own, group.address, &nonce.to_be_bytes())?.frame)?.1.to_vec(),
+        Transport::Tcp => segment(own, group.address, nonce, Tcp::SYN)?,
+        Transport::Udp => {
+            let datagram = question(own, group.address, &nonce.to_be_bytes())?;
+            let (_, packet) = Ethernet::parse(&datagram.frame)?;
+            packet.to_vec()
+        }
     };
     Ok(Outgoing::routed(&Ipv4 { identification: QUERY, ..Ipv4::new(own, gateway, TUNNEL) }.packet(&packet)?))
 }
 
 /// The packet that sweeps a set of flow cells. Consecutive steps reach all sets of these flow addresses.
 pub fn sweep(addresses: Ipv4Prefix, step: u64) -> Result<Outgoing, WireError> {
-    let number = step / (2 * SETS) % (1 << (32 - addresses.length()));
-    let address = Ipv4Addr::from_bits(addresses.address().to_bits() + number as u32);
+    // The steps count through the sets of UDP, then those of TCP, and then go on to the next address.
+    let set = step % SETS;
+    let is_udp = (step / SETS).is_multiple_of(2);
+    let address_count = 1 << (32 - addresses.length());
+    let address_number = step / (2 * SETS) % address_count;
+
+    let address = Ipv4Addr::from_bits(addresses.address().to_bits() + address_number as u32);
     // The last port of a set is neither 0 nor one of dmux.
-    let to = SocketAddrV4::new(address, (step % SETS * SET + SET - 1) as u16);
-    if (step / SETS).is_multiple_of(2) { question(address, to, &[]) } else { syn(address, to, 0, None) }
+    let to = SocketAddrV4::new(address, (set * SET + SET - 1) as u16);
+    if is_udp { question(address, to, &[]) } else { syn(address, to, 0, None) }
 }
 
-/// A server's own question by UDP.
+/// A check by UDP, with the payload that the server has asked for.
 pub fn question(from: Ipv4Addr, to: SocketAddrV4, question: &[u8]) -> Result<Outgoing, WireError> {
     let frame = udp_frame(MacAddr::ZERO, MacAddr::ZERO, SocketAddrV4::new(from, CHECK_PORT), to, question)?;
     Ok(Outgoing { egress: Egress::Routed, frame })
@@ -221,12 +239,26 @@ pub enum CheckReply<'a> {
 }
 
 impl<'a> CheckReply<'a> {
+    /// Reads the packet in a tunnel that another gateway has returned.
     fn has_member(gateway: Ipv4Addr, query: &[u8]) -> Option<Self> {
         let query = Ipv4::parse(query).ok()?;
         let transport = Transport::numbered(query.header.protocol)?;
-        let address = SocketAddrV4::new(query.header.dst, ports(query.payload)?.1);
-        let nonce = query.payload.get(if transport == Transport::Tcp { 4 } else { SHORT_HEADER }..)?.first_chunk()?;
+        let address = SocketAddrV4::new(query.header.dst, Ports::of(query.payload)?.dst);
+        // The nonce is the sequence number of TCP, or the payload of UDP.
+        let nonce_at = if transport == Transport::Tcp { TCP_SEQUENCE_AT } else { SHORT_HEADER };
+        let nonce = query.payload.get(nonce_at..)?.first_chunk()?;
         Some(Self::HasMember { gateway, group: GroupAddress { address, transport }, nonce: u32::from_be_bytes(*nonce) })
+    }
+
+    fn of_icmp(message: &'a [u8]) -> Option<Self> {
+        let ([icmp_type, ..], quoted) = message.split_first_chunk::<SHORT_HEADER>()?;
+        if *icmp_type != ICMP_UNREACHABLE {
+            return None;
+        }
+        let (quoted, _) = Ipv4::parse_header(quoted).ok()?;
+        let ports = Ports::of(quoted.payload)?;
+        let payload = quoted.payload.get(SHORT_HEADER..).unwrap_or_default();
+        Some(Self::Undeliverable { from_port: ports.src, to: SocketAddrV4::new(quoted.header.dst, ports.dst), payload })
     }
 
     fn of_segment(header: Tcp) -> Self {
@@ -238,15 +270,12 @@ impl<'a> CheckReply<'a> {
         }
     }
 
+    /// Reads a punted frame; `None` if it does not concern checks.
     pub fn parse(frame: &'a [u8]) -> Option<Self> {
         let (_, packet) = Ethernet::parse(frame).ok()?;
         let packet = Ipv4::parse(packet).ok()?;
         if packet.header.protocol == ipv4::ICMP {
-            let (header, quoted) = packet.payload.split_first_chunk::<SHORT_HEADER>()?;
-            let (quoted, _) = Ipv4::parse_header(quoted).ok().filter(|_| header[0] == ICMP_UNREACHABLE)?;
-            let (from_port, to_port) = ports(quoted.payload)?;
-            let payload = quoted.payload.get(SHORT_HEADER..).unwrap_or_default();
-            return Some(Self::Undeliverable { from_port, to: SocketAddrV4::new(quoted.header.dst, to_port), payload });
+            return Self::of_icmp(packet.payload);
         }
         if packet.header.protocol == TUNNEL {
             return Self::has_member(packet.header.src, packet.payload);
@@ -254,22 +283,33 @@ impl<'a> CheckReply<'a> {
         if let Some((_, answer)) = tunnelled_answer(packet.header.protocol, packet.payload) {
             return Some(Self::of_segment(answer));
         }
-        if packet.header.src == packet.header.dst && ports(packet.payload)?.0 == CHECK_PORT {
+
+        let ports = Ports::of(packet.payload)?;
+        if packet.header.src == packet.header.dst && ports.src == CHECK_PORT {
             return Some(Self::Swept);
         }
-
-        let (from_port, _) = ports(packet.payload).filter(|(_, to_port)| *to_port == CHECK_PORT)?;
+        if ports.dst != CHECK_PORT {
+            return None;
+        }
         match packet.header.protocol {
-            ipv4::UDP => Some(Self::Datagram(SocketAddrV4::new(packet.header.src, from_port))),
+            ipv4::UDP => Some(Self::Datagram(SocketAddrV4::new(packet.header.src, ports.src))),
             TCP => Some(Self::of_segment(Tcp::parse(packet.payload).ok()?.header)),
             _ => None,
         }
     }
 }
 
-fn ports(header: &[u8]) -> Option<(u16, u16)> {
-    let [s0, s1, d0, d1, ..] = *header else { return None };
-    Some((u16::from_be_bytes([s0, s1]), u16::from_be_bytes([d0, d1])))
+/// The ports with which the headers of TCP and UDP begin.
+struct Ports {
+    src: u16,
+    dst: u16,
+}
+
+impl Ports {
+    fn of(header: &[u8]) -> Option<Self> {
+        let (src, rest) = header.split_first_chunk()?;
+        Some(Self { src: u16::from_be_bytes(*src), dst: u16::from_be_bytes(*rest.first_chunk()?) })
+    }
 }
 
 #[cfg(test)]

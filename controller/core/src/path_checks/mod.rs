@@ -1,7 +1,9 @@
 //! Checks of routers and members on the path that clients take (PIAS §3.2, §3.6.1).
 //!
-//! Missing answers to clients and ICMP errors are suspicions. A suspicion only starts a series of checks, so forged
-//! errors and one-way protocols move no client.
+//! A *target* is a router or a member. [`PathChecks`] only decides when to check it; the caller makes the frames.
+//! Missing answers to clients and ICMP errors are *suspicions*. A suspicion only starts a *series* of up to four
+//! checks, so forged errors and one-way protocols move no client. All checks of a series have one nonce, which their
+//! answers repeat.
 //!
 //! ```text
 //!   Up ─ suspicion, routine ─▶ Checking ⇄ SelfTest ─ four misses, or a refusal ─▶ Down
@@ -78,7 +80,9 @@ pub enum Suspicion {
 /// How a target has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
+    /// It has answered no check of a series.
     Silent,
+    /// A check has caused a reset or an ICMP error.
     Refused,
 }
 
@@ -87,6 +91,7 @@ pub enum Failure {
 pub enum Outbound<K> {
     /// A check, whose answer must contain the nonce.
     Check(K, u32),
+    /// A frame through this gateway's own switch, with its nonce.
     SelfTest(u32),
 }
 
@@ -103,13 +108,18 @@ pub struct CheckPolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    /// The next routine check begins a series.
     Up,
+    /// A series is under way, of which `sent` checks have left.
     Checking { cause: Suspicion, sent: u32 },
+    /// The series waits for the self-test with this nonce.
     SelfTest { cause: Suspicion, sent: u32, nonce: u32 },
+    /// The target has failed, and is checked until it returns.
     Down { failure: Failure, since: Duration },
 }
 
 impl State {
+    /// The index of the queue in which a target in this state waits.
     fn queue(self) -> usize {
         if matches!(self, Self::Up | Self::Down { .. }) { ROUTINE } else { SERIES }
     }
@@ -126,18 +136,22 @@ enum Purpose {
 #[derive(Debug)]
 struct Target {
     state: State,
+    /// The time of its next step.
     due: Duration,
     /// The nonce of the latest checks.
     nonce: u32,
     unanswered: Attempts<Purpose>,
     /// Start of the last series.
-    began: Duration,
+    series_start: Duration,
     response_time: ResponseTime,
     has_answered: bool,
     /// Time of its last answer to a check or to a client.
     seen_at: Option<Duration>,
+    /// Its interval between routine checks.
     routine: Duration,
+    /// The earliest start of the next series.
     next_series: Duration,
+    /// Until then, errors count only as much as silence.
     doubts_errors_until: Duration,
     must_answer: bool,
 }
@@ -148,7 +162,7 @@ impl Target {
         self.unanswered.add(now, self.nonce.into(), purpose);
     }
 
-    /// Returns whether the round trip is about the known one.
+    /// Adds a measured round trip. Returns whether it is about the known one.
     fn measure(&mut self, now: Duration, measured: Duration) -> bool {
         let before = self.response_time.mean().unwrap_or_default();
         self.response_time.add_round_trip(now, measured);
@@ -168,7 +182,9 @@ impl Target {
 pub struct PathChecks<K> {
     policy: CheckPolicy,
     targets: BTreeMap<K, Target>,
+    /// The targets by the [`TARGET_BITS`] of their nonces.
     by_nonce: BTreeMap<u32, K>,
+    /// The targets by the time of their next step: in [`SERIES`] and in [`ROUTINE`], each with its rate limit.
     queues: [BTreeSet<(Duration, K)>; 2],
     limiters: [RateLimiter; 2],
     failed: BTreeSet<K>,
@@ -176,10 +192,12 @@ pub struct PathChecks<K> {
     changed: BTreeSet<K>,
     /// Secret, so that only a target and the path to it know its nonce.
     seed: u64,
+    /// The number of nonces drawn.
     nonces: u64,
 }
 
 impl<K: Ord + Copy> PathChecks<K> {
+    /// No targets yet. `seed` must be unpredictable.
     pub fn new(policy: CheckPolicy, seed: u64) -> Self {
         Self {
             policy,
@@ -205,7 +223,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             due: now,
             nonce,
             unanswered: Attempts::default(),
-            began: now,
+            series_start: now,
             response_time: ResponseTime::default(),
             has_answered: false,
             seen_at: None,
@@ -231,10 +249,11 @@ impl<K: Ord + Copy> PathChecks<K> {
         let Some(target) = self.targets.get_mut(&key) else { return };
         target.routine = routine;
         if target.state == State::Up && target.due > now + routine {
-            self.set(key, State::Up, now + routine);
+            self.set_state(key, State::Up, now + routine);
         }
     }
 
+    /// Stops checking a target.
     pub fn remove(&mut self, key: &K) {
         if let Some(target) = self.targets.remove(key) {
             self.queues[target.state.queue()].remove(&(target.due, *key));
@@ -243,10 +262,12 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
+    /// All targets.
     pub fn targets(&self) -> impl Iterator<Item = K> {
         self.targets.keys().copied()
     }
 
+    /// The targets that are down.
     pub fn failed(&self) -> &BTreeSet<K> {
         &self.failed
     }
@@ -262,6 +283,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         self.targets.get(key)?.seen_at
     }
 
+    /// The targets that have failed or returned since the last call.
     pub fn take_changes(&mut self) -> BTreeSet<K> {
         std::mem::take(&mut self.changed)
     }
@@ -285,17 +307,18 @@ impl<K: Ord + Copy> PathChecks<K> {
         self.by_nonce.get(&(nonce & TARGET_BITS)).copied()
     }
 
+    /// Starts a series, unless one is under way. An error restarts a series that began for silence, with less patience.
     pub fn suspect(&mut self, now: Duration, key: K, suspicion: Suspicion) {
         let Some(target) = self.targets.get(&key) else { return };
         let cause = if now < target.doubts_errors_until { Suspicion::Silence } else { suspicion };
         match target.state {
             State::Up => {
                 let due = now.max(target.next_series);
-                self.set(key, State::Checking { cause, sent: 0 }, due);
+                self.set_state(key, State::Checking { cause, sent: 0 }, due);
             }
             State::Checking { cause: Suspicion::Silence, sent } if cause == Suspicion::Error => {
                 let due = if sent == 0 { target.due } else { now };
-                self.set(key, State::Checking { cause, sent: 0 }, due);
+                self.set_state(key, State::Checking { cause, sent: 0 }, due);
             }
             State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => {}
         }
@@ -308,21 +331,21 @@ impl<K: Ord + Copy> PathChecks<K> {
         // All checks of a series have one nonce, and only their first answer counts.
         let Some(check) = target.unanswered.take(nonce.into()) else { return target.nonce == nonce };
 
-        let is_settled = check.what == Purpose::Series && target.measure(now, now.saturating_sub(check.sent_at));
-        self.answered(now, key, is_settled);
+        let is_rtt_known = check.what == Purpose::Series && target.measure(now, now.saturating_sub(check.sent_at));
+        self.answered(now, key, is_rtt_known);
         true
     }
 
     /// Handles an answer without a nonce. It may belong to the first check of the last series.
     pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
-        let waited = now.saturating_sub(target.began);
-        let is_settled = match target.state {
+        let waited = now.saturating_sub(target.series_start);
+        let is_rtt_known = match target.state {
             State::Up | State::Checking { sent: 0, .. } => return,
             State::Down { .. } if waited > MAX_UNNUMBERED_WAIT => false,
             State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => target.measure(now, waited),
         };
-        self.answered(now, key, is_settled);
+        self.answered(now, key, is_rtt_known);
     }
 
     /// Notes that a target answers its clients. That refutes silence, but no error, which may be newer.
@@ -337,11 +360,12 @@ impl<K: Ord + Copy> PathChecks<K> {
         };
         if is_thought_silent {
             let next_check = now + target.routine;
-            self.set(key, State::Up, next_check);
+            self.set_state(key, State::Up, next_check);
         }
     }
 
-    fn answered(&mut self, now: Duration, key: K, is_settled: bool) {
+    /// Marks a target as up. Unless its round trip is known, it is soon checked again, to measure that.
+    fn answered(&mut self, now: Duration, key: K, is_rtt_known: bool) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         target.has_answered = true;
         target.seen_at = Some(now);
@@ -354,8 +378,8 @@ impl<K: Ord + Copy> PathChecks<K> {
             }
             _ => {}
         }
-        let next_check = if is_settled { target.routine } else { RETURN_INTERVAL };
-        self.set(key, State::Up, now + next_check);
+        let next_check = if is_rtt_known { target.routine } else { RETURN_INTERVAL };
+        self.set_state(key, State::Up, now + next_check);
     }
 
     /// Handles a reset or an ICMP error that contains the nonce of a check.
@@ -368,20 +392,28 @@ impl<K: Ord + Copy> PathChecks<K> {
 
     /// Handles the return of a self-test.
     pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
-        let waiting = |&(due, key): &(Duration, K)| {
-            let target = self.targets.get(&key).filter(|_| now < due)?;
-            let State::SelfTest { cause, sent, nonce: awaited } = target.state else { return None };
-            (awaited == nonce).then(|| (key, cause, sent, target.pause(now, cause)))
-        };
-        let waiting: Vec<_> = self.queues[SERIES].iter().filter_map(waiting).collect();
+        let mut waiting = Vec::new();
+        for &(due, key) in &self.queues[SERIES] {
+            if now < due
+                && let Some(target) = self.targets.get(&key)
+                && let State::SelfTest { cause, sent, nonce: awaited } = target.state
+                && awaited == nonce
+            {
+                waiting.push((key, cause, sent, target.pause(now, cause)));
+            }
+        }
+
         for (key, cause, sent, pause) in waiting {
-            match sent {
-                CHECKS => self.fail(now, key, Failure::Silent),
-                _ => self.set(key, State::Checking { cause, sent }, now + pause),
+            if sent == CHECKS {
+                // The switch works, and any answer would have arrived before the self-test.
+                self.fail(now, key, Failure::Silent);
+            } else {
+                self.set_state(key, State::Checking { cause, sent }, now + pause);
             }
         }
     }
 
+    /// The mean time between two checks of each queue.
     fn spacings(&self) -> [Duration; 2] {
         [SERIES_SPACING, self.policy.routine_spacing]
     }
@@ -405,42 +437,48 @@ impl<K: Ord + Copy> PathChecks<K> {
                 }
             }
         }
+
         frames.extend(self_test.map(Outbound::SelfTest));
         let next = |queue: usize| self.queues[queue].first().map(|(due, _)| self.available_at(queue).max(*due));
         (frames, [SERIES, ROUTINE].into_iter().filter_map(next).min())
     }
 
-    /// Advances a target that is due. Returns the nonce if it gets a check.
+    /// Advances a target that is due. Returns the nonce if it gets a check. All targets of one tick share `self_test`.
     fn step(&mut self, now: Duration, key: K, self_test: &mut Option<u32>) -> Option<u32> {
         let target = self.targets.get_mut(&key)?;
         let (cause, sent) = match target.state {
+            // A routine check, or a self-test that has timed out, begins a new series.
             State::Up | State::SelfTest { .. } => (Suspicion::Silence, 0),
             State::Checking { cause, sent } => (cause, sent),
             state @ State::Down { .. } => {
                 let nonce = target.nonce;
-                self.set(key, state, now + RETURN_INTERVAL);
+                self.set_state(key, state, now + RETURN_INTERVAL);
                 return Some(nonce);
             }
         };
-        if sent == CHECKS && !target.must_answer && !target.has_answered {
+
+        let may_stay_mute = !target.must_answer && !target.has_answered;
+        if sent == CHECKS && may_stay_mute {
             target.next_series = now + MUTE_INTERVAL;
-            self.set(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
+            self.set_state(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
             return None;
         }
+
         let pause = target.pause(now, cause);
         if sent == 0 {
             target.take_next_nonce(now, Purpose::Series);
-            target.began = now;
+            target.series_start = now;
             target.next_series = now + SERIES_INTERVAL;
         }
-        let check = (sent < CHECKS).then_some(target.nonce);
+
+        // One self-test follows the second check, and another one precedes the verdict.
         let needs_self_test = sent == 1 || sent == CHECKS;
-        let sent = sent + u32::from(check.is_some());
+        let (check, sent) = if sent < CHECKS { (Some(target.nonce), sent + 1) } else { (None, sent) };
         if needs_self_test {
             let nonce = *self_test.get_or_insert_with(|| self.new_nonce());
-            self.set(key, State::SelfTest { cause, sent, nonce }, now + SELF_TEST_TIMEOUT);
+            self.set_state(key, State::SelfTest { cause, sent, nonce }, now + SELF_TEST_TIMEOUT);
         } else {
-            self.set(key, State::Checking { cause, sent }, now + pause);
+            self.set_state(key, State::Checking { cause, sent }, now + pause);
         }
         check
     }
@@ -449,15 +487,17 @@ impl<K: Ord + Copy> PathChecks<K> {
         if let Some(target) = self.targets.get_mut(&key) {
             target.take_next_nonce(now, Purpose::Return);
         }
-        self.set(key, State::Down { failure, since: now }, now + RETURN_INTERVAL);
+        self.set_state(key, State::Down { failure, since: now }, now + RETURN_INTERVAL);
     }
 
-    fn set(&mut self, key: K, state: State, due: Duration) {
+    /// Sets a target's state and the time of its next step.
+    fn set_state(&mut self, key: K, state: State, due: Duration) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         self.queues[target.state.queue()].remove(&(target.due, key));
         self.queues[state.queue()].insert((due, key));
         target.state = state;
         target.due = due;
+
         let is_down = matches!(state, State::Down { .. });
         let has_changed = if is_down { self.failed.insert(key) } else { self.failed.remove(&key) };
         if has_changed {
@@ -465,6 +505,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
+    /// A random nonce whose [`TARGET_BITS`] no target has.
     fn new_nonce(&mut self) -> u32 {
         loop {
             self.nonces += 1;

@@ -79,11 +79,17 @@ impl Rounds {
             target.is_pending = false;
             target.misses = target.misses.saturating_add(1);
         }
-        let keys_where = |is: fn(&Target) -> bool| {
-            self.targets.iter().filter(|(_, target)| is(target)).map(|(key, _)| *key).collect()
-        };
-        self.failed = keys_where(|target| target.misses >= MAX_MISSES);
-        self.answering = keys_where(|target| target.has_ever_answered() && target.misses < MAX_MISSES);
+
+        self.failed.clear();
+        self.answering.clear();
+        for (&key, target) in &self.targets {
+            if target.misses >= MAX_MISSES {
+                self.failed.insert(key);
+            } else if target.has_ever_answered() {
+                self.answering.insert(key);
+            }
+        }
+
         for key in routers {
             let new = || Target { nonce: random(), is_pending: false, misses: 0, answered_at: None, is_vouched: false };
             self.targets.entry(*key).or_insert_with(new);
@@ -94,7 +100,8 @@ impl Rounds {
     /// The checks to send now, each with its nonce, and the time of the next call. `interval` is the time for answers.
     pub fn tick(&mut self, now: Duration, interval: Duration) -> (Vec<(RegistrationKey, u64)>, Duration) {
         let mut checks = Vec::new();
-        if now >= self.next_burst && (!self.unsent.is_empty() || now >= self.next_round) {
+        let has_work = !self.unsent.is_empty() || now >= self.next_round;
+        if has_work && now >= self.next_burst {
             for key in self.unsent.split_off(self.unsent.len().saturating_sub(BURST)) {
                 if let Some(target) = self.targets.get_mut(&key) {
                     target.is_pending = true;
@@ -109,7 +116,9 @@ impl Rounds {
 
     /// Forgets the pending checks, because this gateway cannot receive their answers.
     pub fn pause(&mut self) {
-        self.targets.values_mut().for_each(|target| target.is_pending = false);
+        for target in self.targets.values_mut() {
+            target.is_pending = false;
+        }
     }
 
     /// Handles a router's answer.
@@ -127,6 +136,7 @@ impl Rounds {
         }
     }
 
+    /// The time of a router's last answer.
     pub fn answered_at(&self, key: &RegistrationKey) -> Option<Duration> {
         self.targets.get(key)?.answered_at
     }

@@ -1,5 +1,7 @@
 //! Suspicions about routers, from the switch's counters of their packets in both directions. Counters cost the packets
 //! nothing, and every switch can be asked for them.
+//!
+//! A router that has got packets from clients, and has returned none, may have failed. The caller then checks it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,23 +23,28 @@ pub struct RouterPackets {
     pub returned: u64,
 }
 
+/// One reading of the counters of all routers.
 pub type RouterCounters = BTreeMap<RegistrationKey, RouterPackets>;
 
 /// The last reading.
 #[derive(Debug, Default)]
 pub struct Traffic {
     last: RouterCounters,
+    /// The gateway counts as busy until then, because clients have sent packets.
     busy_until: Duration,
 }
 
 impl Traffic {
     /// Returns the routers that have got packets since the last reading, each with whether it has returned any.
     pub fn on_reading(&mut self, now: Duration, reading: RouterCounters) -> Vec<(RegistrationKey, bool)> {
-        let used = |(key, packets): (&RegistrationKey, &RouterPackets)| {
+        let mut used = Vec::new();
+        for (key, packets) in &reading {
             let before = self.last.get(key).copied().unwrap_or_default();
-            (packets.sent != before.sent).then_some((*key, packets.returned != before.returned))
-        };
-        let used: Vec<_> = reading.iter().filter_map(used).collect();
+            if packets.sent != before.sent {
+                used.push((*key, packets.returned != before.returned));
+            }
+        }
+
         if !used.is_empty() {
             self.busy_until = now + IDLE_AFTER;
         }

@@ -51,6 +51,7 @@ impl fmt::Display for Encapsulation {
     }
 }
 
+/// A tunnel from this gateway to another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tunnel {
     pub to: GatewayId,
@@ -62,6 +63,7 @@ pub struct Tunnel {
 pub enum Delivery {
     /// The time of the last answer.
     AnsweredAt(Duration),
+    /// No check has been answered yet, and it is too early for a verdict.
     Awaited,
     Failing,
 }
@@ -75,6 +77,7 @@ pub struct TunnelCheck {
     pub nonce: u32,
 }
 
+/// The checks of one tunnel.
 #[derive(Debug)]
 struct Checked {
     nonce: u32,
@@ -91,6 +94,7 @@ impl Checked {
     }
 }
 
+/// The checks of all tunnels that are in use.
 #[derive(Debug)]
 pub struct TunnelChecks {
     tunnels: BTreeMap<Tunnel, Checked>,
@@ -99,6 +103,7 @@ pub struct TunnelChecks {
 }
 
 impl TunnelChecks {
+    /// No tunnels yet. `seed` must be unpredictable.
     pub fn new(seed: u64) -> Self {
         Self { tunnels: BTreeMap::new(), seed }
     }
@@ -154,6 +159,7 @@ impl TunnelChecks {
         answers.any(|at| now <= at + INTERVAL + ANSWER_WITHIN)
     }
 
+    /// What the checks have shown of each tunnel.
     pub fn deliveries(&self, now: Duration) -> impl Iterator<Item = (Tunnel, Delivery)> {
         self.tunnels.iter().map(move |(tunnel, checked)| (*tunnel, checked.delivery(now)))
     }

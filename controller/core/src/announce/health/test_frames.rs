@@ -31,6 +31,7 @@ struct Arrivals {
     test_frame: Option<u32>,
 }
 
+/// Sends the test frames, and judges the switch by what comes back. `Health` calls it.
 #[derive(Debug)]
 pub(super) struct TestFrames {
     pub interval: Duration,
@@ -49,7 +50,9 @@ pub(super) struct TestFrames {
     /// return none.
     quickest: Option<Duration>,
     late_in_row: u32,
+    /// The silence of the whole switch, which any frame or any answer by P4Runtime ends.
     switch: Liveness,
+    /// The silence of its pipeline, which only a frame ends.
     pipeline: Liveness,
     /// The worse one of their verdicts.
     verdict: Verdict,
@@ -60,6 +63,7 @@ pub(super) struct TestFrames {
 }
 
 impl TestFrames {
+    /// Nothing is sent yet. `first` is the sequence number of the first frame.
     pub fn new(first: u32) -> Self {
         Self {
             interval: INTERVAL,
@@ -140,14 +144,17 @@ impl TestFrames {
         Some(sequence)
     }
 
+    /// Notes that the switch has punted any frame.
     pub fn on_packet_in(&mut self) {
         self.arrivals.punt = true;
     }
 
+    /// Notes that the switch has answered a call by P4Runtime.
     pub fn on_api_answer(&mut self) {
         self.arrivals.api_answer = true;
     }
 
+    /// Notes that a test frame has come back.
     pub fn on_test_frame(&mut self, sequence: u32) {
         // Others are from an earlier session.
         let is_own = sequence.wrapping_sub(self.first) < self.next.wrapping_sub(self.first);
@@ -158,6 +165,7 @@ impl TestFrames {
         }
     }
 
+    /// The verdict at the last tick.
     pub fn verdict(&self) -> Verdict {
         self.verdict
     }
@@ -172,10 +180,12 @@ impl TestFrames {
         self.late_in_row >= LATE_IN_OVERLOAD || self.silent_for >= FROZEN.suspect_after
     }
 
+    /// The frames that were lost since the start.
     pub fn lost(&self) -> u64 {
         self.lost
     }
 
+    /// The time of the next tick.
     pub fn due(&self) -> Option<Duration> {
         self.next_call
     }
