@@ -1,7 +1,7 @@
 //! Certificate chains, and the registrations that they permit.
 //!
-//! An *authority* is a root CA that the configuration trusts. [`Authorities`] verifies the chains of routers, members and
-//! endpoints against them.
+//! An *authority* is a root CA that the configuration trusts. [`Authorities`] verifies the chains of routers, members
+//! and endpoints against them.
 //!
 //! All keys are Ed25519. The conventions, beyond RFC 5280:
 //!

@@ -26,8 +26,8 @@ pub fn is_of_site(certificate: &X509Certificate<'_>) -> bool {
     certificate.issuer().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name.starts_with(SITE_AUTHORITY)))
 }
 
-/// The start of the warnings about a certificate, in seconds since the Unix epoch. That is 30 days before its expiry, or
-/// later for a short-lived certificate.
+/// The start of the warnings about a certificate, in seconds since the Unix epoch. That is 30 days before its expiry,
+/// or later for a short-lived certificate.
 pub fn warn_from(certificate: &X509Certificate<'_>) -> u64 {
     let validity = certificate.validity();
     let not_before = u64::try_from(validity.not_before.timestamp()).unwrap_or(0);

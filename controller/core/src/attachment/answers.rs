@@ -15,8 +15,8 @@ use crate::arp_icmp::Outgoing;
 use crate::model::{Destination, Endpoint, LeaseKind, Metalink};
 use crate::site::LanPort;
 
-/// The bytes that a text adds to a message beyond its own: its tag, its length, and one more byte that the length of the
-/// message may need.
+/// The bytes that a text adds to a message beyond its own: its tag, its length, and one more byte that the length of
+/// the message may need.
 const TEXT_OVERHEAD: usize = 4;
 
 /// The recipient of an answer.

@@ -1,7 +1,7 @@
 //! `Connect`: from an endpoint's request to a provisioned metalink.
 //!
 //! ```text
-//!  Connect ──▶ claim ──▶ Effect::Propose ── on_proposal_outcome ──▶ Effect::Await ── on_provisioning_outcome ──▶ Connected
+//!  Connect ──▶ claim ──▶ Effect::Propose ── committed ──▶ Effect::Await ── provisioned ──▶ Connected
 //!                └─ the metanet does not admit the endpoint ──▶ its owner decides (`approvals`); the endpoint repeats
 //! ```
 //!

@@ -1,7 +1,7 @@
 //! Pending requests to the cluster or the switch: limited in number, and at most one for each metalink.
 //!
 //! An endpoint repeats a request until it has an answer. A repetition starts nothing new: it only becomes the frame
-//! that is answered ([`PendingTable::redirect_answer`]).
+//! that is answered (`redirect_answer`).
 
 use std::time::Duration;
 

@@ -28,8 +28,8 @@ use crate::site::{Port, PortRole};
 pub struct RoutingConfig {
     /// `[announce]`; `None`: an operator announces the prefixes by other means.
     pub announce: Option<AnnounceConfig>,
-    /// Addresses of the next hops that have one in place of a MAC address, by name. Their [`mac`](crate::site::NextHop::mac)
-    /// is zero.
+    /// Addresses of the next hops that have one in place of a MAC address, by name. Their
+    /// [`mac`](crate::site::NextHop::mac) is zero.
     pub next_hop_addresses: BTreeMap<String, Ipv4Addr>,
     /// Time without an ARP answer after which a next hop is unreachable, by name, where it is not the default.
     pub arp_timeouts: BTreeMap<String, Duration>,

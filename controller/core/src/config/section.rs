@@ -13,7 +13,8 @@ use serde::{Deserialize, Deserializer};
 use super::{RemoteApiConfig, TlsConfig, one};
 use crate::model::Ipv4Prefix;
 
-/// Defines both structs of each section. The second one reads all keys from one TOML table, and dereferences to the first.
+/// Defines both structs of each section. The second one reads all keys from one TOML table, and dereferences to the
+/// first.
 macro_rules! sections {
     ($(#[$doc:meta] $first:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
        $section:ident { $(#[$later_doc:meta])* $later:ident: $later_type:ty, })*) => {$(

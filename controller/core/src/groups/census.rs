@@ -1,8 +1,8 @@
 //! Number of flows of each group member, from the switch's flow cells.
 //!
-//! The switch stores each flow in a *cell* of its registers ([`Cell`]), but does not count flows. So the controller reads
-//! the cells periodically, and a cell with another flow than before counts as a new flow. Flows that begin and are
-//! replaced between two readings are missed: with [`INTERVAL`], that needs more than 6,000 new flows a second.
+//! The switch stores each flow in a *cell* of its registers ([`Cell`]), but does not count flows. So the controller
+//! reads the cells periodically, and a cell with another flow than before counts as a new flow. Flows that begin and
+//! are replaced between two readings are missed: with [`INTERVAL`], that needs more than 6,000 new flows a second.
 
 use std::collections::HashMap;
 use std::net::SocketAddrV4;

@@ -5,8 +5,8 @@
 //!  the switch's entries, after a restart ──▶          └─ take_events ──▶ the log
 //! ```
 //!
-//! Each member has a `Renewal` with what its server has reported, and one deadline. At the first deadline it becomes
-//! *silent*, and gets no new flows; at the second it is removed. Its [`Share`] follows from the renewal and the
+//! Each member has a `Renewal` with what its server has reported. When its lease ends it becomes *silent*, and gets no
+//! new flows. After a grace time it is removed. Its [`Share`] follows from the renewal and the
 //! settings.
 
 mod renewal;

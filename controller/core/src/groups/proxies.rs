@@ -6,9 +6,9 @@
 //!                        └──────────────▶ RendezvousProxy of this one ────────────────────┘
 //! ```
 //!
-//! Each gateway has all three roles. As *join proxy* it reports its own member counts. As *rendezvous proxy* of some groups
-//! it collects the counts of all gateways. As *ingress proxy* it follows the changes at the rendezvous proxies. A proxy
-//! numbers its changes, and begins a new *era* when it may have lost some.
+//! Each gateway has all three roles. As *join proxy* it reports its own member counts. As *rendezvous proxy* of some
+//! groups it collects the counts of all gateways. As *ingress proxy* it follows the changes at the rendezvous proxies.
+//! A proxy numbers its changes, and begins a new *era* when it may have lost some.
 //!
 //! "Towards a Global IP Anycast Service", §3.2 and §3.3. Unlike in the paper, a gateway polls all rendezvous proxies
 //! before a client needs them, so that the first packet of a flow takes the same path as the rest. The cost is a

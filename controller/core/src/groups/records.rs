@@ -1,9 +1,9 @@
 //! Records: the state of a group's members and gateways, stored in the switch for the next start of the controller.
 //!
-//! A hash of each new flow selects one of its group's *buckets*, entries of the table `group_bucket` that name a member or
-//! another gateway. Members are not replicated, and buckets show neither weights nor why a member has no bucket. So each
-//! member that differs from the default has a *record*: a further entry of that table, which no hash selects. From the
-//! buckets and the records ([`read`]), a restarted controller plans the entries that the switch has already.
+//! A hash of each new flow selects one of its group's *buckets*, entries of the table `group_bucket` that name a member
+//! or another gateway. Members are not replicated, and buckets show neither weights nor why a member has no bucket. So
+//! each member that differs from the default has a *record*: a further entry of that table, which no hash selects. From
+//! the buckets and the records ([`read`]), a restarted controller plans the entries that the switch has already.
 //!
 //! Records keep the form of release 4118787, because an upgraded controller reads that form from the switch. A separate
 //! P4 action would add a second form.

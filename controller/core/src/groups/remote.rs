@@ -69,8 +69,8 @@ struct KeptCounts {
 }
 
 impl KeptCounts {
-    /// Follows the passing of time: the members become unchecked, and are forgotten in the end. Adds the affected groups
-    /// to `changed`.
+    /// Follows the passing of time: the members become unchecked, and are forgotten in the end. Adds the affected
+    /// groups to `changed`.
     fn age(&mut self, now: Duration, max_silence: Duration, changed: &mut BTreeSet<GroupAddress>) {
         let is_unchecked = now >= self.controller_heard + max_silence;
         if self.is_unchecked != is_unchecked {

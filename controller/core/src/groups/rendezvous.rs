@@ -134,8 +134,8 @@ impl ReportRate {
         self.this_second += 1;
     }
 
-    /// The allowed error of counts in percent. It rises linearly from [`BUSY`] to [`BUSIEST`], so that fewer changes are
-    /// reported.
+    /// The allowed error of counts in percent. It rises linearly from [`BUSY`] to [`BUSIEST`], so that fewer changes
+    /// are reported.
     fn inaccuracy(&self) -> u32 {
         let rate = self.this_second.max(self.last_second).clamp(BUSY, BUSIEST);
         MAX_INACCURACY * (rate - BUSY) / (BUSIEST - BUSY)

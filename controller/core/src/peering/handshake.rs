@@ -6,8 +6,8 @@
 //!  welcomed ◀─ a welcome with the exporter's description, or a refusal ─┘
 //! ```
 //!
-//! A *description* names a cluster, its addresses and its CAs. With the token of an invitation, a cluster becomes a peer.
-//! Without one, an existing peer subscribes to the exports.
+//! A *description* names a cluster, its addresses and its CAs. With the token of an invitation, a cluster becomes a
+//! peer. Without one, an existing peer subscribes to the exports.
 //!
 //! TLS proves only that each side has the key of its first certificate. Whose certificate that is depends on the token or
 //! the peer that the connection is for, so the chain is verified here.

@@ -192,6 +192,7 @@ impl Importer {
                     self.unchecked.insert(Export::NotRevoked(key));
                 }
             }
+
             Kind::Gateway(wire::Gateway { id, name, address }) => {
                 let id = messages::gateway_id(id)?;
                 let gateway = ForeignGateway { peer: self.peer(), id, name: printable(&name), unicast: address.into() };
@@ -205,6 +206,7 @@ impl Importer {
                     self.unchecked.insert(Export::NoGateway(id));
                 }
             }
+
             Kind::Router(router) => {
                 let router = ReceivedRouter::new(router)?;
                 let key = router.key();

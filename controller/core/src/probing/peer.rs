@@ -126,6 +126,7 @@ impl Peer {
         self.reachable = false;
     }
 
+    /// Whether the peer counts as answering.
     pub fn is_reachable(&self) -> bool {
         self.reachable
     }
@@ -251,7 +252,8 @@ impl Peer {
 
     fn has_missed_too_many(&self, now: Duration, schedule: ProbeSchedule) -> bool {
         let required = self.required_misses(schedule.misses);
-        // Misses without a reference may be the fault of this gateway's own link, so they count only after a long silence.
+        // Misses without a reference may be the fault of this gateway's own link, so they count only after a long
+        // silence.
         let silence = self.unanswered_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
         let is_long_silence = silence >= schedule.isolation_timeout.max(schedule.interval * (required + 1));
         let misses =

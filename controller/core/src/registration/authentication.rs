@@ -111,7 +111,8 @@ impl Registrar {
             if !self.is_valid_cookie(now, requester, &body.cookie) {
                 return Err(self.challenge(now, requester));
             }
-            // Probation holds only for proven sources, because a forged source address could otherwise silence a router.
+            // Probation holds only for proven sources, because a forged source address could otherwise silence a
+            // router.
             if !is_live && self.throttle.is_on_probation(now.mono, requester.from) {
                 return Err(Vec::new());
             }
@@ -145,7 +146,8 @@ impl Registrar {
                 self.sessions.record_forgery(now.mono, &key);
                 self.signature_quota.record_forgery(now.mono);
             }
-            // The refusal of a proven source puts it on probation. An eavesdropper could silence a live router that way.
+            // The refusal of a proven source puts it on probation. An eavesdropper could silence a live router that
+            // way.
             let proven = if is_live { Proven::No } else { proven };
             return Err(self.refuse(now, requester, &bad_signature(), proven));
         }

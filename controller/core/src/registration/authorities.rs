@@ -53,8 +53,8 @@ impl Registrar {
         self.records_authorities && !self.has_provisional && view.authority(key) == AuthorityRecord::Missing
     }
 
-    /// Whether the record of a router's CA is missing, or names another CA than the `verified` one. The registration has
-    /// to be proposed then, even if its attributes are unchanged.
+    /// Whether the record of a router's CA is missing, or names another CA than the `verified` one. The registration
+    /// has to be proposed then, even if its attributes are unchanged.
     pub(super) fn is_authority_unrecorded(
         &self,
         view: &dyn RegistrationView,

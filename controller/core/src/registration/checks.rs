@@ -19,7 +19,8 @@ use crate::model::{Fingerprint, RegistrationKey};
 impl Registrar {
     /// Refuses a sequence number from the far future, because it would lock the router out once its clock is corrected.
     ///
-    /// The gateway's clock may be the wrong one. So the number is compared with the latest of all clocks that are known.
+    /// The gateway's clock may be the wrong one. So the number is compared with the latest of all clocks that are
+    /// known.
     pub(super) fn check_clock(
         &self,
         now: Now,

@@ -90,7 +90,8 @@ impl Registrar {
             return Ok(Vec::new());
         }
 
-        // The request of a registered router is a retransmission, or has a higher sequence number than its last message.
+        // The request of a registered router is a retransmission, or has a higher sequence number than its last
+        // message.
         if let Some(known) = known {
             let session = self.sessions.get(&key);
             // The session's number also counts, because a registration with unchanged attributes is not replicated.

@@ -41,7 +41,8 @@ impl Registrar {
             return self.refuse(now, requester, &refusal, Proven::No);
         }
         if self.is_authority_removed(authority) {
-            // The new registration succeeds if the router has a certificate of another CA. Otherwise the router expires.
+            // The new registration succeeds if the router has a certificate of another CA. Otherwise the router
+            // expires.
             let refusal = Refused::new(RefusalCode::NotRegistered, "its authority is removed");
             return self.refuse(now, requester, &refusal, Proven::No);
         }

@@ -1,8 +1,8 @@
 //! The lines behind a site's ports: the rates at which their queues have to form in the gateway, and the promises that
 //! depend on it.
 //!
-//! A *line* is the link behind a port, which may be slower than the port. A *metalink* is a channel with a promised rate.
-//! Priorities keep that promise only where the queue forms, so the gateway sends no faster than the line carries.
+//! A *line* is the link behind a port, which may be slower than the port. A *metalink* is a channel with a promised
+//! rate. Priorities keep that promise only where the queue forms, so the gateway sends no faster than the line carries.
 //!
 //! An uplink that metalinks use is divided as follows. A class may use what the others leave, except the kernel's part.
 //!

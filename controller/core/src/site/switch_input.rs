@@ -43,6 +43,7 @@ const LEASED_STEP: u64 = 10_000;
 #[serde(try_from = "u32")]
 pub struct PacketRate(u32);
 
+/// A packet rate outside of the valid range.
 #[derive(Debug, Error)]
 #[error("{0} packets a second; give {min} to {max}", min = VALID_RATES.start(), max = VALID_RATES.end())]
 pub struct InvalidPacketRate(u32);

@@ -77,6 +77,7 @@ impl Target {
 pub(super) struct EncodedKey(Vec<u8>);
 
 impl EncodedKey {
+    /// The key of an entity in its [`comparable`] form.
     pub(super) fn of(comparable: &Kind) -> Self {
         Self(Entity::from(key_of(comparable)).encode_to_vec())
     }

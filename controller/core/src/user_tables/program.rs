@@ -362,6 +362,7 @@ pub(super) fn default_entry(table_id: u32) -> Kind {
     Kind::TableEntry(v1::TableEntry { table_id, is_default_action: true, ..Default::default() })
 }
 
+/// The entity of a multicast group with these replicas.
 #[expect(deprecated, reason = "switches of P4Runtime 1.3 and before support port numbers only")]
 pub(super) fn multicast_group(id: u32, replicas: &[Replica]) -> Kind {
     let encode = |replica: &Replica| v1::Replica {

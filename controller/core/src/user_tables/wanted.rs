@@ -1,4 +1,8 @@
 //! What one switch should have of the users' entries, and the updates that lead there.
+//!
+//! A *resource* is a table, its default action, a meter, or the multicast groups, by name. A *target* is the same
+//! object in one program, by id. The controller copies the changed resources ([`Untranslated`]), translates them
+//! ([`Wanted`]), reads their targets from the switch, and writes [`Wanted::updates`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -148,6 +152,7 @@ impl Untranslated {
         Self { wanted, changed }
     }
 
+    /// Translates the changed entries for a program. Those that it cannot take become [`unfit`](Wanted::unfit).
     pub fn translate(self, program: Program<'_>) -> Wanted {
         let Self { mut wanted, changed } = self;
         for ChangedResource { resource, revision, entries } in changed {

@@ -14,8 +14,9 @@ use super::{Contact, REPORT_TIME, RemoteMembers, counts_at, live_members, silenc
 use crate::groups::{Count, MembersByGateway, TCP_PATIENCE};
 use crate::model::{GroupAddress, Transport};
 
-/// Time in which a busy gateway restarts, or a paused one resumes. Its servers move meanwhile, but their translated flows go
-/// on when it is back. It ends before TCP's retransmission at about 25 s, with which a direct flow continues elsewhere.
+/// Time in which a busy gateway restarts, or a paused one resumes. Its servers move meanwhile, but their translated
+/// flows go on when it is back. It ends before TCP's retransmission at about 25 s, with which a direct flow continues
+/// elsewhere.
 pub(super) const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A gateway whose switch answers no probes.
