@@ -1,4 +1,4 @@
-//! Audit log and dry runs of operators' changes.
+//! The audit layer: middleware around all services, which logs operators' changes and turns calls into dry runs.
 //!
 //! ```text
 //!   call ─▶ audit layer ─▶ service ─▶ proposal::propose ─▶ the cluster
@@ -6,7 +6,11 @@
 //!              ▼  └────────────────────┘
 //!          audit_log
 //! ```
+//!
+//! The layer sees only a call's path and outcome. The service describes the change, and learns that the call is a dry run,
+//! through a task-local variable. A client asks for a dry run by calling the method in the package `DRY_RUN_PACKAGE`.
 
+mod changed_fields;
 mod descriptions;
 mod memberships;
 
@@ -81,7 +85,7 @@ const DRY_RUN_CALLS: [&str; 32] = [
 /// Calls that are no changes by an operator: routers, members and pings make them all the time.
 const UNLOGGED_CALLS: [&str; 9] =
     ["AwaitMetalink", "Backup", "Deregister", "Join", "Keepalive", "Leave", "Probe", "Register", "Serve"];
-/// Those of them that are logged unless they repeat the last call about their member.
+/// The exceptions among them, which are logged unless they repeat the last call about their member.
 const MEMBER_CALLS: [&str; 2] = ["Join", "Leave"];
 /// Maximum number of entries in the answer to a dry run.
 const MAX_NAMED: usize = 16;
@@ -94,8 +98,12 @@ pub const NO_QUORUM_KEY: &str = "dmux-no-quorum";
 /// Whether the call at this path is an operator's change.
 #[doc(hidden)]
 pub fn is_change(path: &str) -> bool {
-    let call = path.rsplit('/').next().unwrap_or_default();
-    Role::needed_for(path) != Role::Read && !UNLOGGED_CALLS.contains(&call)
+    Role::needed_for(path) != Role::Read && !UNLOGGED_CALLS.contains(&method_name(path))
+}
+
+/// The last part of a gRPC path, `/PACKAGE.SERVICE/METHOD`.
+fn method_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
 }
 
 tokio::task_local! {
@@ -104,20 +112,21 @@ tokio::task_local! {
 
 /// The call in progress, if it changes something.
 struct ActiveCall {
-    trial: Option<DryRun>,
-    /// The description of the change.
-    what: Mutex<String>,
+    dry_run: Option<DryRun>,
+    /// The description of the change. It is empty until the service gives one.
+    description: Mutex<String>,
 }
 
 /// The context of the dry run, if the call in progress is one.
 pub(crate) fn dry_run() -> Option<DryRun> {
-    ACTIVE_CALL.try_with(|asked| asked.trial.clone()).ok().flatten()
+    ACTIVE_CALL.try_with(|call| call.dry_run.clone()).ok().flatten()
 }
 
 /// Describes the command for the audit log. Services call it only where they may reject a command before they propose
 /// it.
 pub(crate) fn describe_command(store: &Store<Replicated>, command: &Command) {
-    if ACTIVE_CALL.try_with(|asked| asked.what.lock().is_empty()) == Ok(true) {
+    let lacks_description = ACTIVE_CALL.try_with(|call| call.description.lock().is_empty()) == Ok(true);
+    if lacks_description {
         describe_change(&store.read(|r| describe(r, command)));
     }
 }
@@ -125,10 +134,10 @@ pub(crate) fn describe_command(store: &Store<Replicated>, command: &Command) {
 /// Describes the change in progress for the audit log. Only the first description counts.
 pub(crate) fn describe_change(text: &str) {
     // Fails outside of an operator's call, which has no log entry.
-    let _ = ACTIVE_CALL.try_with(|asked| {
-        let mut what = asked.what.lock();
-        if what.is_empty() {
-            what.extend(text.chars().take(MAX_DESCRIPTION));
+    let _ = ACTIVE_CALL.try_with(|call| {
+        let mut description = call.description.lock();
+        if description.is_empty() {
+            description.extend(text.chars().take(MAX_DESCRIPTION));
         }
     });
 }
@@ -141,8 +150,9 @@ pub(crate) struct DryRun {
 }
 
 impl DryRun {
-    /// Applies a command to a copy of the state and returns the effects as a status.
-    pub(crate) async fn of(&self, store: &Store<Replicated>, command: Command) -> Status {
+    /// Applies a command to a copy of the state. The result is always a status, so that the service stops as after a failed
+    /// proposal: the cluster's refusal, or `Aborted` with the effects and the metadata key [`TRIED_KEY`].
+    pub(crate) async fn try_command(&self, store: &Store<Replicated>, command: Command) -> Status {
         let local = match backend::actor(&self.inputs, Input::Local).await {
             Ok(local) => local,
             Err(status) => return status,
@@ -150,16 +160,20 @@ impl DryRun {
         let (before, applied) = store.read(|r| (r.clone(), *store.changed().borrow()));
         let site: SiteConfig = self.config.borrow().site.clone();
         let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
+
+        // Two whole plans take too long for the runtime's thread.
         let tried = tokio::task::spawn_blocking(move || {
             let mut after = before.clone();
             let reply = after.0.apply_command(applied + 1, &command);
             if let Some(refusal) = reply.refusal() {
                 return Err(status_with_name(&before, refusal));
             }
-            let planned = |model| plan(model, &local, &site, &Selection::default()).0;
-            let (before, after) = (planned(&before), planned(&after));
-            Ok(before.changed_keys(&after).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
+
+            let (old_plan, _) = plan(&before, &local, &site, &Selection::default());
+            let (new_plan, _) = plan(&after, &local, &site, &Selection::default());
+            Ok(old_plan.changed_keys(&new_plan).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
         });
+
         match tried.await {
             Ok(Ok(changes)) => {
                 let mut status = Status::aborted(format!("{}\nchange: {description}", self.summary(&changes)));
@@ -171,15 +185,18 @@ impl DryRun {
         }
     }
 
+    /// Counts the table entries that this gateway's switch would get, lose and change, and lists the keys of the first ones.
     fn summary(&self, changes: &[(Difference, String)]) -> String {
-        let count = |how| changes.iter().filter(|(is, _)| *is == how).count();
-        let (new, gone, other) =
-            (count(Difference::Missing), count(Difference::Unexpected), count(Difference::Different));
+        let count = |wanted| changes.iter().filter(|(how, _)| *how == wanted).count();
+        let added = count(Difference::Missing);
+        let removed = count(Difference::Unexpected);
+        let changed = count(Difference::Different);
         let mut text = format!(
-            "the cluster would accept it; the switch of {} would get {new} {}, lose {gone}, and change {other}",
+            "the cluster would accept it; the switch of {} would get {added} {}, lose {removed}, and change {changed}",
             self.config.borrow().gateway.name,
-            if new == 1 { "entry" } else { "entries" }
+            if added == 1 { "entry" } else { "entries" }
         );
+
         for (how, what) in changes.iter().take(MAX_NAMED) {
             let sign = match how {
                 Difference::Missing => '+',
@@ -198,7 +215,7 @@ impl DryRun {
 /// Middleware for the services that operators call.
 #[derive(Clone)]
 pub(crate) struct AuditLayer {
-    trial: DryRun,
+    dry_run: DryRun,
     store: Store<Replicated>,
     wall: WallClock,
     log: AuditLog,
@@ -214,7 +231,7 @@ impl AuditLayer {
         log: AuditLog,
     ) -> Self {
         Self {
-            trial: DryRun { config: config.clone(), inputs },
+            dry_run: DryRun { config: config.clone(), inputs },
             store,
             wall: wall.clone(),
             log,
@@ -222,8 +239,21 @@ impl AuditLayer {
         }
     }
 
+    /// Wraps the services in this layer.
     pub(crate) fn around<S>(&self, services: S) -> AuditService<S> {
-        AuditService { services, changing: self.clone() }
+        AuditService { services, layer: self.clone() }
+    }
+
+    /// Writes a finished call to both logs, unless it only repeats the last call about a member.
+    async fn record(&self, entry: LogEntry) {
+        let is_about_member = MEMBER_CALLS.contains(&entry.call.as_str());
+        if is_about_member && !self.memberships.lock().is_news(&entry) {
+            return;
+        }
+
+        let LogEntry { by, call, what, refused, .. } = &entry;
+        tracing::info!(by, call, what, refused, "an operator's change");
+        self.log.record(entry).await;
     }
 }
 
@@ -231,10 +261,10 @@ impl AuditLayer {
 #[derive(Clone)]
 pub(crate) struct AuditService<S> {
     services: S,
-    changing: AuditLayer,
+    layer: AuditLayer,
 }
 
-type Answered = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl<S> Service<Request<Body>> for AuditService<S>
 where
@@ -243,61 +273,74 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answered;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.services.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Answered {
-        let path = request.uri().path().to_owned();
-        let tried = path.strip_prefix(DRY_RUN_PACKAGE).map(|rest| format!("{PACKAGE}{rest}"));
-        let is_tried = tried.is_some();
-        let path = tried.unwrap_or(path);
-        let call = path.rsplit('/').next().unwrap_or_default().to_owned();
-        let reads = Role::needed_for(&path) == Role::Read;
-        if is_tried {
-            if !reads && !DRY_RUN_CALLS.contains(&call.as_str()) {
-                let status = Status::invalid_argument(format!("{call} has no dry run; omit --dry-run"));
-                return Box::pin(async move { Ok(status.into_http()) });
+    fn call(&mut self, mut request: Request<Body>) -> ResponseFuture {
+        let is_dry_run = request.uri().path().starts_with(DRY_RUN_PACKAGE);
+        let path = ordinary_path(request.uri().path());
+        if is_dry_run {
+            match uri_for_dry_run(&path) {
+                Ok(uri) => *request.uri_mut() = uri,
+                Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
             }
-            let Ok(uri) = path.parse::<Uri>() else {
-                return Box::pin(async { Ok(Status::invalid_argument("no such call").into_http()) });
-            };
-            *request.uri_mut() = uri;
         }
+
+        // Only the remote API names its callers.
         let by = request.extensions().get::<Operator>().map(|operator| operator.name.clone()).unwrap_or_default();
+        let method = method_name(&path).to_owned();
         let answer = self.services.call(request);
-        let is_about_member = MEMBER_CALLS.contains(&call.as_str());
-        if !is_change(&path) && !is_about_member {
-            let store = self.changing.store.clone();
-            return Box::pin(async move {
-                let mut response = answer.await?;
-                if !store.has_quorum() {
-                    response.headers_mut().insert(NO_QUORUM_KEY, HeaderValue::from_static("yes"));
-                }
-                Ok(response)
-            });
+        if !is_change(&path) && !MEMBER_CALLS.contains(&method.as_str()) {
+            return Box::pin(with_quorum_mark(answer, self.layer.store.clone()));
         }
-        let trial = is_tried.then(|| self.changing.trial.clone());
-        let (changing, asked) = (self.changing.clone(), Arc::new(ActiveCall { trial, what: Mutex::default() }));
+
+        let layer = self.layer.clone();
+        let dry_run = if is_dry_run { Some(layer.dry_run.clone()) } else { None };
+        let active = Arc::new(ActiveCall { dry_run, description: Mutex::default() });
         // A task of its own, so that a change is completed and logged even if its caller gives up.
         let change = tokio::spawn(async move {
-            let response = ACTIVE_CALL.scope(asked.clone(), answer).await?;
-            if !is_tried {
-                let refused = Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
-                let what = std::mem::take(&mut *asked.what.lock());
-                let line =
-                    LogEntry { at_ms: changing.wall.unix_ms(), by, call, what, refused: refused.unwrap_or_default() };
-                let is_news = !is_about_member || changing.memberships.lock().is_news(&line);
-                if is_news {
-                    let LogEntry { by, call, what, refused, .. } = &line;
-                    tracing::info!(by, call, what, refused, "an operator's change");
-                    changing.log.record(line).await;
-                }
+            let response = ACTIVE_CALL.scope(active.clone(), answer).await?;
+            if !is_dry_run {
+                let failure = Status::from_header_map(response.headers());
+                let refused = failure.map(|status| status.message().to_owned()).unwrap_or_default();
+                let what = std::mem::take(&mut *active.description.lock());
+                layer.record(LogEntry { at_ms: layer.wall.unix_ms(), by, call: method, what, refused }).await;
             }
             Ok(response)
         });
         Box::pin(async move { change.await.unwrap_or_else(|_| Ok(backend::stopping().into_http())) })
     }
+}
+
+/// The path at which the services know a call, also if it came as a dry run.
+fn ordinary_path(path: &str) -> String {
+    match path.strip_prefix(DRY_RUN_PACKAGE) {
+        Some(rest) => format!("{PACKAGE}{rest}"),
+        None => path.to_owned(),
+    }
+}
+
+/// The URI of an ordinary path, if that call supports a dry run. All reads do, because they change nothing.
+fn uri_for_dry_run(path: &str) -> Result<Uri, Status> {
+    let method = method_name(path);
+    let is_read = Role::needed_for(path) == Role::Read;
+    if !is_read && !DRY_RUN_CALLS.contains(&method) {
+        return Err(Status::invalid_argument(format!("{method} has no dry run; omit --dry-run")));
+    }
+    path.parse().map_err(|_| Status::invalid_argument("no such call"))
+}
+
+/// Marks an answer that may be stale, because this controller has no quorum.
+async fn with_quorum_mark(
+    answer: impl Future<Output = Result<Response<Body>, Infallible>>,
+    store: Store<Replicated>,
+) -> Result<Response<Body>, Infallible> {
+    let mut response = answer.await?;
+    if !store.has_quorum() {
+        response.headers_mut().insert(NO_QUORUM_KEY, HeaderValue::from_static("yes"));
+    }
+    Ok(response)
 }

@@ -31,12 +31,17 @@ const WRITE_WITHIN: Duration = Duration::from_millis(200);
 /// A line of the audit log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct LogEntry {
+    /// Ms since the Unix epoch.
     pub at_ms: u64,
+    /// A remote operator's name or a machine's address. Empty for a call at the local API.
     #[serde(default)]
     pub by: String,
+    /// The name of the gRPC method.
     pub call: String,
+    /// The description of the change.
     #[serde(default)]
     pub what: String,
+    /// The error message. Empty if the call has succeeded.
     #[serde(default)]
     pub refused: String,
 }
@@ -94,6 +99,7 @@ impl AuditLog {
     }
 }
 
+/// The file to which a full log is rotated.
 fn older(file: &Path) -> PathBuf {
     file.with_extension("old.jsonl")
 }
@@ -121,6 +127,7 @@ fn read(file: &Path) -> VecDeque<LogEntry> {
     entries
 }
 
+/// The body of the log's thread.
 fn write_all(file: &Path, queue: &Receiver<Unwritten>) {
     for Unwritten { entry, done } in queue {
         if let Err(error) = append(file, &entry) {

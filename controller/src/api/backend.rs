@@ -1,4 +1,8 @@
 //! The services' reads of the cluster's state, and their requests to this controller's actor.
+//!
+//! The cluster's state is replicated by Raft, and this controller's replica may lag. Its format version (`Level`) is the
+//! highest that all controllers support, and limits the commands that may be proposed. The actor is the task that owns the
+//! state which is not replicated.
 
 use std::time::Duration;
 
@@ -10,9 +14,9 @@ use crate::actor::inbox::Input;
 use crate::model::Level;
 use crate::replicated::Replicated;
 
-/// Time that an election takes at most. Below the timeout of `dmux`, so that the operator gets the answer.
+/// Time that an election takes at most. It is below the timeout of `dmux`, so that the operator gets the answer.
 const ELECTION_TIME: Duration = Duration::from_secs(3);
-/// Syncs in a row until a new cluster has raised its format.
+/// Number of consecutive disk syncs that a new cluster needs to raise its format version.
 const SYNCS_OF_A_RAISE: u32 = 5;
 
 /// The refusal of a command that the cluster's format version lacks.
@@ -33,10 +37,15 @@ pub(crate) async fn wait_for_quorum(store: &Store<Replicated>, within: Duration)
             "the new cluster of node {node} has replaced this one, so nothing is changed; ask that node"
         )));
     }
-    if store.has_quorum() || store.wait_for(within.min(ELECTION_TIME), |status| status.leader.is_some()).await.is_some()
-    {
+    if store.has_quorum() {
         return Ok(());
     }
+
+    let elected = store.wait_for(within.min(ELECTION_TIME), |status| status.leader.is_some()).await;
+    if elected.is_some() {
+        return Ok(());
+    }
+
     let why = store.failure().map_or("this controller has no quorum".to_owned(), |failure| failure.to_string());
     Err(Status::unavailable(format!(
         "{why}, so nothing is changed, now or later; `dmux get nodes` shows which nodes are missing"
@@ -66,6 +75,7 @@ pub(crate) async fn actor<T>(
     answer.await.map_err(|_| stopping())
 }
 
+/// The status of a call that the actor cannot answer, because it has stopped.
 pub(crate) fn stopping() -> Status {
     Status::unavailable("the controller stops")
 }

@@ -1,4 +1,12 @@
 //! For `dmux explain`: the entries that only the packets of an IPv6 client hit, in the switch and in the plan.
+//!
+//! A switch translates such a packet to IPv4 when it enters, and translates the answer back. Inside the switch, a service's
+//! IPv6 address is represented by an IPv4 address, its twin.
+//!
+//! ```text
+//!   guard ─▶ address ─▶ filter ─▶ the entries that IPv4 packets hit, too ─▶ source ─▶ route
+//!   └─────── entering ────────┘                                             └─ leaving ─┘
+//! ```
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -10,35 +18,29 @@ use dmux_tables::internal::{
     Ipv6AddressKey, Ipv6GroupFilterKey, Ipv6GuardKey, Ipv6ProtocolFilterKey, Ipv6RouteKey, Ipv6SourceKey,
 };
 use dmux_wire::internal::twin;
-use thiserror::Error;
 use tokio::sync::mpsc;
 
 use super::backend;
-use super::proofs::proof_of;
+use super::proofs::{NoProof, proof_of};
 use crate::actor::groups::membership::Membership;
 use crate::actor::inbox::Input;
 use crate::internal::explain::Lookup;
 use crate::switch::io;
 
-/// Why the entries cannot be compared.
-#[derive(Debug, Error)]
-pub(super) enum NoEntries {
-    #[error("the switch cannot be read: {0}")]
-    Switch(String),
-    #[error("{}", .0.message())]
-    Plan(#[from] tonic::Status),
-}
+/// Mask of the bits of a client's hash that select one of the routes of a prefix.
+const ROUTE_SHARE_MASK: u8 = 7;
 
 /// An IPv6 client's packets to a service.
 #[derive(Clone, Copy)]
 pub(super) struct Ipv6Visit {
     pub client: Ipv6Addr,
     pub service: Service,
-    /// The service's address in each family.
+    /// The service's IPv6 address.
     pub address: Ipv6Addr,
     pub twin: Ipv4Addr,
 }
 
+/// The entries of one visit, each beside the planned one.
 pub(super) struct Ipv6Entries {
     /// Before the translation to IPv4.
     entering: Vec<v1::Proof>,
@@ -56,12 +58,13 @@ impl Ipv6Entries {
 }
 
 impl Ipv6Visit {
-    pub async fn read(self, session: &Session, inputs: &mpsc::Sender<Input>) -> Result<Ipv6Entries, NoEntries> {
+    /// Reads the entries from the switch, and asks the actor for the planned ones.
+    pub async fn read(self, session: &Session, inputs: &mpsc::Sender<Input>) -> Result<Ipv6Entries, NoProof> {
         let guard = Lookup::longest_ipv6(self.client, |src| Ipv6GuardKey { src }.into());
         let address = Lookup::longest_ipv6(self.address, |dst| Ipv6AddressKey { dst }.into());
         let source = Lookup::one(Ipv6SourceKey { twin: self.twin });
         // As in ipv6/leave.p4.
-        let share = twin::group_client(self.client.into()).octets()[0] & 7;
+        let share = twin::group_client(self.client.into()).octets()[0] & ROUTE_SHARE_MASK;
         let route = Lookup::longest_ipv6(self.client, |dst| Ipv6RouteKey { share, dst }.into());
 
         let compare = async |lookup| compare(session, inputs, lookup).await;
@@ -86,8 +89,8 @@ impl Ipv6Visit {
     }
 }
 
-async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup) -> Result<v1::Proof, NoEntries> {
-    let in_switch = io::best_entry(session, &lookup).await.map_err(NoEntries::Switch)?;
+async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup) -> Result<v1::Proof, NoProof> {
+    let in_switch = io::best_entry(session, &lookup).await.map_err(NoProof::unreadable)?;
 
     let keys = lookup.keys().to_vec();
     let (planned, _clock) = backend::actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await?;

@@ -25,14 +25,15 @@ pub(super) struct LocalUserCheck<S> {
     pub config: watch::Receiver<Arc<ConfigFile>>,
 }
 
+/// Permits a call that only reads, or whose TCP connection belongs to an admitted user of this machine.
 fn authorize(group: &str, request: &Request<Body>) -> Result<(), Status> {
     if Role::needed_for(request.uri().path()) == Role::Read {
         return Ok(());
     }
 
     let connection = request.extensions().get::<TcpConnectInfo>();
-    let ends = connection.and_then(|tcp| tcp.remote_addr().zip(tcp.local_addr()));
-    if ends.is_some_and(|(client, server)| is_admitted(client, server, group)) {
+    let socket_addresses = connection.and_then(|tcp| tcp.remote_addr().zip(tcp.local_addr()));
+    if socket_addresses.is_some_and(|(client, server)| is_admitted(client, server, group)) {
         return Ok(());
     }
     Err(Status::permission_denied(format!(
@@ -56,9 +57,11 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let group = self.config.borrow().admin_group.clone();
-        match group.map_or(Ok(()), |group| authorize(&group, &request)) {
-            Ok(()) => Box::pin(self.services.call(request)),
-            Err(refusal) => Box::pin(ready(Ok(refusal.into_http()))),
+        if let Some(group) = group
+            && let Err(refusal) = authorize(&group, &request)
+        {
+            return Box::pin(ready(Ok(refusal.into_http())));
         }
+        Box::pin(self.services.call(request))
     }
 }

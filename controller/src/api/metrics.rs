@@ -1,5 +1,8 @@
 //! Metrics for Prometheus (docs/reference/metrics.md lists them), made from the controller's state. A scrape does not read the
 //! switch, and no series is per endpoint, metalink or router.
+//!
+//! The scrape handler in `runtime.rs` joins the texts of the crate-wide functions here. A family is one metric with its help
+//! text and all its samples; it is written even if it has no samples.
 
 mod groups;
 pub(crate) mod peers;
@@ -27,23 +30,28 @@ use crate::internal::Ipv6View;
 use crate::model::{LeaseKind, LinkKey, LinkUse, Model};
 use crate::plan::{SiteConfig, State};
 use crate::replicated::Replicated;
-use crate::speaker::{SessionStatus, Sessions};
+use crate::speaker::Sessions;
 
-/// Answers a scrape.
+/// The metrics of Raft, the switch, the plan and the announcement. `expiries` are those of the certificates, and `clock` is
+/// this machine's offset from the cluster's time, once that is known.
 pub(crate) fn scrape(
     config: &ControllerConfig,
     store: &Store<Replicated>,
     snapshot: &watch::Receiver<Snapshot>,
     announcement: &OwnAnnouncement,
-    endings: &[Expiry],
+    expiries: &[Expiry],
     clock: Option<Offset>,
 ) -> String {
-    let (status, snapshot) = (store.status(), snapshot.borrow().clone());
+    let status = store.status();
+    let snapshot = snapshot.borrow().clone();
     let mut text = store.read(|r| render(config.gateway_id(), &config.site, r, &status, &snapshot));
-    let is_announcing = announcement.via.is_some();
-    text += &announced(is_announcing.then(|| announcement.status.borrow().clone()), &announcement.sessions.borrow());
-    text += &certificates(endings);
-    text += &clock.map(clock_offset).unwrap_or_default();
+
+    let own = if announcement.via.is_some() { Some(announcement.status.borrow().clone()) } else { None };
+    text += &announced(own, &announcement.sessions.borrow());
+    text += &certificates(expiries);
+    if let Some(offset) = clock {
+        text += &clock_offset(offset);
+    }
     text
 }
 
@@ -69,45 +77,50 @@ pub(crate) fn findings(status: &StatusMemory) -> String {
 /// Metrics of the announcement. `status` is `None` without `[announce]`: then there are no samples.
 fn announced(status: Option<AnnouncementStatus>, sessions: &Sessions) -> String {
     let mut text = Text::default();
-    type Read = fn(&AnnouncementStatus) -> u64;
-    let families: [(&str, &str, Read); 3] = [
-        ("dmux_announced", "Whether this gateway announces its anycast prefixes.", |status| {
-            matches!(status.state, AnnouncementState::Announced | AnnouncementState::Draining).into()
-        }),
-        ("dmux_gateway_drained", "Whether an operator drains this gateway.", |status| status.is_drained.into()),
-        ("dmux_switch_test_frames_lost_total", "Test frames that the switch did not return in time.", |status| {
-            status.lost_test_frames
-        }),
-    ];
-    for (name, help, read) in families {
+    let mut add = |name: &str, help: &str, value_of: fn(&AnnouncementStatus) -> u64| {
         let mut family = text.family(name, help);
         if let Some(status) = &status {
-            family.sample(&[], read(status));
+            family.sample(&[], value_of(status));
         }
-    }
-    type Get = fn(&SessionStatus) -> Option<u64>;
-    let families: [(&str, &str, Get); 4] = [
-        ("bgp_session_up", "Whether the BGP session with the neighbour is established.", |session| {
-            Some((session.state == bgp::State::Established).into())
-        }),
-        ("bgp_established_total", "Times that the BGP session was established.", |session| Some(session.established)),
-        ("bgp_rejected_total", "BGP messages of the neighbour that were refused or ignored.", |session| {
-            Some(session.rejected)
-        }),
-        ("bfd_session_up", "Whether the BFD session with the neighbour is up.", |session| {
-            session.bfd.map(|state| (state == bfd::State::Up).into())
-        }),
-    ];
-    for (name, help, get) in families {
-        let name = format!("dmux_{name}");
-        let mut family = text.family(&name, help);
-        for (address, session) in sessions {
-            if let Some(value) = get(session) {
-                family.sample(&[("neighbour", address)], value);
-            }
-        }
-    }
+    };
+
+    let help = "Whether this gateway announces its anycast prefixes.";
+    add("dmux_announced", help, |status| {
+        matches!(status.state, AnnouncementState::Announced | AnnouncementState::Draining).into()
+    });
+    add("dmux_gateway_drained", "Whether an operator drains this gateway.", |status| status.is_drained.into());
+    let help = "Test frames that the switch did not return in time.";
+    add("dmux_switch_test_frames_lost_total", help, |status| status.lost_test_frames);
+
+    routing_sessions(&mut text, sessions);
     text.finish()
+}
+
+/// Metrics of the BGP and BFD sessions, with a sample for each neighbour that has such a session.
+fn routing_sessions(text: &mut Text, sessions: &Sessions) {
+    let help = "Whether the BGP session with the neighbour is established.";
+    let mut bgp_up = text.family("dmux_bgp_session_up", help);
+    for (address, session) in sessions {
+        bgp_up.sample(&[("neighbour", address)], u8::from(session.state == bgp::State::Established));
+    }
+
+    let mut established = text.family("dmux_bgp_established_total", "Times that the BGP session was established.");
+    for (address, session) in sessions {
+        established.sample(&[("neighbour", address)], session.established);
+    }
+
+    let help = "BGP messages of the neighbour that were refused or ignored.";
+    let mut rejected = text.family("dmux_bgp_rejected_total", help);
+    for (address, session) in sessions {
+        rejected.sample(&[("neighbour", address)], session.rejected);
+    }
+
+    let mut bfd_up = text.family("dmux_bfd_session_up", "Whether the BFD session with the neighbour is up.");
+    for (address, session) in sessions {
+        if let Some(state) = session.bfd {
+            bfd_up.sample(&[("neighbour", address)], u8::from(state == bfd::State::Up));
+        }
+    }
 }
 
 fn clock_offset(offset: Offset) -> String {
@@ -136,16 +149,17 @@ pub(crate) fn disk(status: &StatusMemory, store: &Store<Replicated>) -> String {
     text.finish()
 }
 
-fn certificates(endings: &[Expiry]) -> String {
+fn certificates(expiries: &[Expiry]) -> String {
     let mut text = Text::default();
     let help = "Earliest expiry of a certificate in the file, in seconds since the Unix epoch.";
     let mut family = text.family("dmux_certificate_end_seconds", help);
-    for ending in endings {
-        family.sample(&[("file", &ending.file)], ending.at.as_secs());
+    for expiry in expiries {
+        family.sample(&[("file", &expiry.file)], expiry.at.as_secs());
     }
     text.finish()
 }
 
+/// The metrics that follow from the replicated state, Raft's status and the actor's snapshot.
 fn render(own: GatewayId, site: &SiteConfig, model: &Model, status: &Status, snapshot: &Snapshot) -> String {
     let mut text = Text::default();
     raft(&mut text, status);
@@ -165,6 +179,7 @@ fn raft(text: &mut Text, status: &Status) {
     let roles = [NodeRole::Leader, NodeRole::Follower, NodeRole::Candidate, NodeRole::Learner, NodeRole::Stopped];
     let help = "Raft role of this controller: 1 for the present role, 0 for the others.";
     text.family("dmux_raft_role", help).state("role", &roles, &node_role(status.role));
+
     for (name, help, value) in [
         ("leader", "Node id of the leader; 0 if this controller has no quorum.", status.leader),
         ("term", "Current term.", Some(status.term)),
@@ -188,6 +203,7 @@ fn switch(text: &mut Text, snapshot: &Snapshot) {
     let states = states.iter().map(ToString::to_string).chain([SwitchState::NoAnswer.into()]).collect::<Vec<_>>();
     let help = "State of the switch: 1 for the present state, 0 for the others.";
     text.family("dmux_switch_state", help).state("state", &states, &switches::state(snapshot));
+
     for (name, help, value) in [
         ("planned_index", "Log index that the plan for the switch reflects.", snapshot.applied),
         ("planned_entries", "Entries of the plan.", snapshot.planned as u64),
@@ -199,6 +215,7 @@ fn switch(text: &mut Text, snapshot: &Snapshot) {
     ] {
         text.family(&format!("dmux_switch_{name}"), help).sample(&[], value);
     }
+
     let mut entries = text.family("dmux_switch_table_entries", "Entries that the switch is known to hold.");
     for table in &snapshot.tables {
         entries.sample(&[("table", &table.table)], table.entries);
@@ -214,6 +231,7 @@ fn gateways(text: &mut Text, snapshot: &Snapshot) {
     for (gateway, peer) in snapshot.peers.iter() {
         reachable.sample(&[("gateway", gateway)], u8::from(peer.reachable));
     }
+
     let help = "Smoothed round trip to another gateway, switch to switch.";
     let mut round_trips = text.family("dmux_gateway_round_trip_seconds", help);
     for (gateway, peer) in snapshot.peers.iter() {
@@ -227,9 +245,10 @@ fn endpoints(text: &mut Text, snapshot: &Snapshot) {
     text.family("dmux_endpoints_attached", "Endpoints that are attached.").sample(&[], snapshot.attached);
     let help = "Answers to endpoints, and frames of endpoints that were dropped without an answer.";
     let mut answers = text.family("dmux_endpoint_answers_total", help);
-    for told in snapshot.endpoints.iter() {
-        answers.sample(&[("answer", &told.what)], told.count);
+    for answer in snapshot.endpoints.iter() {
+        answers.sample(&[("answer", &answer.what)], answer.count);
     }
+
     let help = "Metalinks and control MLIs with at least one rate violation.";
     text.family("dmux_violators", help).sample(&[], snapshot.violators);
     let help =
@@ -238,15 +257,23 @@ fn endpoints(text: &mut Text, snapshot: &Snapshot) {
 }
 
 fn registrations(text: &mut Text, own: GatewayId, model: &Model) {
-    let any = model.destinations().map(|(destination, _)| destination).filter(|d| d.provider == ProviderId::ANY);
-    let counts: Vec<_> = any.map(|d| (d.protocol, model.serving_counts(d).collect::<BTreeMap<_, _>>())).collect();
-    let mut known = text.family("dmux_registrations_known", "Routers that are registered at any gateway.");
-    for (protocol, gateways) in &counts {
-        known.sample(&[("protocol", protocol)], gateways.values().sum::<usize>());
+    // Each router also serves its protocol's destination for any provider, so those destinations count each router once.
+    let mut counts = Vec::new();
+    for (destination, _) in model.destinations() {
+        if destination.provider == ProviderId::ANY {
+            let by_gateway: BTreeMap<_, _> = model.serving_counts(destination).collect();
+            counts.push((destination.protocol, by_gateway));
+        }
     }
+
+    let mut known = text.family("dmux_registrations_known", "Routers that are registered at any gateway.");
+    for (protocol, by_gateway) in &counts {
+        known.sample(&[("protocol", protocol)], by_gateway.values().sum::<usize>());
+    }
+
     let mut heard = text.family("dmux_registrations_heard", "Routers that are registered at this gateway.");
-    for (protocol, gateways) in &counts {
-        heard.sample(&[("protocol", protocol)], gateways.get(&own).unwrap_or(&0));
+    for (protocol, by_gateway) in &counts {
+        heard.sample(&[("protocol", protocol)], by_gateway.get(&own).unwrap_or(&0));
     }
 }
 
@@ -254,44 +281,56 @@ fn registrations(text: &mut Text, own: GatewayId, model: &Model) {
 /// `violations` are by port. Prometheus recommends bytes as the unit; these rates are in bit/s as everywhere in dmux,
 /// because promises are exact to the bit.
 fn access_links(text: &mut Text, own: GatewayId, site: &SiteConfig, model: &Model, violations: &BTreeMap<u16, u64>) {
-    let links = site.access_links.iter().filter_map(|link| {
-        let key = LinkKey { gateway: own, name: link.name.clone() };
-        Some((&link.name, model.access_link(&key)?, model.link_use(&key)))
-    });
-    let links: Vec<_> = links.collect();
-    let mut capacity = text.family("dmux_access_link_capacity_bits_per_second", "Assignable capacity.");
-    for (name, link, _) in &links {
-        capacity.sample(&[("link", name)], link.capacity);
+    let mut links = Vec::new();
+    for lan in &site.access_links {
+        let key = LinkKey { gateway: own, name: lan.name.clone() };
+        if let Some(link) = model.access_link(&key) {
+            links.push(LinkFigures { name: &lan.name, capacity: link.capacity, promises: model.link_use(&key) });
+        }
     }
+
+    per_link(text, &links, "capacity_bits_per_second", "Assignable capacity.", |link| link.capacity);
+
     let help = "Rate that is promised to metalinks, by the kind of their leases.";
     let mut promised = text.family("dmux_access_link_promised_bits_per_second", help);
-    for (name, _, promises) in &links {
-        for (lease, rate) in [(LeaseKind::Long, promises.long), (LeaseKind::Short, promises.short)] {
-            promised.sample(&[("link", name), ("lease", &lease)], rate);
-        }
+    for LinkFigures { name, promises, .. } in &links {
+        promised.sample(&[("link", name), ("lease", &LeaseKind::Long)], promises.long);
+        promised.sample(&[("link", name), ("lease", &LeaseKind::Short)], promises.short);
     }
-    type Get = fn(&LinkUse) -> u64;
-    let families: [(&str, &str, Get); 3] = [
-        (
-            "yielding_bits_per_second",
-            "Rate of short-term leases that are not renewed, because long-term claims wait.",
-            |u| u.yielding,
-        ),
-        ("waiting_bits_per_second", "Rate of long-term claims that wait for capacity.", |u| u.waiting),
-        ("metalinks", "Metalinks.", |u| u.metalinks as u64),
-    ];
-    for (name, help, get) in families {
-        let name = format!("dmux_access_link_{name}");
-        let mut family = text.family(&name, help);
-        for (name, _, promises) in &links {
-            family.sample(&[("link", name)], get(promises));
-        }
-    }
+
+    let help = "Rate of short-term leases that are not renewed, because long-term claims wait.";
+    per_link(text, &links, "yielding_bits_per_second", help, |link| link.promises.yielding);
+    let help = "Rate of long-term claims that wait for capacity.";
+    per_link(text, &links, "waiting_bits_per_second", help, |link| link.promises.waiting);
+    per_link(text, &links, "metalinks", "Metalinks.", |link| link.promises.metalinks as u64);
+
     let help = "Rate violations of endpoints: at most one a second for each metalink and control MLI.";
     let mut violated = text.family("dmux_access_link_violations_total", help);
     for link in &site.access_links {
         let times = link.ports.iter().filter_map(|port| violations.get(port));
         violated.sample(&[("link", &link.name)], times.sum::<u64>());
+    }
+}
+
+/// An access link that both the site's file and the cluster have.
+struct LinkFigures<'a> {
+    name: &'a str,
+    capacity: u64,
+    promises: LinkUse,
+}
+
+/// Writes the metric `dmux_access_link_SUFFIX`, with one sample for each link.
+fn per_link(
+    text: &mut Text,
+    links: &[LinkFigures<'_>],
+    suffix: &str,
+    help: &str,
+    value_of: fn(&LinkFigures<'_>) -> u64,
+) {
+    let name = format!("dmux_access_link_{suffix}");
+    let mut family = text.family(&name, help);
+    for link in links {
+        family.sample(&[("link", &link.name)], value_of(link));
     }
 }
 
@@ -311,6 +350,7 @@ mod tests {
     use crate::plan::{Reconciler, ReconcilerOptions};
     use crate::probing::PeerView;
     use crate::provisioning::Violations;
+    use crate::speaker::SessionStatus;
     use dmux_api::v1::EndpointCount;
 
     const SITE: &str = r#"

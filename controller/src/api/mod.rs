@@ -1,7 +1,16 @@
 //! The operator API's services, and the metrics for Prometheus.
 //!
-//! They read the replicated state, the actor's snapshot and the switch's counters. Data that only another controller
-//! has is requested from it.
+//! They read the replicated state, the switch's counters, and the snapshot of the actor, which is the task that owns all
+//! other state of a controller. They change the replicated state only by proposing commands to the Raft cluster. Data
+//! that only another controller has is requested from it.
+//!
+//! ```text
+//!   local call ──▶ local_users ─┬─▶ audit ─▶ a service ─┬─▶ proposal ───────────▶ the cluster
+//!   remote call ─▶ remote ──────┘                       ├─▶ backend ────────────▶ the actor
+//!                                                       └─▶ other_controllers ──▶ their services
+//! ```
+//!
+//! `server` assembles the services, and is what `runtime.rs` starts. Each directory has the calls about one subject.
 
 pub(crate) mod access;
 mod audit;
@@ -15,6 +24,7 @@ mod machines;
 pub(crate) mod metrics;
 mod names;
 mod operator;
+mod other_controllers;
 mod parts;
 mod peering;
 mod proofs;

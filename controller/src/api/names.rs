@@ -1,11 +1,27 @@
-//! Names that operators give to objects.
+//! The names of gateways, invitations and other objects, as requests give them and messages show them.
 
 use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
 use dmux_wire::text::is_printable;
+use thiserror::Error;
 
 use crate::model::{Fingerprint, Model};
 use crate::replicated::Replicated;
+
+/// The reason why a text names no gateway of the cluster.
+#[derive(Debug, Error)]
+pub(super) enum UnknownGateway {
+    /// The text is neither a number nor the name of exactly one gateway. The message is that of `dmux_api`.
+    #[error("{0}")]
+    Name(String),
+    #[error("there is no gateway {0}; `dmux get gateways` lists all")]
+    Id(u32),
+}
+
+/// A new name that could disturb an operator's terminal.
+#[derive(Debug, Error)]
+#[error("the name {0:?} has control characters; use printable ones only")]
+pub(super) struct UnprintableName(String);
 
 /// The gateways as commands and files name them.
 pub(super) struct GatewayNames(dmux_api::GatewayNames);
@@ -15,15 +31,19 @@ impl GatewayNames {
         Self(dmux_api::GatewayNames::new(model.gateways().map(|gateway| (gateway.id.0.into(), gateway.name.clone()))))
     }
 
+    /// The text by which a message names this gateway.
     pub fn name(&self, gateway: GatewayId) -> String {
         self.0.name(gateway.0.into())
     }
 
-    /// The error is a message for the user.
-    pub fn id(&self, text: &str) -> Result<GatewayId, String> {
-        let id = self.0.id(text)?;
-        let known = u16::try_from(id).ok().filter(|_| self.0.ids().any(|known| known == id));
-        known.map(GatewayId).ok_or_else(|| format!("there is no gateway {id}; `dmux get gateways` lists all"))
+    /// The gateway with this name, or with this id in decimal.
+    pub fn id(&self, text: &str) -> Result<GatewayId, UnknownGateway> {
+        let id = self.0.id(text).map_err(UnknownGateway::Name)?;
+        let is_known = self.0.ids().any(|known| known == id);
+        match u16::try_from(id) {
+            Ok(id) if is_known => Ok(GatewayId(id)),
+            _ => Err(UnknownGateway::Id(id)),
+        }
     }
 }
 
@@ -37,10 +57,11 @@ pub(super) fn invitation_name(id: &Fingerprint) -> String {
     format!("{:.8}", id.to_string())
 }
 
-/// Refuses a new name with control characters. The state machine cannot do this, because its log may have such names.
-pub(super) fn check_name(name: &str, before: Option<&str>) -> Result<(), String> {
+/// Refuses a name with control characters, unless the object had it `before`. The state machine cannot check this, because
+/// its log may have such names.
+pub(super) fn check_name(name: &str, before: Option<&str>) -> Result<(), UnprintableName> {
     if name.chars().all(is_printable) || before == Some(name) {
         return Ok(());
     }
-    Err(format!("the name {name:?} has control characters; use printable ones only"))
+    Err(UnprintableName(name.to_owned()))
 }

@@ -1,6 +1,8 @@
 //! The `Dmux` service, behind `dmux get`, `explain`, `watch` and `ping --from-gateway`.
-
-use std::time::Duration;
+//!
+//! Most calls only pass their request to the module of their subject, in `cluster/`, `routers/`, `site/` or `status/`. A request
+//! with `local` asks for this gateway's part of a list alone. A `Stream…` call returns the list of its `Get…` call in several
+//! messages.
 
 use dmux_api::v1::dmux_server::Dmux;
 use dmux_api::v1::{self, ExplainRequest, GetRequest, ProbeRequest, WatchRequest};
@@ -40,21 +42,23 @@ impl DmuxService {
         backend::actor(&self.inputs, Input::Local).await
     }
 
-    /// The registrations, and a message if their packet counts are missing.
+    /// The registered routers, and a sentence for the field `silent` if their packet counts are missing.
     async fn routers(&self) -> Result<(impl Iterator<Item = v1::Router> + Send + 'static, Vec<String>), Status> {
         let counters = match self.session() {
             Some(session) => io::router_counters(&session).await.map_err(|e| e.to_string()),
             None => Err(self.snapshot.borrow().switch.detail.clone()),
         };
-        let silent = counters
-            .as_ref()
-            .err()
-            .map(|why| no_packet_counts(&gateway_name(&self.store, self.config.gateway_id()), why));
+        let mut silent = Vec::new();
+        if let Err(why) = &counters {
+            silent.push(no_packet_counts(&gateway_name(&self.store, self.config.gateway_id()), why));
+        }
+
         let counters = counters.unwrap_or_default();
         let known = list::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
-        Ok((list::routers(self.state.clone(), known), Vec::from_iter(silent)))
+        Ok((list::routers(self.state.clone(), known), silent))
     }
 
+    /// The distances between all gateways, or those from and to the gateway that the request names.
     fn distances(&self, request: &GetRequest) -> Result<Distances, Status> {
         let only = match u16::try_from(request.gateway) {
             Ok(0) => None,
@@ -62,8 +66,8 @@ impl DmuxService {
             _ => return Err(Status::not_found("there is no such gateway; GetGateways lists them")),
         };
         let peers = self.snapshot.borrow().peers.clone();
-        let (own, now) = (self.config.gateway_id(), self.wall.unix_ms());
-        Ok(self.store.read(|r| Distances::new(r, own, &peers, now, only)))
+        let now_ms = self.wall.unix_ms();
+        Ok(self.store.read(|r| Distances::new(r, self.config.gateway_id(), &peers, now_ms, only)))
     }
 }
 
@@ -108,19 +112,19 @@ impl Dmux for DmuxService {
 
     async fn get_config(&self, request: Request<GetRequest>) -> Result<Response<v1::Config>, Status> {
         if request.get_ref().up_to_date {
-            backend::up_to_date(&self.store, Duration::from_millis(self.config.timers.propose_ms)).await?;
+            backend::up_to_date(&self.store, self.proposal_deadline()).await?;
         }
         Ok(Response::new(config::get(&self.store)))
     }
 
     async fn put_config(&self, request: Request<v1::Config>) -> Result<Response<v1::Config>, Status> {
-        let within = Duration::from_millis(self.config.timers.propose_ms);
-        config::put(&self.store, &self.wall, request.into_inner(), within).await.map(Response::new)
+        config::put(&self.store, &self.wall, request.into_inner(), self.proposal_deadline()).await.map(Response::new)
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Result<Response<v1::HandOverReply>, Status> {
-        let within = Duration::from_millis(self.config.timers.propose_ms);
-        hand_over::hand_over(&self.store, &self.wall, request.into_inner(), within).await.map(Response::new)
+        hand_over::hand_over(&self.store, &self.wall, request.into_inner(), self.proposal_deadline())
+            .await
+            .map(Response::new)
     }
 
     async fn get_switches(&self, request: Request<GetRequest>) -> Result<Response<v1::Switches>, Status> {

@@ -8,7 +8,7 @@ use tokio_stream::Stream;
 use tonic::{Response, Status};
 
 /// Size at which a part is closed, in bytes. No item of a list is longer than 100 KB.
-const PART: usize = 256 << 10;
+const PART_SIZE: usize = 256 << 10;
 
 /// An answer in parts.
 pub(crate) type Parts<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
@@ -18,20 +18,21 @@ pub(crate) fn stream<M: Send + 'static>(parts: impl Iterator<Item = M> + Send + 
     Response::new(Box::pin(tokio_stream::iter(parts.map(Ok))))
 }
 
-/// Splits a list into messages.
+/// Splits a list into messages of about [`PART_SIZE`] bytes. `wrap` makes a message from its items.
 pub(crate) fn split_list<T: Message, M>(
     mut items: impl Iterator<Item = T>,
-    part: fn(Vec<T>) -> M,
+    wrap: fn(Vec<T>) -> M,
 ) -> impl Iterator<Item = M> {
     std::iter::from_fn(move || {
-        let (mut list, mut bytes) = (Vec::new(), 0);
-        while bytes < PART
+        let mut list = Vec::new();
+        let mut bytes = 0;
+        while bytes < PART_SIZE
             && let Some(item) = items.next()
         {
             bytes += item.encoded_len();
             list.push(item);
         }
-        (!list.is_empty()).then(|| part(list))
+        if list.is_empty() { None } else { Some(wrap(list)) }
     })
 }
 
@@ -55,7 +56,7 @@ mod tests {
     fn parts_are_small_and_together_contain_the_list() {
         let parts: Vec<Routers> =
             split_list(routers(50_000), |routers| Routers { routers, silent: Vec::new() }).collect();
-        assert!(parts.len() > 10 && parts.iter().all(|part| part.encoded_len() < 2 * PART), "{}", parts.len());
+        assert!(parts.len() > 10 && parts.iter().all(|part| part.encoded_len() < 2 * PART_SIZE), "{}", parts.len());
         assert!(parts.into_iter().flat_map(|part| part.routers).eq(routers(50_000)));
         assert_eq!(split_list(routers(0), |routers| Routers { routers, silent: Vec::new() }).count(), 0);
     }

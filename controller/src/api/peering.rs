@@ -1,6 +1,11 @@
-//! The `Peering` service (proto/dmux/api/v1/peering.proto).
+//! The `Peering` service, behind `dmux peer` (proto/dmux/api/v1/peering.proto).
+//!
+//! A peer is another operator's cluster. One side makes a token (`InvitePeer`), and the other accepts it (`AcceptPeer`). Each
+//! side then chooses the protocols whose routers it exports and imports (`PutPeer`). This file checks the requests and proposes
+//! the changes; `crate::peering` has the connections between the clusters.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,61 +25,80 @@ use crate::model::peering::{destination_text, parse_destination};
 use crate::model::{Level, Model};
 use crate::peering::Token;
 
-/// Default and maximum time for which a token is valid.
+/// Time for which a token is valid, if the request names none.
 const VALID_FOR: Duration = Duration::from_hours(24);
 const MAX_VALID_FOR: Duration = Duration::from_hours(30 * 24);
 
-pub(super) struct PeersService(pub Arc<DmuxService>);
+/// The implementation of the `Peering` service.
+pub(super) struct PeersService {
+    pub service: Arc<DmuxService>,
+}
 
 fn status_of(PeeringRefusal { reason, text }: PeeringRefusal) -> Status {
     Status::new(if reason == Reason::Unavailable { Code::Unavailable } else { Code::InvalidArgument }, text)
 }
 
+/// An optional string of a request, which protobuf sends as an empty one if it is absent.
 fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
+    if text.is_empty() { None } else { Some(text) }
 }
 
 impl PeersService {
-    fn within(&self) -> Duration {
-        Duration::from_millis(self.0.config.timers.propose_ms)
-    }
-
     /// Waits for the latest state, and checks that the cluster can peer.
-    async fn ready(&self) -> Result<(), Status> {
-        backend::up_to_date(&self.0.store, self.within()).await?;
-        backend::require_format(&self.0.store, Level::V21)
-            .await
-            .map_err(|status| Status::unavailable(status.message()))?;
-        self.0.store.read(|r| r.description(None)).map(drop).map_err(|why| Status::failed_precondition(why.text))
+    async fn check_can_peer(&self) -> Result<(), Status> {
+        let store = &self.service.store;
+        backend::up_to_date(store, self.service.proposal_deadline()).await?;
+        backend::require_format(store, Level::V21).await.map_err(|status| Status::unavailable(status.message()))?;
+
+        // A cluster introduces itself to a peer with its description.
+        match store.read(|r| r.description(None)) {
+            Ok(_) => Ok(()),
+            Err(refusal) => Err(Status::failed_precondition(refusal.text)),
+        }
     }
 
+    /// Proposes a change, and waits until this replica has it.
     async fn change(&self, change: PeeringChange) -> Result<(), Status> {
-        propose(&self.0.store, change.at(self.0.wall.unix_ms()), self.within()).await?;
-        backend::up_to_date(&self.0.store, self.within()).await
+        let DmuxService { store, wall, .. } = &*self.service;
+        let within = self.service.proposal_deadline();
+        propose(store, change.at(wall.unix_ms()), within).await?;
+        backend::up_to_date(store, within).await
     }
 
-    async fn named(&self, name: &str) -> Result<(ClusterId, PeerSettings), Status> {
-        backend::up_to_date(&self.0.store, self.within()).await?;
-        let found =
-            self.0.store.read(|r| r.peer_named(name).map(|peer| (peer.description.cluster, peer.settings.clone())));
+    /// The id and the latest settings of the peer with this name.
+    async fn find_peer(&self, name: &str) -> Result<(ClusterId, PeerSettings), Status> {
+        let store = &self.service.store;
+        backend::up_to_date(store, self.service.proposal_deadline()).await?;
+        let found = store.read(|r| r.peer_named(name).map(|peer| (peer.description.cluster, peer.settings.clone())));
         found.ok_or_else(|| Status::not_found(format!("there is no peer {name:?}; `dmux get peers` lists all")))
     }
 
-    fn answer(&self, id: ClusterId) -> Result<Response<v1::Peer>, Status> {
-        let peer = self.0.store.read(|r| r.peer(id).map(|peer| self.0.peer(r, peer)));
+    /// The answer to a call that has changed this peer.
+    fn changed_peer(&self, id: ClusterId) -> Result<Response<v1::Peer>, Status> {
+        let peer = self.service.store.read(|r| r.peer(id).map(|peer| self.service.peer_message(r, peer)));
         peer.map(Response::new).ok_or_else(|| Status::aborted("the peer was removed meanwhile"))
+    }
+
+    /// Counts the refusal of a token for the metrics, and returns its status.
+    fn refuse_token(&self, refusal: PeeringRefusal) -> Status {
+        self.service.peering.count_refusal(&refusal);
+        status_of(refusal)
     }
 }
 
-/// A list of the request, or the present one.
-fn list<T: Ord>(
+/// Parses the list that a request gives. If it gives none, the `present` list stays.
+fn list_or_present<T: Ord, E: Display>(
     given: Option<v1::DestinationList>,
     present: BTreeSet<T>,
-    parse: fn(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, E>,
 ) -> Result<BTreeSet<T>, Status> {
     let Some(given) = given else { return Ok(present) };
-    let one = |text: &String| parse(text).map_err(|why| Status::invalid_argument(format!("{text:.80}: {why}")));
-    given.destinations.iter().map(one).collect()
+
+    let mut list = BTreeSet::new();
+    for text in &given.destinations {
+        list.insert(parse(text).map_err(|why| Status::invalid_argument(format!("{text:.80}: {why}")))?);
+    }
+    Ok(list)
 }
 
 #[tonic::async_trait]
@@ -85,58 +109,55 @@ impl Peering for PeersService {
         if valid_for > MAX_VALID_FOR {
             return Err(Status::invalid_argument("a token is valid for 30 days at most"));
         }
-        self.ready().await?;
-        let (token, change) = self.0.peering.invite(valid_for, non_empty(name)).map_err(status_of)?;
+
+        self.check_can_peer().await?;
+        let (token, change) = self.service.peering.invite(valid_for, non_empty(name)).map_err(status_of)?;
         self.change(change).await?;
         Ok(Response::new(v1::Invitation { token: token.text(), expires_at_ms: token.expires_at }))
     }
 
     async fn accept_peer(&self, request: Request<v1::AcceptPeerRequest>) -> Result<Response<v1::Peer>, Status> {
         let v1::AcceptPeerRequest { token, name } = request.into_inner();
-        let refuse = |refusal: PeeringRefusal| {
-            self.0.peering.count_refusal(&refusal);
-            status_of(refusal)
-        };
-        let token = Token::parse(&token).map_err(refuse)?;
-        audit::describe_change(&format!(
-            "peer {}: token accepted",
-            non_empty(name.clone()).as_ref().unwrap_or(&token.name)
-        ));
-        self.ready().await?;
-        let change = self.0.peering.accept(&token, non_empty(name)).await.map_err(refuse)?;
+        let token = Token::parse(&token).map_err(|refusal| self.refuse_token(refusal))?;
+        let name = non_empty(name);
+        audit::describe_change(&format!("peer {}: token accepted", name.as_ref().unwrap_or(&token.name)));
+
+        self.check_can_peer().await?;
+        let change = self.service.peering.accept(&token, name).await.map_err(|refusal| self.refuse_token(refusal))?;
         self.change(change).await?;
-        self.answer(token.cluster)
+        self.changed_peer(token.cluster)
     }
 
     async fn put_peer(&self, request: Request<v1::PutPeerRequest>) -> Result<Response<v1::Peer>, Status> {
         let request = request.into_inner();
-        let (peer, present) = self.named(&request.name).await?;
+        let (peer, present) = self.find_peer(&request.name).await?;
         let settings = PeerSettings {
-            exports: list(request.exports, present.exports, parse_destination)?,
-            imports: list(request.imports, present.imports, str::parse)?,
+            exports: list_or_present(request.exports, present.exports, parse_destination)?,
+            imports: list_or_present(request.imports, present.imports, str::parse)?,
             margin_ms: request.margin_ms.unwrap_or(present.margin_ms),
             max_routers: request.max_routers.unwrap_or(present.max_routers),
             expire_after_ms: request.expire_after_ms.unwrap_or(present.expire_after_ms),
         };
         self.change(PeeringChange::Configure { peer, settings }).await?;
-        self.answer(peer)
+        self.changed_peer(peer)
     }
 
     async fn remove_peer(&self, request: Request<v1::PeerName>) -> Result<Response<v1::PeerName>, Status> {
-        let (peer, _) = self.named(&request.get_ref().name).await?;
+        let (peer, _) = self.find_peer(&request.get_ref().name).await?;
         self.change(PeeringChange::Remove { peer }).await?;
         Ok(Response::new(request.into_inner()))
     }
 
     async fn get_peers(&self, _: Request<GetRequest>) -> Result<Response<v1::Peers>, Status> {
-        let mut peers: Vec<_> = self.0.store.read(|r| r.peers().map(|peer| self.0.peer(r, peer)).collect());
+        let mut peers: Vec<_> =
+            self.service.store.read(|r| r.peers().map(|peer| self.service.peer_message(r, peer)).collect());
         peers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::Peers { peers }))
     }
 }
 
 impl DmuxService {
-    fn peer(&self, model: &Model, peer: &PeerCluster) -> v1::Peer {
+    fn peer_message(&self, model: &Model, peer: &PeerCluster) -> v1::Peer {
         let PeerCluster { description, settings, .. } = peer;
         let (state, detail) = peer_state(peer, self.store.has_quorum());
         let refusals = peer.refusals.iter().map(|(reason, refusal)| v1::PeerRefusal {
@@ -146,6 +167,7 @@ impl DmuxService {
             last: refusal.text.clone(),
         });
         let sites = model.foreign_sites().filter(|(_, gateway)| gateway.peer == description.cluster);
+
         v1::Peer {
             name: peer.name.clone(),
             state: state.into(),
@@ -168,6 +190,7 @@ impl DmuxService {
         }
     }
 
+    /// A peer's gateway, with the result of this gateway's probes to it. `alias` is the id that it has in this cluster.
     pub(super) fn foreign_gateway(
         &self,
         model: &Model,

@@ -1,21 +1,45 @@
-//! For `dmux explain`: an entry of the switch beside the planned one.
+//! For `dmux explain`: an entry that was read from the switch, beside the one that the controller has planned.
+//!
+//! Such a pair is called a proof, because it shows that the switch really does what the explanation says.
+
+use std::fmt::Display;
 
 use dmux_api::v1;
+use thiserror::Error;
+use tonic::Status;
 
 use crate::internal::explain::Lookup;
 use crate::internal::plan::Entry;
 
+/// The reason why an explanation has no proofs.
+#[derive(Debug, Error)]
+pub(super) enum NoProof {
+    #[error("the switch is not connected: {0}")]
+    Disconnected(String),
+    #[error("the switch cannot be read: {0}")]
+    Unreadable(String),
+    /// The actor has not returned the planned entries.
+    #[error("{}", .0.message())]
+    NoPlan(#[from] Status),
+}
+
+impl NoProof {
+    pub fn unreadable(why: impl Display) -> Self {
+        Self::Unreadable(why.to_string())
+    }
+}
+
 /// The result of a lookup in the switch, beside that in the plan.
 pub(super) fn proof_of(lookup: &Lookup, in_switch: Option<Entry>, in_plan: Option<Entry>) -> v1::Proof {
-    let key = in_switch.or(in_plan).as_ref().map(Entry::key);
-    // With no entry on either side, show the key itself, or that no prefix matches.
-    let key = key.or(match lookup.keys() {
-        [key] => Some(*key),
-        _ => None,
-    });
+    let key = match (in_switch.or(in_plan), lookup.keys()) {
+        (Some(entry), _) => entry.key().to_string(),
+        (None, [only]) => only.to_string(),
+        // A longest-prefix match has a key for each length.
+        (None, _) => format!("{}[no prefix matches]", lookup.table()),
+    };
     v1::Proof {
         table: lookup.table().into(),
-        key: key.map_or_else(|| format!("{}[no prefix matches]", lookup.table()), |key| key.to_string()),
+        key,
         in_switch: action(in_switch.as_ref()),
         in_plan: action(in_plan.as_ref()),
         differs: in_switch != in_plan,

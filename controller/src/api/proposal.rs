@@ -1,4 +1,5 @@
-//! The services' changes of the cluster's state, with their entry in the audit log or their dry run.
+//! The services' changes of the cluster's state. Each change is a command that is proposed to the Raft cluster, which
+//! applies or refuses it. The command is also described for the audit log; in a dry run it is only tried on a copy of the state.
 
 use std::time::Duration;
 
@@ -9,8 +10,7 @@ use tonic::Status;
 use super::refusals::status_with_name;
 use super::{audit, backend};
 use crate::internal::model::{Command, Reply};
-use crate::replicated::PERSIST_WITHIN;
-use crate::replicated::Replicated;
+use crate::replicated::{PERSIST_WITHIN, Replicated};
 
 /// The end of the message about a change that may or may not be applied.
 #[doc(hidden)]
@@ -20,7 +20,8 @@ pub const OUTCOME_UNKNOWN: &str =
 /// Maximum number of proposals of one call under way. The cluster writes them together.
 const MAX_CONCURRENT: usize = 256;
 
-/// Proposes commands step by step. After a failure it starts no further ones.
+/// Proposes commands step by step: those of one step concurrently, and those of the next step afterwards. After a failure it
+/// starts no further ones.
 pub(crate) async fn propose_all(
     store: &Store<Replicated>,
     steps: Vec<Vec<Command>>,
@@ -48,16 +49,18 @@ fn partly_made(made: usize, total: usize, failure: &Status) -> Status {
     Status::new(failure.code(), text)
 }
 
-/// Proposes a command. Returns the log index at which it was applied, and its reply.
+/// Proposes a command. Returns the log index at which it was applied, and its reply. A refusal is an error, and so is the
+/// result of a dry run.
 pub(crate) async fn propose(
     store: &Store<Replicated>,
     command: Command,
     within: Duration,
 ) -> Result<(u64, Reply), Status> {
     audit::describe_command(store, &command);
-    if let Some(trial) = audit::dry_run() {
-        return Err(trial.of(store, command).await);
+    if let Some(dry_run) = audit::dry_run() {
+        return Err(dry_run.try_command(store, command).await);
     }
+
     backend::wait_for_quorum(store, within).await?;
     match store.propose_as::<Reply>(command, within).await {
         Ok((_, Reply::Refused(refusal))) => Err(store.read(|r| status_with_name(r, &refusal))),

@@ -1,5 +1,8 @@
-//! The addresses at which visitors reach gateways with one address, and their groups: for `GetGateways` and
-//! `StreamGroups`. The switches of such gateways have only inner addresses, which their agents translate.
+//! The public addresses of gateways with one address, and of their groups: for `GetGateways` and `StreamGroups`.
+//!
+//! Such a gateway, for example a cloud VM, announces no prefix. Its switch has only inner addresses, and its agent translates
+//! between those and the address of the machine. Its issuer, the CA that `dmux up` has made there, records the machine's host
+//! name or IPv4 address.
 //!
 //! ```text
 //!  the issuer's host, in the replicated state ──────────────┐
@@ -92,7 +95,7 @@ impl PublicAddresses {
         }
     }
 
-    /// As `Gateway.public_addresses`.
+    /// The field `Gateway.public_addresses`. It is empty unless the gateway has only one address.
     pub fn of_gateway(&self, gateway: GatewayId) -> Vec<String> {
         let Some(PublicHost { host, ipv6, .. }) = self.hosts.get(&gateway) else { return Vec::new() };
         let mut addresses = vec![host.clone()];
@@ -100,7 +103,7 @@ impl PublicAddresses {
         addresses
     }
 
-    /// As `Group.public_addresses`.
+    /// The field `Group.public_addresses`: the group's port, or range of ports, at each public host.
     pub fn of_group(&self, group: GroupAddress, last_port: Option<u16>) -> Vec<String> {
         if *group.address.ip() != self.group_address || self.hosts.is_empty() {
             return Vec::new();

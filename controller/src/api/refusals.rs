@@ -1,4 +1,7 @@
-//! gRPC statuses for the cluster's refusals.
+//! gRPC statuses for the cluster's refusals. A refusal is the reply of the replicated state machine to a command that it does
+//! not apply.
+
+use std::fmt::Display;
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -11,7 +14,13 @@ pub const FITS_KEY: &str = "dmux-fits-bit-s";
 /// Metadata key of a refusal: when the claim fits, ms since the Unix epoch.
 pub const RETRY_AT_KEY: &str = "dmux-retry-at-ms";
 
-/// The status of a refusal that may be about a gateway. Refusals are stored, and contain only its id.
+/// The status of a request with a wrong value.
+pub(super) fn invalid_argument(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// The status of a refusal that may be about a gateway. Refusals are stored, and contain only the gateway's id, which
+/// is replaced by its name here.
 pub(super) fn status_with_name(model: &Model, refusal: &Refusal) -> Status {
     use Refusal as R;
     let (R::BadGateway { gateway, .. }
@@ -23,15 +32,35 @@ pub(super) fn status_with_name(model: &Model, refusal: &Refusal) -> Status {
     else {
         return status_of(refusal);
     };
+
     let status = status_of(refusal);
     let name = GatewayNames::of(model).name(*gateway);
     Status::new(status.code(), status.message().replacen(&format!("gateway {gateway}"), &format!("gateway {name}"), 1))
 }
 
-/// The gRPC status of a refusal, with the rate that would have fitted.
+/// The gRPC status of a refusal. Its metadata has the rate that would have fitted and the time for a retry, if there are any.
 pub(crate) fn status_of(refusal: &Refusal) -> Status {
+    let mut status = Status::new(code_of(refusal), refusal.to_string());
+    let metadata = status.metadata_mut();
+    match refusal {
+        Refusal::NoRoom { fits, retry_at, .. } | Refusal::NoRoomOnUplink { fits, retry_at } => {
+            metadata.insert(FITS_KEY, MetadataValue::from(*fits));
+            if let Some(retry_at) = retry_at {
+                metadata.insert(RETRY_AT_KEY, MetadataValue::from(*retry_at));
+            }
+        }
+        Refusal::MlisRest { retry_at } => {
+            metadata.insert(RETRY_AT_KEY, MetadataValue::from(*retry_at));
+        }
+        _ => {}
+    }
+    status
+}
+
+fn code_of(refusal: &Refusal) -> Code {
     use Refusal as R;
-    let code = match refusal {
+
+    match refusal {
         R::UnknownGateway(_)
         | R::NoSuchRegistration
         | R::NoSuchMetanet
@@ -63,20 +92,7 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
         // retries.
         R::ConfigVersion { .. } | R::GatewayTaken { .. } | R::NotProgrammed(_) => Code::Aborted,
         _ => Code::FailedPrecondition,
-    };
-    let mut status = Status::new(code, refusal.to_string());
-    let retry_at = match refusal {
-        R::NoRoom { fits, retry_at, .. } | R::NoRoomOnUplink { fits, retry_at } => {
-            status.metadata_mut().insert(FITS_KEY, MetadataValue::from(*fits));
-            *retry_at
-        }
-        R::MlisRest { retry_at } => Some(*retry_at),
-        _ => None,
-    };
-    if let Some(retry_at) = retry_at {
-        status.metadata_mut().insert(RETRY_AT_KEY, MetadataValue::from(retry_at));
     }
-    status
 }
 
 #[cfg(test)]

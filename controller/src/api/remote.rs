@@ -1,4 +1,10 @@
 //! The operator API for remote clients: mutual TLS, with permissions by the role in the client's certificate.
+//!
+//! ```text
+//!   TCP ─▶ TLS handshake ─▶ PermissionCheck, for each call ─▶ audit layer ─▶ the services
+//! ```
+//!
+//! A gRPC server cannot change its certificates, so each renewal starts a new server on the same socket.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -22,7 +28,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use tonic::transport::server::{TcpConnectInfo, TcpIncoming, TlsConnectInfo};
 use tower_layer::layer_fn;
 
 use super::audit::AuditLayer;
@@ -39,6 +45,7 @@ pub(crate) struct Remote {
     pub listener: std::net::TcpListener,
     /// The current certificates, which may be renewed.
     pub shown: watch::Receiver<TlsIdentity>,
+    /// Checks the certificates of open connections again.
     pub recheck: Recheck,
     /// The gateway of this controller.
     pub gateway: GatewayId,
@@ -48,46 +55,53 @@ pub(crate) struct Remote {
 impl Remote {
     /// Serves. Renewed certificates apply to new connections, and older connections remain until their calls are
     /// answered.
-    pub(crate) async fn serve(mut self, services: Routes, store: Store<Replicated>, changing: AuditLayer) {
+    pub(crate) async fn serve(mut self, services: Routes, store: Store<Replicated>, audit: AuditLayer) {
         let mut servers = JoinSet::new();
         loop {
-            let shown = self.shown.borrow_and_update().clone();
-            let (renewed, stop) = oneshot::channel::<()>();
-            match self.open(&shown, services.clone(), store.clone(), changing.clone(), stop) {
-                Ok(serving) => drop(servers.spawn(serving)),
+            let identity = self.shown.borrow_and_update().clone();
+            let (stop, stopped) = oneshot::channel::<()>();
+            match self.new_server(&identity, services.clone(), store.clone(), audit.clone(), stopped) {
+                Ok(server) => {
+                    servers.spawn(server);
+                }
                 Err(error) => tracing::error!(%error, "the remote operator API cannot listen"),
             }
+
             if self.shown.changed().await.is_err() {
                 // The sender is dropped only when the controller stops.
                 return std::future::pending().await;
             }
-            drop(renewed);
+            drop(stop);
         }
     }
 
-    fn open(
+    /// A server with these certificates. It accepts connections until the sender of `stopped` is dropped.
+    fn new_server(
         &self,
-        shown: &TlsIdentity,
+        identity: &TlsIdentity,
         services: Routes,
         store: Store<Replicated>,
-        changing: AuditLayer,
-        stop: oneshot::Receiver<()>,
+        audit: AuditLayer,
+        stopped: oneshot::Receiver<()>,
     ) -> Result<impl Future<Output = ()> + Send + 'static, Box<dyn std::error::Error + Send + Sync>> {
         let listener = TcpListener::from_std(self.listener.try_clone()?)?;
-        let acceptor = Acceptor::new("the remote operator API", shown, Refusals::default())?;
+        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let acceptor = Acceptor::new("the remote operator API", identity, Refusals::default())?;
         let source = |stream: &TcpStream| stream.peer_addr().ok().map(|address| address.ip());
-        let connections = acceptor
-            .connections(tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true)), source);
-        self.recheck.set_authorities(shown.client_ca_pem.as_deref().unwrap_or_default())?;
-        let (recheck, status) = (self.recheck.clone(), self.status.clone());
+        let connections = acceptor.connections(incoming, source);
+
+        let client_ca_pem = identity.client_ca_pem.as_deref().unwrap_or_default();
+        self.recheck.set_authorities(client_ca_pem)?;
+        let recheck = self.recheck.clone();
+        let status = self.status.clone();
         let connections = connections.map_ok(move |stream| {
             remember_expiry(&status, &stream);
             recheck.guard(stream, false)
         });
+
         let refusals = Refusals::default();
         let gateway = self.gateway;
-        let authorities: Arc<[Authority]> =
-            Authority::all_in(shown.client_ca_pem.as_deref().unwrap_or_default()).into();
+        let authorities: Arc<[Authority]> = Authority::all_in(client_ca_pem).into();
         let mut server = Server::builder()
             .concurrency_limit_per_connection(MAX_CONCURRENT_CALLS)
             .layer(layer_fn(move |services| PermissionCheck {
@@ -97,8 +111,9 @@ impl Remote {
                 store: store.clone(),
                 refusals: refusals.clone(),
             }))
-            .layer(layer_fn(move |services| changing.around(services)));
-        let stopped = async move { drop(stop.await) };
+            .layer(layer_fn(move |services| audit.around(services)));
+
+        let stopped = async move { drop(stopped.await) };
         let serving = server.add_routes(services).serve_with_incoming_shutdown(connections, stopped);
         Ok(async move {
             if let Err(error) = serving.await {
@@ -108,24 +123,25 @@ impl Remote {
     }
 }
 
-/// Notes the certificate of an operator.
-fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream>) -> Option<()> {
-    let der = stream.get_ref().1.peer_certificates()?.first()?;
-    let operator = Operator::read(der)?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let not_after = certificate.validity().not_after.timestamp().try_into().ok()?;
+/// Remembers the certificate of a connection's operator, so that `dmux status` can warn before it expires.
+fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream>) {
+    let (_, tls) = stream.get_ref();
+    let Some([der, ..]) = tls.peer_certificates() else { return };
+    let Some(operator) = Operator::read(der) else { return };
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return };
+    let Ok(not_after) = certificate.validity().not_after.timestamp().try_into() else { return };
 
+    let seen = SeenCertificate {
+        // A joined operator renews at the next use, even after the expiry.
+        warn_from: if is_of_site(&certificate) { not_after } else { warn_from(&certificate) },
+        not_after,
+        holder: format!("operator {}", operator.name),
+    };
     let mut known = status.operators.lock();
-    known.insert(
-        operator.fingerprint,
-        SeenCertificate {
-            // A joined operator renews at the next use, even after the expiry.
-            warn_from: if is_of_site(&certificate) { not_after } else { warn_from(&certificate) },
-            not_after,
-            holder: format!("operator {}", operator.name),
-        },
-    );
-    (known.len() > MAX_CERTIFICATES).then(|| drop(known.pop_first()))
+    known.insert(operator.fingerprint, seen);
+    if known.len() > MAX_CERTIFICATES {
+        known.pop_first();
+    }
 }
 
 /// Middleware that checks the permissions of the client's certificate.
@@ -135,6 +151,7 @@ struct PermissionCheck<S> {
     gateway: GatewayId,
     authorities: Arc<[Authority]>,
     store: Store<Replicated>,
+    /// Limits the rate at which refused calls are logged.
     refusals: Refusals,
 }
 
@@ -147,10 +164,11 @@ fn authorize(
 ) -> Result<Operator, Status> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
     let chain = connection.and_then(TlsConnectInfo::peer_certs).unwrap_or_default();
-    let shown = chain.first().and_then(|der| Operator::read(der));
-    let operator = shown.ok_or_else(|| {
-        Status::unauthenticated("an operator's certificate is required; issue one with `dmux ca operator`")
-    })?;
+    let Some(operator) = chain.first().and_then(|der| Operator::read(der)) else {
+        return Err(Status::unauthenticated(
+            "an operator's certificate is required; issue one with `dmux ca operator`",
+        ));
+    };
     let Some(role) = operator.role else {
         let text =
             format!("the certificate of {:?} has no role; `dmux ca operator` issues one that has", operator.name);
@@ -159,6 +177,7 @@ fn authorize(
     if let Err(why) = store.read(|r| check_operator(r, gateway, authorities, &operator, &chain)) {
         return Err(Status::unauthenticated(format!("the key of {:?} {why}", operator.name)));
     }
+
     let needed = Role::needed_for(request.uri().path());
     if role < needed {
         let text = format!("{:?} has the role {role}, and this call requires {needed}", operator.name);
@@ -190,8 +209,8 @@ where
                 let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
                 let source = connection.and_then(|tls| tls.get_ref().remote_addr()).map(|address| address.ip());
                 if let Some(refused) = self.refusals.record(source, Instant::now()) {
-                    let (from, why) = (source.map(|ip| ip.to_string()).unwrap_or_default(), status.message());
-                    tracing::warn!(from, refused, why, "an operator was refused");
+                    let from = source.map(|ip| ip.to_string()).unwrap_or_default();
+                    tracing::warn!(from, refused, why = status.message(), "an operator was refused");
                 }
                 Box::pin(async move { Ok(status.into_http()) })
             }

@@ -1,7 +1,14 @@
-//! The gRPC server of the operator API: all services, behind the audit layer.
+//! The gRPC server of the operator API. `runtime.rs` starts it as one task.
+//!
+//! ```text
+//!   local listener ──▶ LocalUserCheck ───┬─▶ audit layer ─┬─▶ all services
+//!   remote listener ─▶ PermissionCheck ──┘                │
+//!   other controllers, over the cluster's connections ────┘
+//! ```
+//!
+//! The same task owns the API's background tasks, and the listener at which machines join.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dmux_api::DESCRIPTORS;
 use dmux_api::v1::access_server::AccessServer;
@@ -16,8 +23,11 @@ use dmux_api::v1::registry_server::RegistryServer;
 use dmux_api::v1::settings_server::SettingsServer;
 use dmux_api::v1::tables_server::TablesServer;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
 use tower_layer::layer_fn;
 
 use super::access::metanets::MetanetApi;
@@ -36,9 +46,12 @@ use super::site::table_sizes;
 use super::status;
 use super::user_tables::TablesService;
 use crate::calls::PeerServices;
+use crate::config::ConfigFile;
 use crate::machines::SiteIssuer;
 
 impl DmuxService {
+    /// Serves until a listener fails. `remote` is there if the remote API is configured, and `issuer`, with the socket for
+    /// joins, if this site issues certificates. Other controllers get the services through `offered`.
     pub(crate) async fn serve(
         self,
         (listener, remote, issuer): (TcpListener, Option<Remote>, Option<(TcpListener, SiteIssuer)>),
@@ -47,80 +60,99 @@ impl DmuxService {
         access: AccessService,
         groups: GroupsService,
     ) {
-        let store = self.store.clone();
-        let config = self.current.clone();
-        let changing =
-            AuditLayer::new(&self.current, store.clone(), &self.wall, self.inputs.clone(), self.audit_log.clone());
-        let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
-        let within = Duration::from_millis(self.config.timers.propose_ms);
-        let nodes = NodesService {
-            config: self.config.clone(),
-            store: self.store.clone(),
-            wall: self.wall.clone(),
-            within,
-            endings: self.endings.clone(),
-            status: self.status.clone(),
-            inputs: self.inputs.clone(),
-            clocks: self.clocks.clone(),
-        };
-        // Ends with this function.
+        let service = Arc::new(self);
+        let groups = Arc::new(groups);
+        let DmuxService { current, store, wall, inputs, audit_log, .. } = &*service;
+        let audit = AuditLayer::new(current, store.clone(), wall, inputs.clone(), audit_log.clone());
+
+        // These tasks end with this function.
         let mut background = JoinSet::new();
         background.spawn(FlowCensusTask::new(&groups).run());
         background.spawn(EndedFlowsTask::new(&groups).run());
-        let service = Arc::new(self);
         background.spawn(table_sizes::follow(service.clone()));
         background.spawn(status::refresh(service.clone()));
-        let groups = Arc::new(groups);
         if let Some((socket, issuer)) = issuer {
             background.spawn(super::machines::listener::serve(service.clone(), groups.clone(), socket, issuer));
         }
-        let tables = Arc::new(TablesService { cluster: groups.clone(), own: service.user_tables.clone() });
-        let settings = SettingsService::new(groups.clone(), tables.clone());
-        let settings = SettingsServer::new(settings).max_decoding_message_size(MAX_FILES);
-        // With Nagle's algorithm, concurrent calls of a connection would wait for delayed acknowledgements.
-        let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
-        let reflect =
-            || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-        let services = Routes::new(DmuxServer::from_arc(service.clone()))
-            .add_service(MachinesServer::new(MachinesService {
-                cluster: groups.clone(),
-                status: service.status.clone(),
-            }))
-            .add_service(FiltersServer::from_arc(groups.clone()))
-            .add_service(PeeringServer::new(PeersService(service)))
-            .add_service(RegistryServer::new(registry))
-            .add_service(AccessServer::new(access))
-            .add_service(GroupsServer::from_arc(groups))
-            .add_service(settings)
-            .add_service(TablesServer::from_arc(tables))
-            .add_service(MetanetServiceServer::new(metanets))
-            .add_service(NodesServer::new(nodes));
+
+        // Other controllers are served without the layers, which the controller that forwards a call has applied.
+        let services = all_services(&service, groups, registry, access);
         store.mount(services.clone());
         offered.offer(services.clone());
-        // Old clients use v1alpha of the reflection API, recent ones v1.
-        let services = match (reflect().build_v1(), reflect().build_v1alpha()) {
-            (Ok(v1), Ok(v1alpha)) => services.add_service(v1).add_service(v1alpha),
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::error!(%error, "gRPC reflection is not available");
-                services
-            }
-        };
-        let layer = changing.clone();
-        let server = tonic::transport::Server::builder()
-            .layer(layer_fn(move |services| LocalUserCheck { services, config: config.clone() }))
-            .layer(layer_fn(move |services| layer.around(services)))
-            .add_routes(services.clone());
-        let here = async {
-            if let Err(error) = server.serve_with_incoming(incoming).await {
-                tracing::error!(%error, "the operator API stopped");
-            }
-        };
+
+        let services = with_reflection(services);
+        let local = serve_local(listener, services.clone(), current.clone(), audit.clone());
         match remote {
             Some(remote) => tokio::select! {
-                () = here => {}
-                () = remote.serve(services, store, changing) => {}
+                () = local => {}
+                () = remote.serve(services, store.clone(), audit) => {}
             },
-            None => here.await,
+            None => local.await,
         }
+    }
+}
+
+fn all_services(
+    service: &Arc<DmuxService>,
+    groups: Arc<GroupsService>,
+    registry: RegistryService,
+    access: AccessService,
+) -> Routes {
+    let metanets = MetanetApi::new(service.store.clone(), service.config.gateway_id(), service.inputs.clone());
+    let nodes = NodesService {
+        config: service.config.clone(),
+        store: service.store.clone(),
+        wall: service.wall.clone(),
+        within: service.proposal_deadline(),
+        endings: service.endings.clone(),
+        status: service.status.clone(),
+        inputs: service.inputs.clone(),
+        clocks: service.clocks.clone(),
+    };
+    let machines = MachinesService { cluster: groups.clone(), status: service.status.clone() };
+    let tables = Arc::new(TablesService { cluster: groups.clone(), own: service.user_tables.clone() });
+    let settings = SettingsService::new(groups.clone(), tables.clone());
+
+    Routes::new(DmuxServer::from_arc(service.clone()))
+        .add_service(MachinesServer::new(machines))
+        .add_service(FiltersServer::from_arc(groups.clone()))
+        .add_service(PeeringServer::new(PeersService { service: service.clone() }))
+        .add_service(RegistryServer::new(registry))
+        .add_service(AccessServer::new(access))
+        .add_service(GroupsServer::from_arc(groups))
+        .add_service(SettingsServer::new(settings).max_decoding_message_size(MAX_FILES))
+        .add_service(TablesServer::from_arc(tables))
+        .add_service(MetanetServiceServer::new(metanets))
+        .add_service(NodesServer::new(nodes))
+}
+
+/// Adds gRPC reflection. Old clients use its version v1alpha, and recent ones v1.
+fn with_reflection(services: Routes) -> Routes {
+    let builder = || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
+    match (builder().build_v1(), builder().build_v1alpha()) {
+        (Ok(v1), Ok(v1alpha)) => services.add_service(v1).add_service(v1alpha),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "gRPC reflection is not available");
+            services
+        }
+    }
+}
+
+/// Serves the users of this machine, without TLS.
+async fn serve_local(
+    listener: TcpListener,
+    services: Routes,
+    config: watch::Receiver<Arc<ConfigFile>>,
+    audit: AuditLayer,
+) {
+    // With Nagle's algorithm, concurrent calls of a connection would wait for delayed acknowledgements.
+    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+    let server = Server::builder()
+        .layer(layer_fn(move |services| LocalUserCheck { services, config: config.clone() }))
+        .layer(layer_fn(move |services| audit.around(services)))
+        .add_routes(services);
+
+    if let Err(error) = server.serve_with_incoming(incoming).await {
+        tracing::error!(%error, "the operator API stopped");
     }
 }

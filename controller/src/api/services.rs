@@ -1,4 +1,7 @@
-//! The state of the services whose calls are in several files.
+//! The state of the gRPC services whose calls are spread over several files. `runtime.rs` fills in these structs.
+//!
+//! Their fields are handles to the other parts of the controller. The most important one is the actor: the task that plans the
+//! switch's entries, and owns all state that is not replicated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,41 +34,64 @@ use crate::replicated::Replicated;
 use crate::switch::counters::RedCounters;
 use crate::switch::user_tables::UserTables;
 
+/// The state of the `Dmux` service, whose calls are in `operator.rs`. The `Peering` service shares it.
 pub(crate) struct DmuxService {
     /// The configuration at the start, for the keys that no reload changes.
     pub config: Arc<ControllerConfig>,
     /// The configuration after the last reload.
     pub current: watch::Receiver<Arc<ConfigFile>>,
+    /// This controller's Raft node, with its replica of the cluster's state.
     pub store: Store<Replicated>,
+    /// The P4Runtime session with this gateway's switch; `None` without one.
     pub session: watch::Receiver<Option<Session>>,
+    /// The layout of the switch's register that remembers the clients of draining routers.
     pub client_seen: ClientSeen,
+    /// Where the switch counts the packets that exceed a metalink's rate.
     pub red_counters: RedCounters,
+    /// The epoch in which this controller owns its gateway; `None` until the cluster has confirmed that.
     pub epoch: watch::Receiver<Option<u64>>,
+    /// The figures that the actor has last published.
     pub snapshot: watch::Receiver<Snapshot>,
+    /// The replica, together with the registrations that were accepted without a quorum.
     pub state: KnownState,
+    /// A drain of this gateway that the cluster has not recorded yet.
     pub local_drain: LocalDrain,
     pub audit_log: AuditLog,
+    /// The actor's inbox.
     pub inputs: mpsc::Sender<Input>,
+    /// Subscribes to the events of `dmux watch`.
     pub door: event_bus::SubscribeHandle,
+    /// The probes of `dmux ping --from-gateway` that wait for their answers.
     pub probes: Probes,
     pub wall: WallClock,
     /// The tables and digests of the switch's program, by id.
     pub tables: BTreeSet<u32>,
+    /// Keeps the entries of users' own P4 tables in the switch.
     pub user_tables: Arc<UserTables>,
     pub is_tofino: bool,
+    /// The expiry times of this controller's certificates.
     pub endings: Endings,
+    /// The last comparison of this machine's clock with those of the other controllers.
     pub clocks: watch::Receiver<Comparison>,
     pub announcement: OwnAnnouncement,
     pub status: Arc<StatusMemory>,
+    /// The connections to other operators' clusters.
     pub peering: Peering,
 }
 
 impl DmuxService {
+    /// The present session with this gateway's switch.
     pub(crate) fn session(&self) -> Option<Session> {
         self.session.borrow().clone()
     }
+
+    /// The time that the cluster gets for a proposal or a linearizable read.
+    pub(crate) fn proposal_deadline(&self) -> Duration {
+        Duration::from_millis(self.config.timers.propose_ms)
+    }
 }
 
+/// The state of the `Access` service, whose calls are in `access/`.
 pub(crate) struct AccessService {
     /// The gateway of this controller.
     pub gateway: GatewayId,
@@ -76,12 +102,15 @@ pub(crate) struct AccessService {
     pub red_counters: RedCounters,
     pub store: Store<Replicated>,
     pub wall: WallClock,
+    /// Proposes the renewals of leases.
     pub renewals: LeaseRenewals,
     pub inputs: mpsc::Sender<Input>,
     /// Deadline of a proposal, and of the provisioning of the switch.
     pub within: Duration,
 }
 
+/// The state of the `Groups` and `Filters` services, whose calls are in `groups/`. The services for machines, settings and
+/// users' tables reach the cluster through it, too.
 pub(crate) struct GroupsService {
     pub gateway: GatewayId,
     /// The configuration after the last reload.
@@ -96,6 +125,7 @@ pub(crate) struct GroupsService {
 }
 
 impl GroupsService {
+    /// Sends a request to the part of the actor that keeps the members of groups, and waits for its answer.
     pub(super) async fn request_members<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> Membership,

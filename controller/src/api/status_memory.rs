@@ -1,4 +1,7 @@
 //! The state that `GetStatus` keeps between calls, and shares with the metrics.
+//!
+//! Background tasks, the remote API and the listener for machines write their observations here. The checks in `status/` read
+//! them, and turn them into findings, which are the problems that `dmux status` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,8 +12,7 @@ use dmux_controller_core::internal::SeenCertificate;
 use dmux_raft_store::Store;
 use dmux_wire::{ProtocolId, ProviderId};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::actor::inbox::Input;
@@ -20,22 +22,23 @@ use crate::entrance::EntranceChecks;
 use crate::kernel_rules::MissingRule;
 use crate::machines::Report;
 use crate::machines::internal::Additions;
-use crate::model::Fingerprint;
-use crate::model::{Destination, Model};
+use crate::model::{Destination, Fingerprint, Model};
 use crate::replicated::Replicated;
 
-/// Time for which a protocol is missed after its last router, ms. deploy/monitoring/alerts.yml has the same.
+/// Time for which a protocol that has lost its last router is reported, in ms.
+/// deploy/monitoring/alerts.yml has the same.
 const MISSED_FOR_MS: u64 = 3_600_000;
 
-/// The file in the data directory that keeps these protocols for a restart.
+/// The file in the data directory that keeps the recently served protocols across a restart.
 const FILE: &str = "protocols";
-/// Maximum listed certificates of others.
+/// Maximum number of other parties' certificates whose expiry is watched.
 pub(super) const MAX_CERTIFICATES: usize = 1000;
 /// Time for which the version of an agent is remembered. An agent asks its gateway at least every five minutes.
 const VERSION_KEPT_FOR: Duration = Duration::from_mins(11);
 /// Deadline for the actor, after which the last list is used.
 const ACTOR_DEADLINE: Duration = Duration::from_millis(300);
 
+/// The observations of one controller process.
 #[derive(Debug, Default)]
 pub(crate) struct StatusMemory {
     pub(super) protocols: Mutex<RecentProtocols>,
@@ -49,16 +52,18 @@ pub(crate) struct StatusMemory {
     pub(super) free_space: FreeSpace,
     pub(super) entrance: EntranceChecks,
     pub(super) agent_versions: AgentVersions,
+    /// A routing rule that this machine needs and lacks.
     pub(crate) missing_rule: watch::Sender<Option<MissingRule>>,
     /// The errors of the last reloads of the configuration and of the certificates.
     pub(crate) failed_reload: Mutex<Option<String>>,
     pub(crate) failed_renewal: Mutex<Option<String>>,
     /// The certificates of remote operators, by their keys.
     pub(super) operators: Mutex<BTreeMap<Fingerprint, SeenCertificate>>,
+    /// The certificates that other operators' clusters have shown.
     pub(crate) peers: crate::peering::PeerCertificates,
     /// The last result of [`seen_certificates`](Self::seen_certificates), for the metrics.
     pub(crate) certificates: Mutex<Vec<Expiry>>,
-    /// The last report of this site's agent.
+    /// The last report of this site's agent, with the time of its arrival.
     pub(super) agent: Mutex<Option<(Instant, Report)>>,
     /// What has come with that report, such as the results of the agent's checks.
     pub(super) agent_additions: Mutex<Additions>,
@@ -72,18 +77,19 @@ impl StatusMemory {
         store: &Store<Replicated>,
         unix: Duration,
     ) -> Vec<Expiry> {
-        let Ok(Ok(mut all)) =
-            tokio::time::timeout(ACTOR_DEADLINE, super::backend::actor(inputs, Input::Certificates)).await
-        else {
-            return self.certificates.lock().clone();
-        };
+        let from_actor = tokio::time::timeout(ACTOR_DEADLINE, super::backend::actor(inputs, Input::Certificates)).await;
+        let Ok(Ok(mut all)) = from_actor else { return self.certificates.lock().clone() };
+
+        // Expired certificates, revoked keys and removed peers need no warning any more.
+        let is_valid = |seen: &SeenCertificate| seen.not_after > unix.as_secs();
         let mut operators = self.operators.lock();
-        operators.retain(|key, seen| seen.not_after > unix.as_secs() && store.read(|r| r.revoked(&[*key]).is_none()));
+        operators.retain(|key, seen| is_valid(seen) && store.read(|r| r.revoked(&[*key]).is_none()));
         let mut peers = self.peers.lock();
-        peers.retain(|(peer, _), seen| seen.not_after > unix.as_secs() && store.read(|r| r.peer(*peer).is_some()));
+        peers.retain(|(peer, _), seen| is_valid(seen) && store.read(|r| r.peer(*peer).is_some()));
         all.extend(operators.values().chain(peers.values()).cloned());
         all.sort_unstable();
 
+        // Each holder is listed once, with its most urgent certificate.
         let mut holders = BTreeSet::new();
         let listed = all.into_iter().filter(|seen| holders.insert(seen.holder.clone())).take(MAX_CERTIFICATES);
         let listed: Vec<_> = listed.map(Expiry::of_seen).collect();
@@ -91,6 +97,7 @@ impl StatusMemory {
         listed
     }
 
+    /// Starts with the protocols in the data directory, which count as served at `now_ms`.
     pub fn open(data: &Path, now_ms: u64) -> Self {
         let stored = parse_protocols(&std::fs::read(data.join(FILE)).unwrap_or_default());
         let protocols = stored.into_iter().map(|protocol| (Destination::any(protocol), now_ms));
@@ -131,10 +138,12 @@ impl AgentVersions {
     /// The version is a machine's own word, so it is cut to this many characters.
     const MAX_LENGTH: usize = 32;
 
+    /// Records the version that a machine's agent has just named.
     pub fn note(&self, key: Fingerprint, version: &str) {
         self.0.lock().insert(key, (version.chars().take(Self::MAX_LENGTH).collect(), Instant::now()));
     }
 
+    /// The versions that were named within [`VERSION_KEPT_FOR`]. Older ones are forgotten.
     pub fn recent(&self) -> Vec<(Fingerprint, String)> {
         let mut versions = self.0.lock();
         versions.retain(|_, (_, at)| at.elapsed() < VERSION_KEPT_FOR);
@@ -142,19 +151,30 @@ impl AgentVersions {
     }
 }
 
-/// The protocols that have had routers lately, with the last such time.
+/// The protocols that have had routers lately, with the last such time in ms since the Unix epoch.
 #[derive(Debug, Default)]
 pub(crate) struct RecentProtocols(pub BTreeMap<Destination, u64>);
 
 impl RecentProtocols {
-    /// A protocol also stays while its clients are `unrouted`. Returns the protocols if they have changed.
+    /// Adds the protocols that have routers, and forgets those that have long had none. A protocol also stays while it is
+    /// `unrouted`, which means that clients still ask for it. Returns the protocols if they have changed.
     pub fn update(&mut self, model: &Model, unrouted: &BTreeSet<ProtocolId>, now_ms: u64) -> Option<Vec<ProtocolId>> {
         let before = self.protocols();
-        self.0.iter_mut().filter(|(any, _)| unrouted.contains(&any.protocol)).for_each(|(_, seen)| *seen = now_ms);
-        let served = model.destinations().map(|(destination, _)| destination);
-        self.0.extend(served.filter(|destination| destination.provider == ProviderId::ANY).map(|any| (any, now_ms)));
-        self.0.retain(|_, seen| now_ms.saturating_sub(*seen) < MISSED_FOR_MS);
-        Some(self.protocols()).filter(|now| *now != before)
+
+        for (destination, seen_ms) in &mut self.0 {
+            if unrouted.contains(&destination.protocol) {
+                *seen_ms = now_ms;
+            }
+        }
+        for (destination, _) in model.destinations() {
+            if destination.provider == ProviderId::ANY {
+                self.0.insert(destination, now_ms);
+            }
+        }
+        self.0.retain(|_, seen_ms| now_ms.saturating_sub(*seen_ms) < MISSED_FOR_MS);
+
+        let after = self.protocols();
+        if after == before { None } else { Some(after) }
     }
 
     fn protocols(&self) -> Vec<ProtocolId> {

@@ -1,4 +1,12 @@
 //! The `Access` service: metanets, access links and metalinks for operators (proto/dmux/api/v1/access.proto).
+//!
+//! An access link is a gateway's LAN for endpoints, and a metanet is a network that they attach to. A metalink joins one endpoint
+//! to one metanet, with a promised rate for the time of a lease. All three are in the replicated state, so any controller takes
+//! their changes. A call that claims or adjusts a metalink also waits until that metalink's switch is programmed:
+//!
+//! ```text
+//!   claim ─▶ the cluster applies it ─▶ this gateway's actor, or `AwaitMetalink` at the other gateway ─▶ answer
+//! ```
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -15,14 +23,12 @@ use super::messages::{
 };
 use super::usage;
 use crate::actor::inbox::Input;
-use crate::api::audit;
-use crate::api::backend;
-use crate::api::names::check_name;
-use crate::api::names::gateway_name;
+use crate::api::names::{check_name, gateway_name};
 use crate::api::parts::{self, Parts};
 use crate::api::proposal::propose;
-use crate::api::refusals::status_of;
+use crate::api::refusals::{invalid_argument, status_of};
 use crate::api::services::AccessService;
+use crate::api::{audit, backend};
 use crate::attachment::NotProgrammed;
 use crate::calls::PeerChannel;
 use crate::internal::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
@@ -33,6 +39,13 @@ use crate::model::AccessLink;
 pub(crate) const MAX_PAGE: usize = 10_000;
 /// Time for another controller's answer in addition to this controller's deadline.
 const PEER_GRACE: Duration = Duration::from_secs(1);
+
+/// Whether a switch has a metalink.
+enum Programming {
+    Done,
+    /// It has not, or that is unknown, for this reason. The claim holds anyway.
+    Pending(String),
+}
 
 impl AccessService {
     async fn propose(&self, command: Command) -> Result<(u64, Reply), Status> {
@@ -82,49 +95,58 @@ impl AccessService {
 
     /// The metalink that was claimed or adjusted at log index `applied`, once its gateway's switch has it.
     async fn programmed(&self, id: MetalinkId, applied: u64) -> Result<Response<v1::Metalink>, Status> {
-        let why_not = if id.gateway == self.gateway {
+        let programming = if id.gateway == self.gateway {
             self.await_own_switch(id, applied).await?
         } else {
             self.await_other_switch(id, applied).await?
         };
+
         let mut metalink = self.metalink(id).await?;
-        metalink.get_mut().programmed = why_not.is_none();
-        metalink.get_mut().not_programmed = why_not.unwrap_or_default();
+        match programming {
+            Programming::Done => metalink.get_mut().programmed = true,
+            Programming::Pending(why) => metalink.get_mut().not_programmed = why,
+        }
         Ok(metalink)
     }
 
-    /// Waits for this gateway's switch. Returns why it does not have the metalink yet; fails if it never will.
-    async fn await_own_switch(&self, id: MetalinkId, applied: u64) -> Result<Option<String>, Status> {
+    /// Waits for this gateway's switch. Fails if it will never have the metalink.
+    async fn await_own_switch(&self, id: MetalinkId, applied: u64) -> Result<Programming, Status> {
         let (reply, outcome) = oneshot::channel();
         self.inputs.send(Input::AwaitMetalink(id, applied, reply)).await.map_err(|_| backend::stopping())?;
-        match tokio::time::timeout(self.within, outcome).await {
-            Ok(Ok(Ok(()))) => Ok(None),
-            Ok(Ok(Err(NotProgrammed(why)))) => Err(status_of(&Refusal::NotProgrammed(why))),
-            Ok(Err(_)) => Ok(Some("too many callers wait for the switch; the claim stays valid".into())),
-            Err(_) => Ok(Some(format!(
+
+        let Ok(answer) = tokio::time::timeout(self.within, outcome).await else {
+            return Ok(Programming::Pending(format!(
                 "the switch was not programmed within {:?}; that continues, and the claim is rolled back if it fails",
                 self.within
-            ))),
+            )));
+        };
+        match answer {
+            Ok(Ok(())) => Ok(Programming::Done),
+            Ok(Err(NotProgrammed(why))) => Err(status_of(&Refusal::NotProgrammed(why))),
+            // The actor has dropped the request.
+            Err(_) => Ok(Programming::Pending("too many callers wait for the switch; the claim stays valid".into())),
         }
     }
 
     /// Waits for another gateway's switch by a call to its controller, the only one that has the switch's state.
-    async fn await_other_switch(&self, id: MetalinkId, applied: u64) -> Result<Option<String>, Status> {
+    async fn await_other_switch(&self, id: MetalinkId, applied: u64) -> Result<Programming, Status> {
         let node = self.store.read(|r| r.gateway(id.gateway).map(|gateway| gateway.node)).unwrap_or_default();
-        let unknown = |why: &str| {
-            let gateway = gateway_name(&self.store, id.gateway);
-            Some(format!("the controller of gateway {gateway} does not report whether its switch has it: {why}"))
-        };
         // Most clusters configure the same deadline everywhere, and this call must outlast the peer's.
         let peer = PeerChannel::at(&self.store, node, self.within + PEER_GRACE);
         let request = v1::AwaitMetalinkRequest { id: Some(metalink_name(id)), applied };
-        match AccessClient::new(peer).await_metalink(request).await {
-            Ok(metalink) => {
-                let metalink = metalink.into_inner();
-                Ok((!metalink.programmed).then_some(metalink.not_programmed))
-            }
+
+        match AccessClient::new(peer).await_metalink(request).await.map(Response::into_inner) {
+            Ok(metalink) if metalink.programmed => Ok(Programming::Done),
+            Ok(metalink) => Ok(Programming::Pending(metalink.not_programmed)),
+            // The claim was rolled back, or the metalink is gone.
             Err(status) if matches!(status.code(), Code::Aborted | Code::NotFound) => Err(status),
-            Err(status) => Ok(unknown(status.message())),
+            Err(status) => {
+                let gateway = gateway_name(&self.store, id.gateway);
+                Ok(Programming::Pending(format!(
+                    "the controller of gateway {gateway} does not report whether its switch has it: {}",
+                    status.message()
+                )))
+            }
         }
     }
 }
@@ -132,10 +154,10 @@ impl AccessService {
 #[tonic::async_trait]
 impl Access for AccessService {
     async fn put_metanet(&self, request: Request<v1::Metanet>) -> Result<Response<v1::PutMetanetReply>, Status> {
-        let metanet = metanet_of(request.into_inner()).map_err(Status::invalid_argument)?;
+        let metanet = metanet_of(request.into_inner()).map_err(invalid_argument)?;
         let checked =
             self.store.read(|r| check_name(&metanet.name, r.metanet(metanet.id).map(|before| before.name.as_str())));
-        checked.map_err(Status::invalid_argument)?;
+        checked.map_err(invalid_argument)?;
         self.propose(Command::PutMetanet { at: self.wall.unix_ms(), metanet }).await?;
         Ok(Response::new(v1::PutMetanetReply {}))
     }
@@ -144,7 +166,7 @@ impl Access for AccessService {
         &self,
         request: Request<v1::MetanetName>,
     ) -> Result<Response<v1::DeleteMetanetReply>, Status> {
-        let metanet = metanet_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let metanet = metanet_id(Some(&request.into_inner())).map_err(invalid_argument)?;
         let command = Command::RemoveMetanet { at: self.wall.unix_ms(), metanet };
         audit::describe_command(&self.store, &command);
         if self.up_to_date(|model| model.metanet(metanet).is_none()).await? {
@@ -171,7 +193,7 @@ impl Access for AccessService {
         &self,
         request: Request<v1::AccessLink>,
     ) -> Result<Response<v1::PutAccessLinkReply>, Status> {
-        let link = link_of(&request.into_inner()).map_err(Status::invalid_argument)?;
+        let link = link_of(&request.into_inner()).map_err(invalid_argument)?;
         self.check_own_switch_carries(&link)?;
         self.propose(Command::PutAccessLink { at: self.wall.unix_ms(), link }).await?;
         Ok(Response::new(v1::PutAccessLinkReply {}))
@@ -181,7 +203,7 @@ impl Access for AccessService {
         &self,
         request: Request<v1::AccessLinkName>,
     ) -> Result<Response<v1::RemoveAccessLinkReply>, Status> {
-        let link = link_key(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let link = link_key(Some(&request.into_inner())).map_err(invalid_argument)?;
         let command = Command::RemoveAccessLink { at: self.wall.unix_ms(), link: link.clone() };
         audit::describe_command(&self.store, &command);
         if self.up_to_date(|model| model.access_link(&link).is_none()).await? {
@@ -211,7 +233,7 @@ impl Access for AccessService {
         request: Request<v1::ClaimMetalinkRequest>,
     ) -> Result<Response<v1::Metalink>, Status> {
         let at = self.wall.unix_ms();
-        let claim = claim_of(&request.into_inner(), at).map_err(Status::invalid_argument)?;
+        let claim = claim_of(&request.into_inner(), at).map_err(invalid_argument)?;
         let gateway = claim.link.gateway;
         match self.propose(Command::ClaimMetalink { at, claim }).await? {
             (applied, Reply::Metalink { mli, .. }) => self.programmed(MetalinkId { gateway, mli }, applied).await,
@@ -220,7 +242,7 @@ impl Access for AccessService {
     }
 
     async fn renew_metalink(&self, request: Request<v1::MetalinkName>) -> Result<Response<v1::Metalink>, Status> {
-        let metalink = metalink_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let metalink = metalink_id(Some(&request.into_inner())).map_err(invalid_argument)?;
         let gateway = gateway_name(&self.store, metalink.gateway);
         audit::describe_change(&format!("metalink {} of gateway {gateway}: lease renewed", metalink.mli.0));
         match self.renewals.renew(metalink).await {
@@ -235,7 +257,7 @@ impl Access for AccessService {
         request: Request<v1::AdjustMetalinkRequest>,
     ) -> Result<Response<v1::Metalink>, Status> {
         let v1::AdjustMetalinkRequest { id, rate } = request.into_inner();
-        let metalink = metalink_id(id.as_ref()).map_err(Status::invalid_argument)?;
+        let metalink = metalink_id(id.as_ref()).map_err(invalid_argument)?;
         let (applied, _) = self.propose(Command::AdjustMetalink { at: self.wall.unix_ms(), metalink, rate }).await?;
         self.programmed(metalink, applied).await
     }
@@ -245,7 +267,7 @@ impl Access for AccessService {
         request: Request<v1::AwaitMetalinkRequest>,
     ) -> Result<Response<v1::Metalink>, Status> {
         let v1::AwaitMetalinkRequest { id, applied } = request.into_inner();
-        let metalink = metalink_id(id.as_ref()).map_err(Status::invalid_argument)?;
+        let metalink = metalink_id(id.as_ref()).map_err(invalid_argument)?;
         if metalink.gateway != self.gateway {
             let gateway = gateway_name(&self.store, metalink.gateway);
             let why = format!("only the controller of gateway {gateway} can wait for its switch; call that one");
@@ -258,7 +280,7 @@ impl Access for AccessService {
         &self,
         request: Request<v1::MetalinkName>,
     ) -> Result<Response<v1::RevokeMetalinkReply>, Status> {
-        let metalink = metalink_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let metalink = metalink_id(Some(&request.into_inner())).map_err(invalid_argument)?;
         self.propose(Command::ReleaseMetalink { at: self.wall.unix_ms(), metalink }).await?;
         Ok(Response::new(v1::RevokeMetalinkReply {}))
     }
@@ -280,9 +302,9 @@ impl Access for AccessService {
         let v1::ListMetalinksRequest { gateway, page_size, after } = request.into_inner();
         let only = match gateway {
             0 => None,
-            id => Some(gateway_id(id).map_err(Status::invalid_argument)?),
+            id => Some(gateway_id(id).map_err(invalid_argument)?),
         };
-        let after = after.map(|name| metalink_id(Some(&name))).transpose().map_err(Status::invalid_argument)?;
+        let after = after.map(|name| metalink_id(Some(&name))).transpose().map_err(invalid_argument)?;
         let size = match page_size as usize {
             0 => MAX_PAGE,
             size => size.min(MAX_PAGE),
@@ -291,14 +313,18 @@ impl Access for AccessService {
     }
 }
 
+/// Up to `size` metalinks, of `only` one gateway or of all, that follow the one named `after`.
 fn page(model: &Model, only: Option<GatewayId>, after: Option<MetalinkId>, size: usize) -> v1::MetalinkPage {
     let from = match (after, only) {
         (Some(after), _) => Bound::Excluded(after),
         (None, Some(gateway)) => Bound::Included(MetalinkId { gateway, mli: Mli(0) }),
         (None, None) => Bound::Unbounded,
     };
-    let mut found = model.metalinks_from(from).take_while(|m| only.is_none_or(|only| m.link.gateway == only));
+
+    let mut found =
+        model.metalinks_from(from).take_while(|metalink| only.is_none_or(|only| metalink.link.gateway == only));
     let metalinks: Vec<_> = found.by_ref().take(size).map(|metalink| metalink_to_api(model, metalink)).collect();
-    let next = found.next().and_then(|_| metalinks.last()?.id);
+    let has_more = found.next().is_some();
+    let next = if has_more { metalinks.last().and_then(|last| last.id) } else { None };
     v1::MetalinkPage { metalinks, next }
 }

@@ -1,45 +1,70 @@
-//! Descriptions of commands: the object, what is done to it, and its values before and after. Pure.
+//! Descriptions of commands, for the audit log, dry runs and `dmux apply`. Pure.
+//!
+//! A description names the object, what is done to it, and its values before and after, as in
+//! `group 198.51.100.20:80/tcp: name web → www`. The values before come from the state to which the command is yet to be applied.
 
-use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::ops::Bound;
-use std::time::Duration;
 
-use dmux_wire::units::{counted, date, exact_time};
+use dmux_wire::units::{counted, date};
 use dmux_wire::{GatewayId, Rate};
-use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use super::changed_fields::changed_fields;
 use crate::api::names::{GatewayNames, invitation_name};
 use crate::internal::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
 use crate::internal::model::{
-    AnycastPrefix, Command, Destination, Endpoint, Fingerprint, LinkKey, MetalinkId, Metanet, Model, RegistrationKey,
-    Revocation,
+    AnycastPrefix, Command, Destination, Endpoint, Fingerprint, GroupAddress, LinkKey, MetalinkId, Metanet, Model,
+    RegistrationKey, Revocation,
 };
 use crate::internal::user_tables::{EntryId, EntryKey, user_entries};
 use crate::internal::{Ipv6View, PolicyEffect, is_automatic};
 use crate::machines::{Grant, MachineChange, MachineInvitation};
 
-/// Fields that hold a rate, in bit/s.
-const RATES: [&str; 3] = ["capacity", "endpoint_maximum", "admit_up_to"];
-/// Fields that change each time, or that identify the object.
-const SKIPPED: [&str; 6] = ["address", "id", "key", "prefix", "request", "version"];
 /// Maximum endpoints in a list, so that a description stays within its length.
 const NAMED_ENDPOINTS: usize = 5;
 
 /// Describes the effect of a command on a model.
 pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
-    Ipv6View(model).revealed(with_twins(model, command))
+    // A group that has only an IPv6 address is stored under a hidden IPv4 address, which users must not see.
+    Ipv6View(model).revealed(describe_as_stored(model, command))
 }
 
-fn with_twins(model: &Model, command: &Command) -> String {
-    let gateway_name = |gateway: &GatewayId| GatewayNames::of(model).name(*gateway);
-    match command {
+fn describe_as_stored(model: &Model, command: &Command) -> String {
+    describe_cluster_change(model, command)
+        .or_else(|| describe_router_change(model, command))
+        .or_else(|| describe_access_change(model, command))
+        .or_else(|| describe_group_change(model, command))
+        .or_else(|| describe_address_change(model, command))
+        .or_else(|| describe_machine_change(model, command))
+        .or_else(|| describe_entry_change(model, command))
+        // The other commands are those of controllers, and no changes by an operator.
+        .unwrap_or_else(|| format!("{command:?}"))
+}
+
+/// The configuration, gateways and peers. As the next functions, it returns `None` for a command about another subject.
+fn describe_cluster_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
         Command::PutConfig { config, .. } => {
-            format!("configuration {}: {}", config.version, changes(Some(model.config()), config))
+            format!("configuration {}: {}", config.version, changed_fields(Some(model.config()), config))
         }
-        Command::Drain { key, draining, .. } => {
-            format!("{}: {}", router(key), drained(*draining))
+        Command::HandOver { gateway, from, to, .. } => {
+            format!("gateway {}: node {from} → {to}", gateway_name(model, *gateway))
         }
+        Command::RemoveGateway { gateway, .. } => format!("gateway {}: removed", gateway_name(model, *gateway)),
+        Command::DrainGateway { gateway, draining, .. } => {
+            format!("gateway {}: {}", gateway_name(model, *gateway), drained(*draining))
+        }
+        Command::Peering { change, .. } => peering(model, change),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Routers, and the revocations of keys.
+fn describe_router_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
+        Command::Drain { key, draining, .. } => format!("{}: {}", router(key), drained(*draining)),
         Command::ClearPenalty { at, key } => {
             let penalty = model.penalty(key, *at).map_or(0, |penalty| penalty.penalty);
             format!("{}: penalty {penalty} → 0", router(key))
@@ -50,51 +75,55 @@ fn with_twins(model: &Model, command: &Command) -> String {
             let note = known.map_or("which was not revoked", |(_, Revocation { note, .. })| note);
             format!("key {fingerprint} ({note}): revocation undone")
         }
-        Command::HandOver { gateway, from, to, .. } => format!("gateway {}: node {from} → {to}", gateway_name(gateway)),
-        Command::RemoveGateway { gateway, .. } => format!("gateway {}: removed", gateway_name(gateway)),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Metanets, access links and metalinks.
+fn describe_access_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
         Command::PutMetanet { metanet, .. } => {
-            let changes = changes(model.metanet(metanet.id), metanet);
-            format!("{}: {changes}{}", metanet_of(metanet.id), hit_metalinks(model, metanet))
+            let changes = changed_fields(model.metanet(metanet.id), metanet);
+            format!("{}: {changes}{}", metanet_of(metanet.id), affected_metalinks(model, metanet))
         }
         Command::RemoveMetanet { metanet, .. } => format!("{}: deleted", metanet_of(*metanet)),
+
         Command::PutAccessLink { link, .. } => {
-            format!("{}: {}", access_link(model, &link.key), changes(model.access_link(&link.key), link))
+            format!("{}: {}", access_link(model, &link.key), changed_fields(model.access_link(&link.key), link))
         }
         Command::RemoveAccessLink { link, .. } => format!("{}: removed", access_link(model, link)),
+
         Command::ClaimMetalink { claim, .. } => {
-            let was = model.metalink_of(&claim.owner()).map(|metalink| format!("{} → ", Rate(metalink.rate)));
+            let was = old_value(model.metalink_of(&claim.owner()).map(|metalink| Rate(metalink.rate)));
             let what = metalink(model, &claim.link, &claim.endpoint, claim.metanet);
-            format!("{what}: claimed, {}{}, {}-term", was.unwrap_or_default(), Rate(claim.rate), claim.lease)
+            format!("{what}: claimed, {was}{}, {}-term", Rate(claim.rate), claim.lease)
         }
         Command::AdjustMetalink { metalink, rate, .. } => {
-            let was = model.metalink(*metalink).map(|metalink| format!("{} → ", Rate(metalink.rate)));
-            format!("{}: {}{}", known_metalink(model, *metalink), was.unwrap_or_default(), Rate(*rate))
+            let was = old_value(model.metalink(*metalink).map(|metalink| Rate(metalink.rate)));
+            format!("{}: {was}{}", known_metalink(model, *metalink), Rate(*rate))
         }
         Command::ReleaseMetalink { metalink, .. } => format!("{}: revoked", known_metalink(model, *metalink)),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Anycast groups with their scopes and members, and filters.
+fn describe_group_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
         Command::PutGroup { group, .. } => {
-            format!("group {}: {}", group.address, changes(model.group(group.address), group))
+            format!("group {}: {}", group.address, changed_fields(model.group(group.address), group))
         }
         Command::RemoveGroup { group, .. } => format!("group {group}: deleted"),
+        Command::SetLastPort { group, last_port, .. } => format!("group {group}: ports up to {last_port}"),
+
         Command::PutScope { group, clients, to, .. } => {
-            let was = model.scopes(*group).get(clients).map(|was| format!("{was} → "));
-            format!("group {group}: clients {clients} are served by {}{to}", was.unwrap_or_default())
+            scope(*group, clients, model.scopes(*group).get(clients), Some(to))
         }
-        Command::RemoveScope { group, clients, .. } => {
-            let was = model.scopes(*group).get(clients).map(|was| format!("{was} → "));
-            format!("group {group}: clients {clients} are served by {}its own members", was.unwrap_or_default())
-        }
-        Command::PutPrefix { prefix, .. } => {
-            let was = model.anycast_prefixes().find(|known| known.prefix == prefix.prefix);
-            let named = |prefix: &AnycastPrefix| {
-                let mut fields = serde_json::to_value(prefix).unwrap_or_default();
-                fields["gateways"] = prefix.gateways.iter().map(gateway_name).collect();
-                fields
-            };
-            format!("prefix {}: {}", prefix.prefix, changes(was.map(named).as_ref(), &named(prefix)))
-        }
-        Command::DrainGateway { gateway, draining, .. } => {
-            format!("gateway {}: {}", gateway_name(gateway), drained(*draining))
-        }
+        Command::RemoveScope { group, clients, .. } => scope(*group, clients, model.scopes(*group).get(clients), None),
+        Command::SetIpv6Scope { group, clients, to, .. } => scope(*group, clients, None, to.as_ref()),
+
         Command::DrainMember { group, member, draining, .. } => {
             format!("member {member} of {group}: {}", drained(*draining))
         }
@@ -103,8 +132,44 @@ fn with_twins(model: &Model, command: &Command) -> String {
             let before = model.member_settings(*group).get(member).and_then(|known| known.weight);
             format!("member {member} of {group}: weight {} → {}", text(before), text(*weight))
         }
+
+        Command::SetFilter { service, clients, is_allowed, .. } => {
+            let what = match is_allowed {
+                Some(true) => "allowed",
+                Some(false) => "denied",
+                None => "filter removed",
+            };
+            format!("clients {clients} of {service}: {what}")
+        }
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Anycast prefixes, and the IPv6 addresses of groups.
+fn describe_address_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
+        Command::PutPrefix { prefix, .. } => {
+            let known = model.anycast_prefixes().find(|known| known.prefix == prefix.prefix);
+            let before = known.map(|known| prefix_fields(model, known));
+            format!("prefix {}: {}", prefix.prefix, changed_fields(before.as_ref(), &prefix_fields(model, prefix)))
+        }
         Command::RemovePrefix { prefix, .. } => format!("prefix {prefix}: deleted"),
-        Command::Peering { change, .. } => peering(model, change),
+        Command::SetIpv6Prefix { prefix, .. } => {
+            format!("IPv6 prefix: {}", prefix.map_or("deleted".into(), String::from))
+        }
+        Command::SetIpv6Address { twin, address: Some(address), .. } => {
+            format!("groups at {twin}: IPv6 address {address}")
+        }
+        Command::SetIpv6Address { twin, address: None, .. } => format!("groups at {twin}: no IPv6 address"),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Joined machines and their invitations.
+fn describe_machine_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
         Command::Machines { change, .. } => match &**change {
             MachineChange::Invite { id, invitation } => new_invitation(id, invitation),
             MachineChange::Withdraw { id } => format!("invitation {}: withdrawn", invitation_name(id)),
@@ -122,44 +187,71 @@ fn with_twins(model: &Model, command: &Command) -> String {
             Some(machine) => format!("machine {}: unchanged, because it has no grant for group {group}", machine.name),
             None => format!("machine with key {key}: group {group} withdrawn"),
         },
-        Command::SetFilter { service, clients, is_allowed, .. } => {
-            let what = is_allowed.map_or("filter removed", |is_allowed| if is_allowed { "allowed" } else { "denied" });
-            format!("clients {clients} of {service}: {what}")
-        }
-        Command::SetLastPort { group, last_port, .. } => format!("group {group}: ports up to {last_port}"),
-        Command::SetIpv6Prefix { prefix, .. } => {
-            format!("IPv6 prefix: {}", prefix.map_or("deleted".into(), String::from))
-        }
-        Command::SetIpv6Address { twin, address: Some(address), .. } => {
-            format!("groups at {twin}: IPv6 address {address}")
-        }
-        Command::SetIpv6Address { twin, .. } => format!("groups at {twin}: no IPv6 address"),
-        Command::SetIpv6Scope { group, clients, to, .. } => format!(
-            "group {group}: clients {clients} are served by {}",
-            to.map_or("its own members".into(), |to| to.to_string())
-        ),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// The entries of users' own P4 tables.
+fn describe_entry_change(model: &Model, command: &Command) -> Option<String> {
+    let text = match command {
         Command::PutUserEntry { id, entry } => {
-            let was = user_entries(model).all().get(id).map(|was| format!("{} → ", was.effect()));
-            format!("{}: {}{}", user_entry(model, id, &entry.key), was.unwrap_or_default(), entry.effect())
+            let was = old_value(user_entries(model).all().get(id).map(|was| was.effect()));
+            format!("{}: {was}{}", user_entry(model, id, &entry.key), entry.effect())
         }
         Command::RemoveUserEntry { id } => match user_entries(model).all().get(id) {
             Some(entry) => format!("{}: removed", user_entry(model, id, &entry.key)),
             None => format!("{}: unchanged", id.resource),
         },
-        // Commands of controllers, which are not changes by an operator.
-        other => format!("{other:?}"),
-    }
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// The text that precedes a new value. Empty if there was none before.
+fn old_value(value: Option<impl Display>) -> String {
+    value.map(|value| format!("{value} → ")).unwrap_or_default()
+}
+
+fn gateway_name(model: &Model, gateway: GatewayId) -> String {
+    GatewayNames::of(model).name(gateway)
+}
+
+/// A change of the group that serves some clients. `after` is `None` if the scope is removed.
+fn scope(
+    group: GroupAddress,
+    clients: impl Display,
+    before: Option<&GroupAddress>,
+    after: Option<&GroupAddress>,
+) -> String {
+    let after = after.map_or("its own members".to_owned(), ToString::to_string);
+    format!("group {group}: clients {clients} are served by {}{after}", old_value(before))
+}
+
+/// The fields of a prefix, with the names of its gateways in place of their ids.
+fn prefix_fields(model: &Model, prefix: &AnycastPrefix) -> Value {
+    let mut fields = serde_json::to_value(prefix).unwrap_or_default();
+    fields["gateways"] = prefix.gateways.iter().map(|gateway| gateway_name(model, *gateway)).collect();
+    fields
+}
+
+/// The settings of a peer, with their lists as users write them.
+fn peer_fields(settings: &PeerSettings) -> Value {
+    let mut fields = serde_json::to_value(settings).unwrap_or_default();
+    fields["exports"] = settings.exports.iter().copied().map(destination_text).collect();
+    fields["imports"] = settings.imports.iter().map(ToString::to_string).collect();
+    fields
 }
 
 fn user_entry(model: &Model, id: &EntryId, key: &EntryKey) -> String {
     match id.gateway {
-        Some(gateway) => format!("{key}, at {}", GatewayNames::of(model).name(gateway)),
+        Some(gateway) => format!("{key}, at {}", gateway_name(model, gateway)),
         None => key.to_string(),
     }
 }
 
 /// The endpoints whose metalinks a policy ends or lowers at their next renewal. Empty if there are none.
-fn hit_metalinks(model: &Model, metanet: &Metanet) -> String {
+fn affected_metalinks(model: &Model, metanet: &Metanet) -> String {
     let mut ended = Vec::new();
     let mut lowered = Vec::new();
     let of_metanet = model.metalinks_from(Bound::Unbounded).filter(|metalink| metalink.metanet == metanet.id);
@@ -191,18 +283,12 @@ fn new_invitation(id: &Fingerprint, invitation: &MachineInvitation) -> String {
 
 fn peering(model: &Model, change: &PeeringChange) -> String {
     let name = |peer: &ClusterId| model.peer(*peer).map_or("?", |peer| &peer.name);
-    let fields = |settings: &PeerSettings| {
-        let mut fields = serde_json::to_value(settings).unwrap_or_default();
-        fields["exports"] = settings.exports.iter().copied().map(destination_text).collect();
-        fields["imports"] = settings.imports.iter().map(ToString::to_string).collect();
-        fields
-    };
     match change {
         PeeringChange::Invite { expires_at, .. } => format!("token for a peer, valid until {}", date(*expires_at)),
         PeeringChange::Remove { peer } => format!("peer {}: removed", name(peer)),
         PeeringChange::Configure { peer, settings } => {
-            let before = model.peer(*peer).map(|peer| fields(&peer.settings));
-            format!("peer {}: {}", name(peer), changes(before.as_ref(), &fields(settings)))
+            let before = model.peer(*peer).map(|peer| peer_fields(&peer.settings));
+            format!("peer {}: {}", name(peer), changed_fields(before.as_ref(), &peer_fields(settings)))
         }
         other => format!("{other:?}"),
     }
@@ -225,7 +311,7 @@ fn metanet_of(Destination { protocol, provider }: Destination) -> String {
 }
 
 fn access_link(model: &Model, LinkKey { gateway, name }: &LinkKey) -> String {
-    format!("access link {name} of gateway {}", GatewayNames::of(model).name(*gateway))
+    format!("access link {name} of gateway {}", gateway_name(model, *gateway))
 }
 
 fn metalink(model: &Model, link: &LinkKey, endpoint: &Endpoint, metanet: Destination) -> String {
@@ -233,92 +319,10 @@ fn metalink(model: &Model, link: &LinkKey, endpoint: &Endpoint, metanet: Destina
 }
 
 fn known_metalink(model: &Model, id: MetalinkId) -> String {
-    let name = format!("metalink {} of gateway {}", id.mli.0, GatewayNames::of(model).name(id.gateway));
+    let name = format!("metalink {} of gateway {}", id.mli.0, gateway_name(model, id.gateway));
     match model.metalink(id) {
         Some(known) => format!("{name} ({}, {})", known.endpoint, metanet_of(known.metanet)),
         None => name,
-    }
-}
-
-/// The changed fields of an object.
-fn changes<T: Serialize>(before: Option<&T>, after: &T) -> String {
-    let value = |object: &T| as_in_settings(serde_json::to_value(object).unwrap_or_default());
-    let mut said = Vec::new();
-    compare("", before.map(value).as_ref(), &value(after), &mut said);
-    match (before, said.is_empty()) {
-        (None, _) => format!("new: {}", said.join(", ")),
-        (Some(_), true) => "as it was".into(),
-        (Some(_), false) => said.join(", "),
-    }
-}
-
-/// Gives the fields of a stored object the keys and values of a settings file.
-fn as_in_settings(object: Value) -> Value {
-    let Value::Object(fields) = object else { return object };
-    let mut renamed = Map::new();
-    for (key, value) in fields {
-        match (key.as_str(), as_in_settings(value)) {
-            ("policy", Value::Object(policy)) => renamed.extend(policy),
-            ("by", policy) => renamed.extend([("policy".into(), policy)]),
-            ("admission", by) => renamed.extend([("admit_up_to".into(), by["Automatic"]["up_to"].clone())]),
-            ("out_of_profile", policy) => {
-                renamed.insert(key, if policy == "Drop" { "drop" } else { "report-only" }.into());
-            }
-            (_, value) => match key.strip_suffix("_ms") {
-                Some(time) => {
-                    let text = value.as_u64().map(|ms| exact_time(Duration::from_millis(ms)));
-                    renamed.insert(time.into(), text.into());
-                }
-                None => renamed.extend([(key, value)]),
-            },
-        }
-    }
-    renamed.into()
-}
-
-fn compare(name: &str, before: Option<&Value>, after: &Value, said: &mut Vec<String>) {
-    if before == Some(after) || SKIPPED.contains(&name) {
-        return;
-    }
-    match (before, after) {
-        (None | Some(Value::Object(_)), Value::Object(fields)) => {
-            let old = before.and_then(Value::as_object);
-            let names: BTreeSet<_> = fields.keys().chain(old.into_iter().flat_map(|old| old.keys())).collect();
-            for field in names {
-                let name = if name.is_empty() { field.clone() } else { format!("{name}.{field}") };
-                let before = old.map(|old| old.get(field).unwrap_or(&Value::Null));
-                compare(&name, before, fields.get(field).unwrap_or(&Value::Null), said);
-            }
-        }
-        (None | Some(Value::Array(_)), Value::Array(items)) => {
-            let old = before.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-            let new = items.iter().filter(|item| !old.contains(item)).map(|item| format!("+{}", text(name, item)));
-            let gone = old.iter().filter(|item| !items.contains(item)).map(|item| format!("-{}", text(name, item)));
-            let all: Vec<_> = new.chain(gone).collect();
-            if !all.is_empty() {
-                said.push(format!("{name} {}", all.join(" ")));
-            }
-        }
-        (None, after) => said.push(format!("{name} {}", text(name, after))),
-        (Some(before), after) => said.push(format!("{name} {} → {}", text(name, before), text(name, after))),
-    }
-}
-
-fn text(name: &str, value: &Value) -> String {
-    let field = name.rsplit('.').next().unwrap_or_default();
-    match value {
-        Value::Null => "none".into(),
-        Value::Bool(true) => "yes".into(),
-        Value::Bool(false) => "no".into(),
-        Value::String(text) => text.clone(),
-        Value::Number(number) => match number.as_u64().filter(|_| RATES.contains(&field)) {
-            Some(rate) => Rate(rate).to_string(),
-            None => number.to_string(),
-        },
-        Value::Object(fields) => {
-            fields.iter().map(|(name, value)| format!("{name} {}", text(name, value))).collect::<Vec<_>>().join(" ")
-        }
-        Value::Array(items) => items.iter().map(|item| text(name, item)).collect::<Vec<_>>().join(" "),
     }
 }
 

@@ -1,17 +1,44 @@
-//! The cluster's configuration in the operator API.
+//! `GetConfig` and `PutConfig`: the cluster's replicated configuration, with its addresses, timers and the selection of routers
+//! for each protocol.
+//!
+//! A client reads the configuration, changes it, and writes it back with the version that it has read. The cluster refuses the
+//! write if another one has come first.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_api::v1;
 use dmux_raft_store::Store;
 use dmux_wire::{ProtocolId, ServiceIndex};
+use thiserror::Error;
 use tonic::Status;
 
 use crate::actor::clock::WallClock;
 use crate::api::backend::up_to_date;
 use crate::api::proposal::propose;
-use crate::model::{Command, Config, Policy, Timers};
+use crate::api::refusals::invalid_argument;
+use crate::model::{Command, Config, Policy, PrefixError, Timers};
 use crate::replicated::Replicated;
+
+/// The reason why a message is no configuration.
+#[derive(Debug, Error)]
+enum ConfigError {
+    #[error("the version has reached its maximum")]
+    LastVersion,
+    #[error("dmux_prefix {text:?}: {why}")]
+    Prefix { text: String, why: PrefixError },
+    #[error("{0:?} is not an IPv4 address")]
+    Address(String),
+    #[error("service index {0} is above 65535")]
+    ServiceIndex(u32),
+    #[error("protocol {0} is above 65535")]
+    Protocol(u32),
+    /// The message is that of the policy's parser.
+    #[error("{0}")]
+    Policy(String),
+    #[error("{0} buckets are too many")]
+    Buckets(u32),
+}
 
 /// The current configuration.
 pub(crate) fn get(store: &Store<Replicated>) -> v1::Config {
@@ -28,7 +55,8 @@ pub(crate) async fn put(
     // Fields that the client does not have keep the values of the latest configuration, which this replica may not have
     // yet.
     up_to_date(store, within).await?;
-    let config = store.read(|r| merged(r.config(), &wanted)).map_err(Status::invalid_argument)?;
+    let config = store.read(|r| merged(r.config(), &wanted)).map_err(invalid_argument)?;
+
     let command = Command::PutConfig { at: wall.unix_ms(), config: config.clone() };
     propose(store, command, within).await?;
     Ok(to_api(&config))
@@ -58,32 +86,38 @@ fn to_api(config: &Config) -> v1::Config {
 }
 
 /// The current configuration with the fields that the client sets. The model validates the result.
-fn merged(current: &Config, wanted: &v1::Config) -> Result<Config, String> {
+fn merged(current: &Config, wanted: &v1::Config) -> Result<Config, ConfigError> {
     let mut config = current.clone();
-    config.version = wanted.version.checked_add(1).ok_or("the version has reached its maximum")?;
-    config.dmux_prefix =
-        wanted.dmux_prefix.parse().map_err(|e| format!("dmux_prefix {:?}: {e}", wanted.dmux_prefix))?;
-    let address = |text: &str| text.parse().map_err(|_| format!("{text:?} is not an IPv4 address"));
-    config.registration = address(&wanted.registration)?;
+    config.version = wanted.version.checked_add(1).ok_or(ConfigError::LastVersion)?;
+
+    let text = &wanted.dmux_prefix;
+    config.dmux_prefix = text.parse().map_err(|why| ConfigError::Prefix { text: text.clone(), why })?;
+    config.registration = parse_address(&wanted.registration)?;
     config.services.clear();
     for (&index, text) in &wanted.services {
-        let index = u16::try_from(index).map_err(|_| format!("service index {index} is above 65535"))?;
-        config.services.insert(ServiceIndex(index), address(text)?);
+        let index = u16::try_from(index).map_err(|_| ConfigError::ServiceIndex(index))?;
+        config.services.insert(ServiceIndex(index), parse_address(text)?);
     }
+
     config.timers = Timers { keepalive_ms: wanted.keepalive_ms, expire_after_ms: wanted.expire_after_ms };
     config.draining.learn_ms = wanted.drain_learn_ms.unwrap_or(config.draining.learn_ms);
     config.draining.idle_ms = wanted.drain_idle_ms.unwrap_or(config.draining.idle_ms);
-    let before = std::mem::take(&mut config.protocols);
+
+    // Protocols that the message omits are removed.
+    config.protocols.clear();
     for wanted in &wanted.protocols {
-        let id = u16::try_from(wanted.protocol).map_err(|_| format!("protocol {} is above 65535", wanted.protocol))?;
-        let mut protocol = before.get(&ProtocolId(id)).cloned().unwrap_or_default();
-        protocol.policy = wanted.policy.parse::<Policy>()?;
+        let id = u16::try_from(wanted.protocol).map_err(|_| ConfigError::Protocol(wanted.protocol))?;
+        let mut protocol = current.protocols.get(&ProtocolId(id)).cloned().unwrap_or_default();
+        protocol.policy = wanted.policy.parse::<Policy>().map_err(ConfigError::Policy)?;
         protocol.margin_ms = wanted.margin_ms;
-        protocol.buckets =
-            u16::try_from(wanted.buckets).map_err(|_| format!("{} buckets are too many", wanted.buckets))?;
+        protocol.buckets = u16::try_from(wanted.buckets).map_err(|_| ConfigError::Buckets(wanted.buckets))?;
         config.protocols.insert(ProtocolId(id), protocol);
     }
     Ok(config)
+}
+
+fn parse_address(text: &str) -> Result<Ipv4Addr, ConfigError> {
+    text.parse().map_err(|_| ConfigError::Address(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -109,7 +143,7 @@ mod tests {
         let refused = |change: fn(&mut v1::Config)| {
             let mut bad = good.clone();
             change(&mut bad);
-            merged(&config, &bad).unwrap_err()
+            merged(&config, &bad).unwrap_err().to_string()
         };
         assert!(refused(|c| c.dmux_prefix = "nowhere".into()).contains("nowhere"));
         assert!(refused(|c| c.registration = "1.2.3".into()).contains("1.2.3"));
@@ -122,7 +156,7 @@ mod tests {
         };
         let with = |wanted| {
             let bad = v1::Config { protocols: vec![wanted], ..good.clone() };
-            merged(&config, &bad).unwrap_err()
+            merged(&config, &bad).unwrap_err().to_string()
         };
         assert!(with(protocol("farthest", 41, 256)).contains("closest-router"), "it says what there is");
         assert!(with(protocol("closest", 70_000, 256)).contains("70000"));

@@ -1,4 +1,10 @@
 //! `GetGateways`: the gateways of the cluster, and the reachability of their controllers and switches.
+//!
+//! The replicated state lists the gateways. Their reachability has three sources:
+//!
+//! - A controller is reachable if it answers a short check. The Raft leader also knows for how long it has not.
+//! - Another gateway's switch is reachable if it answers the probes that this gateway sends through its own switch.
+//! - While the own switch cannot probe, a few other controllers are asked for their results. Their answers are the reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,14 +18,12 @@ use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 
 use crate::actor::inbox::Snapshot;
+use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::public_addresses::PublicAddresses;
 use crate::api::services::DmuxService;
 use crate::calls::PeerChannel;
 use crate::model::{Gateway, Model, NodeId};
 use crate::probing::PeerView;
-
-/// Deadline for a sign of life from another controller.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
 /// Maximum number of other controllers that contribute probe results while this gateway's switch cannot probe.
 const MAX_PROBE_SOURCES: usize = 3;
@@ -37,14 +41,16 @@ impl DmuxService {
             answering = Some(members);
         }
 
-        let switch =
-            own_switch(&self.snapshot.borrow(), self.session().map(|session| session.arbitration().is_primary()));
+        let is_primary = self.session().map(|session| session.arbitration().is_primary());
+        let switch = own_switch(&self.snapshot.borrow(), is_primary);
+        let needs_probes = switch != Reachable;
         let reports = match &answering {
-            Some(answering) => self.gateway_reports(answering, switch != Reachable).await,
+            Some(answering) => self.gateway_reports(answering, needs_probes).await,
             None => Vec::new(),
         };
+
         let raft = self.store.status();
-        let seen = ControllerView {
+        let view = ControllerView {
             node: self.config.node,
             switch,
             raft: &raft,
@@ -52,41 +58,44 @@ impl DmuxService {
             peers: &self.snapshot.borrow().peers.clone(),
             reports: &reports,
         };
-        let gateways = self.store.read(|r| gateways(r, &seen, |gateway| public.of_gateway(gateway)));
+        let gateways = self.store.read(|r| gateways(r, &view, |gateway| public.of_gateway(gateway)));
         let foreign =
             self.store.read(|r| r.foreign_sites().map(|(alias, at)| self.foreign_gateway(r, alias, at)).collect());
         v1::Gateways { gateways, level: raft.level.into(), held_back_by: raft.held_back_by, foreign }
     }
 
     /// `GetGateways` answers of other controllers: the leader's if a node does not answer, because the leader receives
-    /// heartbeats from all nodes; and those of up to [`MAX_PROBE_SOURCES`] if `probes` are needed.
-    pub(crate) async fn gateway_reports(&self, answering: &BTreeSet<NodeId>, probes: bool) -> Vec<GatewayReport> {
+    /// heartbeats from all nodes; and those of up to [`MAX_PROBE_SOURCES`] others if this controller `needs_probes`.
+    pub(crate) async fn gateway_reports(&self, answering: &BTreeSet<NodeId>, needs_probes: bool) -> Vec<GatewayReport> {
         let leader = self.store.status().leader;
-        let others: Vec<_> = self.store.read(|r| {
-            let others = r.gateways().filter(|gateway| gateway.node != self.config.node);
-            others.map(|gateway| (gateway.id, gateway.node)).collect()
-        });
-        let one_is_silent = others.iter().any(|(_, node)| !answering.contains(node));
-        let mut sources = if probes { MAX_PROBE_SOURCES } else { 0 };
-        let asked = others.into_iter().filter(|(_, node)| answering.contains(node)).filter(|(_, node)| {
-            let for_silence = one_is_silent && leader == Some(*node);
-            let for_probes = !for_silence && sources > 0;
-            sources -= usize::from(for_probes);
-            for_silence || for_probes
-        });
-        let requests: JoinSet<_> = asked
-            .map(|(id, node)| {
-                let mut client = DmuxClient::new(PeerChannel::at(&self.store, node, ANSWER_WITHIN));
-                async move {
-                    let request = GetRequest { local: true, ..GetRequest::default() };
-                    let gateways = client.get_gateways(request).await.ok()?.into_inner().gateways;
-                    let gateways = gateways.into_iter().map(|gateway| (gateway.id, gateway)).collect();
-                    Some(GatewayReport { by: id, by_leader: leader == Some(node), gateways })
+        let others: Vec<_> =
+            self.store.read(|r| r.gateways().filter(|gateway| gateway.node != self.config.node).cloned().collect());
+        let is_any_silent = others.iter().any(|gateway| !answering.contains(&gateway.node));
+
+        let mut probe_sources_left = if needs_probes { MAX_PROBE_SOURCES } else { 0 };
+        let mut requests = JoinSet::new();
+        for gateway in others.iter().filter(|gateway| answering.contains(&gateway.node)) {
+            let is_leader = leader == Some(gateway.node);
+            let is_asked_about_silence = is_leader && is_any_silent;
+            if !is_asked_about_silence {
+                if probe_sources_left == 0 {
+                    continue;
                 }
-            })
-            .collect();
+                probe_sources_left -= 1;
+            }
+            let peer = PeerChannel::at(&self.store, gateway.node, ANSWER_WITHIN);
+            requests.spawn(report_of(peer, gateway.id, is_leader));
+        }
         requests.join_all().await.into_iter().flatten().collect()
     }
+}
+
+/// Asks the controller of gateway `by`. `None` if the call fails.
+async fn report_of(peer: PeerChannel, by: GatewayId, by_leader: bool) -> Option<GatewayReport> {
+    let request = GetRequest { local: true, ..GetRequest::default() };
+    let answer = DmuxClient::new(peer).get_gateways(request).await.ok()?.into_inner();
+    let gateways = answer.gateways.into_iter().map(|gateway| (gateway.id, gateway)).collect();
+    Some(GatewayReport { by, by_leader, gateways })
 }
 
 /// The `GetGateways` answer of another controller, by gateway id.
@@ -95,6 +104,44 @@ pub(crate) struct GatewayReport {
     by: GatewayId,
     by_leader: bool,
     gateways: BTreeMap<u32, v1::Gateway>,
+}
+
+impl GatewayReport {
+    /// The state of a gateway's switch according to this report. `None` if the reporting controller does not know it.
+    fn switch_of(&self, gateway: GatewayId) -> Option<SwitchReachability> {
+        let listed = self.gateways.get(&gateway.0.into())?;
+        if listed.unasked {
+            return None;
+        }
+        // Older releases have no `switch`.
+        if listed.switch.is_empty() {
+            return Some(if listed.reachable { Reachable } else { Unreachable });
+        }
+        Some(listed.switch())
+    }
+}
+
+/// How much a report about a switch counts if reports disagree, in rising order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Weight {
+    /// The switch's own controller reaches it, which says nothing about the switch's uplinks.
+    OwnControllerReaches,
+    ProbeFails,
+    /// One successful probe outweighs failed ones, because only the path from one prober may be down.
+    ProbeSucceeds,
+    /// A fault that the switch's own controller reports comes first, because it names the reason.
+    OwnControllerReportsFault,
+}
+
+impl Weight {
+    fn of(switch: SwitchReachability, is_by_own_controller: bool) -> Self {
+        match switch {
+            Reachable if is_by_own_controller => Self::OwnControllerReaches,
+            Reachable => Self::ProbeSucceeds,
+            _ if is_by_own_controller => Self::OwnControllerReportsFault,
+            _ => Self::ProbeFails,
+        }
+    }
 }
 
 /// Observations of the answering controller, in addition to the replicated state.
@@ -111,9 +158,10 @@ pub(crate) struct ControllerView<'a> {
     pub reports: &'a [GatewayReport],
 }
 
-/// `accepts`: whether the switch has this controller as its primary; `None` without a session.
-fn own_switch(snapshot: &Snapshot, accepts: Option<bool>) -> SwitchReachability {
-    match (snapshot.silent_since, accepts) {
+/// The state of this gateway's switch. `is_primary`: whether the switch has this controller as its P4Runtime primary; `None`
+/// without a session.
+fn own_switch(snapshot: &Snapshot, is_primary: Option<bool>) -> SwitchReachability {
+    match (snapshot.silent_since, is_primary) {
         (_, None) => SwitchReachability::Disconnected,
         (Some(_), _) => SwitchReachability::NoAnswer,
         (None, Some(false)) => SwitchReachability::RefusesController,
@@ -127,25 +175,28 @@ impl ControllerView<'_> {
         if gateway.node == self.node {
             return (self.switch, None);
         }
-        if let Some(peer) = self.peers.get(&gateway.id).filter(|_| self.switch == Reachable) {
-            return (if peer.reachable { Reachable } else { Unreachable }, None);
+        if self.switch == Reachable
+            && let Some(probed) = self.peers.get(&gateway.id)
+        {
+            return (if probed.reachable { Reachable } else { Unreachable }, None);
         }
-        let reported = self.reports.iter().filter_map(|report| {
-            let seen = report.gateways.get(&gateway.id.0.into()).filter(|seen| !seen.unasked)?;
-            let by_probes = if seen.reachable { Reachable } else { Unreachable };
-            // Older releases have no `switch`.
-            let switch = if seen.switch.is_empty() { by_probes } else { seen.switch() };
-            Some((switch, report.by))
-        });
-        // A fault that its own controller reports comes first, because it names the reason. One successful probe
-        // outweighs failed ones, because only the path from one prober may be down.
-        let best = reported.max_by_key(|(switch, by)| match (*by == gateway.id, *switch == Reachable) {
-            (true, false) => 3,
-            (false, true) => 2,
-            (false, false) => 1,
-            (true, true) => 0,
-        });
-        best.map_or((Unknown, None), |(switch, by)| (switch, Some(by)))
+
+        let reported = self.reports.iter().filter_map(|report| Some((report.switch_of(gateway.id)?, report.by)));
+        match reported.max_by_key(|(switch, by)| Weight::of(*switch, *by == gateway.id)) {
+            Some((switch, by)) => (switch, Some(by)),
+            None => (Unknown, None),
+        }
+    }
+
+    /// The time for which a gateway's controller has not been heard, if it counts as silent.
+    fn silence_ms(&self, gateway: &Gateway, role: NodeRole) -> Option<u64> {
+        let ms = silent_ms(self.raft, self.reports, gateway)?;
+        let is_silent = match self.answering {
+            Some(_) => role == NodeRole::Silent,
+            // The caller is another controller, which learns from its leader which nodes are silent.
+            None => gateway.node != self.node && Duration::from_millis(ms) > 2 * ANSWER_WITHIN,
+        };
+        if is_silent { Some(ms) } else { None }
     }
 }
 
@@ -157,39 +208,38 @@ pub(crate) fn silent_ms(raft: &Status, reports: &[GatewayReport], gateway: &Gate
     reports.iter().find(|report| report.by_leader)?.gateways.get(&gateway.id.0.into())?.silent_ms
 }
 
+/// The message of each gateway.
 fn gateways(
     model: &Model,
-    seen: &ControllerView<'_>,
+    view: &ControllerView<'_>,
     public_addresses: impl Fn(GatewayId) -> Vec<String>,
 ) -> Vec<v1::Gateway> {
-    let told = |g: &Gateway| {
-        let peer = seen.peers.get(&g.id);
-        let role = if g.node == seen.node { own_role(seen.raft) } else { role(seen.raft, seen.answering, g.node) };
-        let (switch, by) = seen.switch_of(g);
-        let silent = |ms: &u64| match seen.answering {
-            Some(_) => role == NodeRole::Silent,
-            // The caller is another controller, which learns from its leader which nodes are silent.
-            None => g.node != seen.node && Duration::from_millis(*ms) > 2 * ANSWER_WITHIN,
-        };
-        v1::Gateway {
-            id: g.id.0.into(),
-            name: g.name.clone(),
-            address: g.unicast.to_string(),
-            node: g.node,
-            api: g.api.clone(),
+    let mut messages = Vec::new();
+    for gateway in model.gateways() {
+        let is_own = gateway.node == view.node;
+        let role = if is_own { own_role(view.raft) } else { role(view.raft, view.answering, gateway.node) };
+        let (switch, reported_by) = view.switch_of(gateway);
+        let round_trip = view.peers.get(&gateway.id).and_then(|probed| probed.rtt);
+
+        messages.push(v1::Gateway {
+            id: gateway.id.0.into(),
+            name: gateway.name.clone(),
+            address: gateway.unicast.to_string(),
+            node: gateway.node,
+            api: gateway.api.clone(),
             role: role.into(),
-            epoch: model.owner(g.id).map_or(0, |o| o.epoch),
-            rtt_us: peer.and_then(|p| p.rtt).map(|d| d.as_micros() as u32),
+            epoch: model.owner(gateway.id).map_or(0, |owner| owner.epoch),
+            rtt_us: round_trip.map(|rtt| rtt.as_micros() as u32),
             reachable: matches!(switch, Reachable | Unknown),
             unasked: switch == Unknown,
             switch: switch.into(),
-            drained: model.is_gateway_drained(g.id),
-            switch_by: by.map_or(0, |by| by.0.into()),
-            silent_ms: silent_ms(seen.raft, seen.reports, g).filter(silent),
-            public_addresses: public_addresses(g.id),
-        }
-    };
-    model.gateways().map(told).collect()
+            drained: model.is_gateway_drained(gateway.id),
+            switch_by: reported_by.map_or(0, |by| by.0.into()),
+            silent_ms: view.silence_ms(gateway, role),
+            public_addresses: public_addresses(gateway.id),
+        });
+    }
+    messages
 }
 
 /// The role of this controller. A leader without a majority is "cut off", because there may be another leader.
@@ -200,18 +250,28 @@ fn own_role(raft: &Status) -> NodeRole {
 
 /// The role of another controller.
 fn role(raft: &Status, answering: Option<&BTreeSet<NodeId>>, node: NodeId) -> NodeRole {
-    let voter = raft.voters.contains_key(&node);
-    let answers = answering.map(|answering| answering.contains(&node));
-    match answers {
-        _ if !voter && !raft.learners.contains_key(&node) => NodeRole::Other,
-        Some(false) => NodeRole::Silent,
-        _ if raft.leader == Some(node) => NodeRole::Leader,
-        Some(true) => node_role(if voter { Role::Follower } else { Role::Learner }),
+    let is_voter = raft.voters.contains_key(&node);
+    if !is_voter && !raft.learners.contains_key(&node) {
+        return NodeRole::Other;
+    }
+
+    let is_leader = raft.leader == Some(node);
+    let Some(answering) = answering else {
         // Only the leader is known without a check.
-        None => NodeRole::Other,
+        return if is_leader { NodeRole::Leader } else { NodeRole::Other };
+    };
+    if !answering.contains(&node) {
+        NodeRole::Silent
+    } else if is_leader {
+        NodeRole::Leader
+    } else if is_voter {
+        NodeRole::Follower
+    } else {
+        NodeRole::Learner
     }
 }
 
+/// A Raft role as the API names it.
 pub(crate) fn node_role(role: Role) -> NodeRole {
     match role {
         Role::Leader => NodeRole::Leader,

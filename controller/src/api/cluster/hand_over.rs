@@ -1,4 +1,7 @@
-//! `HandOver`: the transfer of a gateway to another node.
+//! `HandOver`, behind `dmux gateway hand-over`: the transfer of a gateway to another node.
+//!
+//! Each gateway's switch is controlled by one Raft node, its owner. An operator hands the gateway over when another controller
+//! is to take that place.
 
 use std::time::Duration;
 
@@ -25,12 +28,14 @@ pub(crate) async fn hand_over(
     let (gateway, from) = store.read(|r| transferable_gateway(r, gateway, to))?;
     let command = Command::HandOver { at: wall.unix_ms(), gateway, from, to };
     describe_command(store, &command);
+
     let status = store.status();
     if !status.voters.contains_key(&to) && !status.learners.contains_key(&to) {
         return Err(Status::failed_precondition(format!(
             "node {to} is not a member of the cluster: start its controller first, with `node = {to}` in its file"
         )));
     }
+
     if from != to {
         require_format(store, Level::V16).await?;
         propose(store, command, within).await?;
@@ -47,6 +52,7 @@ fn transferable_gateway(model: &Model, gateway: u32, to: NodeId) -> Result<(Gate
     let Some(known) = known else {
         return Err(Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` lists all")));
     };
+
     // A controller has one gateway only, so the other one would be without a controller.
     if let Some(other) = model.gateways().find(|other| other.node == to && other.id != known.id) {
         return Err(Status::failed_precondition(format!(

@@ -1,4 +1,12 @@
-//! `GetLatencies`: distances between gateways, and their sources.
+//! `GetLatencies`, behind `dmux get latencies`: the round-trip times between gateways. Each pair has one of three sources:
+//!
+//! | source | meaning |
+//! | --- | --- |
+//! | measured | a gateway has probed the other, and recorded the result in the replicated state |
+//! | probed | this gateway has probed the other, and the result is not recorded |
+//! | estimated | computed from the network coordinates of both, because a large cluster does not probe all pairs |
+//!
+//! A gateway's coordinate is a point in a space whose distances approximate round-trip times. It is trusted if its error is low.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +29,7 @@ pub(crate) struct Distances {
     /// Recorded in the replicated state, or measured by this gateway only.
     measured: Vec<v1::Latency>,
     coordinates: BTreeMap<GatewayId, Coordinate>,
+    /// Restricts the result to pairs that include this gateway.
     only: Option<GatewayId>,
 }
 
@@ -33,81 +42,79 @@ impl Distances {
         now_ms: u64,
         only: Option<GatewayId>,
     ) -> Self {
-        let wanted = |from, to| only.is_none_or(|only| only == from || only == to);
-        let recorded = model.latencies().filter(|(from, to, _)| wanted(*from, *to));
-        let recorded = recorded.map(|(from, to, latency)| v1::Latency {
-            from: from.0.into(),
-            to: to.0.into(),
-            rtt_us: latency.rtt_us,
-            loss_permille: latency.loss_permille.into(),
-            measured_at_ms: latency.measured_at,
-            source: LatencySource::Measured.into(),
-            ..Default::default()
-        });
-        let probed = peers.iter().filter(|(to, _)| wanted(own, **to) && model.latency(own, **to).is_none());
-        let probed = probed.filter(|(to, _)| model.gateway(**to).is_some()).filter_map(|(to, peer)| {
-            Some(v1::Latency {
-                from: own.0.into(),
-                to: to.0.into(),
-                rtt_us: u32::try_from(peer.rtt?.as_micros()).unwrap_or(u32::MAX),
-                loss_permille: peer.loss_permille.into(),
-                measured_at_ms: now_ms,
-                source: LatencySource::Probed.into(),
-                ..Default::default()
-            })
-        });
-        let measured = recorded.chain(probed).collect();
-        let coordinates = model.gateways().filter_map(|g| Some((g.id, *model.coordinate(g.id)?))).collect();
-        Self { measured, coordinates, only }
+        let mut measured = Vec::new();
+        for (from, to, latency) in model.latencies() {
+            if is_wanted(only, from, to) {
+                measured.push(v1::Latency {
+                    rtt_us: latency.rtt_us,
+                    loss_permille: latency.loss_permille.into(),
+                    measured_at_ms: latency.measured_at,
+                    ..empty_row(from, to, LatencySource::Measured)
+                });
+            }
+        }
+
+        for (&to, peer) in peers {
+            let Some(rtt) = peer.rtt else { continue };
+            let is_recorded = model.latency(own, to).is_some();
+            // The gateways of other clusters are probed, too.
+            let is_in_cluster = model.gateway(to).is_some();
+            if is_wanted(only, own, to) && is_in_cluster && !is_recorded {
+                measured.push(v1::Latency {
+                    rtt_us: u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX),
+                    loss_permille: peer.loss_permille.into(),
+                    measured_at_ms: now_ms,
+                    ..empty_row(own, to, LatencySource::Probed)
+                });
+            }
+        }
+
+        let coordinates = model.gateways().filter_map(|gateway| Some((gateway.id, *model.coordinate(gateway.id)?)));
+        Self { measured, coordinates: coordinates.collect(), only }
     }
 
     /// The published coordinates, by gateway.
-    pub(crate) fn coordinates(&self) -> Vec<v1::Coordinate> {
-        let told = |(id, coordinate): (&GatewayId, &Coordinate)| v1::Coordinate {
-            gateway: id.0.into(),
-            position_us: coordinate.position.to_vec(),
-            height_us: coordinate.height,
-            error_permille: coordinate.error_permille.into(),
-            trusted: coordinate.is_trusted(),
-        };
-        self.coordinates.iter().map(told).collect()
+    fn coordinates(&self) -> Vec<v1::Coordinate> {
+        let mut messages = Vec::new();
+        for (gateway, coordinate) in &self.coordinates {
+            messages.push(v1::Coordinate {
+                gateway: gateway.0.into(),
+                position_us: coordinate.position.to_vec(),
+                height_us: coordinate.height,
+                error_permille: coordinate.error_permille.into(),
+                trusted: coordinate.is_trusted(),
+            });
+        }
+        messages
     }
 
-    /// The pairs with a known distance: first the measured ones, then those that are computed from network coordinates.
-    /// The latter are listed once, not for each direction.
-    pub(crate) fn pairs(self) -> impl Iterator<Item = v1::Latency> + Send + 'static {
-        let Self { measured, coordinates, only } = self;
-        let known: BTreeSet<_> = measured.iter().map(|l| (l.from.min(l.to), l.from.max(l.to))).collect();
-        let trusted: Vec<_> = coordinates.into_iter().filter(|(_, coordinate)| coordinate.is_trusted()).collect();
-        let trusted: Arc<[_]> = trusted.into();
-        let all = trusted.clone();
-        let both = (0..all.len()).flat_map(move |n| {
-            let all = all.clone();
-            (n + 1..all.len()).map(move |m| (all[n], all[m]))
+    /// The pairs with a known distance: first the measured ones, then the estimated ones. The latter are listed once, not
+    /// for each direction. They are computed on demand, because their number is quadratic in that of the gateways.
+    fn pairs(self) -> impl Iterator<Item = v1::Latency> + Send + 'static {
+        let Self { mut measured, mut coordinates, only } = self;
+        coordinates.retain(|_, coordinate| coordinate.is_trusted());
+
+        // A measured pair shows its estimate, too, for comparison.
+        let coordinate_of = |id: u32| coordinates.get(&GatewayId(id.try_into().ok()?));
+        for row in &mut measured {
+            if let (Some(a), Some(b)) = (coordinate_of(row.from), coordinate_of(row.to)) {
+                add_estimate(row, a, b);
+            }
+        }
+
+        let measured_pairs: BTreeSet<_> =
+            measured.iter().map(|row| (row.from.min(row.to), row.from.max(row.to))).collect();
+        let estimated = unordered_pairs(coordinates.into_iter().collect()).filter_map(move |((from, a), (to, b))| {
+            let is_measured = measured_pairs.contains(&(u32::from(from.0), u32::from(to.0)));
+            if is_measured || !is_wanted(only, from, to) {
+                return None;
+            }
+            let mut row = empty_row(from, to, LatencySource::Estimated);
+            add_estimate(&mut row, &a, &b);
+            row.rtt_us = row.reckoned_us.unwrap_or_default();
+            Some(row)
         });
-        let wanted = move |from: GatewayId, to| only.is_none_or(|only| only == from || only == to);
-        let reckoned = both.filter(move |((from, _), (to, _))| {
-            wanted(*from, *to) && !known.contains(&(u32::from(from.0), u32::from(to.0)))
-        });
-        let reckoned = reckoned.map(|((from, a), (to, b))| {
-            let row = v1::Latency {
-                from: from.0.into(),
-                to: to.0.into(),
-                source: LatencySource::Estimated.into(),
-                ..Default::default()
-            };
-            let row = add_computed_distance(row, &a, &b);
-            v1::Latency { rtt_us: row.reckoned_us.unwrap_or_default(), ..row }
-        });
-        let at = move |id: u32| {
-            let place = trusted.binary_search_by_key(&id, |(known, _)| u32::from(known.0)).ok()?;
-            Some(trusted[place].1)
-        };
-        let measured = measured.into_iter().map(move |row| match at(row.from).zip(at(row.to)) {
-            Some((a, b)) => add_computed_distance(row, &a, &b),
-            None => row,
-        });
-        measured.chain(reckoned)
+        measured.into_iter().chain(estimated)
     }
 
     /// One message with up to [`MAX_PAIRS`] pairs.
@@ -126,13 +133,27 @@ impl Distances {
     }
 }
 
+/// Whether a request for the pairs of `only` one gateway, or for all pairs, includes this pair.
+fn is_wanted(only: Option<GatewayId>, from: GatewayId, to: GatewayId) -> bool {
+    only.is_none_or(|only| only == from || only == to)
+}
+
+fn empty_row(from: GatewayId, to: GatewayId, source: LatencySource) -> v1::Latency {
+    v1::Latency { from: from.0.into(), to: to.0.into(), source: source.into(), ..Default::default() }
+}
+
 /// Adds the distance that follows from the coordinates of both gateways.
-fn add_computed_distance(row: v1::Latency, a: &Coordinate, b: &Coordinate) -> v1::Latency {
-    v1::Latency {
-        reckoned_us: Some(u32::try_from(a.distance_us(b)).unwrap_or(u32::MAX)),
-        error_permille: Some(a.error_permille.max(b.error_permille).into()),
-        ..row
-    }
+fn add_estimate(row: &mut v1::Latency, a: &Coordinate, b: &Coordinate) {
+    row.reckoned_us = Some(u32::try_from(a.distance_us(b)).unwrap_or(u32::MAX));
+    row.error_permille = Some(a.error_permille.max(b.error_permille).into());
+}
+
+/// Each item together with each later one.
+fn unordered_pairs<T: Copy>(items: Arc<[T]>) -> impl Iterator<Item = (T, T)> {
+    (0..items.len()).flat_map(move |first| {
+        let items = items.clone();
+        (first + 1..items.len()).map(move |second| (items[first], items[second]))
+    })
 }
 
 #[cfg(test)]

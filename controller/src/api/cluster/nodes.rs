@@ -1,40 +1,40 @@
-//! The `Nodes` service: the cluster of controllers (proto/dmux/api/v1/nodes.proto).
+//! The `Nodes` service, behind `dmux get nodes`, `dmux node …` and `dmux gateway remove` (proto/dmux/api/v1/nodes.proto).
+//!
+//! A node is a controller's membership in Raft, as a voter or as a learner. Only the leader knows how far each node has got, and
+//! only it can change votes or hand over its leadership, so other nodes forward such calls to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::states::NodeRole;
-use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::nodes_server::Nodes;
 use dmux_api::v1::{self, GetRequest};
 use dmux_metrics::build_info;
 use dmux_raft_store::{MemberError, Role, Store};
-use dmux_wire::GatewayId;
-use dmux_wire::units::counted;
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status};
 
-use super::gateways::ANSWER_WITHIN;
+use super::gateway_removal::GatewayRemoval;
 use crate::actor::clock::WallClock;
-use crate::actor::cluster::clock_offsets::{self, Comparison, Reading, Reference};
-use crate::api::audit::{describe_change, describe_command};
+use crate::actor::cluster::clock_offsets::{self, Comparison, Offset, Reading, Reference};
+use crate::actor::inbox::Input;
+use crate::api::audit::describe_change;
 use crate::api::backend::{up_to_date, wait_for_quorum};
-use crate::api::names::gateway_name;
+use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::parts::{self, Parts};
-use crate::api::proposal::{OUTCOME_UNKNOWN, propose};
+use crate::api::proposal::OUTCOME_UNKNOWN;
+use crate::api::status_memory::StatusMemory;
 use crate::calls::PeerChannel;
 use crate::certificates::Endings;
 use crate::config::ControllerConfig;
 use crate::disk;
-use crate::model::{Command, Model, NodeId};
+use crate::model::{Model, NodeId};
 use crate::replicated::Replicated;
 
-/// Maximum number of concurrent commands while a gateway's objects are removed.
-const MAX_CONCURRENT_COMMANDS: usize = 64;
 /// Size of a backup's parts, in bytes.
 const BACKUP_PART: usize = 256 << 10;
 /// Maximum wait of a backup for a quorum, and for its confirmation. Twice this is below the timeout of `dmux`.
@@ -42,6 +42,7 @@ const MAX_BACKUP_WAIT: Duration = Duration::from_secs(2);
 /// The version of all releases without `GetBuild`.
 const FIRST_VERSION: &str = "0.1.0";
 
+/// The implementation of the `Nodes` service.
 #[derive(Clone)]
 pub(crate) struct NodesService {
     pub config: Arc<ControllerConfig>,
@@ -51,8 +52,10 @@ pub(crate) struct NodesService {
     pub within: Duration,
     /// Expiry of this controller's certificates.
     pub endings: Endings,
-    pub status: Arc<crate::api::status_memory::StatusMemory>,
-    pub inputs: tokio::sync::mpsc::Sender<crate::actor::inbox::Input>,
+    pub status: Arc<StatusMemory>,
+    /// The actor's inbox.
+    pub inputs: mpsc::Sender<Input>,
+    /// The last comparison of the controllers' clocks.
     pub clocks: watch::Receiver<Comparison>,
 }
 
@@ -72,6 +75,7 @@ impl NodesService {
         Some(NodesClient::new(PeerChannel::at(&self.store, leader, within)))
     }
 
+    /// The list as the leader sees it. If no leader can be reached, it is the list of this node.
     async fn leaders_view(&self, request: GetRequest) -> v1::NodeList {
         // A leader that hangs remains the leader until the next election, so the deadline is short.
         if !request.local
@@ -86,29 +90,40 @@ impl NodesService {
 
         // The others may have a leader whose calls do not reach this node.
         let voters = self.store.status().voters.into_keys().filter(|id| *id != self.config.node);
-        let view_of = async |id| {
-            self.store.member_has_quorum(id, ANSWER_WITHIN).await.then_some(())?;
-            let mut voter = NodesClient::new(PeerChannel::at(&self.store, id, 2 * ANSWER_WITHIN));
-            Some(voter.get_nodes(GetRequest { local: true, ..request }).await.ok()?.into_inner())
-        };
-        let (own, others) = tokio::join!(self.own_view(), join_all(voters.map(&view_of)));
+        let (own, others) = tokio::join!(self.own_view(), join_all(voters.map(|id| self.view_of_voter(id, request))));
         others.into_iter().flatten().find(|list| list.quorum).unwrap_or(own)
     }
 
+    /// The list of another voter, if that voter has a quorum.
+    async fn view_of_voter(&self, id: NodeId, request: GetRequest) -> Option<v1::NodeList> {
+        if !self.store.member_has_quorum(id, ANSWER_WITHIN).await {
+            return None;
+        }
+        let mut voter = NodesClient::new(PeerChannel::at(&self.store, id, 2 * ANSWER_WITHIN));
+        let answer = voter.get_nodes(GetRequest { local: true, ..request }).await;
+        answer.ok().map(Response::into_inner)
+    }
+
+    /// The release that each node runs; `None` for a node that does not answer.
     async fn builds(&self) -> BTreeMap<NodeId, Option<v1::Build>> {
         let status = self.store.status();
         let mut calls = JoinSet::new();
-        for &id in status.voters.keys().chain(status.learners.keys()).filter(|id| **id != status.id) {
+        for id in other_members(&status) {
             let peer = PeerChannel::at(&self.store, id, ANSWER_WITHIN);
             calls.spawn(async move { (id, build_of(peer).await) });
         }
-        calls.join_all().await.into_iter().chain([(status.id, Some(own_build()))]).collect()
+
+        let mut builds = BTreeMap::from_iter(calls.join_all().await);
+        builds.insert(status.id, Some(own_build()));
+        builds
     }
 
+    /// The list as this node sees it, with the report of each node.
     async fn own_view(&self) -> v1::NodeList {
         let (answering, mut reports) = tokio::join!(self.store.reachable_members(ANSWER_WITHIN), self.reports());
         let status = self.store.status();
         let mut list = self.store.read(|r| nodes(r, &status, &answering));
+
         // Before the first comparison, this machine's clock is the only reference.
         let reference =
             self.clocks.borrow().reference.unwrap_or_else(|| Reference::Leader(clock_offsets::read_own(&self.wall)));
@@ -116,12 +131,7 @@ impl NodesService {
             let NodeReport { certificates, clock, disk } = reports.remove(&node.id).unwrap_or_default();
             node.certificates = certificates;
             node.disk = disk;
-            node.clock = clock.map(|clock| {
-                let offset = reference.compare(clock);
-                let warning =
-                    offset.is_wrong.then(|| format!("its clock is {offset}: set it, and keep it synchronised by NTP"));
-                v1::ClockOffset { offset_ms: offset.ms, warning: warning.unwrap_or_default() }
-            });
+            node.clock = clock.map(|clock| clock_message(reference.compare(clock)));
         }
         list
     }
@@ -129,30 +139,25 @@ impl NodesService {
     /// The reports of all nodes. One that does not answer has an empty report.
     async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
         let status = self.store.status();
-        let others = status.voters.keys().chain(status.learners.keys()).filter(|id| **id != status.id);
-        let asked: JoinSet<_> = others
-            .map(|&id| {
-                let mut peer = NodesClient::new(PeerChannel::at(&self.store, id, ANSWER_WITHIN));
-                let (store, wall) = (self.store.clone(), self.wall.clone());
-                async move {
-                    let mut same_peer = peer.clone();
-                    let certificates = peer.get_certificates(v1::GetCertificatesRequest {});
-                    let disk = same_peer.get_disk(v1::GetDiskRequest {});
-                    let (certificates, disk, clock) =
-                        tokio::join!(certificates, disk, clock_offsets::read(&store, id, &wall));
-                    let certificates = certificates.map(|answer| answer.into_inner().certificates).unwrap_or_default();
-                    (id, NodeReport { certificates, clock, disk: disk.ok().map(Response::into_inner) })
-                }
-            })
-            .collect();
+        let mut calls = JoinSet::new();
+        for id in other_members(&status) {
+            let peer = PeerChannel::at(&self.store, id, ANSWER_WITHIN);
+            let store = self.store.clone();
+            let wall = self.wall.clone();
+            calls.spawn(async move { (id, report_of(id, peer, &store, &wall).await) });
+        }
+
         let own = NodeReport {
             certificates: self.own_certificates().await,
             clock: Some(clock_offsets::read_own(&self.wall)),
             disk: Some(self.own_disk()),
         };
-        asked.join_all().await.into_iter().chain([(status.id, own)]).collect()
+        let mut reports = BTreeMap::from_iter(calls.join_all().await);
+        reports.insert(status.id, own);
+        reports
     }
 
+    /// The free space of the data directory, and the most serious warning about it.
     fn own_disk(&self) -> v1::Disk {
         let dir = &self.config.data;
         let free_bytes = self.status.free_space.bytes();
@@ -162,43 +167,48 @@ impl NodesService {
         v1::Disk { free_bytes, warning }
     }
 
-    /// Whether a node reports that it runs another gateway than this one. Earlier releases could leave a node with two.
-    async fn runs_other_gateway(&self, node: NodeId, gateway: GatewayId) -> bool {
-        if node == self.config.node {
-            return self.config.gateway_id() != gateway;
-        }
-        let mut peer = DmuxClient::new(PeerChannel::at(&self.store, node, ANSWER_WITHIN));
-        let answer = peer.get_announcements(GetRequest { local: true, ..GetRequest::default() }).await;
-        answer.is_ok_and(|answer| answer.get_ref().announcements.iter().any(|own| own.gateway != u32::from(gateway.0)))
-    }
-
+    /// The expiry of this controller's certificates, and of those that others have shown to it.
     async fn own_certificates(&self) -> Vec<v1::Certificate> {
-        let seen = self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
-        let endings = self.endings.read();
-        let told = endings.iter().chain(&seen).map(|ending| v1::Certificate {
-            file: ending.file.clone(),
-            ends_at_ms: ending.at.as_millis() as u64,
-            warning: ending.warning(self.wall.now()).unwrap_or_default(),
-        });
-        told.collect()
-    }
+        let of_others = self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
+        let own = self.endings.read();
 
-    async fn propose_all(&self, commands: Vec<Command>) -> Result<(), Status> {
-        let mut under_way: JoinSet<Result<(), Status>> = JoinSet::new();
-        for command in commands {
-            if under_way.len() >= MAX_CONCURRENT_COMMANDS
-                && let Some(Ok(done)) = under_way.join_next().await
-            {
-                done?;
-            }
-            let (store, within) = (self.store.clone(), self.within);
-            under_way.spawn(async move { propose(&store, command, within).await.map(drop) });
+        let mut certificates = Vec::new();
+        for expiry in own.iter().chain(&of_others) {
+            certificates.push(v1::Certificate {
+                file: expiry.file.clone(),
+                ends_at_ms: expiry.at.as_millis() as u64,
+                warning: expiry.warning(self.wall.now()).unwrap_or_default(),
+            });
         }
-        while let Some(done) = under_way.join_next().await {
-            done.map_err(|error| Status::internal(error.to_string()))??;
-        }
-        Ok(())
+        certificates
     }
+}
+
+/// The voters and learners, except this node.
+fn other_members(status: &dmux_raft_store::Status) -> impl Iterator<Item = NodeId> {
+    status.voters.keys().chain(status.learners.keys()).copied().filter(|id| *id != status.id)
+}
+
+/// Asks another node for all parts of its report at once.
+async fn report_of(id: NodeId, peer: PeerChannel, store: &Store<Replicated>, wall: &WallClock) -> NodeReport {
+    let mut certificates_client = NodesClient::new(peer);
+    let mut disk_client = certificates_client.clone();
+    let (certificates, disk, clock) = tokio::join!(
+        certificates_client.get_certificates(v1::GetCertificatesRequest {}),
+        disk_client.get_disk(v1::GetDiskRequest {}),
+        clock_offsets::read(store, id, wall)
+    );
+
+    let certificates = certificates.map(|answer| answer.into_inner().certificates).unwrap_or_default();
+    NodeReport { certificates, clock, disk: disk.ok().map(Response::into_inner) }
+}
+
+fn clock_message(offset: Offset) -> v1::ClockOffset {
+    let mut message = v1::ClockOffset { offset_ms: offset.ms, warning: String::new() };
+    if offset.is_wrong {
+        message.warning = format!("its clock is {offset}: set it, and keep it synchronised by NTP");
+    }
+    message
 }
 
 fn own_build() -> v1::Build {
@@ -215,39 +225,45 @@ async fn build_of(peer: PeerChannel) -> Option<v1::Build> {
     }
 }
 
+/// The list from Raft's status alone, without the nodes' reports and builds.
 fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<NodeId>) -> v1::NodeList {
-    let votes = |id: &NodeId| status.voters.contains_key(id);
-    let is_there = |id: &NodeId| *id == status.id || answering.contains(id);
-    let members = status.voters.iter().chain(&status.learners);
-    let told = members.map(|(&id, member)| {
+    let is_reachable = |id: NodeId| id == status.id || answering.contains(&id);
+
+    let mut nodes = Vec::new();
+    for (&id, member) in status.voters.iter().chain(&status.learners) {
         let gateway = model.gateways().find(|gateway| gateway.node == id);
         let contact = status.contacts.get(&id).copied().unwrap_or_default();
-        let role = match () {
-            () if !is_there(&id) => NodeRole::Silent,
-            () if status.leader == Some(id) => NodeRole::Leader,
-            () if !votes(&id) => NodeRole::Learner,
-            () if status.leader.is_none() => NodeRole::Candidate,
-            () => NodeRole::Follower,
-        };
-        v1::Node {
+        let role = if is_reachable(id) { role_of_reachable(status, id) } else { NodeRole::Silent };
+        let is_own_leader = id == status.id && status.role == Role::Leader;
+        nodes.push(v1::Node {
             id,
             role: role.into(),
-            votes: votes(&id),
+            votes: status.voters.contains_key(&id),
             address: member.addr.clone(),
-            silent_ms: contact.heard_ms.filter(|_| !is_there(&id)),
-            behind: if id == status.id && status.role == Role::Leader { Some(0) } else { contact.behind },
+            silent_ms: if is_reachable(id) { None } else { contact.heard_ms },
+            behind: if is_own_leader { Some(0) } else { contact.behind },
             gateway: gateway.map_or(0, |gateway| gateway.id.0.into()),
             name: gateway.map(|gateway| gateway.name.clone()).unwrap_or_default(),
-            certificates: Vec::new(),
-            clock: None,
-            disk: None,
-            build: None,
-        }
-    });
-    let mut nodes: Vec<_> = told.collect();
+            ..Default::default()
+        });
+    }
     nodes.sort_by_key(|node| node.id);
-    let majority = status.voters.keys().filter(|id| is_there(id)).count() * 2 > status.voters.len();
-    v1::NodeList { nodes, quorum: majority && status.leader.is_some(), told_by: status.id }
+
+    let reachable_voters = status.voters.keys().filter(|id| is_reachable(**id)).count();
+    let has_majority = reachable_voters * 2 > status.voters.len();
+    v1::NodeList { nodes, quorum: has_majority && status.leader.is_some(), told_by: status.id }
+}
+
+fn role_of_reachable(status: &dmux_raft_store::Status, id: NodeId) -> NodeRole {
+    if status.leader == Some(id) {
+        NodeRole::Leader
+    } else if !status.voters.contains_key(&id) {
+        NodeRole::Learner
+    } else if status.leader.is_none() {
+        NodeRole::Candidate
+    } else {
+        NodeRole::Follower
+    }
 }
 
 /// The gRPC status of a failed change of the membership.
@@ -296,12 +312,14 @@ impl Nodes for NodesService {
         request: Request<v1::HandOverLeadershipRequest>,
     ) -> Result<Response<v1::HandOverLeadershipReply>, Status> {
         let request = request.into_inner();
-        let to = Some(request.to).filter(|to| *to != 0);
+        let to = if request.to == 0 { None } else { Some(request.to) };
         describe_change(&format!("leadership: to {}", to.map_or("any voter".to_owned(), |to| format!("node {to}"))));
+
         wait_for_quorum(&self.store, self.within).await?;
         if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
             return leader.hand_over_leadership(request).await;
         }
+
         let to = self.store.hand_over_leadership(to, self.within).await.map_err(|error| match error {
             MemberError::Refused(why) => Status::failed_precondition(why),
             other => Status::unavailable(format!("{other}; `dmux get nodes` shows the leader")),
@@ -312,6 +330,7 @@ impl Nodes for NodesService {
     async fn set_vote(&self, request: Request<v1::SetVoteRequest>) -> Result<Response<v1::SetVoteReply>, Status> {
         let v1::SetVoteRequest { id, votes } = request.into_inner();
         describe_change(&format!("node {id}: {}", if votes { "a vote" } else { "no vote" }));
+
         wait_for_quorum(&self.store, self.within).await?;
         if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
             return leader.set_vote(v1::SetVoteRequest { id, votes }).await;
@@ -329,6 +348,7 @@ impl Nodes for NodesService {
                 "node {id} is not a member of the cluster; `dmux get nodes` shows all"
             )));
         }
+
         wait_for_quorum(&self.store, self.within).await?;
         self.store.remove_member(id, self.within).await.map_err(status_of)?;
         Ok(Response::new(v1::RemoveNodeReply {}))
@@ -339,67 +359,27 @@ impl Nodes for NodesService {
     async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Parts<v1::BackupPart>>, Status> {
         let is_current = up_to_date(&self.store, self.within.min(MAX_BACKUP_WAIT)).await.is_ok();
         let backup = self.store.local_backup().map_err(|e| Status::unavailable(e.to_string()))?;
-        let mut warning = (!is_current).then(|| {
-            format!("no quorum: this is the copy of node {}, which may lack the latest changes", self.config.node)
-        });
-        let pieces = (0..backup.len()).step_by(BACKUP_PART);
-        let pieces = pieces.map(move |at| backup[at..(at + BACKUP_PART).min(backup.len())].to_vec());
-        Ok(parts::stream(pieces.map(move |data| v1::BackupPart { data, warning: warning.take().unwrap_or_default() })))
+        let mut warning = String::new();
+        if !is_current {
+            let node = self.config.node;
+            warning = format!("no quorum: this is the copy of node {node}, which may lack the latest changes");
+        }
+
+        let starts = (0..backup.len()).step_by(BACKUP_PART);
+        Ok(parts::stream(starts.map(move |start| {
+            let end = backup.len().min(start + BACKUP_PART);
+            // Only the first part has the warning.
+            v1::BackupPart { data: backup[start..end].to_vec(), warning: std::mem::take(&mut warning) }
+        })))
     }
 
     async fn remove_gateway(
         &self,
         request: Request<v1::RemoveGatewayRequest>,
     ) -> Result<Response<v1::RemoveGatewayReply>, Status> {
-        let v1::RemoveGatewayRequest { gateway, with_all } = request.into_inner();
-        let gateway = u16::try_from(gateway).map_or(GatewayId(0), GatewayId);
-        let remove = Command::RemoveGateway { at: self.wall.unix_ms(), gateway };
-        describe_command(&self.store, &remove);
-        up_to_date(&self.store, self.within).await?;
-        let status = self.store.status();
-        let at = self.wall.unix_ms();
-        let (node, registrations, metalinks, links) = self.store.read(|r| {
-            let expire = |registered: &crate::model::Registered| {
-                let (key, sequence) = (registered.registration.key, registered.registration.sequence);
-                Command::ExpireExcused { at, key, gateway, sequence }
-            };
-            let release = |metalink: &crate::model::Metalink| Command::ReleaseMetalink { at, metalink: metalink.id() };
-            let unlink = |link: &crate::model::AccessLink| Command::RemoveAccessLink { at, link: link.key.clone() };
-            (
-                r.gateway(gateway).map(|gateway| gateway.node),
-                r.registrations_at(gateway).map(expire).collect::<Vec<_>>(),
-                r.metalinks_of(gateway).map(release).collect::<Vec<_>>(),
-                r.access_links_of(gateway).map(unlink).collect::<Vec<_>>(),
-            )
-        });
-        let Some(node) = node else {
-            return Err(Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all")));
-        };
-        let name = gateway_name(&self.store, gateway);
-        let is_member = status.voters.contains_key(&node) || status.learners.contains_key(&node);
-        if is_member && !self.runs_other_gateway(node, gateway).await {
-            return Err(Status::failed_precondition(format!(
-                "node {node} controls gateway {name}: stop it for good, and remove it first with `dmux node remove {node}`"
-            )));
-        }
-        let gone = v1::RemoveGatewayReply {
-            registrations: registrations.len() as u64,
-            access_links: links.len() as u64,
-            metalinks: metalinks.len() as u64,
-        };
-        if !with_all && gone != v1::RemoveGatewayReply::default() {
-            let v1::RemoveGatewayReply { registrations, access_links, metalinks } = gone;
-            return Err(Status::failed_precondition(format!(
-                "gateway {name} has {}, {} and {}, which go with it",
-                counted(registrations, "registered router"),
-                counted(access_links, "access link"),
-                counted(metalinks, "metalink")
-            )));
-        }
-        self.propose_all(registrations.into_iter().chain(metalinks).collect()).await?;
-        self.propose_all(links).await?;
-        propose(&self.store, remove, self.within).await?;
-        Ok(Response::new(gone))
+        let removal =
+            GatewayRemoval { config: &self.config, store: &self.store, wall: &self.wall, within: self.within };
+        removal.run(request.into_inner()).await.map(Response::new)
     }
 }
 

@@ -1,8 +1,15 @@
-//! Ends the flows of members that have left and of groups that were removed, and the idlest flows of a full table.
+//! A background task that ends the flows of members that have left and of groups that were removed, and the idlest flows of a
+//! full table.
 //!
-//! The switch ends such a flow only with its client's next packet. An idle client may never send one, and its flow would keep
-//! a port for two hours. A client that repeats a segment sends it up to two minutes late. So this task clears the cells, and
-//! makes both ends of each TCP connection send a segment now, which gets a reset.
+//! The switch keeps each flow to a member of an anycast group in a cell of its registers. It ends such a flow only with its
+//! client's next packet. An idle client may never send one, and its flow would keep a port for two hours. A client that repeats a
+//! segment sends it up to two minutes late. So this task clears the cells. It also has the actor prod both ends of each TCP
+//! connection: it makes them send a segment now, which gets a reset.
+//!
+//! ```text
+//!   the actor counts a departure ─▶ read all cells ─▶ those without a planned member ─▶ clear ─▶ prod
+//!   or the table is full ─────────▶ read all cells ─▶ the idlest ─────────────────────▶ clear ─▶ prod
+//! ```
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,6 +56,7 @@ enum Cause {
     TableFull,
 }
 
+/// The task. `server.rs` spawns it.
 pub(crate) struct EndedFlowsTask {
     session: watch::Receiver<Option<Session>>,
     inputs: mpsc::Sender<Input>,
@@ -88,6 +96,7 @@ impl EndedFlowsTask {
         }
     }
 
+    /// Reads the switch once, and ends the flows of departed members, or else the idlest ones if the table is full.
     async fn sweep(&self, session: &Session, clock: SwitchClock) -> Result<(), SweepError> {
         let used = flow_cells::read(session, || clock.now_us()).await?;
 
@@ -108,6 +117,7 @@ impl EndedFlowsTask {
         self.end(session, &idlest, Cause::TableFull).await
     }
 
+    /// Ends these flows, each given with the index of its cell.
     async fn end(&self, session: &Session, flows: &[(usize, Cell)], cause: Cause) -> Result<(), SweepError> {
         let (prodded, others) = flows.split_at(flows.len().min(MAX_PRODDED));
         flow_cells::clear(session, &indexes(others)).await?;
@@ -137,6 +147,7 @@ impl EndedFlowsTask {
         Ok(flows)
     }
 
+    /// The members among these for which the actor plans no entry in the switch.
     async fn not_planned(&self, members: BTreeSet<MemberKey>) -> Result<BTreeSet<MemberKey>, SweepError> {
         let keys = members.iter().map(|member| (*member).into()).collect();
         let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await;
@@ -158,6 +169,7 @@ async fn connections(session: &Session, cells: &[(usize, Cell)]) -> Result<Vec<E
     let mut ipv6_cells = Vec::new();
     for (index, cell) in cells {
         let Some(flow) = EndedFlow::of(*index, *cell) else { continue };
+        // A cell has an IPv4 address that stands in for an IPv6 client. Another register has the real one.
         if twin::STAND_INS.contains(*cell.flow(*index).client.ip()) {
             over_ipv6.push(flow);
             ipv6_cells.push(*index);

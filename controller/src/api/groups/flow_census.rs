@@ -1,4 +1,7 @@
-//! Periodically counts the flows of anycast group members, for `dmux get members` and the metrics.
+//! A background task that periodically counts the flows of anycast group members, for `dmux get members` and the metrics.
+//!
+//! The switch keeps each flow in a cell of its registers, with an expiry by the switch's own clock. The task reads the used cells,
+//! lets a `FlowCensus` compare them with the last reading, and sends the counts to the actor, which keeps the statistics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +23,20 @@ const INTERVALS_AFTER_REFUSAL: u32 = 6;
 /// Maximum flows that are counted on the runtime's thread. More would delay the actor's probes.
 const MAX_INLINE_FLOWS: usize = 10_000;
 
+/// Counts one reading. `now` is the time since the task began, and `clock_us` the switch's time. `None` if the thread fails.
 async fn count(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
     if used.cells.len() <= MAX_INLINE_FLOWS {
         return Some(census.count(now, clock_us, &used));
     }
+
+    // The other thread takes the census, and hands it back.
     let mut moved = std::mem::take(census);
-    let (counts, moved) = tokio::task::spawn_blocking(move || (moved.count(now, clock_us, &used), moved)).await.ok()?;
-    *census = moved;
+    let counting = tokio::task::spawn_blocking(move || {
+        let counts = moved.count(now, clock_us, &used);
+        (counts, moved)
+    });
+    let (counts, returned) = counting.await.ok()?;
+    *census = returned;
     Some(counts)
 }
 
@@ -45,35 +55,42 @@ impl FlowCensusTask {
     pub(crate) async fn run(self) {
         self.report_kept_flows().await;
 
-        let (mut census, began) = (FlowCensus::default(), Instant::now());
-        let (mut pause, mut is_known) = (INTERVAL, false);
+        let began = Instant::now();
+        let mut census = FlowCensus::default();
+        let mut pause = INTERVAL;
+        let mut actor_has_counts = false;
         loop {
             tokio::time::sleep(pause).await;
             pause = INTERVAL;
+
+            // The actor returns a clock only if there is something to count.
             let clock = backend::actor(&self.inputs, |reply| Input::Membership(Membership::FlowClock(reply))).await;
             let Ok(clock) = clock else { return };
             let session = self.session.borrow().clone();
-            let counts = match clock.zip(session) {
-                Some((clock, session)) => match flow_cells::read(&session, || clock.now_us()).await {
-                    Ok(used) => count(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new),
+
+            let mut counts = None;
+            if let (Some(clock), Some(session)) = (clock, session) {
+                match flow_cells::read(&session, || clock.now_us()).await {
+                    Ok(used) => counts = count(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new),
                     Err(why) => {
                         tracing::debug!(%why, "the switch does not show the flows of group members");
                         if why.is_lasting() {
                             pause = INTERVAL * INTERVALS_AFTER_REFUSAL;
                         }
-                        None
                     }
-                },
-                None => None,
-            };
+                }
+            }
             if counts.is_none() {
                 // After a gap, the last census does not show which flows are new.
                 census = FlowCensus::default();
             }
-            if (is_known || counts.is_some()) && !self.report(counts.clone()).await {
+
+            // The lack of counts is reported once, so that the actor drops the old ones.
+            let is_news = counts.is_some() || actor_has_counts;
+            actor_has_counts = counts.is_some();
+            if is_news && !self.report(counts).await {
                 return;
             }
-            is_known = counts.is_some();
         }
     }
 

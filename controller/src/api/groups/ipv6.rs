@@ -1,4 +1,7 @@
 //! The parts of the `Groups` service for IPv6.
+//!
+//! The cluster and its switches know each group by an IPv4 address. A group's IPv6 address is attached to that IPv4 address, which
+//! is called its twin. A group that has only an IPv6 address gets a hidden twin, which users never see.
 
 use std::net::Ipv6Addr;
 
@@ -13,57 +16,81 @@ use crate::api::services::GroupsService;
 use crate::internal::Ipv6View;
 use crate::model::{Command, GroupAddress, Level};
 
+/// What a request does to a group's IPv6 address.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Ipv6Change {
+    Keep,
+    /// `None` removes the address.
+    Set(Option<Ipv6Addr>),
+}
+
 impl GroupsService {
+    /// A group's address as users write it: with the IPv6 address in place of a hidden twin.
     pub(super) fn revealed(&self, group: GroupAddress) -> String {
         self.store.read(|r| Ipv6View(r).revealed(group))
     }
 
-    /// The prefix of a filter or scope, if all controllers can read it.
-    pub(super) async fn clients(&self, text: &str) -> Result<AnyPrefix, Status> {
-        let clients = text.parse().map_err(Status::invalid_argument)?;
-        if let AnyPrefix::V6(_) = clients {
+    /// Parses a prefix of either family. One of IPv6 is refused unless all controllers can read it.
+    pub(super) async fn parse_any_prefix(&self, text: &str) -> Result<AnyPrefix, Status> {
+        let prefix = text.parse().map_err(Status::invalid_argument)?;
+        if let AnyPrefix::V6(_) = prefix {
             backend::require_format(&self.store, Level::V24).await?;
         }
-        Ok(clients)
+        Ok(prefix)
     }
 
-    /// The checked IPv6 address that a request gives to a group, or removes; `None` if it changes none.
-    pub(super) async fn wanted_ipv6(
-        &self,
-        group: GroupAddress,
-        wanted: &v1::Group,
-    ) -> Result<Option<Option<Ipv6Addr>>, Status> {
+    /// Checks the IPv6 address in a request to create or change a group. It is in the field `ipv6_address`, where an empty
+    /// text removes it, or else in brackets in the field `address`.
+    pub(super) async fn ipv6_change(&self, group: GroupAddress, wanted: &v1::Group) -> Result<Ipv6Change, Status> {
         let twin = *group.address.ip();
         let address = match (wanted.ipv6_address.as_deref(), twin::split_brackets(&wanted.address)) {
             (Some(""), _) => None,
-            (Some(text), _) => Some(
-                text.parse().map_err(|_| Status::invalid_argument(format!("`{text:.64}` is not an IPv6 address")))?,
-            ),
+            (Some(text), _) => Some(parse_ipv6_address(text)?),
             (None, Some((address, _))) => Some(address),
+            // A user must not choose a hidden twin as the address of a new group.
             (None, None) if twin::HIDDEN.contains(twin) && self.store.read(|r| r.group(group).is_none()) => {
                 return Err(Status::invalid_argument(format!("{twin} is not in the dmux-prefix")));
             }
-            (None, None) => return Ok(None),
+            (None, None) => return Ok(Ipv6Change::Keep),
         };
+
         backend::up_to_date(&self.store, self.within).await?;
         backend::require_format(&self.store, Level::V24).await?;
         self.store.read(|r| Ipv6View(r).check_address(twin, address)).map_err(|refusal| status_of(&refusal))?;
-        Ok(Some(address))
+        Ok(Ipv6Change::Set(address))
     }
 
-    pub(super) async fn set_ipv6_prefix(&self, prefix: Ipv6Prefix, is_wanted: bool) -> Result<(), Status> {
-        backend::up_to_date(&self.store, self.within).await?;
-        match self.store.read(|r| Ipv6View(r).announced_prefix()) {
-            known if !is_wanted && known != Some(prefix) => {
-                Err(Status::not_found(format!("there is no anycast prefix {prefix}; `dmux get prefixes` shows all")))
-            }
-            Some(known) if known != prefix => {
-                Err(Status::failed_precondition(format!("a cluster has one IPv6 prefix; remove {known} first")))
-            }
-            _ => {
-                let command = Command::SetIpv6Prefix { at: self.wall.unix_ms(), prefix: is_wanted.then_some(prefix) };
-                propose(&self.store, command, self.within).await.map(drop)
-            }
+    /// Creates the cluster's one IPv6 anycast prefix.
+    pub(super) async fn put_ipv6_prefix(&self, prefix: Ipv6Prefix) -> Result<(), Status> {
+        if let Some(known) = self.latest_ipv6_prefix().await?
+            && known != prefix
+        {
+            return Err(Status::failed_precondition(format!("a cluster has one IPv6 prefix; remove {known} first")));
         }
+        self.propose_ipv6_prefix(Some(prefix)).await
     }
+
+    /// Removes that prefix.
+    pub(super) async fn delete_ipv6_prefix(&self, prefix: Ipv6Prefix) -> Result<(), Status> {
+        if self.latest_ipv6_prefix().await? != Some(prefix) {
+            return Err(Status::not_found(format!(
+                "there is no anycast prefix {prefix}; `dmux get prefixes` shows all"
+            )));
+        }
+        self.propose_ipv6_prefix(None).await
+    }
+
+    async fn latest_ipv6_prefix(&self) -> Result<Option<Ipv6Prefix>, Status> {
+        backend::up_to_date(&self.store, self.within).await?;
+        Ok(self.store.read(|r| Ipv6View(r).announced_prefix()))
+    }
+
+    async fn propose_ipv6_prefix(&self, prefix: Option<Ipv6Prefix>) -> Result<(), Status> {
+        propose(&self.store, Command::SetIpv6Prefix { at: self.wall.unix_ms(), prefix }, self.within).await?;
+        Ok(())
+    }
+}
+
+fn parse_ipv6_address(text: &str) -> Result<Ipv6Addr, Status> {
+    text.parse().map_err(|_| Status::invalid_argument(format!("`{text:.64}` is not an IPv6 address")))
 }

@@ -1,19 +1,23 @@
-//! Members of anycast groups in the operator API: `StreamMembers`, `ListMembers`, `DrainMember`, `CloseFlows`,
-//! `SetMemberWeight`.
+//! The members of anycast groups, which are their servers, for operators: `StreamMembers`, `ListMembers`, `DrainMember`,
+//! `CloseFlows` and `SetMemberWeight` of the `Groups` service.
+//!
+//! A member is known only to the actor of the gateway at which it has joined, so lists and `CloseFlows` go to all controllers. An
+//! operator's drain and weight are in the replicated state, and so hold wherever the member joins.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{self, GetRequest};
+use dmux_p4rt::client::{Session, SessionError};
 use dmux_wire::GatewayId;
-use tokio::task::JoinSet;
+use thiserror::Error;
 use tonic::{Code, Status};
 
-use super::messages::{group, member};
+use super::messages::{parse_group, parse_member, parse_weight};
 use crate::actor::groups::membership::Membership;
-use crate::api::cluster::gateways::ANSWER_WITHIN;
 use crate::api::names::{GatewayNames, gateway_name};
+use crate::api::other_controllers::CallError;
 use crate::api::proposal::propose;
 use crate::api::services::GroupsService;
 use crate::api::site::switches::no_packet_counts;
@@ -31,8 +35,20 @@ const READ_FOR_PEER_WITHIN: Duration = Duration::from_secs(2);
 /// Deadline for another controller's members.
 const PEER_DEADLINE: Duration = Duration::from_secs(3);
 
+/// The reason why the packet counts of this gateway's switch are missing.
+#[derive(Debug, Error)]
+enum NoCounters {
+    #[error("it is not connected")]
+    Disconnected,
+    #[error("it does not answer")]
+    Timeout,
+    #[error(transparent)]
+    Read(#[from] SessionError),
+}
+
 impl GroupsService {
-    /// The members at this gateway, of one group or of all. Also returns a message if packet counts are missing.
+    /// The members at this gateway, of `only` one group or of all. Also returns a sentence for the field `silent` if their
+    /// packet counts cannot be read `within` this time.
     pub(crate) async fn own_members(
         &self,
         only: Option<GroupAddress>,
@@ -40,21 +56,21 @@ impl GroupsService {
     ) -> Result<(impl Iterator<Item = v1::Member> + Send + 'static, Vec<String>), Status> {
         let session = self.session.borrow().clone();
         let switch_down = session.is_none() || self.snapshot.borrow().silent_since.is_some();
-        let counted = match session {
-            Some(session) => match tokio::time::timeout(within, io::member_counters(&session)).await {
-                Ok(counted) => counted.map_err(|e| e.to_string()),
-                Err(_) => Err("it does not answer".to_owned()),
-            },
-            None => Err("it is not connected".to_owned()),
-        };
-        let silent = counted.as_ref().err().map(|why| no_packet_counts(&gateway_name(&self.store, self.gateway), why));
-        let (counted, gateway) = (counted.unwrap_or_default(), self.gateway.0.into());
+        let mut silent = Vec::new();
+        let counters = read_counters(session, within).await.unwrap_or_else(|why| {
+            silent.push(no_packet_counts(&gateway_name(&self.store, self.gateway), why));
+            io::MemberCounters::default()
+        });
+
         let members = self.request_members(Membership::ListMembers).await?;
         let names = self.request_members(Membership::Names).await?;
+
+        // The messages are made on demand, because there may be very many.
+        let gateway = self.gateway.0.into();
         let store = self.store.clone();
         let members = members.into_iter().filter(move |listed| only.is_none_or(|only| only == listed.group));
         let members = members.map(move |ListedMember { group, member, status, flows }| {
-            let counted = counted.of(group, status.share.end(group, member));
+            let counted = counters.of(group, status.share.end(group, member));
             v1::Member {
                 group: store.read(|r| Ipv6View(r).revealed(group)),
                 member: member.to_string(),
@@ -75,12 +91,12 @@ impl GroupsService {
                 new_flows: flows.map(|(_, rate)| rate),
             }
         });
-        Ok((members, Vec::from_iter(silent)))
+        Ok((members, silent))
     }
 
-    /// The members at all gateways, ordered by group.
+    /// The members at all gateways, ordered by group; or those at this gateway if the request has `local`.
     pub(crate) async fn all_members(&self, request: v1::ListMembersRequest) -> Result<v1::MemberList, Status> {
-        let only = if request.group.is_empty() { None } else { Some(group(&request.group)?) };
+        let only = if request.group.is_empty() { None } else { Some(parse_group(&request.group)?) };
         let within = if request.local { READ_FOR_PEER_WITHIN } else { READ_WITHIN };
         let own = async {
             let (members, silent) = self.own_members(only, within).await?;
@@ -89,10 +105,12 @@ impl GroupsService {
         if request.local {
             return own.await;
         }
+
         let request = v1::ListMembersRequest { local: true, ..request };
         let others =
             self.call_other_gateways(PEER_DEADLINE, |gateway, peer| members_of(gateway, peer, request.clone()));
         let (own, others) = tokio::join!(own, others);
+
         let mut all = own?;
         let names = self.store.read(|r| GatewayNames::of(r));
         for (gateway, answer) in others {
@@ -107,7 +125,9 @@ impl GroupsService {
                 }
             }
         }
+
         all.silent.sort_unstable();
+        // By the addresses' values, because their texts would put 10 before 9.
         all.members.sort_by_cached_key(|listed| {
             let address = |text: &str| text.parse::<SocketAddrV4>().ok();
             (listed.group.parse::<GroupAddress>().ok(), address(&listed.member), listed.gateway)
@@ -115,41 +135,11 @@ impl GroupsService {
         Ok(all)
     }
 
-    /// Calls the controllers of all other gateways at once. Returns their answers, ordered by gateway.
-    pub(crate) async fn call_other_gateways<T, F>(
-        &self,
-        deadline: Duration,
-        call: impl Fn(GatewayId, PeerChannel) -> F,
-    ) -> Vec<(GatewayId, Result<T, String>)>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, String>> + Send + 'static,
-    {
-        let others: Vec<_> = self.store.read(|r| {
-            let others = r.gateways().filter(|gateway| gateway.id != self.gateway);
-            others.map(|gateway| (gateway.id, gateway.node)).collect()
-        });
-        let answering = self.store.reachable_members(ANSWER_WITHIN).await;
-        // Bounded by MAX_GATEWAYS, each with a deadline.
-        let mut calls = JoinSet::new();
-        for (gateway, node) in others {
-            let call = answering.contains(&node).then(|| call(gateway, PeerChannel::at(&self.store, node, deadline)));
-            calls.spawn(async move {
-                match call {
-                    Some(call) => (gateway, call.await),
-                    None => (gateway, Err("its controller does not answer".to_owned())),
-                }
-            });
-        }
-        let mut answers = calls.join_all().await;
-        answers.sort_unstable_by_key(|(gateway, _)| *gateway);
-        answers
-    }
-
     /// Starts or ends the draining of a member. Returns whether that is a change.
     pub(crate) async fn set_member_draining(&self, request: v1::DrainMemberRequest) -> Result<bool, Status> {
-        let v1::DrainMemberRequest { group: of, member: host, draining } = request;
-        let (group, member) = (group(&of)?, member(&host)?);
+        let group = parse_group(&request.group)?;
+        let member = parse_member(&request.member)?;
+        let draining = request.draining;
         let command = Command::DrainMember { at: self.wall.unix_ms(), group, member, draining };
         let before = self.change_member(group, member, command).await?;
         Ok(before.draining != draining)
@@ -160,37 +150,42 @@ impl GroupsService {
         &self,
         request: v1::CloseFlowsRequest,
     ) -> Result<v1::CloseFlowsReply, Status> {
-        let group = group(&request.group)?;
-        let member = member(&request.member)?;
+        let group = parse_group(&request.group)?;
+        let member = parse_member(&request.member)?;
         audit::describe_change(&format!("member {member} of {group}: flows closed"));
+
         backend::up_to_date(&self.store, self.within).await?;
-        if !self.store.read(|r| r.member_settings(group).get(&member).is_some_and(|settings| settings.draining)) {
+        let settings = self.store.read(|r| r.member_settings(group).get(&member).copied().unwrap_or_default());
+        if !settings.draining {
             return Err(Status::failed_precondition(format!("{member} is not drained in {group}; drain it first")));
         }
         self.request_members(|reply| Membership::CloseFlows { group, member, reply }).await?;
         if request.local {
             return Ok(v1::CloseFlowsReply::default());
         }
+
         let request = v1::CloseFlowsRequest { local: true, ..request };
-        let close = |_, peer| {
-            let request = request.clone();
-            async move { GroupsClient::new(peer).close_flows(request).await.map_err(|status| peer_error(&status)) }
-        };
-        let answers = self.call_other_gateways(PEER_DEADLINE, close).await.into_iter();
+        let answers = self.call_other_gateways(PEER_DEADLINE, |_, peer| close_flows_at(peer, request.clone())).await;
         let names = self.store.read(|r| GatewayNames::of(r));
-        let failure = |(gateway, answer): (_, Result<_, String>)| {
-            answer.err().map(|why| format!("flows at gateway {} may continue: {why}", names.name(gateway)))
-        };
-        Ok(v1::CloseFlowsReply { silent: answers.filter_map(failure).collect() })
+        let mut silent = Vec::new();
+        for (gateway, answer) in answers {
+            if let Err(why) = answer {
+                silent.push(format!("flows at gateway {} may continue: {why}", names.name(gateway)));
+            }
+        }
+        Ok(v1::CloseFlowsReply { silent })
     }
 
     /// Sets a member's weight. Returns whether that is a change.
     pub(crate) async fn change_weight(&self, request: v1::SetMemberWeightRequest) -> Result<bool, Status> {
-        let v1::SetMemberWeightRequest { group: of, member: host, weight } = request;
-        let (group, member) = (group(&of)?, member(&host)?);
-        let weight = u16::try_from(weight)
-            .map_err(|_| Status::invalid_argument(format!("a weight of {weight} is more than {}", u16::MAX)))?;
-        let weight = Some(weight).filter(|weight| *weight > 0);
+        let group = parse_group(&request.group)?;
+        let member = parse_member(&request.member)?;
+        let weight = match parse_weight(request.weight)? {
+            // The member gets back the weight with which it joins.
+            0 => None,
+            weight => Some(weight),
+        };
+
         let command = Command::SetMemberWeight { at: self.wall.unix_ms(), group, member, weight };
         let before = self.change_member(group, member, command).await?;
         Ok(before.weight != weight)
@@ -210,44 +205,47 @@ impl GroupsService {
     }
 }
 
-/// The reason why another gateway's controller has failed a call.
-pub(crate) fn peer_error(status: &Status) -> String {
-    match status.code() {
-        Code::Unimplemented => "its controller runs an earlier release".to_owned(),
-        _ => status.message().to_owned(),
-    }
-}
-
 /// The members at another gateway.
 async fn members_of(
     gateway: GatewayId,
     peer: PeerChannel,
     request: v1::ListMembersRequest,
-) -> Result<v1::MemberList, String> {
+) -> Result<v1::MemberList, CallError> {
     let only = request.group.clone();
     let mut client = GroupsClient::new(peer);
     let answer = match client.list_members(request).await {
-        // A controller of an earlier release.
+        // A controller of an earlier release. Its list has all groups, and does not name its gateway.
         Err(status) if status.code() == Code::Unimplemented => client.stream_members(GetRequest::default()).await,
         answer => answer,
     };
-    let mut parts = answer.map_err(|status| status.message().to_owned())?.into_inner();
+
+    let mut parts = answer?.into_inner();
     let mut all = v1::MemberList::default();
-    while let Some(part) = parts.message().await.map_err(|status| status.message().to_owned())? {
-        all.members.extend(
-            part.members
-                .into_iter()
-                .filter(|listed| only.is_empty() || listed.group.parse::<GroupAddress>().ok() == only.parse().ok()),
-        );
+    while let Some(part) = parts.message().await? {
+        for listed in part.members {
+            let is_wanted = only.is_empty() || listed.group.parse::<GroupAddress>().ok() == only.parse().ok();
+            if is_wanted {
+                all.members.push(v1::Member { gateway: gateway.0.into(), ..listed });
+            }
+        }
         all.silent.extend(part.silent);
-    }
-    for listed in &mut all.members {
-        listed.gateway = gateway.0.into();
     }
     Ok(all)
 }
 
-/// Splits a list into the messages of a stream.
+async fn close_flows_at(peer: PeerChannel, request: v1::CloseFlowsRequest) -> Result<(), CallError> {
+    GroupsClient::new(peer).close_flows(request).await.map(drop).map_err(CallError::of_recent_call)
+}
+
+async fn read_counters(session: Option<Session>, within: Duration) -> Result<io::MemberCounters, NoCounters> {
+    let session = session.ok_or(NoCounters::Disconnected)?;
+    match tokio::time::timeout(within, io::member_counters(&session)).await {
+        Ok(counters) => Ok(counters?),
+        Err(_) => Err(NoCounters::Timeout),
+    }
+}
+
+/// Splits a list into the messages of a stream. The last message has the fields about the gateways that are missing.
 pub(crate) fn to_parts(
     members: impl Iterator<Item = v1::Member>,
     silent: Vec<String>,

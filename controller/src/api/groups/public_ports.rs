@@ -1,4 +1,7 @@
-//! Refuses a group whose ports the gateways with one address could not open. Pure.
+//! For `PutGroup`: refuses a group whose ports the gateways with one address could not open. Pure.
+//!
+//! Such a gateway, for example a cloud VM, serves groups at the address of its own machine. The groups share that address's ports
+//! with the machine's ssh server and with dmux itself, and their number is limited.
 
 use std::net::SocketAddrV4;
 use std::ops::Bound;
@@ -8,6 +11,9 @@ use thiserror::Error;
 
 use crate::model::{GroupAddress, Model, Transport};
 
+const SSH_PORT: u16 = 22;
+
+/// The reason why a group's ports cannot be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum PublicPortRefusal {
     #[error(
@@ -30,18 +36,19 @@ pub(super) fn check(model: &Model, group: GroupAddress, last_port: Option<u16>) 
     let is_public = *group.address.ip() == address && model.issuers().any(|(_, issuer)| issuer.has_one_address);
     let last_of = |group: GroupAddress| model.last_ports().get(&group).copied().unwrap_or(group.address.port());
     let last = last_port.unwrap_or(last_of(group));
-    let takes_no_port = model.group(group).is_some() && last <= last_of(group);
-    if !is_public || takes_no_port {
+    let takes_no_new_port = model.group(group).is_some() && last <= last_of(group);
+    if !is_public || takes_no_new_port {
         return Ok(());
     }
 
     let ports = group.address.port()..=last;
     match RESERVED_PORTS.into_iter().flatten().find(|reserved| ports.contains(reserved)) {
-        Some(22) if group.transport == Transport::Tcp && ports.len() == 1 => return Err(PublicPortRefusal::Ssh),
+        Some(SSH_PORT) if group.transport == Transport::Tcp && ports.len() == 1 => return Err(PublicPortRefusal::Ssh),
         Some(reserved) => return Err(PublicPortRefusal::Reserved(reserved)),
         None => {}
     }
 
+    // Groups are ordered by address, so those at the public address follow its lowest possible key.
     let first = GroupAddress { address: SocketAddrV4::new(address, 0), transport: Transport::Tcp };
     let all = model.groups_from(Bound::Included(first)).map(|known| known.address);
     let others = all.take_while(|other| *other.address.ip() == address).filter(|other| *other != group);

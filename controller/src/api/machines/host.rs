@@ -1,4 +1,7 @@
-//! Keeps the IPv6 addresses of this gateway's machine in the replicated state, with the ports that its agent has opened.
+//! A background task that keeps a record of this gateway's machine in the replicated state: its IPv6 subnets, and the address and
+//! ports at which its agent serves groups.
+//!
+//! IPv6 routers use the record to keep their clients away from the gateways' machines, except from those ports.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -23,11 +26,10 @@ const GLOBAL_UNICAST: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0x2000, 
 pub(super) async fn keep_published(service: &DmuxService) {
     let started = Instant::now();
     loop {
-        if let Some(command) = correction(service, started) {
-            let within = Duration::from_millis(service.config.timers.propose_ms);
-            if let Err(status) = propose(&service.store, command, within).await {
-                tracing::debug!(why = status.message(), "the addresses of this machine are not published yet");
-            }
+        if let Some(command) = correction(service, started)
+            && let Err(status) = propose(&service.store, command, service.proposal_deadline()).await
+        {
+            tracing::debug!(why = status.message(), "the addresses of this machine are not published yet");
         }
         sleep(CHECK_EVERY).await;
     }
@@ -37,7 +39,8 @@ pub(super) async fn keep_published(service: &DmuxService) {
 fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
     let DmuxService { store, config, status, wall, .. } = service;
     let gateway = config.gateway_id();
-    if !store.read(|r| r.level() >= Level::V28 && r.is_held_by(gateway, config.node)) {
+    let may_publish = store.read(|r| r.level() >= Level::V28 && r.is_held_by(gateway, config.node));
+    if !may_publish {
         return None;
     }
     let published = store.read(|r| MachinesView(r).host(gateway).cloned()).unwrap_or_default();
@@ -48,9 +51,10 @@ fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
     let reported_at = status.agent.lock().as_ref().map(|(at, _)| *at);
     let is_outdated = reported_at.unwrap_or(started).elapsed() > REPORT_HOLDS_FOR;
     if is_outdated || reported_at.is_some() {
-        let reported = status.agent_additions.lock().ipv6_ports.clone().filter(|_| !is_outdated);
-        host.public_address = reported.as_ref().map(|(address, _)| *address);
-        host.open_ports = reported.map(|(_, ports)| ports).unwrap_or_default();
+        let reported = if is_outdated { None } else { status.agent_additions.lock().ipv6_ports.clone() };
+        let (address, ports) = reported.unzip();
+        host.public_address = address;
+        host.open_ports = ports.unwrap_or_default();
     }
 
     if host == published {

@@ -1,4 +1,7 @@
 //! The answer to `GetMachines`: the machines and invitations of the replicated state, with the traffic at all gateways.
+//!
+//! A machine has a tunnel to each gateway, and each gateway's agent counts only the traffic of its own tunnels. So the controller
+//! that an operator asks adds the other controllers' counts to its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +11,7 @@ use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
 
 use crate::api::names::{GatewayNames, invitation_name};
+use crate::api::other_controllers::CallError;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::internal::machines::{MachinesView, TokenMaker};
@@ -98,12 +102,9 @@ pub(super) async fn add_other_gateways(cluster: &GroupsService, list: &mut v1::M
     }
 }
 
-/// The list of another controller, in the form that `call_other_gateways` takes.
-pub(super) async fn list_of(peer: PeerChannel, request: GetRequest) -> Result<v1::MachineList, String> {
-    match MachinesClient::new(peer).get_machines(request).await {
-        Ok(list) => Ok(list.into_inner()),
-        Err(status) => Err(status.message().to_owned()),
-    }
+/// The list of another controller.
+pub(super) async fn list_of(peer: PeerChannel, request: GetRequest) -> Result<v1::MachineList, CallError> {
+    Ok(MachinesClient::new(peer).get_machines(request).await?.into_inner())
 }
 
 /// How much a machine uses its tunnel to one gateway. Earlier fields count more.

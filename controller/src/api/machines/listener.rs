@@ -5,6 +5,9 @@
 //! ```text
 //!  handshake ──▶ request ──▶ join, if it has a token ──▶ decision ──▶ certificates ──▶ answer
 //! ```
+//!
+//! The applicant is the other side of a connection, known by the key of its TLS certificate. The issuer is this gateway's CA, which
+//! signs the machines' certificates, and which the listener also publishes in the replicated state.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -99,7 +102,7 @@ pub(crate) async fn serve(
 impl Listener {
     /// The deadline of a proposal.
     fn within(&self) -> Duration {
-        Duration::from_millis(self.service.config.timers.propose_ms)
+        self.service.proposal_deadline()
     }
 
     /// Keeps this gateway's issuer in the replicated state.
@@ -147,6 +150,7 @@ impl Listener {
         }
     }
 
+    /// Reads one request, and sends its answer.
     async fn exchange(&self, mut connection: Connection) -> Result<(), ExchangeError> {
         let applicant = applicant(&connection).ok_or(ExchangeError::NoKey)?;
         let is_own_agent = self.service.store.read(|r| self.is_own_agent(r, &applicant));
@@ -157,6 +161,7 @@ impl Listener {
         };
         let received = received?;
         let mut request: Request = serde_json::from_slice(&received)?;
+        // The fields that later releases have added are in the same JSON object.
         let additions: Additions = serde_json::from_slice(&received)?;
         let leaves = additions.leaves;
 
@@ -178,6 +183,7 @@ impl Listener {
         machine.gateway() == Some(self.service.config.gateway_id())
     }
 
+    /// Lets the machine join if it has a token, and returns its view of the network, with certificates and further files.
     async fn answer(&self, applicant: &Applicant, request: &Request) -> Result<Answer, Refused> {
         let DmuxService { store, wall, .. } = &*self.service;
         if let Some(join) = &request.join {

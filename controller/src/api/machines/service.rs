@@ -1,5 +1,8 @@
 //! The `Machines` service (proto/dmux/api/v1/machines.proto): operators make and withdraw tokens, list and remove
 //! machines, and withdraw groups from them.
+//!
+//! A machine joins the network with a token, which is a secret together with the gateways' addresses and CAs. The cluster stores
+//! only the invitation: the token's id, its expiry, and its grants, which say what the machine may be.
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::{list, removal};
 use crate::api::backend;
-use crate::api::groups::messages::group;
+use crate::api::groups::messages::parse_group;
 use crate::api::names::{GatewayNames, invitation_name};
 use crate::api::proposal::propose;
 use crate::api::routers::registry::fingerprint_of;
@@ -27,6 +30,7 @@ use crate::random::random_bytes;
 /// Maximum validity of a token: 30 days.
 const MAX_VALID_FOR_MS: u32 = 30 * 86_400_000;
 
+/// The implementation of the `Machines` service.
 pub(crate) struct MachinesService {
     pub cluster: Arc<GroupsService>,
     /// Has the last report of this gateway's agent.
@@ -178,7 +182,7 @@ impl Machines for MachinesService {
         request: Request<v1::WithdrawGroupRequest>,
     ) -> Result<Response<v1::WithdrawGroupReply>, Status> {
         let key = fingerprint_of(&request.get_ref().fingerprint)?;
-        let group = group(&request.get_ref().group)?;
+        let group = parse_group(&request.get_ref().group)?;
         removal::withdraw_group(&self.cluster, key, group).await.map(Response::new)
     }
 }

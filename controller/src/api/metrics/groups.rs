@@ -1,46 +1,65 @@
 //! Metrics of anycast groups with members at this gateway.
+//!
+//! A group is a load-balanced address and port, and a member is one of its servers. The switch keeps each flow in a flow cell,
+//! which is one index of its registers.
 
 use dmux_metrics::Text;
 
 use crate::internal::statistics::GroupStatistics;
 use crate::model::GroupAddress;
 
-/// There are samples of flows only if the switch shows them.
+/// Writes all metrics of groups. `name` gives a group's label. There are samples of flows only if the switch shows them.
 pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics, name: impl Fn(&GroupAddress) -> String) {
-    let GroupStatistics { groups, members, cells } = statistics;
     let help = "Members of an anycast group at this gateway, by state.";
     let mut states = text.family("dmux_group_members", help);
-    for (group, figures) in groups {
+    for (group, figures) in &statistics.groups {
         for (state, count) in &figures.states {
             states.sample(&[("group", &name(group)), ("state", state)], count);
         }
     }
-    let is_counted = cells.is_some();
+
+    if statistics.cells.is_some() {
+        flows(text, statistics, name);
+    } else {
+        // The families are declared even without samples.
+        flows(text, &GroupStatistics::default(), name);
+    }
+    flow_cells(text, statistics);
+}
+
+fn flows(text: &mut Text, statistics: &GroupStatistics, name: impl Fn(&GroupAddress) -> String) {
     let mut running = text.family("dmux_group_flows", "Flows to the group's members at this gateway.");
-    for (group, figures) in groups.iter().filter(|_| is_counted) {
+    for (group, figures) in &statistics.groups {
         running.sample(&[("group", &name(group))], figures.flows.running);
     }
     let mut new = text.family("dmux_group_new_flows_total", "New flows to the group's members at this gateway.");
-    for (group, figures) in groups.iter().filter(|_| is_counted) {
+    for (group, figures) in &statistics.groups {
         new.sample(&[("group", &name(group))], figures.flows.total);
     }
+
     let mut running = text.family("dmux_member_flows", "Flows to a member of an anycast group.");
-    for ((group, member), flows) in members.iter().filter(|_| is_counted) {
+    for ((group, member), flows) in &statistics.members {
         running.sample(&[("group", &name(group)), ("member", member)], flows.running);
     }
     let mut new = text.family("dmux_member_new_flows_total", "New flows to a member of an anycast group.");
-    for ((group, member), flows) in members.iter().filter(|_| is_counted) {
+    for ((group, member), flows) in &statistics.members {
         new.sample(&[("group", &name(group)), ("member", member)], flows.total);
     }
-    let cells = cells.iter().flat_map(|cells| ["tcp", "udp"].into_iter().zip(cells));
-    let help = "Flow cells of anycast groups that new flows cannot use.";
-    let mut used = text.family("dmux_flow_cells_used", help);
-    for (protocol, cells) in cells.clone() {
-        used.sample(&[("protocol", &protocol)], cells.used);
+}
+
+fn flow_cells(text: &mut Text, statistics: &GroupStatistics) {
+    let by_protocol = match &statistics.cells {
+        Some([tcp, udp]) => vec![("tcp", tcp), ("udp", udp)],
+        None => Vec::new(),
+    };
+
+    let mut used = text.family("dmux_flow_cells_used", "Flow cells of anycast groups that new flows cannot use.");
+    for (protocol, cells) in &by_protocol {
+        used.sample(&[("protocol", protocol)], cells.used);
     }
     let mut all = text.family("dmux_flow_cells", "Flow cells of anycast groups.");
-    for (protocol, cells) in cells {
-        all.sample(&[("protocol", &protocol)], cells.all);
+    for (protocol, cells) in &by_protocol {
+        all.sample(&[("protocol", protocol)], cells.all);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Metrics of peering.
+//! Metrics of peering. A peer is another operator's cluster, with which this one exchanges routers.
 
 use dmux_api::states::PeerState;
 use dmux_metrics::Text;
@@ -6,14 +6,15 @@ use dmux_raft_store::Store;
 
 use crate::messages::peer_state;
 use crate::model::Model;
-use crate::model::peering::PeerCluster;
 use crate::peering::Peering;
 use crate::replicated::Replicated;
 
+/// The metrics of each peer, and the requests of other clusters that this controller has refused.
 pub(crate) fn peers(store: &Store<Replicated>, peering: &Peering) -> String {
     let mut text = Text::default();
     let has_quorum = store.has_quorum();
     store.read(|r| of_peers(&mut text, r, has_quorum));
+
     let help = "Tokens and connections of other clusters that this controller has refused.";
     let mut refused = text.family("dmux_peering_requests_refused_total", help);
     for (reason, count) in peering.refused_requests() {
@@ -25,22 +26,25 @@ pub(crate) fn peers(store: &Store<Replicated>, peering: &Peering) -> String {
 fn of_peers(text: &mut Text, model: &Model, has_quorum: bool) {
     let mut connected = text.family("dmux_peer_connected", "Whether the peer's exports arrive.");
     for peer in model.peers() {
-        connected.sample(&[("peer", &peer.name)], u8::from(peer_state(peer, has_quorum).0 == PeerState::Connected));
+        let (state, _) = peer_state(peer, has_quorum);
+        connected.sample(&[("peer", &peer.name)], u8::from(state == PeerState::Connected));
     }
-    type Get = fn(&Model, &PeerCluster) -> usize;
-    let families: [(&str, &str, Get); 3] = [
-        ("dmux_peer_gateways", "Gateways of the peer.", |_, peer| peer.gateways.len()),
-        ("dmux_peer_routers", "Routers that are imported from the peer.", |model, peer| model.imported_count(peer)),
-        ("dmux_peer_guests", "Routers with the peer's certificates that are registered here.", |_, peer| {
-            peer.guests.len()
-        }),
-    ];
-    for (name, help, get) in families {
-        let mut family = text.family(name, help);
-        for peer in model.peers() {
-            family.sample(&[("peer", &peer.name)], get(model, peer));
-        }
+
+    let mut gateways = text.family("dmux_peer_gateways", "Gateways of the peer.");
+    for peer in model.peers() {
+        gateways.sample(&[("peer", &peer.name)], peer.gateways.len());
     }
+
+    let mut routers = text.family("dmux_peer_routers", "Routers that are imported from the peer.");
+    for peer in model.peers() {
+        routers.sample(&[("peer", &peer.name)], model.imported_count(peer));
+    }
+
+    let mut guests = text.family("dmux_peer_guests", "Routers with the peer's certificates that are registered here.");
+    for peer in model.peers() {
+        guests.sample(&[("peer", &peer.name)], peer.guests.len());
+    }
+
     let mut refused = text.family("dmux_peer_refusals_total", "Refused exports and connections of the peer.");
     for peer in model.peers() {
         for (reason, refusal) in &peer.refusals {

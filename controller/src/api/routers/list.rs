@@ -1,4 +1,7 @@
-//! `GetRouters` and `StreamRouters`: the registrations, and suppressed routers.
+//! `GetRouters` and `StreamRouters`, behind `dmux get routers`: the registered protocol routers, and suppressed ones.
+//!
+//! Each change of a router's registration adds to its penalty. A router with a high penalty is suppressed (dampened) until the
+//! penalty has decayed. A provisional registration is one that this gateway has accepted without a quorum.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,37 +28,44 @@ pub(crate) struct RouterContext {
 }
 
 /// The routers by protocol and address, then suppressed ones that are not registered.
-pub(crate) fn routers(state: KnownState, known: RouterContext) -> impl Iterator<Item = v1::Router> + Send + 'static {
-    let held_out: Vec<RegistrationKey> = state.read(|r| {
-        let held_out = r.suppressed(known.now_ms).map(|(key, _)| key);
-        held_out.filter(|key| r.registration(key).is_none()).collect()
+pub(crate) fn routers(state: KnownState, context: RouterContext) -> impl Iterator<Item = v1::Router> + Send + 'static {
+    let now_ms = context.now_ms;
+    let unregistered: Vec<RegistrationKey> = state.read(|r| {
+        let suppressed = r.suppressed(now_ms).map(|(key, _)| key);
+        suppressed.filter(|key| r.registration(key).is_none()).collect()
     });
-    let held_out = held_out.into_iter().map({
-        let state = state.clone();
-        let now_ms = known.now_ms;
-        move |key| state.read(|r| suppressed_router(r, key, now_ms))
-    });
-    let provisional = state.provisional();
-    let mut from = Some(Bound::Unbounded);
-    let registered = std::iter::from_fn(move || {
-        state.read(|r| {
-            let page: Vec<_> = r.registrations_from(from?).take(PAGE_SIZE).collect();
-            from = page.last().map(|last| Bound::Excluded(last.registration.key));
-            let listed = |registered: &Registered| v1::Router {
-                provisional: provisional.contains(&registered.registration.key),
-                ..router(r, registered, &known)
-            };
-            Some(page.into_iter().map(listed).collect::<Vec<_>>())
-        })
-    });
-    registered.flatten().chain(held_out)
+
+    let registered = registered_routers(state.clone(), context);
+    registered.chain(unregistered.into_iter().map(move |key| state.read(|r| suppressed_router(r, key, now_ms))))
 }
 
-fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::Router {
+/// Reads the registrations a page at a time, as the caller takes them.
+fn registered_routers(state: KnownState, context: RouterContext) -> impl Iterator<Item = v1::Router> {
+    let provisional = state.provisional();
+    // `None` after an empty page.
+    let mut next_start = Some(Bound::Unbounded);
+    let pages = std::iter::from_fn(move || {
+        let start = next_start.take()?;
+        let mut page = Vec::new();
+        state.read(|r| {
+            for registered in r.registrations_from(start).take(PAGE_SIZE) {
+                let key = registered.registration.key;
+                page.push(v1::Router { provisional: provisional.contains(&key), ..router(r, registered, &context) });
+                next_start = Some(Bound::Excluded(key));
+            }
+        });
+        Some(page)
+    });
+    pages.flatten()
+}
+
+fn router(model: &Model, registered: &Registered, context: &RouterContext) -> v1::Router {
     let registration = &registered.registration;
-    let counted = known.counters.get(&registered.router.0);
-    let penalty = model.penalty(&registration.key, known.now_ms);
-    let reuse_at_ms = penalty.and_then(|p| p.reuse_at);
+    let counted = context.counters.get(&registered.router.0);
+    let penalty = model.penalty(&registration.key, context.now_ms);
+    let reuse_at_ms = penalty.and_then(|penalty| penalty.reuse_at);
+    let state = if reuse_at_ms.is_some() { RouterState::Dampened } else { state(model, &context.local, registered) };
+
     v1::Router {
         protocol: registration.key.protocol.0.into(),
         provider: registration.provider.0,
@@ -64,13 +74,12 @@ fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::
         gateway: registration.gateway.0.into(),
         name: registration.name.clone(),
         index: registered.router.0,
-        state: if reuse_at_ms.is_some() { RouterState::Dampened } else { state(model, &known.local, registered) }
-            .into(),
+        state: state.into(),
         registered_at_ms: registration.registered_at,
-        packets: counted.map(|c| c.packets),
-        bytes: counted.map(|c| c.bytes),
+        packets: counted.map(|counted| counted.packets),
+        bytes: counted.map(|counted| counted.bytes),
         draining_since_ms: registration.draining,
-        penalty: penalty.map_or(0, |p| p.penalty),
+        penalty: penalty.map_or(0, |penalty| penalty.penalty),
         reuse_at_ms,
         provisional: false,
         peer: model.peer_at(registration.gateway).map(|peer| peer.name.clone()).unwrap_or_default(),
@@ -84,8 +93,8 @@ fn suppressed_router(model: &Model, key: RegistrationKey, now_ms: u64) -> v1::Ro
         protocol: key.protocol.0.into(),
         address: key.router.to_string(),
         state: RouterState::Dampened.into(),
-        penalty: penalty.map_or(0, |p| p.penalty),
-        reuse_at_ms: penalty.and_then(|p| p.reuse_at),
+        penalty: penalty.map_or(0, |penalty| penalty.penalty),
+        reuse_at_ms: penalty.and_then(|penalty| penalty.reuse_at),
         ..Default::default()
     }
 }
@@ -93,11 +102,10 @@ fn suppressed_router(model: &Model, key: RegistrationKey, now_ms: u64) -> v1::Ro
 /// The state of a router that is not suppressed: the first that applies, in the order in which an explanation rejects
 /// routers.
 fn state(model: &Model, local: &LocalState, registered: &Registered) -> RouterState {
+    let is_of_lost_peer = model.peer_at(registered.registration.gateway).is_some_and(|peer| peer.lost.is_some());
     if !local.is_live(&registered.registration) {
         RouterState::Silent
-    } else if local.is_suspect(registered)
-        || model.peer_at(registered.registration.gateway).is_some_and(|peer| peer.lost.is_some())
-    {
+    } else if local.is_suspect(registered) || is_of_lost_peer {
         RouterState::Suspect
     } else if registered.registration.draining.is_some() {
         RouterState::Draining

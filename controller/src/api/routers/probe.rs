@@ -1,4 +1,5 @@
-//! `Probe` of the operator API: sends a packet through the switch as if from a client, and returns the router's answer.
+//! `Probe`, behind `dmux ping --from-gateway`: sends a packet through the switch as if from a client, and returns the router's
+//! answer.
 //!
 //! ```text
 //! API ──packet-out, "as received"──▶ switch: service ─ demux ─ bucket ─ router ─ route ──▶ IPvN router
@@ -16,7 +17,8 @@ use dmux_api::v1::{ExplainRequest, ProbeAnswer, ProbeRequest};
 use dmux_p4rt::client::Session;
 use tonic::Status;
 
-use super::explain::{Explainer, question};
+use super::explain::Explainer;
+use super::explain::question::question;
 use crate::actor::routers::probe_calls::{MAX_PROBES, ProbeResult, Probes};
 use crate::explain::Question;
 use crate::switch::packets;
@@ -38,6 +40,7 @@ pub(crate) async fn probe(
         let length = request.packet.len();
         return Err(Status::invalid_argument(format!("the packet has {length} bytes; at most {MAX_PACKET} are sent")));
     }
+
     let asked = ExplainRequest {
         protocol: request.protocol,
         provider: request.provider,
@@ -46,34 +49,42 @@ pub(crate) async fn probe(
     };
     let own = explainer.config.gateway.address;
     let question = explainer.state.read(|r| question(r, own, &asked))?;
+
     let Some(session) = &explainer.session else {
         let why = &explainer.snapshot.switch.detail;
         return Err(Status::unavailable(format!("the switch is not connected: {why}")));
     };
-    let Some((port, heard)) = probes.reserve_port() else {
+    let Some((port, result)) = probes.reserve_port() else {
         return Err(Status::resource_exhausted(format!("{MAX_PROBES} probes are under way already; try again")));
     };
-    let sent = send(session, own, port, question, &request.packet)?;
+    let sent_at = send(session, own, port, question, &request.packet)?;
+
     let wait = match request.timeout_ms {
         0 => DEFAULT_WAIT,
         ms => Duration::from_millis(ms.into()).min(MAX_WAIT),
     };
-    Ok(match tokio::time::timeout(wait, heard).await {
-        Ok(Ok((ProbeResult::Returned { router, ttl, packet }, at))) => ProbeAnswer {
+    match tokio::time::timeout(wait, result).await {
+        Ok(Ok((result, arrived_at))) => Ok(answer_of(result, arrived_at.duration_since(sent_at))),
+        // The probe is unanswered, which is no error.
+        Ok(Err(_)) | Err(_) => Ok(ProbeAnswer::default()),
+    }
+}
+
+fn answer_of(result: ProbeResult, round_trip: Duration) -> ProbeAnswer {
+    match result {
+        ProbeResult::Returned { router, ttl, packet } => ProbeAnswer {
             answered: true,
             router: router.to_string(),
             packet,
             ttl: ttl.into(),
-            rtt_us: u32::try_from(at.duration_since(sent).as_micros()).unwrap_or(u32::MAX),
+            rtt_us: u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX),
             dropped: String::new(),
         },
-        Ok(Ok((ProbeResult::Dropped(reason), _))) => {
-            ProbeAnswer { dropped: reason.to_string(), ..ProbeAnswer::default() }
-        }
-        Ok(Err(_)) | Err(_) => ProbeAnswer::default(),
-    })
+        ProbeResult::Dropped(reason) => ProbeAnswer { dropped: reason.to_string(), ..ProbeAnswer::default() },
+    }
 }
 
+/// Sends the packet from this address and port. Returns the time of sending.
 fn send(session: &Session, own: Ipv4Addr, port: u16, question: Question, packet: &[u8]) -> Result<Instant, Status> {
     let frame = packets::from_client(SocketAddrV4::new(own, port), question.service, question.destination, packet)
         .map_err(|error| Status::internal(format!("the packet cannot be sent: {error}")))?;

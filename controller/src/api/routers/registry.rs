@@ -1,5 +1,9 @@
-//! The `Registry` service: registration by gRPC (proto/dmux/api/v1/registry.proto). Routers' requests go through the
-//! actor to the registrar, which treats them like datagrams. Operators' requests go to the cluster.
+//! The `Registry` service: the registrations of protocol routers (proto/dmux/api/v1/registry.proto). It has two kinds of caller:
+//!
+//! - Routers register, send keepalives and deregister. Their requests go through the actor to the registrar, which checks their
+//!   signatures and treats them like the same requests in UDP datagrams.
+//! - Operators list and drain routers, clear the penalties of those that have flapped, and revoke keys. Their changes are proposed
+//!   to the cluster.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,14 +21,14 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
-use crate::api::backend::require_format;
-use crate::api::backend::stopping;
-use crate::api::cluster::gateways::ANSWER_WITHIN;
+use crate::api::backend::{require_format, stopping};
 use crate::api::names::invitation_name;
+use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::proposal::propose;
+use crate::api::refusals::invalid_argument;
 use crate::config::ControllerConfig;
 use crate::internal::machines::MachinesView;
-use crate::internal::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
+use crate::internal::model::{Command, Fingerprint, Level, Model, Registration, RegistrationKey, Reply};
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
 
@@ -35,6 +39,7 @@ pub const REFUSAL_KEY: &str = "dmux-refusal";
 /// Metadata key of the time after which a refused request may be repeated.
 pub const RETRY_AFTER_KEY: &str = "dmux-retry-after-ms";
 
+/// The implementation of the `Registry` service.
 pub(crate) struct RegistryService {
     config: Arc<ControllerConfig>,
     store: Store<Replicated>,
@@ -53,7 +58,7 @@ impl RegistryService {
     }
 
     /// Passes a request to the registrar and returns its answer. Refusals become statuses.
-    async fn ask(&self, kind: Kind) -> Result<Kind, Status> {
+    async fn ask_registrar(&self, kind: Kind) -> Result<Kind, Status> {
         let (reply, answer) = oneshot::channel();
         // Reject requests when the queue is full, so that no further ones accumulate here.
         match self.inputs.try_send(Input::RegistryCall(Box::new(kind), reply)) {
@@ -63,9 +68,11 @@ impl RegistryService {
             }
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopping()),
         }
+
         match answer.await {
             Ok(Kind::Refused(refused)) => Err(refusal_status(&refused)),
             Ok(kind) => Ok(kind),
+            // The actor has dropped the request.
             Err(_) => Err(Status::resource_exhausted("the controller is overloaded; try again")),
         }
     }
@@ -80,7 +87,7 @@ impl RegistryService {
 impl Registry for RegistryService {
     async fn register(&self, request: Request<v1::RegisterRequest>) -> Result<Response<v1::RegisterReply>, Status> {
         let v1::RegisterRequest { body, chain, signature } = request.into_inner();
-        match self.ask(Kind::Register(Register { body, chain, signature })).await? {
+        match self.ask_registrar(Kind::Register(Register { body, chain, signature })).await? {
             Kind::Accepted(accepted) => Ok(Response::new(v1::RegisterReply {
                 keepalive_interval_ms: accepted.keepalive_interval_ms,
                 expires_after_ms: accepted.expires_after_ms,
@@ -94,7 +101,7 @@ impl Registry for RegistryService {
 
     async fn keepalive(&self, request: Request<v1::SessionRequest>) -> Result<Response<v1::SessionReply>, Status> {
         let v1::SessionRequest { body, signature } = request.into_inner();
-        match self.ask(Kind::Keepalive(Keepalive { body, signature })).await? {
+        match self.ask_registrar(Kind::Keepalive(Keepalive { body, signature })).await? {
             Kind::KeepaliveAck(ack) => Ok(Response::new(v1::SessionReply { sequence: ack.sequence })),
             other => Err(unexpected(&other)),
         }
@@ -102,7 +109,7 @@ impl Registry for RegistryService {
 
     async fn deregister(&self, request: Request<v1::SessionRequest>) -> Result<Response<v1::SessionReply>, Status> {
         let v1::SessionRequest { body, signature } = request.into_inner();
-        match self.ask(Kind::Deregister(Deregister { body, signature })).await? {
+        match self.ask_registrar(Kind::Deregister(Deregister { body, signature })).await? {
             Kind::DeregisterAck(ack) => Ok(Response::new(v1::SessionReply { sequence: ack.sequence })),
             other => Err(unexpected(&other)),
         }
@@ -187,16 +194,19 @@ impl Registry for RegistryService {
     }
 }
 
+/// Up to `size` registrations, of one `protocol` or of all (0), that follow the one named `after`.
 fn page(model: &Model, now: u64, protocol: u32, after: Option<RegistrationKey>, size: usize) -> v1::Registrations {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &RegistrationKey| protocol == 0 || u32::from(key.protocol.0) == protocol;
-    let mut found = model.registrations_from(from).filter(|r| wanted(&r.registration.key));
-    let registrations: Vec<_> = found.by_ref().take(size).map(|r| registration(model, now, &r.registration)).collect();
-    let next = found.next().and_then(|_| registrations.last()?.name.clone());
+    let all = model.registrations_from(from).map(|registered| &registered.registration);
+    let mut wanted = all.filter(|known| protocol == 0 || u32::from(known.key.protocol.0) == protocol);
+
+    let registrations: Vec<_> = wanted.by_ref().take(size).map(|known| registration(model, now, known)).collect();
+    let has_more = wanted.next().is_some();
+    let next = if has_more { registrations.last().and_then(|last| last.name.clone()) } else { None };
     v1::Registrations { registrations, next }
 }
 
-fn registration(model: &Model, now: u64, registration: &crate::internal::model::Registration) -> v1::Registration {
+fn registration(model: &Model, now: u64, registration: &Registration) -> v1::Registration {
     let penalty = model.penalty(&registration.key, now);
     v1::Registration {
         name: Some(RegistrationName {
@@ -212,25 +222,27 @@ fn registration(model: &Model, now: u64, registration: &crate::internal::model::
         sequence: registration.sequence,
         registered_at_ms: registration.registered_at,
         draining_since_ms: registration.draining,
-        penalty: penalty.map_or(0, |p| p.penalty),
-        reuse_at_ms: penalty.and_then(|p| p.reuse_at),
+        penalty: penalty.map_or(0, |penalty| penalty.penalty),
+        reuse_at_ms: penalty.and_then(|penalty| penalty.reuse_at),
     }
 }
 
+/// The key of the registration that a request names.
 fn key_of(name: Option<&RegistrationName>) -> Result<RegistrationKey, Status> {
-    let bad = |why: String| Status::invalid_argument(format!("registration: {why}"));
-    let name = name.ok_or_else(|| bad("give a protocol and a router".into()))?;
-    let protocol = u16::try_from(name.protocol).ok().filter(|&p| p > 0);
-    let protocol =
-        ProtocolId(protocol.ok_or_else(|| bad(format!("protocol {} is not between 1 and 65535", name.protocol)))?);
-    let router =
-        name.router.parse().map_err(|_| bad("give the router as IPv4 address and UDP port, A.B.C.D:PORT".into()))?;
-    Ok(RegistrationKey { protocol, router })
+    let invalid = |why: &str| Status::invalid_argument(format!("registration: {why}"));
+    let Some(name) = name else { return Err(invalid("give a protocol and a router")) };
+    let Ok(protocol @ 1..) = u16::try_from(name.protocol) else {
+        return Err(invalid(&format!("protocol {} is not between 1 and 65535", name.protocol)));
+    };
+    let Ok(router) = name.router.parse() else {
+        return Err(invalid("give the router as IPv4 address and UDP port, A.B.C.D:PORT"));
+    };
+    Ok(RegistrationKey { protocol: ProtocolId(protocol), router })
 }
 
 /// Parses the fingerprint in a request.
 pub(in crate::api) fn fingerprint_of(text: &str) -> Result<Fingerprint, Status> {
-    text.parse().map_err(|e: crate::internal::model::FingerprintError| Status::invalid_argument(e.to_string()))
+    text.parse().map_err(invalid_argument)
 }
 
 fn unexpected(kind: &Kind) -> Status {
@@ -239,9 +251,22 @@ fn unexpected(kind: &Kind) -> Status {
 
 /// The gRPC status of a refusal, with the refusal's code and retry time as metadata.
 fn refusal_status(refused: &Refused) -> Status {
-    use RefusalCode as R;
     let reason = refused.code();
-    let code = match reason {
+    let mut status = Status::new(code_of(reason), refused.text.clone());
+
+    let name = reason.as_str_name();
+    let name = name.strip_prefix("REFUSAL_CODE_").unwrap_or(name);
+    status.metadata_mut().insert(REFUSAL_KEY, MetadataValue::from_static(name));
+    if refused.retry_after_ms > 0 {
+        status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(refused.retry_after_ms));
+    }
+    status
+}
+
+fn code_of(reason: RefusalCode) -> Code {
+    use RefusalCode as R;
+
+    match reason {
         R::Malformed
         | R::AddressMismatch
         | R::BadAddress
@@ -275,36 +300,30 @@ fn refusal_status(refused: &Refused) -> Status {
         | R::NotProgrammed
         | R::NoSuchGroup
         | R::GroupNotCertified => Code::Unknown,
-    };
-    let mut status = Status::new(code, refused.text.clone());
-    let name = reason.as_str_name();
-    let name = name.strip_prefix("REFUSAL_CODE_").unwrap_or(name);
-    status.metadata_mut().insert(REFUSAL_KEY, MetadataValue::from_static(name));
-    if refused.retry_after_ms > 0 {
-        status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(refused.retry_after_ms));
     }
-    status
 }
 
 /// Refuses the revocation of a key that the cluster needs for its quorum, because nobody could undo it.
 pub(in crate::api) async fn check_quorum_without(store: &Store<Replicated>, key: Fingerprint) -> Result<(), Status> {
-    let mut nodes = Vec::new();
-    let mut remaining = 0;
+    let mut nodes_with_key = Vec::new();
+    let mut remaining_voters = 0;
     for (node, chain) in store.voter_certificates(ANSWER_WITHIN).await {
         let keys: Vec<_> = chain.iter().flat_map(|der| certificate_fingerprint(der)).map(|(key, _)| key).collect();
         if keys.contains(&key) {
-            nodes.push(format!("node {node}"));
+            nodes_with_key.push(format!("node {node}"));
         } else if store.read(|r| r.revoked(&keys).is_none()) {
-            remaining += 1;
+            remaining_voters += 1;
         }
     }
 
     let voters = store.status().voters.len();
-    if nodes.is_empty() || voters == 1 || 2 * remaining > voters {
+    // A single voter needs no connection to another.
+    let keeps_quorum = voters == 1 || 2 * remaining_voters > voters;
+    if nodes_with_key.is_empty() || keeps_quorum {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
         "the cluster would have no quorum without {}; run `dmux node remove` first, or install new keys there",
-        nodes.join(" and ")
+        nodes_with_key.join(" and ")
     )))
 }

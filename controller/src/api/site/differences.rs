@@ -1,4 +1,7 @@
-//! Differences between a switch and its plan, and their correction.
+//! `GetDifferences` and `SyncSwitch`: the differences between a switch and its plan, and their correction.
+//!
+//! The plan is the set of table entries that the controller wants the switch to have. This module reads the switch's entries,
+//! and lets the actor, which owns the plan, compare them. A request about another gateway is forwarded to its controller.
 
 use std::time::{Duration, Instant};
 
@@ -19,16 +22,17 @@ use crate::switch::io;
 
 /// Maximum number of differences in an answer.
 const MAX_NAMED: usize = 1000;
-/// The time within which a correction begins its checks.
-const WITHIN: Duration = Duration::from_secs(4);
+/// Time after which a correction begins no further check, and reports what still differs.
+const CORRECT_WITHIN: Duration = Duration::from_secs(4);
 /// Deadline for one reading of a switch, whose CPUs may be starved.
 const READ_WITHIN: Duration = Duration::from_secs(12);
-/// Deadline for another gateway's answer. Its last check may begin just before [`WITHIN`], and reads the switch twice;
+/// Deadline for another gateway's answer. Its last check may begin just before [`CORRECT_WITHIN`], and reads the switch twice;
 /// the rest is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
-const PEER_DEADLINE: Duration = WITHIN.saturating_add(READ_WITHIN).saturating_mul(2);
+const PEER_DEADLINE: Duration = CORRECT_WITHIN.saturating_add(READ_WITHIN).saturating_mul(2);
 /// Interval between checks of a switch that is being corrected.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Entries that differ, each with its text.
 type Found = Vec<(Difference, String)>;
 
 impl DmuxService {
@@ -37,6 +41,7 @@ impl DmuxService {
         if gateway == 0 || gateway == u32::from(self.config.gateway.id) {
             return Ok(None);
         }
+
         let id = u16::try_from(gateway).map_or(GatewayId(0), GatewayId);
         let node = self.store.read(|r| r.gateway(id).map(|gateway| gateway.node));
         let node = node.ok_or_else(|| {
@@ -50,7 +55,7 @@ impl DmuxService {
         if let Some(mut controller) = self.controller_of(name.gateway)? {
             return controller.get_differences(name).await;
         }
-        Ok(Response::new(self.named(self.own_differences().await?)))
+        Ok(Response::new(self.differences_message(self.own_differences().await?)))
     }
 
     /// Reads a switch and corrects it.
@@ -61,18 +66,19 @@ impl DmuxService {
         if let Some(mut controller) = self.controller_of(name.gateway)? {
             return controller.sync_switch(name).await;
         }
+
         let began = Instant::now();
         loop {
             let differences = self.own_differences().await?;
-            if differences.is_empty() || began.elapsed() > WITHIN - RECHECK_INTERVAL {
-                return Ok(Response::new(self.named(differences)));
+            if differences.is_empty() || began.elapsed() > CORRECT_WITHIN - RECHECK_INTERVAL {
+                return Ok(Response::new(self.differences_message(differences)));
             }
             self.inputs.send(Input::Reconcile).await.map_err(|_| backend::stopping())?;
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 
-    fn named(&self, found: Found) -> v1::Differences {
+    fn differences_message(&self, found: Found) -> v1::Differences {
         let left_out = found.len().saturating_sub(MAX_NAMED) as u64;
         let named = found.into_iter().take(MAX_NAMED);
         v1::Differences {
@@ -92,17 +98,21 @@ impl DmuxService {
         if found.is_empty() {
             return Ok(found);
         }
+
         let again = self.compare(&session).await?;
         Ok(again.into_iter().filter(|difference| found.contains(difference)).collect())
     }
 
+    /// Reads the switch once, and compares it with the present plan.
     async fn compare(&self, session: &Session) -> Result<Found, Status> {
-        let tables = &self.tables;
-        let read =
-            tokio::time::timeout(READ_WITHIN, io::read_back_where(session, |table| tables.contains(&table))).await;
-        let read =
-            read.map_err(|_| Status::deadline_exceeded(format!("the switch was not read within {READ_WITHIN:?}")))?;
-        let read = read.map_err(|e| Status::unavailable(format!("the switch cannot be read: {e}")))?;
+        let reading = io::read_back_where(session, |table| self.tables.contains(&table));
+        let read = match tokio::time::timeout(READ_WITHIN, reading).await {
+            Ok(Ok(read)) => read,
+            Ok(Err(error)) => return Err(Status::unavailable(format!("the switch cannot be read: {error}"))),
+            Err(_) => return Err(Status::deadline_exceeded(format!("the switch was not read within {READ_WITHIN:?}"))),
+        };
+
+        // The actor runs this closure on its own state.
         let compare = move |inside: ActorView<'_>| inside.reconciler.compare(inside.planner.plan(), read);
         backend::actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
     }

@@ -1,4 +1,6 @@
 //! The announcement of this gateway's prefixes, as the operator API and the metrics show it.
+//!
+//! A gateway attracts clients by announcing its anycast prefixes, either to BGP neighbours or as routes in the kernel.
 
 use dmux_api::states::{self, AnnouncementState};
 use dmux_api::v1;
@@ -21,13 +23,22 @@ pub(crate) struct OwnAnnouncement {
 }
 
 impl OwnAnnouncement {
+    /// The message for `GetAnnouncements`. The caller fills in `has_one_address`.
     pub(crate) fn to_message(&self, gateway: GatewayId, wall: &WallClock) -> v1::Announcement {
-        let AnnouncementStatus { state, reason, since_ms, prefixes, is_drained, ipv6, .. } =
+        let AnnouncementStatus { state, mut reason, since_ms, prefixes, is_drained, ipv6, .. } =
             self.status.borrow().clone();
-        let reason = match ipv6 {
-            Some((prefix, Some(fault))) if reason.is_empty() => format!("without {prefix}: {fault}"),
-            _ => reason,
-        };
+
+        // The IPv6 prefix can be withdrawn on its own. Its fault is shown unless all prefixes have one.
+        let mut prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
+        if let Some((prefix, fault)) = ipv6 {
+            prefixes.push(prefix.to_string());
+            if let Some(fault) = fault
+                && reason.is_empty()
+            {
+                reason = format!("without {prefix}: {fault}");
+            }
+        }
+
         let (state, detail) = match self.via {
             Some(_) => (state.to_string(), reason),
             None => (AnnouncementState::NotConfigured.into(), not_configured(&reason)),
@@ -37,15 +48,12 @@ impl OwnAnnouncement {
             Some(AnnounceVia::Kernel) => states::AnnounceVia::Kernel,
             _ => states::AnnounceVia::Other,
         };
+
         let sessions = self.sessions.borrow();
         let sessions = sessions.iter().map(|(address, status)| session(address.to_string(), status, wall.unix_ms()));
         v1::Announcement {
             gateway: gateway.0.into(),
-            prefixes: prefixes
-                .iter()
-                .map(ToString::to_string)
-                .chain(ipv6.map(|(prefix, _)| prefix.to_string()))
-                .collect(),
+            prefixes,
             state,
             since_ms,
             detail,
@@ -57,7 +65,7 @@ impl OwnAnnouncement {
     }
 }
 
-/// `reason`: why the prefixes would not be announced. Empty: they would be.
+/// The detail for a gateway that announces nothing itself. `reason` is why it would withdraw the prefixes, or empty.
 fn not_configured(reason: &str) -> String {
     let text = "the configuration has no [announce], so the site's routers announce the prefixes";
     if reason.is_empty() { text.into() } else { format!("{text}; they should not now: {reason}") }

@@ -1,5 +1,7 @@
-//! Follows the tables of the cluster's switches: the smallest ones, because every switch needs the entries of all routers, and
-//! which switches answer the checks of tunnels.
+//! A background task that polls all gateways for the tables of their switches, and tells this controller's actor two things:
+//!
+//! - the smallest table sizes in the cluster, because every switch needs the entries of all routers;
+//! - the gateways whose switches answer the checks of tunnels, which not every P4 program does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,20 +21,20 @@ const PAUSES: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::fr
 
 /// Runs until the controller stops.
 pub(crate) async fn follow(service: Arc<DmuxService>) {
-    let mut known = BTreeMap::new();
+    let mut sizes_by_gateway = BTreeMap::new();
     let mut answering = BTreeSet::new();
     let mut pause = PAUSES.min;
     loop {
-        let is_gateway_new = wait(&service, pause).await;
+        let is_gateway_new = wait_for_new_gateway(&service, pause).await;
         pause = if is_gateway_new { PAUSES.min } else { PAUSES.after(pause) };
 
-        // The last known tables count for a silent controller.
+        // A controller that does not answer reports no tables, so its last known ones stay.
         let switches = service.switches(false).await;
         let gateways: BTreeSet<_> = switches.iter().map(|switch| switch.gateway).collect();
-        known.retain(|gateway, _| gateways.contains(gateway));
+        sizes_by_gateway.retain(|gateway, _| gateways.contains(gateway));
         for switch in &switches {
             let (Some(sizes), Ok(id)) = (sizes(switch), u16::try_from(switch.gateway)) else { continue };
-            known.insert(switch.gateway, sizes);
+            sizes_by_gateway.insert(switch.gateway, sizes);
             if switch.answers_tunnel_checks {
                 answering.insert(GatewayId(id));
             } else {
@@ -40,15 +42,15 @@ pub(crate) async fn follow(service: Arc<DmuxService>) {
             }
         }
 
-        let smallest = known.values().copied().fold(TableSizes::UNLIMITED, TableSizes::shared_with);
+        let smallest = sizes_by_gateway.values().copied().fold(TableSizes::UNLIMITED, TableSizes::shared_with);
         if service.inputs.send(Input::SwitchTables { smallest, answering: answering.clone() }).await.is_err() {
             return;
         }
     }
 }
 
-/// Returns whether a new gateway has ended the pause.
-async fn wait(service: &DmuxService, pause: Duration) -> bool {
+/// Waits until the cluster has more gateways, for `pause` at most. Returns whether it has.
+async fn wait_for_new_gateway(service: &DmuxService, pause: Duration) -> bool {
     let count = || service.store.read(|r| r.gateways().count());
     let before = count();
     let end = Instant::now() + pause;
@@ -61,6 +63,7 @@ async fn wait(service: &DmuxService, pause: Duration) -> bool {
     false
 }
 
+/// `None` unless the switch reports the sizes of both tables.
 fn sizes(switch: &v1::Switch) -> Option<TableSizes> {
     let size = |name| switch.tables.iter().find(|table| table.table == name && table.size > 0)?.size.try_into().ok();
     Some(TableSizes { routers: size("router")?, buckets: size("bucket")? })

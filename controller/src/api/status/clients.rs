@@ -1,7 +1,11 @@
-//! The findings about the clients of one gateway. Pure.
+//! The findings of `dmux status` about the clients of one gateway: protocols without a live router, and anycast groups without a
+//! usable member. Pure.
 //!
-//! Each controller makes them for its own gateway, so the result does not depend on which one an operator asks. Gateways
-//! with the same problem use the same cause. One that knows more appends it after a colon.
+//! Each controller makes them for its own gateway, so the result does not depend on which one an operator asks. Gateways with the
+//! same problem use the same cause, so that their findings are merged. One that knows more appends it after a colon.
+//!
+//! The checks also return the offers: each service that clients may ask for, with who serves it. `promises/` then looks for evidence
+//! that those servers work.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -14,12 +18,12 @@ use super::has_gateways_of_up;
 use crate::actor::client_view::{ClientView, GroupFault};
 use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
-use crate::internal::Ipv6View;
-use crate::internal::{NOT_EXPIRED, Server};
+use crate::internal::{Ipv6View, NOT_EXPIRED, Server};
 use crate::machines::JOIN_PORT;
 use crate::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::problem::Problem;
 
+/// The remedy for a router or member that this gateway refuses.
 pub(super) const AFTER_REFUSAL: &str = "do as the refusal says; the daemon retries by itself";
 
 /// The services that clients may ask this gateway for.
@@ -29,6 +33,7 @@ pub(super) struct Offers {
     pub groups: Vec<Offer<GroupAddress>>,
 }
 
+/// A protocol or a group, with who serves its clients.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Offer<T> {
     pub service: T,
@@ -44,8 +49,10 @@ pub(super) enum Supply<T> {
     Failing,
 }
 
+/// The inputs of the checks.
 pub(super) struct Clients<'a> {
     pub model: &'a Model,
+    /// The actor's observations of routers and members.
     pub view: &'a ClientView,
     pub names: &'a GatewayNames,
     /// The severity of a failure: a warning while the gateway gets no clients.
@@ -53,6 +60,7 @@ pub(super) struct Clients<'a> {
 }
 
 impl Clients<'_> {
+    /// Adds all findings. `recent` are the protocols that have had routers lately.
     pub fn check(&self, findings: &mut Findings, recent: &RecentProtocols) -> Offers {
         self.reports(findings);
         Offers { protocols: self.routers(findings, recent), groups: self.groups(findings) }
@@ -67,24 +75,33 @@ impl Clients<'_> {
         routers.map(|router| &router.registration)
     }
 
-    /// Drained and suppressed routers count, because they serve while there are no others.
+    /// Whether a router of the destination is alive. Drained and suppressed routers count, because they serve while there are
+    /// no others.
     fn is_served(&self, destination: Destination) -> bool {
+        // A router that this gateway has found dead is alive again once it has registered with a later sequence number.
+        let dead = &self.view.local.dead;
         self.routers_of(destination)
-            .any(|router| self.view.local.dead.get(&router.key).is_none_or(|died_at| router.sequence > *died_at))
+            .any(|router| dead.get(&router.key).is_none_or(|died_at| router.sequence > *died_at))
+    }
+
+    /// The destinations that should have a router. A destination is a protocol, for one provider or for any.
+    fn expected_destinations(&self, recent: &RecentProtocols) -> BTreeSet<Destination> {
+        let model = self.model;
+        let mut expected = BTreeSet::new();
+        expected.extend(model.config().protocols.keys().map(|protocol| Destination::any(*protocol)));
+        expected.extend(model.metanets().map(|metanet| metanet.id));
+        expected.extend(recent.0.keys().copied());
+
+        // While a whole protocol is down, its providers need no findings of their own.
+        let registered = model.destinations().map(|(destination, _)| destination);
+        expected.extend(registered.filter(|destination| self.is_served(Destination::any(destination.protocol))));
+        expected
     }
 
     fn routers(&self, findings: &mut Findings, recent: &RecentProtocols) -> Vec<Offer<Destination>> {
         let Self { model, view, .. } = self;
-        let configured = model.config().protocols.keys().map(|protocol| Destination::any(*protocol));
-        let metanets = model.metanets().map(|metanet| metanet.id);
-        let providers = model
-            .destinations()
-            .map(|(destination, _)| destination)
-            .filter(|of| self.is_served(Destination::any(of.protocol)));
-        let wanted: BTreeSet<_> = configured.chain(metanets).chain(recent.0.keys().copied()).chain(providers).collect();
-
         let mut offers = Vec::new();
-        for destination in wanted {
+        for destination in self.expected_destinations(recent) {
             if self.is_served(destination) {
                 offers.push(Offer { service: destination, state: Supply::By(destination) });
                 continue;
@@ -95,10 +112,13 @@ impl Clients<'_> {
             let has_clients = failed.is_some()
                 || recent.0.contains_key(&destination)
                 || view.unrouted.contains(&destination.protocol);
-            let severity = match (model.metanet_use(destination).metalinks, has_clients) {
-                (1.., _) => Severity::Critical,
-                (0, true) => self.outage,
-                (0, false) => Severity::Warning,
+            let severity = if model.metanet_use(destination).metalinks > 0 {
+                // Endpoints stay at their gateway even if it announces nothing.
+                Severity::Critical
+            } else if has_clients {
+                self.outage
+            } else {
+                Severity::Warning
             };
             findings.add(severity, Kind::NoRouter, failed.map(|_| view.local.gateway), || {
                 self.no_router(destination, failed)
@@ -107,12 +127,14 @@ impl Clients<'_> {
         offers
     }
 
+    /// The most specific explanation of a destination without a live router. `failed` is one of its dead routers.
     fn no_router(&self, Destination { protocol, provider }: Destination, failed: Option<&Registration>) -> Problem {
         let ClientView { local, diagnosis, .. } = self.view;
         let of = if provider == ProviderId::ANY { String::new() } else { format!(" of provider {provider}") };
         let cause = format!("protocol {protocol} has no live router{of}");
         let own = self.own_name();
 
+        // A router that still renews its registration, but is dead by this gateway's checks.
         let is_registered = |router: &&Registration| {
             router.gateway != local.gateway || local.dead.get(&router.key) == Some(&NOT_EXPIRED)
         };
@@ -150,13 +172,17 @@ impl Clients<'_> {
 
     fn groups(&self, findings: &mut Findings) -> Vec<Offer<GroupAddress>> {
         let Self { model, view, .. } = self;
-        let of_scopes: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(.., to)| to).collect();
+        let scope_targets: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(.., to)| to).collect();
         let has_members = |group| view.local.members.contains_key(group) || view.local.elsewhere.contains_key(group);
 
         let mut offers = Vec::new();
-        for group @ Group { address, .. } in
-            model.groups_from(Bound::Unbounded).filter(|group| model.serves(view.local.gateway, group.address))
-        {
+        for group in model.groups_from(Bound::Unbounded) {
+            let address = &group.address;
+            if !model.serves(view.local.gateway, *address) {
+                continue;
+            }
+
+            // A scope sends a prefix of the group's clients to another group, and that prefix may be /0.
             let fault = view.groups.get(address).copied();
             let scope_of_all =
                 model.scopes(*address).iter().find(|(clients, to)| clients.length() == 0 && has_members(to));
@@ -173,7 +199,7 @@ impl Clients<'_> {
             let severity = match fault {
                 Some(GroupFault::LastResort) => Severity::Warning,
                 // The clients of a scope without members get those of their own group.
-                None | Some(GroupFault::NoneUsable) if of_scopes.contains(address) => Severity::Warning,
+                None | Some(GroupFault::NoneUsable) if scope_targets.contains(address) => Severity::Warning,
                 _ => self.outage,
             };
             findings.add(severity, Kind::NoMember, None, || self.no_member(group, fault));
@@ -181,26 +207,50 @@ impl Clients<'_> {
         offers
     }
 
-    fn no_member(&self, Group { address, name, .. }: &Group, fault: Option<GroupFault>) -> Problem {
+    /// The explanation of a group without a usable member. `fault` is `None` if the group has no members at all.
+    fn no_member(&self, group: &Group, fault: Option<GroupFault>) -> Problem {
+        let Some(fault) = fault else { return self.empty_group(group) };
+        let Group { address, name, .. } = group;
         let own = self.own_name();
-        let list = format!("`dmux get members --group {address}` shows the state of each");
+        let see_members = format!("`dmux get members --group {address}` shows the state of each");
+
+        match fault {
+            GroupFault::LastResort | GroupFault::Failing => {
+                Problem::new(format!("all members of group {name} ({address}) are drained or fail"), see_members)
+            }
+            GroupFault::NoneUsable => Problem::new(
+                format!("{own}: all members of group {name} ({address}) are closed, or beyond its distance limit"),
+                see_members,
+            ),
+            GroupFault::Through(gateway) => Problem::new(
+                format!("{own}: clients of group {name} ({address}) get no answer through {}", self.names.name(gateway)),
+                "if its members are healthy, let the network pass IP protocol 4 between the gateways, and answers from \
+                 the group's address"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    fn empty_group(&self, Group { address, name, .. }: &Group) -> Problem {
+        let cause = format!("group {name} ({address}) has no members");
         let refused = self.view.diagnosis.refused.iter().find_map(|(server, why)| match server {
             Server::Member(group, member) if group == address => Some((member, why)),
             _ => None,
         });
-        let (cause, remedy) = match (fault, refused) {
-            (None, None) if has_gateways_of_up(self.model) => (
-                format!("group {name} ({address}) has no members"),
-                format!("let a server join by `dmux invite member --group {address}`; if that fails, check that TCP {JOIN_PORT} reaches this gateway; if one has joined, see `dmux status` there"),
-            ),
-            (None, None) => (format!("group {name} ({address}) has no members"), format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server")),
-            (None, Some((member, why))) => (format!("group {name} ({address}) has no members: {own} refuses {member}: {why}"), AFTER_REFUSAL.to_owned()),
-            (Some(GroupFault::LastResort | GroupFault::Failing), _) => (format!("all members of group {name} ({address}) are drained or fail"), list),
-            (Some(GroupFault::NoneUsable), _) => (format!("{own}: all members of group {name} ({address}) are closed, or beyond its distance limit"), list),
-            (Some(GroupFault::Through(gateway)), _) => (
-                format!("{own}: clients of group {name} ({address}) get no answer through {}", self.names.name(gateway)),
-                "if its members are healthy, let the network pass IP protocol 4 between the gateways, and answers from the group's address".to_owned(),
-            ),
+        if let Some((member, why)) = refused {
+            return Problem::new(
+                format!("{cause}: {} refuses {member}: {why}", self.own_name()),
+                AFTER_REFUSAL.to_owned(),
+            );
+        }
+
+        let remedy = if has_gateways_of_up(self.model) {
+            format!(
+                "let a server join by `dmux invite member --group {address}`; if that fails, check that TCP {JOIN_PORT} \
+                 reaches this gateway; if one has joined, see `dmux status` there"
+            )
+        } else {
+            format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server")
         };
         Problem::new(cause, remedy)
     }
@@ -208,15 +258,13 @@ impl Clients<'_> {
     /// Problems that routers report.
     fn reports(&self, findings: &mut Findings) {
         let ClientView { local, diagnosis, .. } = self.view;
-        let router = |key @ RegistrationKey { protocol, router }: &RegistrationKey| {
-            let name = self.model.registration(key).map_or("", |known| &known.registration.name);
-            format!("router {name} ({router}) of protocol {protocol}")
-        };
         for (key, report) in &diagnosis.problems {
             let severity = if report.affects_clients { Severity::Critical } else { Severity::Warning };
             findings.add(severity, Kind::RouterProblem, Some(local.gateway), || {
+                let RegistrationKey { protocol, router } = key;
+                let name = self.model.registration(key).map_or("", |known| &known.registration.name);
                 Problem::new(
-                    format!("{} reports: {:?}", router(key), report.problem),
+                    format!("router {name} ({router}) of protocol {protocol} reports: {:?}", report.problem),
                     "see the status and the log of its program".to_owned(),
                 )
             });

@@ -1,4 +1,8 @@
-//! Chooses what this machine checks [as a client](crate::entrance), and runs those checks.
+//! A background task for `dmux status`: chooses the anycast addresses that this machine contacts [as a client](crate::entrance),
+//! and runs those checks.
+//!
+//! They test the entrance: the upstream router's route to the anycast prefixes, and its firewall. No other check passes that way. A
+//! check means something only if its packets really pass the router, and if no filter of dmux denies them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -31,6 +35,7 @@ pub(super) async fn check(service: &DmuxService) {
     }
 }
 
+/// The checks of the next round, each with the source address that the kernel would use.
 async fn routes(service: &DmuxService) -> Vec<Route> {
     let file = service.current.borrow().clone();
     // The gateways of `dmux up` have no anycast prefix that a router knows.
@@ -58,6 +63,7 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
     routes
 }
 
+/// The registration address, and each address of the served TCP `groups`.
 fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<Target> {
     let mut all = vec![Target::Registration(model.config().registration)];
     // The members may be joined machines, whose idle traffic has to stay low.

@@ -1,4 +1,7 @@
-//! The settings of groups and protocols that this gateway's P4 program cannot carry out.
+//! The findings of `dmux status` about settings of groups and protocols that this gateway's P4 program cannot carry out.
+//!
+//! Settings hold for the whole cluster, but a switch may run a reduced or older program. The tables that a program has tell which
+//! features it supports.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -14,6 +17,7 @@ use crate::model::{Group, Model};
 use crate::problem::Problem;
 
 impl OwnChecks<'_> {
+    /// Adds a finding for each affected service. `outage` is the severity of a fault that fails clients.
     pub fn features(&mut self, model: &Model, outage: Severity) {
         let tables = &self.service.tables;
         let has_groups = tables.contains(&GroupTable::TABLE_ID);
@@ -30,6 +34,8 @@ impl OwnChecks<'_> {
             if !model.serves(gateway, *address) {
                 continue;
             }
+
+            // A program without scopes has no copies either, and one without filters has no port ranges.
             let (severity, fault) = if !has_groups {
                 (outage, "drops the clients")
             } else if !has_scopes && (policy.copies > 1 || scoped.contains(address)) {
@@ -63,6 +69,7 @@ impl OwnChecks<'_> {
         }
     }
 
+    /// `other_way` is the remedy that needs no other program.
     fn unserved(&mut self, severity: Severity, service: Service, fault: &str, other_way: &str) {
         // A Tofino has only one program.
         let remedy = if self.service.is_tofino {

@@ -1,4 +1,7 @@
-//! A bounded list of findings.
+//! A bounded list of findings, which the checks of `dmux status` fill. A finding is a problem with its cause and its remedy.
+//!
+//! Only the first few findings of each kind and severity are listed. The last listed one counts the others in its field `more`, so a
+//! large outage cannot make the report large.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +15,14 @@ use crate::problem::Problem;
 /// Maximum number of listed findings of one kind and severity. Further ones are counted.
 const MAX_LISTED: usize = 10;
 
+/// The findings of one gateway, or of the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     by_kind: BTreeMap<(Severity, FindingKind), Vec<Finding>>,
 }
 
 impl Findings {
-    /// Adds a finding. `problem` is called only if it is listed.
+    /// Adds a finding. `at` is the gateway that it concerns, if any. `problem` is called only if the finding is listed.
     pub fn add(
         &mut self,
         severity: Severity,
@@ -29,7 +33,7 @@ impl Findings {
         self.add_about(None, severity, kind, at, problem);
     }
 
-    /// The same with the field `service`.
+    /// As [`add`](Self::add), for a finding that may also name a protocol or a group in its field `service`.
     pub fn add_about(
         &mut self,
         service: Option<Service>,
@@ -55,6 +59,7 @@ impl Findings {
         self.add_about(Some(service), severity, FindingKind::GroupUnserved, Some(at), problem);
     }
 
+    /// The findings that are listed, and not only counted.
     pub fn listed(&self) -> impl Iterator<Item = &Finding> {
         self.by_kind.values().flatten()
     }
@@ -81,16 +86,19 @@ impl Findings {
         }
     }
 
+    /// Removes and returns the listed finding of the same kind, at any severity, that has the same cause.
     fn take_same(&mut self, finding: &Finding) -> Option<Finding> {
-        let explains = |long: &str, short: &str| {
-            long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
-        };
-        let is_same =
-            |known: &Finding| explains(&known.cause, &finding.cause) || explains(&finding.cause, &known.cause);
-        let mut lists = self.by_kind.iter_mut().filter(|((_, kind), _)| *kind == finding.kind());
-        lists.find_map(|(_, listed)| Some(listed.remove(listed.iter().position(is_same)?)))
+        for ((_, kind), listed) in &mut self.by_kind {
+            if *kind == finding.kind()
+                && let Some(position) = listed.iter().position(|known| is_same_cause(&known.cause, &finding.cause))
+            {
+                return Some(listed.remove(position));
+            }
+        }
+        None
     }
 
+    /// Lists a finding if there is room. Otherwise it is counted, together with the `more` that it stands for.
     fn insert(&mut self, key: (Severity, FindingKind), more: u64, finding: impl FnOnce() -> Finding) {
         let listed = self.by_kind.entry(key).or_default();
         match listed.get_mut(MAX_LISTED - 1) {
@@ -99,6 +107,7 @@ impl Findings {
         }
     }
 
+    /// Changes all texts of the findings.
     pub fn rewrite(&mut self, change: impl Fn(&str) -> String) {
         for finding in self.by_kind.values_mut().flatten() {
             finding.cause = change(&finding.cause);
@@ -122,6 +131,12 @@ impl Findings {
         all.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));
         all
     }
+}
+
+/// Whether two causes are equal, apart from a detail that one of them has after a colon.
+fn is_same_cause(one: &str, other: &str) -> bool {
+    let rest = one.strip_prefix(other).or_else(|| other.strip_prefix(one));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
 }
 
 fn finding(

@@ -1,4 +1,4 @@
-//! The first nodes of a cluster whose files disagree about its addresses.
+//! The finding of `dmux status` that the files of a cluster's first nodes, its founders, disagree about its addresses.
 //!
 //! The first proposal makes the cluster's configuration, so a slip in one file may give all gateways addresses that no
 //! client uses. No gateway can tell which file is right.
@@ -14,6 +14,7 @@ const REMEDY: &str = "if the cluster's value is right, correct the file, and res
                       one by the API call `PutConfig`, or found the cluster again, which deletes its groups and other objects";
 
 impl OwnChecks<'_> {
+    /// Compares this controller's file with the cluster's configuration.
     pub fn founders(&mut self, cluster: &Config) {
         let file = &self.service.config;
         // The file was checked at the start.
@@ -24,7 +25,8 @@ impl OwnChecks<'_> {
     }
 }
 
-/// `first_nodes`: the number that the file lists. That of a node which has joined later lists only itself.
+/// A cause for each address that differs. `first_nodes` is the number of members that the file lists. The file of a node that
+/// has joined later lists only that node, and its addresses were never proposed.
 fn disagreements(file: &Config, first_nodes: usize, cluster: &Config) -> Vec<String> {
     if first_nodes < 2 || cluster.version != FIRST_VERSION {
         return Vec::new();

@@ -1,6 +1,15 @@
-//! The status of this controller's own gateway: gathers the facts, runs all checks, and has the promises judged.
+//! For `dmux status`: the status of this controller's own gateway.
+//!
+//! ```text
+//!   the actor, the switch, Raft ──▶ OwnChecks, Clients, … ──▶ findings: problems whose cause is known
+//!             │                                                  ▲
+//!             └──▶ Facts ──▶ Ledger: a verdict on each promise ──┘
+//! ```
+//!
+//! A promise is something that a gateway has to do, such as reaching a next hop. One without recent evidence becomes a finding,
+//! unless a known cause explains it. So the promises are judged after the other checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dmux_api::states::{AnnouncementState, FindingKind as Kind, NextHopState, Severity};
@@ -30,21 +39,24 @@ use crate::config::AnnounceVia;
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::internal::statistics::ListedMember;
-use crate::model::Destination;
+use crate::model::{Destination, Model};
 use crate::problem::Problem;
 
 /// Deadline for the actor.
 const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
 /// Deadline for the switch. It is short, so that a hung one does not make its controller count as silent.
 const SWITCH_DEADLINE: Duration = Duration::from_millis(300);
+/// Maximum number of protocols in [`GatewayStatus::unknown_protocols`].
 const MAX_UNKNOWN_PROTOCOLS: usize = 3;
 const RENEW_CERTIFICATE: &str = "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see \
                                  `journalctl -u dmux-agent`";
 
+/// The result of all checks of one gateway.
 #[derive(Debug, Default)]
 pub(super) struct GatewayStatus {
     pub findings: Findings,
     pub ledger: Ledger,
+    /// The versions of the controller, the switch and the agents that this gateway knows.
     pub programs: Vec<v1::Program>,
     /// The protocols that clients ask for, and that no router has ever served. Strangers can ask for any, so that is no fault.
     pub unknown_protocols: Vec<ProtocolId>,
@@ -54,7 +66,7 @@ pub(super) struct GatewayStatus {
 
 /// The actor's answers.
 struct Observed {
-    /// Without the cable to an agent, which has a promise of its own, and is no substitute for a router.
+    /// Without the link to an agent, which has a promise of its own, and is no substitute for a router.
     next_hops: Vec<v1::NextHop>,
     members: Vec<ListedMember>,
     view: ClientView,
@@ -71,8 +83,10 @@ struct SwitchReport {
 }
 
 impl DmuxService {
-    /// `answers`: the operator has asked this controller, so it also checks what concerns the whole cluster.
-    pub(super) async fn gateway_status(&self, names: &GatewayNames, answers: bool) -> GatewayStatus {
+    /// Runs all checks. `checks_cluster` adds those of the replicated state that are the same at every controller, which only
+    /// the one that the operator asks should report.
+    pub(super) async fn gateway_status(&self, names: &GatewayNames, checks_cluster: bool) -> GatewayStatus {
+        // All sources are asked at once, each with a deadline, so that the report comes in time even if one of them hangs.
         let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
             self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
             self.is_left_out(),
@@ -86,6 +100,7 @@ impl DmuxService {
         let queue_problems = queue_problems.ok();
         let disk = self.status.write_tests.latest(self.store.sync_times().running_for);
 
+        // The checks that need no answer of the actor.
         let mut findings = Findings::default();
         let name = names.name(self.config.gateway_id());
         let programs = self.programs(&name, &switch);
@@ -105,6 +120,7 @@ impl DmuxService {
             own.warn(Kind::Certificate, &cause, RENEW_CERTIFICATE);
         }
 
+        // A fault that fails clients is only a warning while the gateway gets none.
         let is_announcing = own.announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
         own.replacement(outage);
@@ -118,7 +134,8 @@ impl DmuxService {
             return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
         };
         // A switch that has just frozen loses its next hops before it counts as hanging.
-        if !is_switch_down && is_switch_silent && next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable) {
+        let has_lost_next_hop = next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable);
+        if !is_switch_down && is_switch_silent && has_lost_next_hop {
             own.hung_switch(outage);
             is_switch_down = true;
         }
@@ -135,24 +152,27 @@ impl DmuxService {
         let speaks_bgp = self.announcement.via == Some(AnnounceVia::Bgp);
         let entrance = self.status.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
         let from_agent = self.status.agent_additions.lock().clone();
+
+        // The checks of clients and servers, and the promises, all see one version of the state.
         let ledger = self.state.read(|model| {
             let mut of_clients = Findings::default();
             let clients = Clients { model, view: &view, names, outage };
             let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
+            // If nothing passes the switch, routers and members only seem to fail.
             if !is_cut_off(is_switch_down, &evidence) {
                 findings.extend(of_clients.into_list());
             }
 
             let servers = Servers { gateway, name: &name, offers: &offers, members: &members };
-            for machine in
-                model.trusted_machines().filter(|machine| from_agent.silent_servers.contains(&machine.address()))
-            {
-                servers.check_silent(&mut findings, machine);
+            for machine in model.trusted_machines() {
+                if from_agent.silent_servers.contains(&machine.address()) {
+                    servers.check_silent(&mut findings, machine);
+                }
             }
 
             services::groups_at_peers(&mut findings, model);
             services::drained_members(&mut findings, model, &members);
-            if answers {
+            if checks_cluster {
                 services::routers(&mut findings, model, self.wall.unix_ms());
                 services::peers(&mut findings, model, self.wall.unix_ms());
             }
@@ -186,12 +206,7 @@ impl DmuxService {
                 is_disk_failing,
             };
             let mut ledger = Ledger::of(&facts, gateway, &mut findings);
-
-            findings.rewrite(|text| Ipv6View(model).revealed(text));
-            for promise in &mut ledger.listed {
-                promise.subject = Ipv6View(model).revealed(&promise.subject);
-                promise.evidence = Ipv6View(model).revealed(&promise.evidence);
-            }
+            reveal_ipv6_addresses(model, &mut findings, &mut ledger);
             ledger
         });
 
@@ -200,10 +215,15 @@ impl DmuxService {
             OwnChecks { service: self, name: &name, findings: &mut findings }.checksums();
         }
 
-        let recent = self.status.protocols.lock();
-        let is_unknown = |protocol: &ProtocolId| !recent.0.contains_key(&Destination::any(*protocol));
-        let unknown_protocols = view.unrouted.into_iter().filter(is_unknown).take(MAX_UNKNOWN_PROTOCOLS).collect();
+        let unknown_protocols = self.unknown_protocols(&view.unrouted);
         GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
+    }
+
+    /// The first of the `unrouted` protocols that have had no router lately.
+    fn unknown_protocols(&self, unrouted: &BTreeSet<ProtocolId>) -> Vec<ProtocolId> {
+        let recent = self.status.protocols.lock();
+        let unknown = unrouted.iter().filter(|protocol| !recent.0.contains_key(&Destination::any(**protocol)));
+        unknown.take(MAX_UNKNOWN_PROTOCOLS).copied().collect()
     }
 
     async fn ask_actor(&self) -> Result<Observed, Status> {
@@ -213,8 +233,8 @@ impl DmuxService {
             backend::actor(&self.inputs, Input::Clients),
             backend::actor(&self.inputs, Input::Evidence),
         )?;
-        let cable = agent_port(&self.current.borrow().site).map(u32::from);
-        next_hops.retain(|hop| Some(hop.port) != cable);
+        let port_to_agent = agent_port(&self.current.borrow().site).map(u32::from);
+        next_hops.retain(|hop| Some(hop.port) != port_to_agent);
         Ok(Observed { next_hops, members, view, evidence })
     }
 
@@ -231,12 +251,14 @@ impl DmuxService {
 
     /// Whether other voters have a quorum, and this node has none.
     async fn is_left_out(&self) -> bool {
-        let voters =
-            self.store.status().voters.into_keys().filter(|node| *node != self.config.node && !self.store.has_quorum());
+        if self.store.has_quorum() {
+            return false;
+        }
+        let voters = self.store.status().voters.into_keys().filter(|node| *node != self.config.node);
         join_all(voters.map(|node| self.store.member_has_quorum(node, ACTOR_DEADLINE))).await.contains(&true)
     }
 
-    /// `problems` is `None` if the switch has not answered.
+    /// The state of the queues that give metalinks their priority. `problems` is `None` if the switch has not answered.
     fn queues(&self, problems: Option<&[Problem]>) -> Queues {
         if problems.is_some_and(|problems| !problems.is_empty()) {
             return Queues::Faulty;
@@ -250,10 +272,12 @@ impl DmuxService {
         if problems.is_some() { Queues::InOrder } else { Queues::Unread }
     }
 
+    /// The versions of this controller, of its switch if that is one of dmux, and of the agents that have called here.
     fn programs(&self, gateway: &str, switch: &SwitchReport) -> Vec<v1::Program> {
         let mut programs = vec![versions::program(gateway, "controller", VERSION)];
         match switch {
             SwitchReport { release: Some(version), .. } => programs.push(versions::program(gateway, "switch", version)),
+            // dmux's switch, of a release that reports no version.
             SwitchReport { port_faults: Some(_), .. } => programs.push(versions::program(gateway, "switch", "")),
             SwitchReport { .. } => {}
         }
@@ -266,5 +290,15 @@ impl DmuxService {
             programs.extend(name.map(|name| versions::program(&name, "agent", &version)));
         }
         programs
+    }
+}
+
+/// A group that has only an IPv6 address is stored under a hidden IPv4 address, which is replaced in all texts.
+fn reveal_ipv6_addresses(model: &Model, findings: &mut Findings, ledger: &mut Ledger) {
+    let view = Ipv6View(model);
+    findings.rewrite(|text| view.revealed(text));
+    for promise in &mut ledger.listed {
+        promise.subject = view.revealed(&promise.subject);
+        promise.evidence = view.revealed(&promise.evidence);
     }
 }

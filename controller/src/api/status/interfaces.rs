@@ -1,5 +1,5 @@
-//! The interfaces of this machine that cannot carry the packets which the configuration allows. No check finds those, because
-//! all checks are short.
+//! The findings of `dmux status` about interfaces of this machine whose MTU is below that of a next hop in the configuration. No
+//! probe finds those, because all probes are short.
 
 use dmux_api::states::FindingKind as Kind;
 use dmux_kernel::link::Link;
@@ -10,21 +10,22 @@ use crate::problem::Problem;
 use crate::site::SiteConfig;
 
 impl OwnChecks<'_> {
+    /// Compares the kernel's interfaces with the site's next hops.
     pub fn interfaces(&mut self) {
         let links = Netlink::open(libc::NETLINK_ROUTE).and_then(|socket| Link::all(&socket)).unwrap_or_default();
         let file = self.service.current.borrow().clone();
-        for Problem { cause, remedy } in narrow_interfaces(&file.site, &links) {
+        for Problem { cause, remedy } in low_mtus(&file.site, &links) {
             self.warn(Kind::Port, &cause, &remedy);
         }
     }
 }
 
-/// A port is known to be on an interface only if it has that interface's Ethernet address.
-fn narrow_interfaces(site: &SiteConfig, links: &[Link]) -> Vec<Problem> {
+/// A port is known to be on an interface only if it has that interface's MAC address.
+fn low_mtus(site: &SiteConfig, links: &[Link]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (name, hop) in &site.next_hops {
         let Some(port) = site.ports.iter().find(|port| port.number == hop.port) else { continue };
-        // VLANs and bridges have their card's address, too.
+        // VLANs and bridges have their NIC's address, too.
         let widest = links.iter().filter(|link| link.address == Some(port.mac.0)).max_by_key(|link| link.mtu);
 
         if let Some(Link { name: interface, mtu: Some(mtu), .. }) = widest
@@ -66,7 +67,7 @@ mod tests {
 
     fn problems(links: &[Link]) -> Vec<Problem> {
         let site = ConfigBuilder::default().neighbour(1, MAC, "upstream", OTHER, &["0.0.0.0/0"]).site().unwrap();
-        narrow_interfaces(&site, links)
+        low_mtus(&site, links)
     }
 
     #[test]

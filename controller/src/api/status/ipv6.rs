@@ -1,4 +1,5 @@
-//! The findings about a gateway's IPv6.
+//! The findings of `dmux status` about a gateway's IPv6: a prefix that it does not announce, and members of anycast groups that
+//! cannot get their group's IPv6 clients here.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use crate::internal::Ipv6View;
 use crate::internal::statistics::ListedMember;
 
 impl OwnChecks<'_> {
+    /// `members` are those that have joined at this gateway.
     pub fn ipv6(&mut self, members: &[ListedMember]) {
         let service = self.service;
         if let Some((prefix, Some(fault))) = service.announcement.status.borrow().ipv6 {
@@ -20,15 +22,17 @@ impl OwnChecks<'_> {
             );
         }
 
-        let remedy = match service.current.borrow().routing.ipv6 {
-            _ if !service.tables.contains(&Ipv6AddressTable::TABLE_ID) => {
-                "let them join at a gateway with the full program"
-            }
-            None => "add [site.ipv6] to its configuration, which may be empty, and restart its controller",
-            Some(_) => return,
+        let remedy = if !service.tables.contains(&Ipv6AddressTable::TABLE_ID) {
+            "let them join at a gateway with the full program"
+        } else if service.current.borrow().routing.ipv6.is_none() {
+            "add [site.ipv6] to its configuration, which may be empty, and restart its controller"
+        } else {
+            // The gateway serves IPv6.
+            return;
         };
         for group in members.iter().map(|listed| listed.group).collect::<BTreeSet<_>>() {
-            if service.store.read(|r| Ipv6View(r).given().contains_key(group.address.ip())) {
+            let has_ipv6_address = service.store.read(|r| Ipv6View(r).given().contains_key(group.address.ip()));
+            if has_ipv6_address {
                 let cause = format!("the gateway has no IPv6, so its members of {group} get no IPv6 clients");
                 self.add(Severity::Critical, Kind::GroupUnserved, &cause, remedy);
             }

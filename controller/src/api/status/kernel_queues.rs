@@ -1,4 +1,8 @@
-//! The queues that `dmux site queues` has made on this machine, and whether they still fit the configuration.
+//! For `dmux status`: the queues that `dmux site queues` has made on this machine, and whether they still fit the configuration.
+//!
+//! A switch such as BMv2 has no shaper of its own, so HTB qdiscs of the kernel keep the rates that are promised to endpoints
+//! (metalinks). Each port has an output queue with the port's `rate`. One input queue in front of the switch limits all ports
+//! together to `max_packet_rate`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +17,7 @@ use crate::problem::Problem;
 
 const RUN_AGAIN: &str = "run `dmux site queues … | sh` again, with all ports";
 
+/// What the kernel has at one moment.
 #[derive(Debug, Default)]
 pub(super) struct KernelQueues {
     /// The rates of the ports' output queues in bytes per second, which is HTB's unit.
@@ -57,6 +62,7 @@ impl KernelQueues {
         queues
     }
 
+    /// Whether the kernel shapes what the switch sends at this port.
     pub fn has_output_queue(&self, port: u16) -> bool {
         self.output_rates.contains_key(&port)
     }
@@ -81,12 +87,14 @@ impl KernelQueues {
             let cause = "its switch has a `max_packet_rate`, but the kernel has no queue that keeps it";
             return Some(Problem::new(cause.into(), "run `dmux site queues … | sh` after each boot".into()));
         };
+
         let mut interfaces = ports.iter().flat_map(|port| interfaces_of(*port));
         if let Some(name) = interfaces.find(|name| self.interfaces_down.contains(name)) {
             let cause = format!("the interface {name} in front of its switch is down");
             return Some(Problem::new(cause, RUN_AGAIN.into()));
         }
-        // Before the rate, which earlier releases calculate differently.
+
+        // This is checked before the rate, which earlier releases calculate differently.
         if !self.metalinks_take_turns {
             let cause =
                 "the queue in front of its switch is of an earlier release, so one metalink can displace others";

@@ -1,4 +1,8 @@
-//! `GetStatus`: the problems of the cluster. Each controller checks its own gateway, and the answering one the rest.
+//! `GetStatus`, behind `dmux status`: the problems of the cluster. Each problem is a finding, with a severity, a cause and a
+//! remedy.
+//!
+//! Each controller checks its own gateway. The one that the operator asks collects the other controllers' reports, adds a
+//! finding for each that does not answer, and merges the lists.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -48,7 +52,8 @@ use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Finding, GetRequest, StatusReport};
 use dmux_wire::{GatewayId, ProtocolId};
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tokio::time::Instant;
+use tonic::{Code, Response};
 
 use self::clients::Clients;
 use self::findings::Findings;
@@ -69,7 +74,8 @@ const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Interval at which protocols are remembered, and findings are counted for the metrics.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the controller stops.
+/// The background work for the status: tests of the disk and of the entrance, and the counts for the metrics. Runs until the
+/// controller stops.
 pub(super) async fn refresh(service: Arc<DmuxService>) {
     let status = &service.status;
     let data = &service.config.data;
@@ -78,11 +84,11 @@ pub(super) async fn refresh(service: Arc<DmuxService>) {
         status.free_space.run(data),
         status.store_protocols(data),
         entrance::check(&service),
-        count(&service)
+        count_findings(&service)
     );
 }
 
-async fn count(service: &DmuxService) {
+async fn count_findings(service: &DmuxService) {
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
         service.remember_protocols(&BTreeSet::new());
@@ -96,6 +102,7 @@ async fn count(service: &DmuxService) {
 }
 
 impl DmuxService {
+    /// The report about the whole cluster, or only about this gateway if the request has `local`.
     pub(super) async fn status_report(&self, request: GetRequest) -> StatusReport {
         let names = self.store.read(|r| GatewayNames::of(r));
         let own = async {
@@ -105,7 +112,7 @@ impl DmuxService {
             }
             self.gateway_status(&names, !request.local).await
         };
-        let (own, peers) = tokio::join!(own, self.ask_peers(request));
+        let (own, peers) = tokio::join!(own, self.ask_other_controllers(request));
         let mut report = self.own_report(&names, own, request);
         if request.local {
             return report;
@@ -118,7 +125,7 @@ impl DmuxService {
             let peer = Peer { node, gateway, name: node_name(&names, node, gateway) };
             match answer {
                 Ok(theirs) => add_report(&mut report, &peer, theirs),
-                Err(status) => self.add_silent_peer(&peer, status.code(), &mut findings, &mut report),
+                Err(why) => self.add_silent_peer(&peer, why, &mut findings, &mut report),
             }
         }
         if report.announcing == 0 {
@@ -146,6 +153,7 @@ impl DmuxService {
         for protocol in unknown_protocols {
             notes.push(format!("clients ask for protocol {protocol}, for which no router has registered"));
         }
+
         self.state.read(|model| {
             let gateway_of = |node| model.gateways().find(|gateway| gateway.node == node).map(|gateway| gateway.id);
             StatusReport {
@@ -180,6 +188,7 @@ impl DmuxService {
         notes.into_iter().map(|note| format!("{}: {note}", self.config.gateway.name)).collect()
     }
 
+    /// Updates the protocols that have had routers lately. `unrouted` are those whose clients get no router.
     fn remember_protocols(&self, unrouted: &BTreeSet<ProtocolId>) {
         let changed =
             self.state.read(|model| self.status.protocols.lock().update(model, unrouted, self.wall.unix_ms()));
@@ -189,32 +198,32 @@ impl DmuxService {
     }
 
     /// The reports of all other nodes, and of the gateways' nodes that have left the cluster.
-    async fn ask_peers(&self, request: GetRequest) -> BTreeMap<NodeId, Result<StatusReport, Status>> {
+    async fn ask_other_controllers(&self, request: GetRequest) -> BTreeMap<NodeId, Result<StatusReport, NoReport>> {
         if request.local {
             return BTreeMap::new();
         }
         let raft = self.store.status();
         let others = raft.voters.keys().chain(raft.learners.keys()).filter(|node| **node != raft.id);
-        let deadline = tokio::time::Instant::now() + PEER_DEADLINE;
+        let deadline = Instant::now() + PEER_DEADLINE;
         // Bounded by the number of nodes.
-        let calls: JoinSet<_> = others
-            .map(|&node| {
-                let mut peer = DmuxClient::new(PeerChannel::at(&self.store, node, PEER_DEADLINE));
-                async move {
-                    let call = peer.get_status(GetRequest { local: true, ..request });
-                    let answer = tokio::time::timeout_at(deadline, call).await;
-                    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("")));
-                    (node, answer.map(tonic::Response::into_inner))
-                }
-            })
-            .collect();
-        let removed = self.store.read(|r| r.gateways().map(|gateway| gateway.node).collect::<Vec<_>>());
-        let removed =
-            removed.into_iter().filter(|node| *node != raft.id).map(|node| (node, Err(Status::not_found(""))));
-        // The answers of members replace these entries.
-        removed.chain(calls.join_all().await).collect()
+        let mut calls = JoinSet::new();
+        for &node in others {
+            let peer = PeerChannel::at(&self.store, node, PEER_DEADLINE);
+            calls.spawn(async move { (node, report_of(peer, request, deadline).await) });
+        }
+
+        // The node of a gateway counts as having left, unless it is a member, whose answer then replaces this entry.
+        let mut reports = BTreeMap::new();
+        for node in self.store.read(|r| r.gateways().map(|gateway| gateway.node).collect::<Vec<_>>()) {
+            if node != raft.id {
+                reports.insert(node, Err(NoReport::HasLeft));
+            }
+        }
+        reports.extend(calls.join_all().await);
+        reports
     }
 
+    /// The first remedy for a controller that does not answer. Raft knows whether it is heard in the other direction.
     fn silence_remedy(&self, node: NodeId) -> &'static str {
         match self.store.status().contacts.get(&node).and_then(|contact| contact.heard_ms) {
             Some(ms) if Duration::from_millis(ms) < PEER_DEADLINE => {
@@ -224,16 +233,19 @@ impl DmuxService {
         }
     }
 
-    /// `code` is that of the failed call.
-    fn add_silent_peer(&self, peer: &Peer, code: Code, findings: &mut Findings, report: &mut StatusReport) {
+    /// Adds the finding about a controller whose report is missing.
+    fn add_silent_peer(&self, peer: &Peer, why: NoReport, findings: &mut Findings, report: &mut StatusReport) {
         let Peer { node, gateway, name } = peer;
         let snapshot = self.snapshot.borrow().clone();
         let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
         let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway));
         let is_unreachable = can_probe && probed.is_some_and(|probed| !probed.reachable);
-        report.announcing += u32::from(gateway.is_some() && !is_unreachable);
+        // A switch goes on forwarding without its controller.
+        if gateway.is_some() && !is_unreachable {
+            report.announcing += 1;
+        }
 
-        if code == Code::Unimplemented {
+        if why == NoReport::EarlierRelease {
             report.answering += 1;
             report.programs.push(versions::program(name, "controller", ""));
             let cause = format!("{name}: its controller runs an earlier release, which reports no status");
@@ -241,7 +253,7 @@ impl DmuxService {
             return findings.add(Severity::Unknown, Kind::Unchecked, *gateway, || Problem::new(cause, remedy.into()));
         }
 
-        let has_left = code == Code::NotFound;
+        let has_left = why == NoReport::HasLeft;
         let cause = if has_left {
             format!("{name}: its node {node} has left the cluster")
         } else {
@@ -264,6 +276,28 @@ impl DmuxService {
         };
         findings.add(Severity::Warning, Kind::ControllerSilent, *gateway, || Problem::new(cause, remedy));
     }
+}
+
+/// The reason why the report of a node is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NoReport {
+    /// The node of a gateway is no member of the cluster any more.
+    HasLeft,
+    /// Its controller does not have `GetStatus`.
+    EarlierRelease,
+    NoAnswer,
+}
+
+/// Asks another controller about its own gateway.
+async fn report_of(peer: PeerChannel, request: GetRequest, deadline: Instant) -> Result<StatusReport, NoReport> {
+    let mut client = DmuxClient::new(peer);
+    let call = client.get_status(GetRequest { local: true, ..request });
+    let Ok(answer) = tokio::time::timeout_at(deadline, call).await else { return Err(NoReport::NoAnswer) };
+    answer.map(Response::into_inner).map_err(|status| match status.code() {
+        Code::Unimplemented => NoReport::EarlierRelease,
+        Code::NotFound => NoReport::HasLeft,
+        _ => NoReport::NoAnswer,
+    })
 }
 
 /// Adds the report of another controller about its gateway.
@@ -342,7 +376,7 @@ fn has_gateways_of_up(model: &Model) -> bool {
     model.issuers().any(|(_, issuer)| issuer.has_one_address)
 }
 
-/// The name of the machine of such a gateway.
+/// The name of a gateway's machine, if `dmux up` or `dmux join` has made that gateway.
 fn machine_of_up(model: &Model, gateway: Option<GatewayId>) -> Option<String> {
     let (gateway, _) = model.issuers().find(|(id, issuer)| Some(*id) == gateway && issuer.has_one_address)?;
     let machine = model.machines().values().find(|machine| machine.gateway() == Some(gateway))?;

@@ -1,4 +1,9 @@
-//! The findings that only a gateway's own controller can make.
+//! The findings of `dmux status` that only a gateway's own controller can make: about itself, its switch, its announcement, its
+//! members and its agent. `gateway.rs` calls these checks, and other files of this directory add further ones to [`OwnChecks`].
+//!
+//! A finding has a severity, a cause and a remedy. Some checks take `outage`, the severity of a fault that fails clients: critical
+//! if the gateway announces its prefixes, and a warning otherwise. The agent is the daemon of `dmux up` that has the tunnels to
+//! joined machines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,10 +23,12 @@ use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
 use crate::disk::{self, WriteTest};
 use crate::groups::MemberState;
+use crate::internal::census::CellUse;
 use crate::internal::statistics::ListedMember;
 use crate::internal::{Diagnosis, Server};
 use crate::kernel_rules::MissingRule;
 use crate::machines::internal::{Additions, PERSISTENT_DROPS};
+use crate::model::NodeId;
 use crate::plan::State;
 use crate::problem::Problem;
 
@@ -51,6 +58,16 @@ fn lacks_bfd(session: &v1::RoutingSession, now_ms: u64) -> bool {
     is_settled && matches!(session.bfd(), BfdState::AdminDown | BfdState::Down | BfdState::Init)
 }
 
+/// How a node of a replaced cluster gets into the new one. `is_of_up`: `dmux up` has made the gateways.
+fn rejoin_remedy(node: NodeId, is_of_up: bool) -> String {
+    if is_of_up {
+        return "run `dmux leave --force` on that machine, and let it join with a new token".to_owned();
+    }
+    format!(
+        "stop its switch and controller, and let it join with an empty directory, a new node id and `--replaces {node}`"
+    )
+}
+
 /// The gateway's own findings. Each cause begins with the gateway's name.
 pub(super) struct OwnChecks<'a> {
     pub service: &'a DmuxService,
@@ -60,24 +77,29 @@ pub(super) struct OwnChecks<'a> {
 }
 
 impl OwnChecks<'_> {
+    /// Adds a finding about this gateway.
     pub fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
         let gateway = Some(self.service.config.gateway_id());
         self.findings
             .add(severity, kind, gateway, || Problem::new(format!("{}: {cause}", self.name), remedy.to_owned()));
     }
 
+    /// Adds a warning about this gateway.
     pub fn warn(&mut self, kind: Kind, cause: &str, remedy: &str) {
         self.add(Severity::Warning, kind, cause, remedy);
     }
 
+    /// Reports that the actor has not answered `within` its deadline, so that the further checks are missing.
     pub fn unanswered(&mut self, within: Duration) {
         let cause = format!("its controller is overloaded, and has not listed its state within {within:?}");
         self.add(Severity::Unknown, Kind::Unchecked, &cause, "repeat the command; check the load of its machine");
     }
 
-    /// `is_left_out`: other voters have a quorum. `refusal`: the reason why one of them refuses this node.
+    /// Names the most specific reason why this node has no quorum. `is_left_out`: other voters have one. `refusal`: the reason
+    /// why one of them refuses this node.
     pub fn quorum(&mut self, is_left_out: bool, refusal: Option<String>, disk: &WriteTest) {
         let DmuxService { store, config, .. } = self.service;
+        // `replacement` has the finding then.
         if store.replaced_by().is_some() {
             return;
         }
@@ -88,6 +110,7 @@ impl OwnChecks<'_> {
         if store.has_quorum() {
             return;
         }
+
         if let Some(member) = store.awaited_member() {
             let cause = format!("its controller belongs to no cluster yet, and waits for {member}");
             return self.warn(Kind::NoQuorum, &cause, "see `dmux status` and the controller's log at that address");
@@ -98,44 +121,36 @@ impl OwnChecks<'_> {
             return self.warn(Kind::NoQuorum, &cause, remedy);
         }
 
-        let (cause, remedy) = match (store.failure(), is_left_out) {
-            (Some(_), _) => ("its controller has left the quorum after a failed write", "mend its disk".to_owned()),
-            (None, _) if disk.is_slow() => {
-                ("its controller has no quorum, and its disk has not finished a write", "check its disk".to_owned())
-            }
-            (None, true) => (
-                "the other controllers have a quorum, but this one and their leader cannot call each other",
-                format!("open TCP port {} between them in both directions", config.cluster.listen.port()),
-            ),
-            (None, false) => (
-                "its controller reaches no majority of the voters; gateways go on serving, and changes fail",
-                "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`".to_owned(),
-            ),
-        };
-        self.warn(Kind::NoQuorum, cause, &remedy);
+        if store.failure().is_some() {
+            self.warn(Kind::NoQuorum, "its controller has left the quorum after a failed write", "mend its disk");
+        } else if disk.is_slow() {
+            let cause = "its controller has no quorum, and its disk has not finished a write";
+            self.warn(Kind::NoQuorum, cause, "check its disk");
+        } else if is_left_out {
+            let cause = "the other controllers have a quorum, but this one and their leader cannot call each other";
+            let remedy = format!("open TCP port {} between them in both directions", config.cluster.listen.port());
+            self.warn(Kind::NoQuorum, cause, &remedy);
+        } else {
+            let cause = "its controller reaches no majority of the voters; gateways go on serving, and changes fail";
+            let remedy = "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`";
+            self.warn(Kind::NoQuorum, cause, remedy);
+        }
     }
 
     /// Both sides of a cluster that `force-new-cluster` has replaced.
     pub fn replacement(&mut self, outage: Severity) {
         let store = &self.service.store;
         let is_of_up = self.service.store.read(|r| has_gateways_of_up(r));
-        let remedy = |node| {
-            if is_of_up {
-                return "run `dmux leave --force` on that machine, and let it join with a new token".to_owned();
-            }
-            format!(
-                "stop its switch and controller, and let it join with an empty directory, a new node id and `--replaces {node}`"
-            )
-        };
+
         if let Some(by) = store.replaced_by() {
             let cause = format!(
                 "the new cluster of node {by} has replaced this one, which neither announces nor takes changes"
             );
-            self.add(outage, Kind::OldCluster, &cause, &remedy(store.id()));
+            self.add(outage, Kind::OldCluster, &cause, &rejoin_remedy(store.id(), is_of_up));
         }
         for node in store.retired_nodes() {
             self.findings.add(Severity::Warning, Kind::OldCluster, None, || {
-                Problem::new(format!("node {node} of the replaced cluster runs again"), remedy(node))
+                Problem::new(format!("node {node} of the replaced cluster runs again"), rejoin_remedy(node, is_of_up))
             });
         }
     }
@@ -153,7 +168,7 @@ impl OwnChecks<'_> {
         true
     }
 
-    /// Reloads, clock and certificates.
+    /// Failed reloads, nodes that lag behind this leader, the clock and the certificates.
     pub fn controller(&mut self) {
         let DmuxService { store, clocks, endings, wall, status, .. } = self.service;
         for (what, failed, remedy) in [
@@ -168,22 +183,25 @@ impl OwnChecks<'_> {
                 );
             }
         }
+
         for (node, contact) in store.status().contacts {
             if let Some(behind) = contact.behind.filter(|behind| *behind > MAX_LAG) {
                 let cause = format!("node {node} lacks {behind} entries of this leader's log");
                 self.warn(Kind::ControllerBehind, &cause, "wait; if it lasts, check its disk and its connection");
             }
         }
+
         let offset = clocks.borrow().own;
         if let Some(offset) = offset.filter(|offset| offset.is_wrong) {
             self.warn(Kind::Clock, &format!("its clock is {offset}"), "set it, and keep it synchronised by NTP");
         }
-        let early = endings.read().iter().find_map(|ending| ending.earliness(wall.now()));
+        // A certificate that is not valid yet points to a clock that is behind.
+        let early = endings.read().iter().find_map(|expiry| expiry.earliness(wall.now()));
         if let Some(cause) = early {
             self.warn(Kind::Clock, &cause, "set the clock, and keep it synchronised by NTP");
         }
 
-        let causes: Vec<_> = endings.read().iter().filter_map(|ending| ending.cause(wall.now())).collect();
+        let causes: Vec<_> = endings.read().iter().filter_map(|expiry| expiry.cause(wall.now())).collect();
         for cause in causes {
             self.warn(Kind::Certificate, &cause, "`dmux ca renew --ca DIR --cert FILE`; the controller then loads it");
         }
@@ -200,6 +218,7 @@ impl OwnChecks<'_> {
             let cause = format!("its anycast prefixes are withdrawn: {}", own.detail);
             self.warn(Kind::NotAnnounced, &cause, "remove this cause; they are then announced again");
         }
+
         for session in own.sessions.iter().filter(|session| session.state() != BgpState::Established) {
             let error = if session.last_error.is_empty() { &session.state } else { &session.last_error };
             self.warn(
@@ -222,24 +241,48 @@ impl OwnChecks<'_> {
     /// switch is down.
     pub fn switch(&mut self, outage: Severity) -> bool {
         let Snapshot { switch, silent_since, tables, groups, .. } = self.service.snapshot.borrow().clone();
-        let at = &self.service.config.switch.p4runtime;
+        // The announcement sends test frames through the switch, and names their loss as its reason for a withdrawal.
         let loses_frames = self.service.announcement.status.borrow().reason.starts_with(&Fault::Hangs.to_string());
         let hangs = silent_since.is_some() || loses_frames;
-        let detail = if switch.detail.is_empty() { String::new() } else { format!(": {}", switch.detail) };
-        match switch.state {
-            _ if hangs => self.hung_switch(outage),
+        if hangs {
+            self.hung_switch(outage);
+        } else {
+            self.unready_switch(switch.state, &switch.detail, outage);
+        }
+
+        if switch.refused > 0 {
+            let cause = format!("its switch refuses {}: {}", counted(switch.refused, "update"), switch.detail);
+            let remedy = format!("`dmux switch validate --gateway {}` lists them", self.name);
+            self.add(outage, Kind::SwitchRefuses, &cause, &remedy);
+        }
+
+        for v1::TableUse { table, entries, size } in tables {
+            if size > 0 && entries * 100 > size * TABLE_PERCENT {
+                let cause = format!("table {table} of its switch has {entries} of {size} entries");
+                self.warn(Kind::TableFull, &cause, "remove objects, or load a program with a larger table");
+            }
+        }
+        if let Some([tcp, udp]) = groups.cells {
+            self.flow_cells("TCP", tcp);
+            self.flow_cells("UDP", udp);
+        }
+
+        hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
+    }
+
+    /// Reports a switch that is not connected or not programmed yet. `why` is the detail of its state, and may be empty.
+    fn unready_switch(&mut self, state: State, why: &str, outage: Severity) {
+        let at = &self.service.config.switch.p4runtime;
+        let detail = if why.is_empty() { String::new() } else { format!(": {why}") };
+        match state {
             State::Disconnected => {
                 let cause = format!("its switch at {at} is disconnected{detail}");
-                self.add(
-                    outage,
-                    Kind::SwitchDown,
-                    &cause,
-                    switch_advice::for_disconnection(&switch.detail, self.service.is_tofino),
-                );
+                let remedy = switch_advice::for_disconnection(why, self.service.is_tofino);
+                self.add(outage, Kind::SwitchDown, &cause, remedy);
             }
             State::Pipeline => {
                 let cause = format!("its switch at {at} has not loaded the P4 program yet{detail}");
-                let remedy = if detail.is_empty() { WAIT_FOR_SWITCH } else { COMPARE_SWITCH };
+                let remedy = if why.is_empty() { WAIT_FOR_SWITCH } else { COMPARE_SWITCH };
                 self.add(outage, Kind::SwitchDown, &cause, remedy);
             }
             State::Reading => {
@@ -248,30 +291,17 @@ impl OwnChecks<'_> {
             }
             State::Writing | State::Verifying | State::Refused | State::Synced => {}
         }
-        if switch.refused > 0 {
-            let cause = format!("its switch refuses {}: {}", counted(switch.refused, "update"), switch.detail);
-            self.add(
-                outage,
-                Kind::SwitchRefuses,
-                &cause,
-                &format!("`dmux switch validate --gateway {}` lists them", self.name),
-            );
-        }
-        for v1::TableUse { table, entries, size } in tables {
-            if size > 0 && entries * 100 > size * TABLE_PERCENT {
-                let cause = format!("table {table} of its switch has {entries} of {size} entries");
-                self.warn(Kind::TableFull, &cause, "remove objects, or load a program with a larger table");
-            }
-        }
-        for (protocol, cells) in ["TCP", "UDP"].into_iter().zip(groups.cells.into_iter().flatten()) {
-            if cells.used * 100 > cells.all * FLOW_CELLS_PERCENT {
-                let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);
-                self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
-            }
-        }
-        hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
     }
 
+    /// Each flow to a group's member takes a cell, which stands for one source port of the gateway.
+    fn flow_cells(&mut self, protocol: &str, cells: CellUse) {
+        if cells.used * 100 > cells.all * FLOW_CELLS_PERCENT {
+            let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);
+            self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
+        }
+    }
+
+    /// Reports a switch that has a session, but does not answer.
     pub fn hung_switch(&mut self, outage: Severity) {
         self.add(
             outage,
@@ -281,6 +311,7 @@ impl OwnChecks<'_> {
         );
     }
 
+    /// The recent faults that dmux's own switch reports for its ports.
     pub fn ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
         if ports.values().any(|faults| faults.has_lost_kernel_path) {
             self.warn(
@@ -309,7 +340,7 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Call it after all other checks.
+    /// Wrong checksums, which are reported only beside another finding. So call it after all other checks.
     pub fn checksums(&mut self) {
         let last_ago = self.service.snapshot.borrow().last_bad_checksum.map(|at| at.elapsed());
         if let Some(problem) = switch_advice::for_bad_checksums(last_ago, !self.findings.is_empty()) {
@@ -317,6 +348,7 @@ impl OwnChecks<'_> {
         }
     }
 
+    /// A routing rule that this machine needs and lacks.
     pub fn kernel_rules(&mut self) {
         let missing = self.service.status.missing_rule.borrow().clone();
         if let Some(missing) = missing {
@@ -324,11 +356,13 @@ impl OwnChecks<'_> {
         }
     }
 
+    /// The members of anycast groups at this gateway that fail. `diagnosis` has the reasons for which some are refused.
     pub fn members(&mut self, members: &[ListedMember], diagnosis: &Diagnosis) {
         let gateway = Some(self.service.config.gateway_id());
         for ListedMember { group, member, status, .. } in members {
             let refusal =
                 diagnosis.refused.get(&Server::Member(*group, *member)).map(|why| format!("is refused: {why}"));
+            // A machine that has joined by a token has an inner address, and its agent runs the member.
             let has_joined = INNER_PREFIX.contains(*member.ip());
             let (fault, remedy) = match status.state {
                 MemberState::Failing if has_joined => ("fails its health checks", ASK_THE_SERVER),
@@ -346,9 +380,11 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// `None` if the gateway has no agent.
+    /// Adds the problems that the gateway's agent reports. Returns its state, or `None` if the gateway has no agent.
     pub fn agent(&mut self, outage: Severity) -> Option<AgentState> {
+        // Only the gateways that issue certificates have an agent.
         self.service.current.borrow().issuer.as_ref()?;
+
         let last =
             self.service.status.agent.lock().as_ref().map(|(at, report)| (at.elapsed(), report.problems.clone()));
         let Some((age, problems)) = last.filter(|(age, _)| *age < AGENT_SILENCE) else {
@@ -379,6 +415,7 @@ impl OwnChecks<'_> {
         })
     }
 
+    /// Access links that the cluster has for this gateway, but that the site's file lacks.
     pub fn access_links(&mut self) {
         let DmuxService { store, config, current, .. } = self.service;
         let site = &current.borrow().clone().site;

@@ -1,4 +1,8 @@
-//! Ports at which other traffic can displace that of metalinks.
+//! The findings of `dmux status` about ports at which other traffic can displace that of metalinks.
+//!
+//! A metalink is a rate that is promised to an endpoint. To keep it, the port must be fast enough for all promises, and its queues
+//! must serve metalinks first. dmux's switch has a shaper for that. BMv2 needs queues in the kernel, and a limit on its input
+//! (`max_packet_rate`). A `Line` is a port's rate together with the rate that is promised on it.
 
 use dmux_p4rt::port_shaping::PortShaping;
 use dmux_tables::internal::{Table, TrafficClassTable};
@@ -25,6 +29,7 @@ pub(super) fn are_promised(service: &DmuxService) -> bool {
     service.store.read(|r| own_lines(&file, r)).values().any(|line| line.promised > 0)
 }
 
+/// All problems of this gateway. Asks the switch and the kernel, so the caller sets a deadline.
 pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     let file = service.current.borrow().clone();
     let mut lines = service.store.read(|r| own_lines(&file, r));
@@ -74,14 +79,16 @@ pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     problems
 }
 
-/// Another controller, or `dmux apply`, may have set a capacity that this controller would refuse.
+/// Access links with more capacity than the switch can forward. Another controller, or `dmux apply`, may have set a
+/// capacity that this controller would refuse.
 fn excess_capacity(file: &ConfigFile, model: &Model) -> Option<Problem> {
     let capacities = model.access_links_of(file.gateway_id()).map(|link| link.capacity);
     let excess = file.routing.max_packet_rate?.check_capacities(capacities).err()?;
     Some(Problem::new(excess.to_string(), PROMISE_LESS.into()))
 }
 
-/// TCP's acknowledgements take as much of a slow switch's time as full frames.
+/// Leases beyond what the switch can forward. TCP's acknowledgements take as much of a slow switch's time as full
+/// frames.
 fn excess_leases(file: &ConfigFile, model: &Model) -> Option<Problem> {
     let max_leased = file.routing.max_packet_rate?.max_leased();
     let leased = model.metalinks_of(file.gateway_id()).map(|metalink| metalink.rate).fold(0, u64::saturating_add);
@@ -96,7 +103,7 @@ fn excess_leases(file: &ConfigFile, model: &Model) -> Option<Problem> {
     Some(Problem::new(cause, format!("raise `max_packet_rate` if the switch is fast enough, or {LOWER_RATES}")))
 }
 
-/// Leases go on when the uplink becomes slower.
+/// Leases beyond the capacity of the uplink. They go on when the uplink becomes slower.
 fn overbooked_uplink(file: &ConfigFile, model: &Model) -> Option<Problem> {
     let UplinkUse { capacity, promised, .. } = UplinkUse::of(model, file.gateway_id())?;
     if promised <= capacity {
@@ -106,6 +113,7 @@ fn overbooked_uplink(file: &ConfigFile, model: &Model) -> Option<Problem> {
     Some(Problem::new(cause, LOWER_RATES.into()))
 }
 
+/// A port that is too slow for what is promised on it.
 fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Problem> {
     let rate = shaper.map(|shaper| shaper.effective_rate).filter(|rate| *rate > 0).or(line.rate)?;
     let needed = needed_line_rate(line.promised);
@@ -121,6 +129,7 @@ fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Pro
     Some(Problem::new(cause, format!("{LOWER_RATES}, and then {PROMISE_LESS}")))
 }
 
+/// A port without a queue in the kernel, whose `shaper` in the switch is missing or cannot give metalinks priority.
 fn without_priority(port: u16, shaper: Option<&PortShaping>, is_in_queue_0: bool) -> Option<Problem> {
     let set_rate = format!("give the port a `rate` just below that of its line in [[site.ports]], {RELOAD}");
     let (why, remedy) = match shaper {

@@ -1,4 +1,5 @@
-//! The findings about routers, groups and peers that follow from the replicated state. Pure.
+//! The findings of `dmux status` that follow from the replicated state: about protocol routers, anycast groups, and peers, which
+//! are other operators' clusters. Pure.
 
 use std::ops::Bound;
 
@@ -8,7 +9,7 @@ use dmux_wire::units::date;
 use super::findings::Findings;
 use crate::internal::statistics::ListedMember;
 use crate::model::peering::{Lost, PeerCluster, RefusalCount};
-use crate::model::{Group, Model, Registered, RegistrationKey};
+use crate::model::{Group, Model, Registered, Registration, RegistrationKey};
 use crate::problem::Problem;
 
 /// Time for which a refusal of a peer is a finding.
@@ -16,53 +17,78 @@ const REFUSAL_SHOWN_MS: u64 = 600_000;
 
 /// Routers that are drained or suppressed.
 pub(super) fn routers(findings: &mut Findings, model: &Model, now_ms: u64) {
-    for (key @ RegistrationKey { protocol, router }, _) in model.suppressed(now_ms) {
+    for (key, _) in model.suppressed(now_ms) {
         let registration = model.registration(&key).map(|known| &known.registration);
-        findings.add(Severity::Warning, Kind::RouterSuppressed, registration.map(|known| known.gateway), || {
-            let name = registration.map_or_else(|| router.to_string(), |known| format!("{} ({router})", known.name));
-            let cause = format!("router {name} of protocol {protocol} is suppressed, because it has changed too often");
-            Problem::new(cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
-        });
+        let gateway = registration.map(|known| known.gateway);
+        findings.add(Severity::Warning, Kind::RouterSuppressed, gateway, || suppressed_router(key, registration));
     }
-    // The draining of a peer's router is that cluster's business.
-    let is_own =
-        |known: &&Registered| !model.is_imported(&known.registration) || model.is_drained(&known.registration.key);
-    for Registered { registration, .. } in model.draining().filter(is_own) {
-        findings.add(Severity::Warning, Kind::Drained, Some(registration.gateway), || {
-            let RegistrationKey { protocol, router } = registration.key;
-            let remedy = match model.is_drained(&registration.key) {
-                true => format!("`dmux router undrain {router}`"),
-                false => "it drains at its own request; SIGUSR1 to its `dmux router` ends that".to_owned(),
-            };
-            Problem::new(format!("router {} ({router}) of protocol {protocol} is drained", registration.name), remedy)
-        });
+
+    for Registered { registration, .. } in model.draining() {
+        // The draining of a peer's router is that cluster's business, unless an operator of this one has asked for it.
+        let is_by_operator = model.is_drained(&registration.key);
+        if is_by_operator || !model.is_imported(registration) {
+            let gateway = Some(registration.gateway);
+            findings.add(Severity::Warning, Kind::Drained, gateway, || drained_router(registration, is_by_operator));
+        }
     }
+}
+
+/// A suppressed router need not be registered.
+fn suppressed_router(
+    RegistrationKey { protocol, router }: RegistrationKey,
+    registration: Option<&Registration>,
+) -> Problem {
+    let name = match registration {
+        Some(known) => format!("{} ({router})", known.name),
+        None => router.to_string(),
+    };
+    let cause = format!("router {name} of protocol {protocol} is suppressed, because it has changed too often");
+    Problem::new(cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
+}
+
+fn drained_router(registration: &Registration, is_by_operator: bool) -> Problem {
+    let RegistrationKey { protocol, router } = registration.key;
+    let remedy = if is_by_operator {
+        format!("`dmux router undrain {router}`")
+    } else {
+        "it drains at its own request; SIGUSR1 to its `dmux router` ends that".to_owned()
+    };
+    Problem::new(format!("router {} ({router}) of protocol {protocol} is drained", registration.name), remedy)
 }
 
 /// Peers whose exports do not arrive, or were refused recently.
 pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
-    for peer @ PeerCluster { name, .. } in model.peers() {
-        if let Some(Lost { since, why }) = &peer.lost {
-            findings.add(Severity::Warning, Kind::PeerLost, None, || {
-                let expiry = date(since.saturating_add(peer.settings.expire_after_ms.into()));
-                let imports =
-                    if peer.has_imports() { format!("; its imports expire at {expiry}") } else { String::new() };
-                let remedy = format!(
-                    "check the path to {}, or `dmux peer remove {name}`",
-                    peer.description.addresses.join(", ")
-                );
-                Problem::new(format!("peer {name} is not connected: {why}{imports}"), remedy)
-            });
+    for peer in model.peers() {
+        if let Some(lost) = &peer.lost {
+            findings.add(Severity::Warning, Kind::PeerLost, None, || lost_peer(peer, lost));
         }
-        let recent = peer.refusals.values().filter(|refusal| refusal.at.saturating_add(REFUSAL_SHOWN_MS) > now_ms);
-        let is_other = |refusal: &&RefusalCount| peer.lost.as_ref().is_none_or(|lost| lost.why != refusal.text);
-        if let Some(last) = recent.filter(is_other).max_by_key(|refusal| refusal.at) {
+        if let Some(refusal) = last_recent_refusal(peer, now_ms) {
             findings.add(Severity::Warning, Kind::PeerRefused, None, || {
+                let name = &peer.name;
                 let remedy = format!("ask its operator, or change the imports with `dmux peer set {name}`");
-                Problem::new(format!("peer {name} was refused: {}", last.text), remedy)
+                Problem::new(format!("peer {name} was refused: {}", refusal.text), remedy)
             });
         }
     }
+}
+
+fn lost_peer(peer: &PeerCluster, Lost { since, why }: &Lost) -> Problem {
+    let name = &peer.name;
+    let mut cause = format!("peer {name} is not connected: {why}");
+    if peer.has_imports() {
+        let expiry = date(since.saturating_add(peer.settings.expire_after_ms.into()));
+        cause += &format!("; its imports expire at {expiry}");
+    }
+
+    let addresses = peer.description.addresses.join(", ");
+    Problem::new(cause, format!("check the path to {addresses}, or `dmux peer remove {name}`"))
+}
+
+/// A refusal that is also the reason why the peer is lost is left out, because that finding has its text.
+fn last_recent_refusal(peer: &PeerCluster, now_ms: u64) -> Option<&RefusalCount> {
+    let recent = peer.refusals.values().filter(|refusal| refusal.at.saturating_add(REFUSAL_SHOWN_MS) > now_ms);
+    let unreported = recent.filter(|refusal| peer.lost.as_ref().is_none_or(|lost| lost.why != refusal.text));
+    unreported.max_by_key(|refusal| refusal.at)
 }
 
 /// The members of this gateway that an operator has drained. The setting outlasts its member, and is no fault by itself.
@@ -78,7 +104,7 @@ pub(super) fn drained_members(findings: &mut Findings, model: &Model, members: &
     }
 }
 
-/// Groups whose clients a peer gets, and refuses.
+/// Groups in a prefix that a peer announces, too. Some of their clients then arrive at that peer, which refuses them.
 pub(super) fn groups_at_peers(findings: &mut Findings, model: &Model) {
     for Group { address, name, .. } in model.groups_from(Bound::Unbounded) {
         if let Some((peer, remedy)) = model.peer_at_group(*address) {

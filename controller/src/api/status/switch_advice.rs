@@ -1,4 +1,5 @@
-//! What an operator can do about a switch that the controller cannot use, or that spoils packets.
+//! The remedies that `dmux status` gives for a switch that the controller cannot use, or whose packets have wrong checksums.
+//! `own.rs` makes the findings. Pure.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ const AWAIT_CLUSTER: &str =
     "the controller connects once the cluster has confirmed its gateway; its log says what it waits for";
 const REMOVE_CAUSE: &str = "remove this cause; the logs of the switch and the controller may say more";
 
-/// The remedy for a switch without a session. `why` is the reconciler's text, which may quote any switch.
+/// The remedy for a switch without a session. `why` is the detail of the switch's state. It may quote the error of any
+/// kind of switch, so only its text can be examined.
 pub(super) fn for_disconnection(why: &str, is_tofino: bool) -> &'static str {
     if why.starts_with("cannot connect") {
         return if is_tofino { START_ADAPTER } else { START_SWITCH };

@@ -1,4 +1,5 @@
-//! The joined servers that do not answer in their tunnels. Pure.
+//! The findings of `dmux status` about joined machines that serve anycast groups, and do not answer in their tunnels. The
+//! gateway's agent, which has those tunnels, reports such machines. Pure.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::GatewayId;
@@ -15,18 +16,21 @@ pub(super) struct Servers<'a> {
     pub gateway: GatewayId,
     /// The gateway as commands name it.
     pub name: &'a str,
+    /// The groups that this gateway offers, and whether each is served.
     pub offers: &'a Offers,
     pub members: &'a [ListedMember],
 }
 
 impl Servers<'_> {
-    /// Whether it is still a member, or a group of it is unserved. Otherwise it may have been retired, which is no fault.
+    /// Whether the machine is still a member, or one of its groups is unserved. Otherwise it may have been retired,
+    /// which is no fault.
     fn is_needed(&self, machine: &Machine) -> bool {
         let mut unserved = self.offers.groups.iter().filter(|offer| matches!(offer.state, Supply::Failing));
         self.members.iter().any(|listed| *listed.member.ip() == machine.address())
             || unserved.any(|offer| machine.grants.contains(&Grant::Member { group: offer.service }))
     }
 
+    /// Adds the finding about a machine that does not answer, if the machine is needed.
     pub fn check_silent(&self, findings: &mut Findings, machine: &Machine) {
         if !self.is_needed(machine) {
             return;

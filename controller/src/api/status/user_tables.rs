@@ -1,4 +1,5 @@
-//! The entries of users' tables that this gateway's switch lacks.
+//! The findings of `dmux status` about the entries of users' own P4 tables: those that this gateway's switch lacks, and a
+//! failure of the task that writes them.
 
 use dmux_api::states::FindingKind as Kind;
 
@@ -7,6 +8,7 @@ use crate::api::user_tables::fault_sentence;
 use crate::switch::user_tables::SyncError;
 
 impl OwnChecks<'_> {
+    /// Reports the outcome of that task's last attempt.
     pub fn user_tables(&mut self) {
         let outcome = self.service.user_tables.outcome().borrow().clone();
         if let Some(cause) = self.service.store.read(|r| fault_sentence(r, outcome.faults.iter())) {

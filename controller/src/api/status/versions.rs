@@ -1,4 +1,5 @@
-//! The versions of the running programs, and the note about those that an upgrade has not reached. Pure.
+//! For `dmux status`: the versions of the running controllers, switches and agents, and the note about those that an upgrade has
+//! not reached. The API calls each of these processes a `Program`. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +8,13 @@ use dmux_api::v1::Program;
 /// Maximum number of programs that the note names.
 const MAX_NAMED: usize = 5;
 
+/// `version` is empty for a release that reports none.
 pub(super) fn program(machine: &str, name: &str, version: &str) -> Program {
     Program { machine: machine.to_owned(), name: name.to_owned(), version: version.to_owned() }
 }
 
-/// The numbers of a version, by which versions are ordered. None for a release that reports no version.
+/// The numbers of a version, by which versions are ordered. Empty, and so lowest, for a release that
+/// reports no version.
 fn numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }
@@ -28,7 +31,8 @@ pub(super) fn merged(programs: Vec<Program>) -> Vec<Program> {
     latest.into_values().collect()
 }
 
-/// It is no finding, because the steps of an upgrade wait until all is well.
+/// A note that names the programs below the newest version. It is no finding, because the steps of an upgrade wait
+/// until all is well.
 pub(super) fn note(programs: &[Program]) -> Option<String> {
     let newest = &programs.iter().max_by_key(|program| numbers(&program.version))?.version;
     let older: Vec<_> = programs.iter().filter(|program| numbers(&program.version) < numbers(newest)).collect();

@@ -1,11 +1,14 @@
-//! The commands that add and remove entries, for the `Tables` service and for `dmux apply`. Pure.
+//! The commands that add and remove the entries of users' own P4 tables, for the `Tables` service and for `dmux apply`. Pure.
+//!
+//! The cluster stores an entry under an `EntryId`: its resource (a table, a default action, a meter, or the multicast groups), its
+//! slot, and a gateway unless it holds for all. The slot is the entry's key in a canonical form.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_wire::GatewayId;
 use thiserror::Error;
 
-use crate::api::names::GatewayNames;
+use crate::api::names::{GatewayNames, UnknownGateway};
 use crate::internal::model::{Command, Refusal};
 use crate::internal::user_tables::{
     CheckedEntry, EntryError, EntryId, EntryKey, MAX_USER_ENTRIES, Program, Resource, UserEntries, UserEntry,
@@ -21,8 +24,8 @@ pub(in crate::api) enum Scope {
 }
 
 impl Scope {
-    /// All gateways, if the list is empty. The error is a message for the user.
-    pub fn named(gateways: &[String], names: &GatewayNames) -> Result<Self, String> {
+    /// The gateways with these names or ids, or all if the list is empty.
+    pub fn named(gateways: &[String], names: &GatewayNames) -> Result<Self, UnknownGateway> {
         if gateways.is_empty() {
             return Ok(Self::All);
         }
@@ -35,6 +38,7 @@ impl Scope {
         named.map_or(Self::All, Self::Named)
     }
 
+    /// Whether the entry holds at this gateway.
     pub fn contains(&self, gateway: GatewayId) -> bool {
         match self {
             Self::All => true,
@@ -157,6 +161,8 @@ impl Removal {
         if !ids.is_empty() && !is_ambiguous {
             return Ok(ids);
         }
+
+        // Without a clear match, the reason why the program does not take the key helps the user most.
         match checked {
             Err(error @ (EntryError::NotInProgram { .. } | EntryError::OwnedByDmux { .. })) => Err(error),
             // The key of a whole table has no fields.

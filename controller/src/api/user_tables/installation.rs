@@ -1,16 +1,20 @@
-//! Waits until the switches have a change, so that a command reports only what has been read back.
+//! Waits until the switches have a change of users' entries, so that a command reports only what has been read back.
+//!
+//! Each change raises the revision of the replicated entries. Each controller writes its own switch, and publishes the revision
+//! that it has reached, with the entries that the switch lacks (its faults). This module waits for that here, and asks the other
+//! controllers by `GetInstallation`.
 
 use std::time::Duration;
 
 use dmux_api::v1;
 use dmux_api::v1::tables_client::TablesClient;
 use dmux_wire::GatewayId;
-use tonic::Response;
 
 use super::TablesService;
 use super::changes::Scope;
 use super::messages::id_text;
 use crate::api::names::gateway_name;
+use crate::api::other_controllers::CallError;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::internal::model::Model;
@@ -99,6 +103,7 @@ impl TablesService {
         all
     }
 
+    /// Waits until this gateway's switch has the request's revision, and reports the faults of the requested entries.
     pub(super) async fn await_own_switch(&self, request: &v1::InstallationRequest) -> v1::Installation {
         let GroupsService { store, gateway, .. } = &*self.cluster;
         let name = gateway_name(store, *gateway);
@@ -128,12 +133,11 @@ async fn ask_peer(
     peer: PeerChannel,
     is_concerned: bool,
     request: v1::InstallationRequest,
-) -> Result<v1::Installation, String> {
+) -> Result<v1::Installation, CallError> {
     if !is_concerned {
         return Ok(v1::Installation::default());
     }
-    let answer = TablesClient::new(peer).get_installation(request).await;
-    answer.map(Response::into_inner).map_err(|status| status.message().to_owned())
+    Ok(TablesClient::new(peer).get_installation(request).await?.into_inner())
 }
 
 fn unconfirmed(gateway: &str, why: impl std::fmt::Display) -> String {

@@ -1,4 +1,5 @@
-//! `StreamEntries`: the stored entries, with what each controller reads of them in its switch.
+//! `StreamEntries`, behind `dmux get entries`: the stored entries of users' own P4 tables. Each controller reads its own switch,
+//! and this module adds up in how many switches each entry is installed, and its counters.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use tonic::Status;
 use super::TablesService;
 use super::messages::{id_text, message};
 use crate::api::names::{GatewayNames, gateway_name};
+use crate::api::other_controllers::CallError;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::internal::model::Model;
@@ -75,12 +77,17 @@ impl Tally {
 }
 
 impl TablesService {
+    /// The entries of the gateway that the request names, or of all.
     pub(super) async fn list(&self, request: GetRequest) -> Result<v1::UserEntryList, Status> {
         let GroupsService { store, gateway: own, .. } = &*self.cluster;
         let only = match request.gateway {
             0 if request.local => Some(*own),
             0 => None,
-            id => Some(store.read(|r| GatewayNames::of(r).id(&id.to_string())).map_err(Status::not_found)?),
+            id => Some(
+                store
+                    .read(|r| GatewayNames::of(r).id(&id.to_string()))
+                    .map_err(|why| Status::not_found(why.to_string()))?,
+            ),
         };
         let is_asked = |gateway: GatewayId| only.is_none_or(|only| only == gateway);
 
@@ -153,14 +160,14 @@ impl TablesService {
     }
 }
 
-async fn add_peer(peer: PeerChannel, is_asked: bool, tally: Arc<Mutex<Tally>>) -> Result<(), String> {
+/// Adds what another gateway's switch has, if the request is about that gateway.
+async fn add_peer(peer: PeerChannel, is_asked: bool, tally: Arc<Mutex<Tally>>) -> Result<(), CallError> {
     if !is_asked {
         return Ok(());
     }
-    let text = |status: Status| status.message().to_owned();
     let request = GetRequest { local: true, ..GetRequest::default() };
-    let mut parts = TablesClient::new(peer).stream_entries(request).await.map_err(text)?.into_inner();
-    while let Some(part) = parts.message().await.map_err(text)? {
+    let mut parts = TablesClient::new(peer).stream_entries(request).await?.into_inner();
+    while let Some(part) = parts.message().await? {
         tally.lock().add(part);
     }
     Ok(())

@@ -1,4 +1,7 @@
-//! Entries as messages of the API, and back. Pure.
+//! Conversions between the `Tables` service's messages and the stored entries of users' own P4 tables. Pure.
+//!
+//! One message type carries all four kinds of entry: a table entry, a default action, a meter cell and a multicast group. The kind
+//! follows from the fields that are set.
 
 use dmux_api::v1;
 use thiserror::Error;
@@ -89,7 +92,7 @@ pub(super) fn message(id: &EntryId, entry: &UserEntry, names: &GatewayNames) -> 
     message
 }
 
-/// The field `id` of messages.
+/// The field `id` of messages, by which controllers match their answers about the same entry.
 pub(super) fn id_text(EntryId { resource, slot, gateway }: &EntryId) -> String {
     format!("{resource};{slot};{}", gateway.map_or(0, |gateway| gateway.0))
 }

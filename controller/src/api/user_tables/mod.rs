@@ -1,4 +1,5 @@
-//! The `Tables` service: the entries of users' tables (proto/dmux/api/v1/tables.proto).
+//! The `Tables` service, behind `dmux entry …`: the entries of the tables that users add to dmux's P4 program
+//! (proto/dmux/api/v1/tables.proto). The cluster stores them, and each controller keeps them in its switch.
 //!
 //! ```text
 //!   a call ─▶ messages ─▶ changes, checked against this gateway's program ─▶ proposals ─▶ installation
@@ -33,18 +34,21 @@ use crate::switch::user_tables::UserTables;
 /// Maximum number of changes that an answer describes.
 const MAX_DESCRIBED: usize = 10_000;
 
+/// The implementation of the `Tables` service.
 pub(crate) struct TablesService {
     pub cluster: Arc<GroupsService>,
-    /// The keeper of this gateway's switch.
+    /// The task that keeps the entries in this gateway's switch.
     pub own: Arc<UserTables>,
 }
 
+/// The status of a request that is wrong. The audit log gets a general description, because there is no command to describe.
 fn refused(why: impl std::fmt::Display) -> Status {
     audit::describe_change("an entry of a user's table");
     Status::invalid_argument(format!("{why}. Nothing is changed"))
 }
 
 impl TablesService {
+    /// Waits for the latest state, checks that the cluster can store entries, and looks up the gateways of a request.
     async fn prepare(&self, gateways: &[String]) -> Result<Scope, Status> {
         let GroupsService { store, within, .. } = &*self.cluster;
         backend::up_to_date(store, *within).await?;

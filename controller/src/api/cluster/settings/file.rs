@@ -1,4 +1,8 @@
-//! The format of settings in TOML (docs/guide/settings.md).
+//! The format of settings in TOML (docs/guide/settings.md), as serde's types. `wanted.rs` reads them, and `export.rs` writes them.
+//!
+//! [`SettingsFile`] has a list for each kind of object, and each `…Entry` is one object, with a field for each key. Values are
+//! wrapped in [`Value`], which converts them by `FromStr` and `Display`, so that a file takes the same spellings as the command
+//! line. The errors of those conversions are strings because serde only displays them.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -38,6 +42,7 @@ impl<T: fmt::Display> Serialize for Value<T> {
     }
 }
 
+/// Reads any scalar of TOML as its text.
 struct AsText;
 
 impl Visitor<'_> for AsText {
@@ -86,6 +91,7 @@ impl FromStr for Millis {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        // `parse_millis` alone would take a number without a unit.
         units::parse_time(text)?;
         parse_millis(text).map(Self)
     }
@@ -123,19 +129,23 @@ impl fmt::Display for MetanetId {
 
 /// The address of a group, and the IPv6 address if it is written with that.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct WrittenGroup(pub GroupAddress, pub Option<Ipv6Addr>);
+pub(super) struct WrittenGroup {
+    /// For a group that is written with an IPv6 address, this has the IPv4 address that stands for it inside the switch.
+    pub address: GroupAddress,
+    pub ipv6: Option<Ipv6Addr>,
+}
 
 impl FromStr for WrittenGroup {
     type Err = crate::model::NoGroupAddress;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(text.parse()?, twin::split_brackets(text).map(|(address, _)| address)))
+        Ok(Self { address: text.parse()?, ipv6: twin::split_brackets(text).map(|(address, _)| address) })
     }
 }
 
 impl fmt::Display for WrittenGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&twin::revealed(&self.0.to_string(), |_| self.1))
+        f.write_str(&twin::revealed(&self.address.to_string(), |_| self.ipv6))
     }
 }
 
@@ -144,6 +154,7 @@ pub(super) type Key<T> = Spanned<Value<T>>;
 /// A key with a default.
 pub(super) type Optional<T> = Option<Value<T>>;
 
+/// A whole file, or a piece of one.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct SettingsFile {
@@ -178,6 +189,7 @@ pub(super) struct SettingsFile {
     pub multicast_groups: Vec<MulticastEntry>,
 }
 
+/// How gateways select among the routers of a protocol.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProtocolEntry {
@@ -187,6 +199,7 @@ pub(super) struct ProtocolEntry {
     pub margin: Optional<Millis>,
 }
 
+/// An anycast prefix. An IPv6 prefix has only the first key.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PrefixEntry {
@@ -197,6 +210,7 @@ pub(super) struct PrefixEntry {
     pub shared: Optional<Flag>,
 }
 
+/// An anycast group: a load-balanced address and port.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupEntry {
@@ -211,6 +225,7 @@ pub(super) struct GroupEntry {
     pub last_port: Optional<u16>,
 }
 
+/// The `clients` of one group that the members of the group `to` serve. Groups are given by name or address.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScopeEntry {
@@ -219,6 +234,7 @@ pub(super) struct ScopeEntry {
     pub to: Value<String>,
 }
 
+/// An operator's settings for one server of a group.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MemberEntry {
@@ -228,6 +244,7 @@ pub(super) struct MemberEntry {
     pub weight: Optional<u16>,
 }
 
+/// A network that endpoints may attach to, with the rules for their admission.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MetanetEntry {
@@ -241,6 +258,7 @@ pub(super) struct MetanetEntry {
     pub multipoint: Optional<Flag>,
 }
 
+/// A gateway's LAN for endpoints, with its capacity and the terms of its leases.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AccessLinkEntry {
@@ -255,6 +273,7 @@ pub(super) struct AccessLinkEntry {
     pub lend_unused: Optional<Flag>,
 }
 
+/// Whether a gateway is drained.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GatewayEntry {
@@ -262,6 +281,7 @@ pub(super) struct GatewayEntry {
     pub drained: Value<Flag>,
 }
 
+/// Whether a registered router is drained.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RouterEntry {
@@ -270,6 +290,7 @@ pub(super) struct RouterEntry {
     pub drained: Value<Flag>,
 }
 
+/// What this cluster exchanges with another operator's cluster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PeerEntry {
@@ -283,6 +304,7 @@ pub(super) struct PeerEntry {
     pub expire_after: Optional<Millis>,
 }
 
+/// Allows or denies a prefix of clients. `service` is a protocol or a group.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FilterEntry {
@@ -317,6 +339,7 @@ impl TryFrom<toml::Table> for Fields {
     }
 }
 
+/// A meter's committed and peak rates and bursts (RFC 2698). The peak values default to the committed ones.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Rates {
@@ -326,6 +349,7 @@ pub(super) struct Rates {
     pub pburst: Optional<u64>,
 }
 
+/// An entry, or the default action, of a table in the user's P4 program.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TableEntry {
@@ -341,6 +365,7 @@ pub(super) struct TableEntry {
     pub gateways: Option<Vec<Value<String>>>,
 }
 
+/// A cell of a meter in the user's P4 program.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MeterEntry {
@@ -350,6 +375,7 @@ pub(super) struct MeterEntry {
     pub gateways: Option<Vec<Value<String>>>,
 }
 
+/// A multicast group for the user's P4 program.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MulticastEntry {

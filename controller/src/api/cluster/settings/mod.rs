@@ -1,14 +1,19 @@
 //! The `Settings` service: `dmux apply` and `dmux export` (proto/dmux/api/v1/settings.proto).
 //!
+//! An operator keeps the cluster's groups, prefixes and other objects in files. `apply` makes the cluster match the files; with
+//! `prune` it also removes the objects that they omit. `export` writes the present objects as such a file.
+//!
 //! ```text
-//!   TOML ─▶ file ─▶ wanted ─▶ changes, tried on a copy of the state ─▶ proposals
-//!   TOML ◀─ file ◀─ export ◀─ the state
+//!   TOML ─▶ pieces ─▶ file ─▶ wanted ─▶ differences ─▶ changes, tried on a copy of the state ─▶ proposals
+//!   TOML ◀─────────── file ◀─ export ◀─ the state
 //! ```
 //!
 //! `entries/` has the same steps for the entries of users' tables.
 
 mod changes;
+mod differences;
 mod entries;
+mod error;
 mod export;
 mod file;
 mod pieces;
@@ -24,8 +29,9 @@ use dmux_api::v1::{self, GetRequest};
 use dmux_wire::units::counted;
 use tonic::{Request, Response, Status};
 
-use self::changes::Changes;
+use self::changes::{Changes, NewPrefix};
 use self::entries::Target;
+use self::error::{Fault, SettingsError};
 use self::wanted::Wanted;
 use crate::api::proposal::propose_all;
 use crate::api::services::GroupsService;
@@ -38,10 +44,11 @@ pub(crate) const MAX_FILES: usize = 64 << 20;
 /// Number of changes that the audit log describes, as far as its entry has room.
 const LOGGED_CHANGES: usize = 8;
 
+/// The implementation of the `Settings` service.
 pub(crate) struct SettingsService {
     groups: Arc<GroupsService>,
     tables: Arc<TablesService>,
-    /// Held during a call, because each has a copy of the state.
+    /// Held during a call, so that the large copy of the state exists only once.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -89,20 +96,27 @@ impl Settings for SettingsService {
             let wanted = Wanted::read(&files, &model, prune, target)?;
             Changes::between(model, &wanted, prune, at)
         });
-        let refused = |why: String| Status::invalid_argument(format!("{why}. Nothing is changed"));
         let changes = changes.await?.map_err(refused)?;
-        for (prefix, place) in &changes.new_prefixes {
-            let unused = self.groups.check_unused(*prefix).await;
-            unused.map_err(|status| refused(format!("{place}{}", status.message())))?;
+
+        // This check asks other controllers, so it cannot be a part of the trial on the copy.
+        for NewPrefix { prefix, line } in &changes.new_prefixes {
+            if let Err(status) = self.groups.check_unused(*prefix).await {
+                let fault = Fault::other(status.message());
+                return Err(refused(SettingsError::InFile { line: line.clone(), fault }));
+            }
         }
 
         let total = changes.total();
         let Changes { steps, descriptions, mut warnings, concerns_entries, .. } = changes;
-        let first = descriptions.iter().take(LOGGED_CHANGES).fold(String::new(), |all, change| all + "; " + change);
-        audit::describe_change(&(counted(total, "change") + &first));
+        let mut summary = counted(total, "change");
+        for description in descriptions.iter().take(LOGGED_CHANGES) {
+            summary += &format!("; {description}");
+        }
+        audit::describe_change(&summary);
 
         if audit::dry_run().is_none() {
             propose_all(store, steps, *within).await?;
+            // The next call need not wait for the switches.
             drop(turn);
             if concerns_entries {
                 let installation = self.tables.await_switches(Concern::Everything).await;
@@ -112,4 +126,8 @@ impl Settings for SettingsService {
         }
         Ok(Response::new(v1::ApplyReply { changes: descriptions, total: total as u64, warnings }))
     }
+}
+
+fn refused(error: SettingsError) -> Status {
+    Status::invalid_argument(format!("{error}. Nothing is changed"))
 }

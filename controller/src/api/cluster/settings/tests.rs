@@ -45,7 +45,8 @@ pub(super) fn target() -> Target<'static> {
 
 pub(super) fn apply_at(target: Target<'_>, model: &mut Model, text: &str, prune: bool) -> Result<usize, String> {
     let files = [v1::SettingsFile { name: "a.toml".into(), text: text.into() }];
-    let changes = Changes::between(model.clone(), &Wanted::read(&files, model, prune, target)?, prune, 0)?;
+    let wanted = Wanted::read(&files, model, prune, target).map_err(|error| error.to_string())?;
+    let changes = Changes::between(model.clone(), &wanted, prune, 0).map_err(|error| error.to_string())?;
     for command in changes.steps.iter().flat_map(|step| step.iter().rev()) {
         assert_eq!(model.apply_command(model.applied() + 1, command).refusal(), None, "{command:?}");
     }

@@ -1,4 +1,8 @@
-//! The objects that files ask for, each with its place in them. Pure.
+//! The objects that the files of `dmux apply` ask for, each with its place in them. `differences.rs` compares them with the
+//! cluster. Pure.
+//!
+//! The files are parsed twice. The first pass reads the objects that stand alone. The second reads filters, scopes and members,
+//! which may refer to a group by a name that a later line defines.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -7,13 +11,17 @@ use std::ops::Bound;
 use dmux_api::v1;
 use dmux_controller_core::model::filters::Service;
 use dmux_wire::internal::{AnyPrefix, Ipv6Prefix};
-use dmux_wire::{GatewayId, ProtocolId};
+use dmux_wire::{GatewayId, ProtocolId, Rate};
 
 use super::entries::{EntryReader, Target, WantedEntries, is_runtime_json};
-use super::file::{AccessLinkEntry, Flag, GroupEntry, MetanetEntry, Optional, PeerEntry, SettingsFile, Value};
-use super::pieces::{MAX_TOKENS, Piece, pieces};
+use super::error::{Fault, SettingsError};
+use super::file::{
+    AccessLinkEntry, Flag, GroupEntry, MetanetEntry, MetanetId, Millis, Optional, PeerEntry, PrefixEntry,
+    ProtocolEntry, SettingsFile, Value,
+};
+use super::pieces::{Piece, pieces};
 use super::place::{Objects, Place, insert};
-use crate::api::groups::messages::member;
+use crate::api::groups::messages::parse_member;
 use crate::api::names::{GatewayNames, check_name};
 use crate::model::peering::{ClusterId, PeerSettings};
 use crate::model::{
@@ -21,269 +29,350 @@ use crate::model::{
     Model, ProtocolConfig, RegistrationKey,
 };
 
+/// The content of all files of one call.
 #[derive(Debug, Default)]
 pub(super) struct Wanted<'a> {
     pub protocols: Objects<'a, ProtocolId, ProtocolConfig>,
     pub prefixes: Objects<'a, Ipv4Prefix, AnycastPrefix>,
     pub groups: Objects<'a, GroupAddress, Group>,
     pub ipv6_prefix: Option<(Place<'a>, Ipv6Prefix)>,
-    /// By their twins.
+    /// The IPv6 addresses of groups, by the IPv4 address of those groups.
     pub ipv6_addresses: Objects<'a, Ipv4Addr, Ipv6Addr>,
+    /// The ends of the groups' port ranges.
     pub last_ports: BTreeMap<GroupAddress, u16>,
+    /// Whether these clients of a service are allowed.
     pub filters: Objects<'a, (Service, AnyPrefix), bool>,
+    /// The other group that serves these clients of a group.
     pub scopes: Objects<'a, (GroupAddress, AnyPrefix), GroupAddress>,
-    /// Whether each is drained, and its weight.
-    pub members: Objects<'a, (GroupAddress, SocketAddrV4), (bool, Option<u16>)>,
+    pub members: Objects<'a, (GroupAddress, SocketAddrV4), WantedMember>,
     pub metanets: Objects<'a, Destination, Metanet>,
     pub access_links: Objects<'a, LinkKey, AccessLink>,
-    /// Whether each is drained, as for `routers`.
+    /// Whether each gateway is drained.
     pub gateways: Objects<'a, GatewayId, bool>,
+    /// Whether each router is drained.
     pub routers: Objects<'a, RegistrationKey, bool>,
     pub peers: Objects<'a, ClusterId, PeerSettings>,
     pub entries: WantedEntries<'a>,
 }
 
-fn or<T: Copy>(value: Optional<T>, default: T) -> T {
-    value.map_or(default, |Value(value)| value)
+/// An operator's settings for a group's member. The default is that of a member without settings.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WantedMember {
+    pub draining: bool,
+    pub weight: Option<u16>,
 }
 
-fn is_set(flag: Optional<Flag>) -> bool {
-    or(flag, Flag(false)).0
+/// The texts by which the files refer to groups, each with the groups that have this name.
+#[derive(Default)]
+struct GroupReferences(BTreeMap<String, Vec<GroupAddress>>);
+
+impl GroupReferences {
+    /// Notes the references in a piece of a file.
+    fn add_from(&mut self, piece: &SettingsFile) {
+        let of_scopes = piece.scopes.iter().flat_map(|scope| [scope.group.get_ref(), &scope.to]);
+        let of_members = piece.members.iter().map(|member| member.group.get_ref());
+        let of_filters = piece.filters.iter().map(|filter| filter.service.get_ref());
+        for Value(text) in of_scopes.chain(of_members).chain(of_filters) {
+            self.0.insert(text.clone(), Vec::new());
+        }
+    }
+
+    /// Notes a group that will exist, if its name is referred to.
+    fn add_group(&mut self, group: &Group) {
+        if let Some(named) = self.0.get_mut(&group.name) {
+            named.push(group.address);
+        }
+    }
+
+    /// The group with this address or name.
+    fn resolve(&self, place: Place<'_>, Value(text): &Value<String>) -> Result<GroupAddress, SettingsError> {
+        if let Ok(address) = text.parse() {
+            return Ok(address);
+        }
+        match self.0.get(text).map(Vec::as_slice) {
+            Some([only]) => Ok(*only),
+            Some([_, _, ..]) => Err(place.error(Fault::AmbiguousGroup(text.clone()))),
+            Some([]) | None => Err(place.error(Fault::UnknownGroup(text.clone()))),
+        }
+    }
 }
 
-/// Passes each object of the files in TOML to `add`, with the start of its piece, up to the first error.
-fn for_each_object<'a>(
+/// Passes each piece of the files in TOML to `add`, with the place at which it starts, up to the first error.
+fn for_each_piece<'a>(
     files: &'a [v1::SettingsFile],
-    mut add: impl FnMut(Place<'a>, &SettingsFile) -> Result<(), String>,
-) -> Result<(), String> {
+    mut add: impl FnMut(Place<'a>, &SettingsFile) -> Result<(), SettingsError>,
+) -> Result<(), SettingsError> {
     for file in files.iter().filter(|file| !is_runtime_json(file)) {
-        for Piece { text, offset, is_cut } in pieces(&file.text).filter(|piece| !piece.text.trim_ascii().is_empty()) {
-            let start = Place::new(file, offset);
-            let position = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
-            match toml::from_str(&text) {
-                Ok(entries) if !is_cut => add(start, &entries)?,
-                // An error in the last line of a cut object comes from the cut.
-                Err(error) if !is_cut || text.trim_end().rfind('\n') > Some(position(&error)) => {
-                    return Err(start.plus(position(&error)).says(error.message()));
-                }
-                _ => {
-                    return Err(start.says(format_args!(
-                        "this object has more than {MAX_TOKENS} words and signs; is it the right file?"
-                    )));
-                }
-            }
+        for piece in pieces(&file.text).filter(|piece| !piece.text.trim_ascii().is_empty()) {
+            let start = Place::new(file, piece.offset);
+            add(start, &parse(start, &piece)?)?;
         }
     }
     Ok(())
 }
 
+fn parse(start: Place<'_>, piece: &Piece<'_>) -> Result<SettingsFile, SettingsError> {
+    let error = match toml::from_str(&piece.text) {
+        Ok(_) if piece.is_cut => return Err(start.error(Fault::ObjectTooLong)),
+        Ok(parsed) => return Ok(parsed),
+        Err(error) => error,
+    };
+
+    // An error in the last line of a cut object comes from the cut.
+    let position = error.span().map_or(0, |span| span.start);
+    let is_in_last_line = piece.text.trim_end().rfind('\n').is_none_or(|last_break| position >= last_break);
+    if piece.is_cut && is_in_last_line {
+        return Err(start.error(Fault::ObjectTooLong));
+    }
+    Err(start.plus(position).error(Fault::other(error.message())))
+}
+
 impl<'a> Wanted<'a> {
-    /// Reads files. Names in them refer to their own objects, and to those of the model that `prune` leaves. The error is a
-    /// message for the user.
-    pub fn read(files: &'a [v1::SettingsFile], model: &Model, prune: bool, target: Target<'_>) -> Result<Self, String> {
+    /// Reads files. Names in them refer to their own objects, and to those of the model that `prune` leaves.
+    pub fn read(
+        files: &'a [v1::SettingsFile],
+        model: &Model,
+        prune: bool,
+        target: Target<'_>,
+    ) -> Result<Self, SettingsError> {
         let gateways = GatewayNames::of(model);
         let mut wanted = Self::default();
-        let mut names = BTreeMap::<String, Vec<GroupAddress>>::new();
-        let mut reader = EntryReader::new(model, &gateways, target)?;
-        for_each_object(files, |start, entries| {
-            reader.add_toml(start, entries)?;
-            let of_scopes = entries.scopes.iter().flat_map(|scope| [scope.group.get_ref(), &scope.to]);
-            let used = of_scopes.chain(entries.members.iter().map(|member| member.group.get_ref()));
-            let used = used.chain(entries.filters.iter().map(|filter| filter.service.get_ref()));
-            names.extend(used.map(|name| (name.0.clone(), Vec::new())));
-            wanted.add_objects(start, entries, model, &gateways)
+        let mut references = GroupReferences::default();
+        let mut entries = EntryReader::new(model, &gateways, target)?;
+
+        for_each_piece(files, |start, piece| {
+            entries.add_toml(start, piece)?;
+            references.add_from(piece);
+            wanted.add_objects(start, piece, model, &gateways)
         })?;
-        wanted.entries = reader.finish(files, prune)?;
-        if names.is_empty() {
+        wanted.entries = entries.finish(files, prune)?;
+        if references.0.is_empty() {
             return Ok(wanted);
         }
 
-        let others =
-            model.groups_from(Bound::Unbounded).filter(|group| !prune && !wanted.groups.contains_key(&group.address));
-        for group in wanted.groups.values().map(|(_, group)| group).chain(others) {
-            if let Some(named) = names.get_mut(&group.name) {
-                named.push(group.address);
+        for (_, group) in wanted.groups.values() {
+            references.add_group(group);
+        }
+        if !prune {
+            for group in model.groups_from(Bound::Unbounded).filter(|group| !wanted.groups.contains_key(&group.address))
+            {
+                references.add_group(group);
             }
         }
-        for_each_object(files, |start, entries| wanted.add_parts_of_groups(start, entries, &names))?;
+        for_each_piece(files, |start, piece| wanted.add_parts_of_groups(start, piece, &references))?;
         Ok(wanted)
     }
 
+    /// The first pass.
     fn add_objects(
         &mut self,
         start: Place<'a>,
-        entries: &SettingsFile,
+        piece: &SettingsFile,
         model: &Model,
         gateways: &GatewayNames,
-    ) -> Result<(), String> {
-        for entry in &entries.protocols {
-            let default = ProtocolConfig::default();
-            let config = ProtocolConfig {
-                policy: or(entry.policy, default.policy),
-                buckets: or(entry.buckets, default.buckets),
-                margin_ms: entry.margin.map_or(default.margin_ms, |margin| margin.0.0),
-            };
-            insert(&mut self.protocols, start.of(&entry.protocol), ProtocolId(entry.protocol.get_ref().0), config)?;
+    ) -> Result<(), SettingsError> {
+        for entry in &piece.protocols {
+            let Value(id) = *entry.protocol.get_ref();
+            insert(&mut self.protocols, start.of(&entry.protocol), ProtocolId(id), protocol(entry))?;
         }
-        for entry in &entries.prefixes {
-            let place = start.of(&entry.prefix);
-            let (prefix, registration) = match (entry.prefix.get_ref().0, entry.registration) {
-                (AnyPrefix::V4(prefix), Some(Value(registration))) => (prefix, registration),
-                (AnyPrefix::V4(_), None) => return Err(place.says("missing field `registration`")),
-                (AnyPrefix::V6(prefix), None) if entry.gateways.is_empty() && self.ipv6_prefix.is_none() => {
-                    self.ipv6_prefix = Some((place, prefix));
-                    continue;
-                }
-                _ => return Err(place.says("a cluster has one IPv6 prefix, which has no further keys")),
-            };
-            let ids = entry.gateways.iter().map(|name| gateways.id(&name.0).map_err(|why| place.says(why)));
-            let prefix = AnycastPrefix {
-                prefix,
-                gateways: ids.collect::<Result<_, _>>()?,
-                registration,
-                shared: is_set(entry.shared),
-            };
-            insert(&mut self.prefixes, place, prefix.prefix, prefix)?;
+        for entry in &piece.prefixes {
+            self.add_prefix(start.of(&entry.prefix), entry, gateways)?;
         }
-        for entry in &entries.groups {
-            let place = start.of(&entry.address);
-            let group = group(entry);
-            let before = model.group(group.address).map(|before| before.name.as_str());
-            check_name(&group.name, before).map_err(|why| place.says(why))?;
-            if let Some(address) = entry.ipv6.map(|address| address.0).or(entry.address.get_ref().0.1)
-                && let Some((first, other)) = self.ipv6_addresses.insert(*group.address.address.ip(), (place, address))
-                && other != address
-            {
-                return Err(place
-                    .says(format_args!("{} gives the groups at this address {other}; they share one", first.line())));
-            }
-            self.last_ports.extend(entry.last_port.map(|last| (group.address, last.0)));
-            insert(&mut self.groups, place, group.address, group)?;
+        for entry in &piece.groups {
+            self.add_group(start.of(&entry.address), entry, model)?;
         }
-        for entry in &entries.metanets {
+
+        for entry in &piece.metanets {
             let place = start.of(&entry.metanet);
             let metanet = metanet(entry);
-            let before = model.metanet(metanet.id).map(|before| before.name.as_str());
-            check_name(&metanet.name, before).map_err(|why| place.says(why))?;
+            let old_name = model.metanet(metanet.id).map(|before| before.name.as_str());
+            check_name(&metanet.name, old_name).map_err(|why| place.error(why))?;
             insert(&mut self.metanets, place, metanet.id, metanet)?;
         }
-        for entry in &entries.access_links {
+        for entry in &piece.access_links {
             let place = start.of(&entry.gateway);
-            let link = access_link(entry, gateways.id(&entry.gateway.get_ref().0).map_err(|why| place.says(why))?);
+            let link = access_link(entry, gateway_id(place, entry.gateway.get_ref(), gateways)?);
             insert(&mut self.access_links, place, link.key.clone(), link)?;
         }
-        for entry in &entries.gateways {
+
+        for entry in &piece.gateways {
             let place = start.of(&entry.gateway);
-            let gateway = gateways.id(&entry.gateway.get_ref().0).map_err(|why| place.says(why))?;
-            insert(&mut self.gateways, place, gateway, entry.drained.0.0)?;
+            let gateway = gateway_id(place, entry.gateway.get_ref(), gateways)?;
+            let Value(Flag(is_drained)) = entry.drained;
+            insert(&mut self.gateways, place, gateway, is_drained)?;
         }
-        for entry in &entries.routers {
+        for entry in &piece.routers {
             let key = RegistrationKey { protocol: ProtocolId(entry.protocol.0), router: entry.router.get_ref().0 };
-            insert(&mut self.routers, start.of(&entry.router), key, entry.drained.0.0)?;
+            let Value(Flag(is_drained)) = entry.drained;
+            insert(&mut self.routers, start.of(&entry.router), key, is_drained)?;
         }
-        for entry in &entries.peers {
+
+        for entry in &piece.peers {
             let place = start.of(&entry.peer);
-            let name = &entry.peer.get_ref().0;
-            let unknown = || place.says(format_args!("there is no peer {name:?}; begin with `dmux peer invite`"));
-            insert(
-                &mut self.peers,
-                place,
-                model.peer_named(name).ok_or_else(unknown)?.description.cluster,
-                peer(entry),
-            )?;
+            let Value(name) = entry.peer.get_ref();
+            let known = model.peer_named(name).ok_or_else(|| place.error(Fault::UnknownPeer(name.clone())))?;
+            insert(&mut self.peers, place, known.description.cluster, peer(entry))?;
         }
         Ok(())
     }
 
+    fn add_prefix(&mut self, place: Place<'a>, entry: &PrefixEntry, names: &GatewayNames) -> Result<(), SettingsError> {
+        match entry.prefix.get_ref().0 {
+            AnyPrefix::V4(prefix) => {
+                let Some(Value(registration)) = entry.registration else {
+                    return Err(place.error(Fault::NoRegistrationAddress));
+                };
+                let gateways =
+                    entry.gateways.iter().map(|name| gateway_id(place, name, names)).collect::<Result<_, _>>()?;
+                let shared = flag_or(entry.shared, false);
+                insert(&mut self.prefixes, place, prefix, AnycastPrefix { prefix, gateways, registration, shared })
+            }
+            AnyPrefix::V6(prefix) => {
+                let has_further_keys = entry.registration.is_some() || !entry.gateways.is_empty();
+                if has_further_keys || self.ipv6_prefix.is_some() {
+                    return Err(place.error(Fault::Ipv6Prefix));
+                }
+                self.ipv6_prefix = Some((place, prefix));
+                Ok(())
+            }
+        }
+    }
+
+    fn add_group(&mut self, place: Place<'a>, entry: &GroupEntry, model: &Model) -> Result<(), SettingsError> {
+        let group = group(entry);
+        let old_name = model.group(group.address).map(|before| before.name.as_str());
+        check_name(&group.name, old_name).map_err(|why| place.error(why))?;
+
+        // All groups at one IPv4 address have the same IPv6 address.
+        let Value(written) = entry.address.get_ref();
+        if let Some(ipv6) = entry.ipv6.map(|Value(ipv6)| ipv6).or(written.ipv6) {
+            let earlier = self.ipv6_addresses.insert(*group.address.address.ip(), (place, ipv6));
+            if let Some((first, address)) = earlier
+                && address != ipv6
+            {
+                return Err(place.error(Fault::OtherIpv6Address { first_line: first.line(), address }));
+            }
+        }
+
+        if let Some(Value(last_port)) = entry.last_port {
+            self.last_ports.insert(group.address, last_port);
+        }
+        insert(&mut self.groups, place, group.address, group)
+    }
+
+    /// The second pass.
     fn add_parts_of_groups(
         &mut self,
         start: Place<'a>,
-        entries: &SettingsFile,
-        by_name: &BTreeMap<String, Vec<GroupAddress>>,
-    ) -> Result<(), String> {
-        let find = |place: Place<'_>, Value(text): &Value<String>| match (
-            text.parse(),
-            by_name.get(text).map(Vec::as_slice),
-        ) {
-            (Ok(address), _) | (_, Some(&[address])) => Ok(address),
-            (_, Some([_, ..])) => {
-                Err(place.says(format_args!("several groups have the name {text:?}; give the address of one")))
-            }
-            _ => Err(place.says(format_args!("there is no group {text:?}; give a name or an address of [[groups]]"))),
-        };
-        for entry in &entries.filters {
+        piece: &SettingsFile,
+        groups: &GroupReferences,
+    ) -> Result<(), SettingsError> {
+        for entry in &piece.filters {
             let place = start.of(&entry.service);
-            let service = entry
-                .service
-                .get_ref()
-                .0
-                .parse()
-                .or_else(|_| find(place, entry.service.get_ref()).map(Service::Group))?;
-            insert(&mut self.filters, place, (service, entry.clients.0), entry.allowed.0.0)?;
+            let written = entry.service.get_ref();
+            let service = match written.0.parse() {
+                Ok(service) => service,
+                Err(_) => Service::Group(groups.resolve(place, written)?),
+            };
+            let Value(Flag(is_allowed)) = entry.allowed;
+            insert(&mut self.filters, place, (service, entry.clients.0), is_allowed)?;
         }
-        for entry in &entries.scopes {
+
+        for entry in &piece.scopes {
             let place = start.of(&entry.group);
-            let key = (find(place, entry.group.get_ref())?, entry.clients.0);
-            insert(&mut self.scopes, place, key, find(place, &entry.to)?)?;
+            let group = groups.resolve(place, entry.group.get_ref())?;
+            let to = groups.resolve(place, &entry.to)?;
+            insert(&mut self.scopes, place, (group, entry.clients.0), to)?;
         }
-        for entry in &entries.members {
+
+        for entry in &piece.members {
             let place = start.of(&entry.group);
-            let server = member(&entry.server.0.to_string()).map_err(|status| place.says(status.message()))?;
-            let weight = entry.weight.map(|weight| weight.0).filter(|weight| *weight > 0);
-            insert(
-                &mut self.members,
-                place,
-                (find(place, entry.group.get_ref())?, server),
-                (is_set(entry.drained), weight),
-            )?;
+            let server = parse_member(&entry.server.0.to_string());
+            let server = server.map_err(|status| place.error(Fault::other(status.message())))?;
+            let group = groups.resolve(place, entry.group.get_ref())?;
+            // A weight of 0 leaves the member its own.
+            let weight = entry.weight.map(|Value(weight)| weight).filter(|weight| *weight > 0);
+            let member = WantedMember { draining: flag_or(entry.drained, false), weight };
+            insert(&mut self.members, place, (group, server), member)?;
         }
         Ok(())
+    }
+}
+
+fn gateway_id(place: Place<'_>, Value(name): &Value<String>, names: &GatewayNames) -> Result<GatewayId, SettingsError> {
+    names.id(name).map_err(|why| place.error(why))
+}
+
+fn value_or<T: Copy>(value: Optional<T>, default: T) -> T {
+    value.map_or(default, |Value(value)| value)
+}
+
+fn flag_or(flag: Optional<Flag>, default: bool) -> bool {
+    flag.map_or(default, |Value(Flag(is_set))| is_set)
+}
+
+fn millis(time: Optional<Millis>) -> Option<u32> {
+    time.map(|Value(Millis(ms))| ms)
+}
+
+fn protocol(entry: &ProtocolEntry) -> ProtocolConfig {
+    let default = ProtocolConfig::default();
+    ProtocolConfig {
+        policy: value_or(entry.policy, default.policy),
+        buckets: value_or(entry.buckets, default.buckets),
+        margin_ms: millis(entry.margin).unwrap_or(default.margin_ms),
     }
 }
 
 fn group(entry: &GroupEntry) -> Group {
     let default = GroupPolicy::default();
     let policy = GroupPolicy {
-        by: or(entry.policy, default.by),
-        margin_ms: entry.margin.map_or(default.margin_ms, |margin| margin.0.0),
-        within_ms: entry.within.map(|within| within.0.0),
-        affinity: or(entry.affinity, Flag(default.affinity)).0,
-        copies: or(entry.copies, default.copies),
+        by: value_or(entry.policy, default.by),
+        margin_ms: millis(entry.margin).unwrap_or(default.margin_ms),
+        within_ms: millis(entry.within),
+        affinity: flag_or(entry.affinity, default.affinity),
+        copies: value_or(entry.copies, default.copies),
     };
-    Group { address: entry.address.get_ref().0.0, name: entry.name.clone(), policy }
+    let Value(written) = entry.address.get_ref();
+    Group { address: written.address, name: entry.name.clone(), policy }
 }
 
 fn peer(entry: &PeerEntry) -> PeerSettings {
     let default = PeerSettings::default();
     PeerSettings {
-        exports: entry.exports.iter().map(|export| export.0.0).collect(),
-        imports: entry.imports.iter().map(|import| import.0).collect(),
-        margin_ms: entry.margin.map_or(default.margin_ms, |margin| margin.0.0),
-        max_routers: or(entry.max_routers, default.max_routers),
-        expire_after_ms: entry.expire_after.map_or(default.expire_after_ms, |time| time.0.0),
+        exports: entry.exports.iter().map(|Value(MetanetId(id))| *id).collect(),
+        imports: entry.imports.iter().map(|Value(import)| *import).collect(),
+        margin_ms: millis(entry.margin).unwrap_or(default.margin_ms),
+        max_routers: value_or(entry.max_routers, default.max_routers),
+        expire_after_ms: millis(entry.expire_after).unwrap_or(default.expire_after_ms),
     }
 }
 
 fn metanet(entry: &MetanetEntry) -> Metanet {
+    let Value(MetanetId(id)) = *entry.metanet.get_ref();
     Metanet {
-        id: entry.metanet.get_ref().0.0,
+        id,
         name: entry.name.clone(),
-        admission: entry.admit_up_to.map_or(Admission::ByOperator, |rate| Admission::Automatic { up_to: rate.0.0 }),
-        allow: entry.allow.iter().map(|mac| mac.0).collect(),
-        deny: entry.deny.iter().map(|mac| mac.0).collect(),
-        multipoint: is_set(entry.multipoint),
+        admission: match entry.admit_up_to {
+            Some(Value(Rate(up_to))) => Admission::Automatic { up_to },
+            None => Admission::ByOperator,
+        },
+        allow: entry.allow.iter().map(|Value(mac)| *mac).collect(),
+        deny: entry.deny.iter().map(|Value(mac)| *mac).collect(),
+        multipoint: flag_or(entry.multipoint, false),
     }
 }
 
 fn access_link(entry: &AccessLinkEntry, gateway: GatewayId) -> AccessLink {
-    let default = AccessLink::new(LinkKey { gateway, name: entry.name.clone() }, entry.capacity.0.0);
+    let Value(Rate(capacity)) = entry.capacity;
+    let default = AccessLink::new(LinkKey { gateway, name: entry.name.clone() }, capacity);
     AccessLink {
-        endpoint_maximum: entry.endpoint_maximum.map_or(default.endpoint_maximum, |rate| rate.0.0),
-        short_lease_ms: entry.short_lease.map_or(default.short_lease_ms, |lease| lease.0.0.into()),
-        long_lease_ms: entry.long_lease.map_or(default.long_lease_ms, |lease| lease.0.0.into()),
-        authenticate: is_set(entry.authenticate),
-        out_of_profile: or(entry.out_of_profile, default.out_of_profile),
-        lend_unused: is_set(entry.lend_unused),
+        endpoint_maximum: entry.endpoint_maximum.map_or(default.endpoint_maximum, |Value(Rate(rate))| rate),
+        short_lease_ms: millis(entry.short_lease).map_or(default.short_lease_ms, u64::from),
+        long_lease_ms: millis(entry.long_lease).map_or(default.long_lease_ms, u64::from),
+        authenticate: flag_or(entry.authenticate, false),
+        out_of_profile: value_or(entry.out_of_profile, default.out_of_profile),
+        lend_unused: flag_or(entry.lend_unused, false),
         ..default
     }
 }

@@ -1,10 +1,16 @@
 //! `Explain` for packets that come by a metalink: the metalink, and whether the switch carries out its promise.
+//!
+//! A metalink is an endpoint's attachment at a gateway's LAN, with a promised rate; its number at that gateway is the MLI. It
+//! determines the packet's sender and destination. The explanation follows both directions: the endpoint's packet (rx), and the
+//! router's answer (tx).
 
 use dmux_api::v1::{self, ExplainRequest};
 use dmux_tables::internal::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};
 use tonic::Status;
 
-use super::{Explainer, PacketPath, PlannedPath, outcome};
+use super::Explainer;
+use super::decision::outcome;
+use crate::actor::routers::explain::{PacketPath, PlannedPath};
 use crate::api::access::messages::metalink_to_api;
 use crate::api::names::GatewayNames;
 use crate::config::ControllerConfig;
@@ -14,7 +20,7 @@ use crate::model::{Cell, Metalink, MetalinkId, Mli, Model, ReleasedMetalink};
 use crate::switch::counters;
 
 /// Tables in which each metalink has its own entries.
-const OWN: [&str; 3] = [EndpointTable::NAME, MetalinkRxTable::NAME, MetalinkTxTable::NAME];
+const OWN_TABLES: [&str; 3] = [EndpointTable::NAME, MetalinkRxTable::NAME, MetalinkTxTable::NAME];
 
 /// Checks a request about a metalink of this gateway. `now` is in ms since the Unix epoch.
 pub(crate) fn question(
@@ -25,35 +31,45 @@ pub(crate) fn question(
     now: u64,
 ) -> Result<Question, Status> {
     let ExplainRequest { client, client_port, protocol, provider, service, .. } = request;
-    if !client.is_empty() || !service.is_empty() || [client_port, protocol, provider] != [&0; 3] {
+    let names_sender = !client.is_empty() || *client_port != 0;
+    let names_destination = !service.is_empty() || *protocol != 0 || *provider != 0;
+    if names_sender || names_destination {
         let why =
             "a metalink determines the sender and the destination: leave client, protocol, provider and service out";
         return Err(Status::invalid_argument(why));
     }
+
     let question = Question::by_metalink(find(model, id, now)?, &config.site, config.gateway.address);
     question.ok_or_else(|| Status::internal(format!("metalink {} has numbers that no switch supports", id.mli.0)))
 }
 
+/// The metalink with this id. For one that has ended recently, the error says when and why.
 fn find(model: &Model, id: MetalinkId, now: u64) -> Result<&Metalink, Status> {
-    let MetalinkId { gateway, mli: Mli(mli) } = id;
-    let gateway = GatewayNames::of(model).name(gateway);
-    let missing = || match model.released_metalink(id) {
-        Some(ReleasedMetalink { owner, at, given_back }) => {
-            let why = match given_back {
-                Some(why) => format!("its gateway could not program its switch and rolled the claim back: {why}"),
-                None => "it was released or revoked, or its lease ended".into(),
-            };
-            let (endpoint, protocol, ago) = (owner.endpoint, owner.metanet.protocol, now.saturating_sub(at) / 1000);
-            format!("metalink {mli} of gateway {gateway}, {endpoint} to protocol {protocol}, ended {ago} s ago: {why}")
-        }
-        None => format!("there is no metalink {mli} at gateway {gateway}; `dmux get metalinks` lists them"),
+    if let Some(metalink) = model.metalink(id) {
+        return Ok(metalink);
+    }
+
+    let Mli(mli) = id.mli;
+    let gateway = GatewayNames::of(model).name(id.gateway);
+    let Some(ReleasedMetalink { owner, at, given_back }) = model.released_metalink(id) else {
+        let text = format!("there is no metalink {mli} at gateway {gateway}; `dmux get metalinks` lists them");
+        return Err(Status::not_found(text));
     };
-    model.metalink(id).ok_or_else(|| Status::not_found(missing()))
+
+    let why = match given_back {
+        Some(why) => format!("its gateway could not program its switch and rolled the claim back: {why}"),
+        None => "it was released or revoked, or its lease ended".into(),
+    };
+    let seconds = now.saturating_sub(at) / 1000;
+    Err(Status::not_found(format!(
+        "metalink {mli} of gateway {gateway}, {} to protocol {}, ended {seconds} s ago: {why}",
+        owner.endpoint, owner.metanet.protocol
+    )))
 }
 
 impl Explainer<'_> {
     /// The state of the metalink itself. `walked` is the packet's path through the switch, if the switch could be read;
-    /// `there` and `back` are the proofs.
+    /// `there` and `back` are the switch's entries beside the planned ones, for the packet and for its answer.
     pub(crate) async fn metalink(
         &self,
         id: MetalinkId,
@@ -63,47 +79,46 @@ impl Explainer<'_> {
         back: Vec<v1::Proof>,
     ) -> Result<v1::ExplainedMetalink, Status> {
         // It may have been released since the request was checked.
-        let found = self.store.read(|r| {
-            let metalink = find(r, id, self.wall.unix_ms())?;
-            Ok::<_, Status>((metalink_to_api(r, metalink), metalink.cell))
-        });
-        let (mut metalink, cell) = found?;
-        let differs = there.iter().chain(&back).any(|entry| entry.differs && OWN.contains(&entry.table.as_str()));
-        let differs = differs.then(|| "its entries in the switch differ from the plan".to_owned());
-        let not_programmed = decision.not_programmed.clone().or(differs);
-        metalink.programmed = not_programmed.is_none();
-        metalink.not_programmed = not_programmed.unwrap_or_default();
-        let [rx, tx] = match walked {
-            Some(PacketPath { there, back }) => {
-                let rx = hit(there, |key| matches!(key, Key::MetalinkRx(_)));
-                let tx = back.as_ref().and_then(|back| hit(back, |key| matches!(key, Key::MetalinkTx(_))));
-                [self.direction(rx, cell).await, self.direction(tx, cell).await]
-            }
-            None => [None, None],
-        };
-        let back_of = |ways: Option<&PacketPath>| {
-            let back = ways.and_then(|ways| ways.back.as_ref());
-            back.map(|walk| outcome(walk, &decision.local)).unwrap_or_default()
-        };
-        Ok(v1::ExplainedMetalink {
-            metalink: Some(metalink),
-            rx,
-            tx,
-            back,
-            outcome: back_of(walked),
-            planned_outcome: back_of(Some(&decision.planned)),
-        })
+        let (mut metalink, cell) = self.store.read(|r| {
+            let found = find(r, id, self.wall.unix_ms());
+            found.map(|metalink| (metalink_to_api(r, metalink), metalink.cell))
+        })?;
+
+        let differs =
+            there.iter().chain(&back).any(|entry| entry.differs && OWN_TABLES.contains(&entry.table.as_str()));
+        if let Some(why) = &decision.not_programmed {
+            metalink.not_programmed.clone_from(why);
+        } else if differs {
+            metalink.not_programmed = "its entries in the switch differ from the plan".to_owned();
+        } else {
+            metalink.programmed = true;
+        }
+
+        let mut explained = v1::ExplainedMetalink { metalink: Some(metalink), back, ..Default::default() };
+        if let Some(walk) = &decision.planned.back {
+            explained.planned_outcome = outcome(walk, &decision.local);
+        }
+        let Some(path) = walked else { return Ok(explained) };
+
+        let rx_key = first_hit(&path.there, |key| matches!(key, Key::MetalinkRx(_)));
+        explained.rx = self.counters(rx_key, cell).await;
+        if let Some(walk) = &path.back {
+            let tx_key = first_hit(walk, |key| matches!(key, Key::MetalinkTx(_)));
+            explained.tx = self.counters(tx_key, cell).await;
+            explained.outcome = outcome(walk, &decision.local);
+        }
+        Ok(explained)
     }
 
     /// The counters of an entry; `None` if the switch cannot be read any more.
-    async fn direction(&self, entry: Option<Key>, cell: Cell) -> Option<v1::DirectionUse> {
+    async fn counters(&self, entry: Option<Key>, cell: Cell) -> Option<v1::DirectionUse> {
         let (session, key) = self.session.as_ref().zip(entry)?;
         let read = counters::read_one(session, self.red_counters, &key, cell).await;
         read.ok().flatten().map(counters::Direction::to_api)
     }
 }
 
-/// The key of the first entry that the walk hit and that fits `is`.
-fn hit(walk: &Walk, is: impl Fn(&Key) -> bool) -> Option<Key> {
-    walk.hops().iter().filter_map(|hop| hop.hit.as_ref().map(Entry::key)).find(is)
+/// The key of the first entry that the walk hit and that `is_wanted`.
+fn first_hit(walk: &Walk, is_wanted: impl Fn(&Key) -> bool) -> Option<Key> {
+    walk.hops().iter().filter_map(|hop| hop.hit.as_ref().map(Entry::key)).find(is_wanted)
 }

@@ -1,4 +1,5 @@
-//! The promise that frames pass between a gateway and each endpoint of a LAN.
+//! The promise of `dmux status` that frames pass between a gateway and each endpoint of a LAN. An endpoint is a host that leases
+//! a rate from the gateway, and keeps renewing it. Only faults can be observed, so the promise is never called working. Pure.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::ethernet::SUBSTRATE;
@@ -10,6 +11,7 @@ use crate::model::Endpoint;
 use crate::problem::Problem;
 use crate::site::AccessLan;
 
+/// The verdict about one LAN. `faults` are those of all LANs; the finding names this LAN's first one.
 pub(super) fn judge(lan: &AccessLan, faults: &[(Endpoint, EndpointFault)]) -> Verdict {
     let mut own = faults.iter().filter(|(endpoint, _)| lan.ports.contains(&endpoint.port));
     let Some((Endpoint { mac, .. }, fault)) = own.next() else {

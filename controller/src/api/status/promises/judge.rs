@@ -1,4 +1,15 @@
-//! The verdict about each kind of promise.
+//! The verdict about each kind of promise of `dmux status`. A promise is something that a gateway has to do. Pure.
+//!
+//! Most rules look at a `Sign`, which is the actor's evidence: seen some time ago, still awaited, missing, or unobtainable.
+//!
+//! | verdict | meaning |
+//! | --- | --- |
+//! | `Working` | there is fresh evidence |
+//! | `Failing(Some(…))` | there is evidence of a fault, and this is its finding |
+//! | `Failing(None)` | the same, but another check has made the finding |
+//! | `NotSeen` | there is no evidence yet, or it is too old |
+//! | `Hidden` | nothing passes the switch, so there can be no evidence |
+//! | `Unchecked` | a gateway has no way to find out |
 
 use std::time::Duration;
 
@@ -31,8 +42,10 @@ const COMPARE_PORTS: &str =
     "compare the numbers in `site.ports` with the switch's --port; `dmux get ports` lists its ports";
 
 impl Facts<'_> {
+    /// The verdict about one promise.
     pub(super) fn judge(&self, promise: Promise<'_>) -> Verdict {
-        if is_cut_off(self.is_switch_down, self.evidence) && promise.needs_switch() && !self.has_no_link(promise) {
+        let needs_frames = promise.needs_switch() && !self.has_no_link(promise);
+        if needs_frames && is_cut_off(self.is_switch_down, self.evidence) {
             return Verdict::Hidden;
         }
 
@@ -60,10 +73,12 @@ impl Facts<'_> {
         }
     }
 
-    /// The switch reports that by itself, so it is known even if no frame passes.
+    /// Whether the ports of a promise have no link. The switch reports that by itself, so it is known even if no frame passes.
     fn has_no_link(&self, promise: Promise<'_>) -> bool {
+        if self.is_switch_down {
+            return false;
+        }
         match promise {
-            _ if self.is_switch_down => false,
             Promise::Uplink(hop) => hop.state() == NextHopState::NoLink,
             Promise::Lan(lan) => lan.ports.iter().all(|port| self.ports_down.contains(port)),
             _ => false,
@@ -134,6 +149,7 @@ impl Facts<'_> {
         failing(self.severity_of_dead(hop), Kind::NextHop, cause, remedy.to_owned())
     }
 
+    /// A dead next hop is only a warning while another one can take its traffic.
     fn severity_of_dead(&self, hop: &NextHop) -> Severity {
         let mut alive = self.next_hops.iter().filter(|other| other.ipv6 == hop.ipv6 && !self.is_dead(other));
         if hop.ipv6 {
@@ -204,7 +220,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Probes and checks have a limited rate, so their rounds take longer in a large network.
+    /// Further time for which evidence counts. Probes and checks have a limited rate, so their rounds take longer in a
+    /// large network.
     fn slack(&self) -> Duration {
         let times = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         SLACK_FOR_A_GATEWAY * times(self.probed.len()) + SLACK_FOR_A_SERVER * times(self.routers + self.members)
@@ -261,6 +278,7 @@ fn announcement(state: AnnouncementState) -> Verdict {
     }
 }
 
+/// The verdict about a check that the gateway's machine makes as a client, through the site's upstream router.
 fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
     match passage {
         Passage::Answered(age) => {
@@ -285,6 +303,7 @@ fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
     }
 }
 
+/// The verdict about evidence that shows no fault by itself. It counts if it is no older than `fresh_for`.
 fn by_age(sign: Sign, fresh_for: Duration) -> Verdict {
     match sign {
         Sign::Seen { what, age } if age <= fresh_for => Verdict::Working { evidence: what, age: Some(age) },

@@ -1,4 +1,5 @@
-//! The verdicts about all promises of a gateway, as findings, counts and a list.
+//! The verdicts about all promises of a gateway, in the three forms that are needed: findings for `dmux status`, a list for
+//! `dmux status --all`, and counts for the metrics. A promise is something that a gateway has to do. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use crate::problem::Problem;
 /// Maximum number of a gateway's promises in a report.
 const MAX_LISTED: usize = 1000;
 
+/// The summary of the verdicts.
 #[derive(Debug, Default)]
 pub(in crate::api::status) struct Ledger {
     pub counts: BTreeMap<(PromiseKind, PromiseState), u64>,
@@ -27,6 +29,7 @@ impl Ledger {
     pub fn of(facts: &Facts<'_>, gateway: GatewayId, findings: &mut Findings) -> Self {
         let mut verdicts: Vec<_> =
             Promise::all(facts).into_iter().map(|promise| (promise, facts.judge(promise))).collect();
+        // The worst first, so that those are listed.
         verdicts.sort_by_key(|(_, verdict)| verdict.state());
 
         let mut ledger = Self::default();
@@ -38,7 +41,9 @@ impl Ledger {
 
             match verdict {
                 Verdict::Working { .. } => {}
-                Verdict::Unchecked(what) => _ = ledger.unchecked.insert(what),
+                Verdict::Unchecked(what) => {
+                    ledger.unchecked.insert(what);
+                }
                 Verdict::Failing(Some(Failure { severity, kind, of, problem })) => {
                     let name = of.map_or_else(|| facts.name.to_owned(), |other| facts.names.name(other));
                     let problem = Problem { cause: format!("{name}: {}", problem.cause), ..problem };
@@ -55,6 +60,7 @@ impl Ledger {
         ledger
     }
 
+    /// The number of promises that have been seen to work.
     pub fn working(&self) -> u64 {
         self.counts.iter().filter(|((_, state), _)| *state == PromiseState::Working).map(|(_, count)| count).sum()
     }
@@ -68,6 +74,7 @@ fn not_seen(facts: &Facts<'_>, promise: Promise<'_>) -> Problem {
     )
 }
 
+/// A promise's line in `dmux status --all`.
 fn row(facts: &Facts<'_>, promise: Promise<'_>, verdict: &Verdict) -> v1::Promise {
     let (evidence, age) = match verdict {
         Verdict::Working { evidence, age } => ((*evidence).to_owned(), *age),

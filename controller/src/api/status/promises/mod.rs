@@ -1,4 +1,7 @@
-//! What a gateway has to do for its clients, and whether it has been seen to. Pure.
+//! The promises of `dmux status`: what a gateway has to do for its clients, and whether it has been seen to do it. Pure.
+//!
+//! A promise is one such duty, for example that a next hop answers or that a group is served. Evidence is what the actor has
+//! observed to pass the switch. `gateway.rs` gathers it into [`Facts`].
 //!
 //! ```text
 //!   configuration, replicated state ──▶ `Promise::all` ──▶ `judge`, with the evidence ──▶ `Verdict`
@@ -51,7 +54,7 @@ pub(super) struct Facts<'a> {
     pub ports_down: Vec<u16>,
     /// `None` if the switch does not list them.
     pub ports_of_switch: Option<Vec<u32>>,
-    /// Without the cable to an agent.
+    /// Without the link to an agent.
     pub next_hops: Vec<v1::NextHop>,
     /// Whether IPv6 clients go on arriving when no IPv6 next hop answers.
     pub keeps_ipv6_clients: bool,
@@ -98,6 +101,7 @@ pub(super) enum Queues {
     InOrder,
 }
 
+/// The state of the gateway's agent, which has the tunnels to joined machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AgentState {
     /// It has a finding.
@@ -108,12 +112,16 @@ pub(super) enum AgentState {
     Reporting(Duration),
 }
 
+/// One thing that has to work at a gateway.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Promise<'a> {
     /// Frames pass between the controller and the switch.
     CpuPort,
+    /// Metalinks have priority at the ports.
     Queues,
+    /// This next hop answers.
     Uplink(&'a v1::NextHop),
+    /// The anycast prefixes are announced.
     Announcement(AnnouncementState),
     /// The packets of clients arrive, wherever they come from.
     Entrance,
@@ -121,20 +129,28 @@ pub(super) enum Promise<'a> {
     EntranceFromSite(Route, Passage),
     /// UDP passes between this switch and another gateway's.
     Path(GatewayId),
+    /// Packets pass a tunnel to another gateway.
     Tunnel(Tunnel),
+    /// A router serves the clients of this protocol.
     Protocol(Offer<Destination>),
+    /// A member serves the clients of this anycast group.
     Group(Offer<GroupAddress>),
     /// The programs behind the members here answer. A kernel accepts connections for one that hangs.
     Servers,
     /// Visitors reach this group at the address of the gateway's machine.
     PublicPort(Offer<GroupAddress>),
+    /// Frames arrive from this access link.
     Lan(&'a AccessLan),
+    /// The endpoints on this access link keep up their leases.
     Endpoints(&'a AccessLan),
+    /// The agent reports, and its checks pass.
     Agent(AgentState),
+    /// The data directory can be written.
     Disk,
 }
 
 impl<'a> Promise<'a> {
+    /// The promises that apply to this gateway.
     pub fn all(facts: &'a Facts<'_>) -> Vec<Self> {
         let mut all = vec![Self::CpuPort, Self::Disk, Self::Entrance];
         if facts.queues != Queues::Unused {
@@ -227,6 +243,7 @@ impl<'a> Promise<'a> {
     }
 }
 
+/// The judgement about one promise.
 #[derive(Debug)]
 enum Verdict {
     Working {

@@ -1,5 +1,5 @@
-//! The promises of a gateway with one address that its groups' ports are open to visitors. The evidence is the visit that
-//! a joined server makes from outside.
+//! The promises of `dmux status` that the ports of anycast groups are open to visitors, at a gateway that serves them at the
+//! address of its own machine. The evidence is a test connection that a joined server makes from outside. Pure.
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ pub(super) fn name(group: GroupAddress) -> String {
     format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
 }
 
+/// The verdict about one group. `reports` are the servers' last tests of all ports.
 pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport]) -> Verdict {
     // A visit also needs a member, whose lack has a finding.
     if matches!(offer.state, Supply::Failing) {
@@ -32,7 +33,7 @@ pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport]) -> Verdi
     let own =
         reports.iter().filter(|test| test.protocol == group.transport.number() && test.port == group.address.port());
 
-    // The miss of another server then lies at that server.
+    // One answered test is enough. If another server's test fails, the fault is at that server.
     let answered = own.clone().filter(|test| test.misses == 0 && test.age <= ANSWER_FRESH_FOR);
     if let Some(age) = answered.map(|test| test.age).min() {
         return Verdict::Working { evidence: "a server's test from outside has been answered", age: Some(age) };

@@ -1,4 +1,5 @@
-//! Writes entries as TOML. `toml`'s serialiser would give each `match` a section of its own.
+//! For `dmux export`: writes the entries of users' own P4 tables as TOML. The text is made by hand, because `toml`'s serialiser
+//! would give each `match` a section of its own. Pure.
 
 use crate::api::names::GatewayNames;
 use crate::internal::model::Model;
@@ -10,8 +11,10 @@ pub(in super::super) fn export(model: &Model) -> String {
     let all: Vec<_> = user_entries(model).all().iter().collect();
 
     let mut blocks = Vec::new();
+    // The copies of an entry for several gateways are adjacent, because ids are ordered by their gateway last.
     for same in all.chunk_by(|(id, entry), (_, next)| id.gateway.is_some() && entry == next) {
-        let mut lines = lines(same[0].1);
+        let (_, entry) = same[0];
+        let mut lines = lines(entry);
         let gateways: Vec<String> = same.iter().filter_map(|(id, _)| id.gateway).map(|id| names.name(id)).collect();
         if !gateways.is_empty() {
             lines.push(format!("gateways = {}", toml::Value::from(gateways)));
@@ -21,6 +24,7 @@ pub(in super::super) fn export(model: &Model) -> String {
     blocks.join("\n")
 }
 
+/// The lines of an entry's block, without its gateways.
 fn lines(entry: &UserEntry) -> Vec<String> {
     let quoted = |text: &str| toml::Value::from(text);
     let mut lines = Vec::new();

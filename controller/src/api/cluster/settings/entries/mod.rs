@@ -1,10 +1,13 @@
-//! The entries of users' tables in files (docs/reference/entries.md). Pure.
+//! The entries of users' own P4 tables in the files of `dmux apply` (docs/reference/entries.md). Pure.
 //!
 //! ```text
 //!   TOML ──────────┬─▶ EntryReader, which checks each against the program ─▶ WantedEntries ─▶ commands
 //!   runtime_json ──┘
 //!   TOML ◀─ export ◀─ the state
 //! ```
+//!
+//! The cluster stores an entry under an `EntryId`: its resource (a table, a meter, or the multicast groups), its slot, and a
+//! gateway unless it holds for all. The slot is the entry's key in a canonical form, so that two spellings of a key are one entry.
 
 mod export;
 mod runtime_json;
@@ -19,6 +22,7 @@ use dmux_wire::GatewayId;
 
 pub(super) use self::export::export;
 pub(super) use self::runtime_json::is_runtime_json;
+use super::error::{Fault, SettingsError};
 use super::file::{Flag, Rates, SettingsFile, TableEntry, Value};
 use super::place::{Objects, Place, Placed, insert};
 use crate::api::names::GatewayNames;
@@ -38,7 +42,7 @@ pub(super) struct Target<'t> {
     pub default_gateways: &'t [String],
 }
 
-/// Collects the entries of files. Its errors are messages for the user.
+/// Collects the entries of files.
 pub(super) struct EntryReader<'a, 't> {
     target: Target<'t>,
     names: &'t GatewayNames,
@@ -50,17 +54,17 @@ pub(super) struct EntryReader<'a, 't> {
 }
 
 impl<'a, 't> EntryReader<'a, 't> {
-    pub fn new(model: &'t Model, names: &'t GatewayNames, target: Target<'t>) -> Result<Self, String> {
-        let default_scope = Scope::named(target.default_gateways, names).map_err(|why| format!("--gateway: {why}"))?;
+    pub fn new(model: &'t Model, names: &'t GatewayNames, target: Target<'t>) -> Result<Self, SettingsError> {
+        let default_scope = Scope::named(target.default_gateways, names).map_err(SettingsError::GatewayOption)?;
         let stored = user_entries(model);
         Ok(Self { target, names, default_scope, stored, by_key: OnceCell::new(), wanted: Objects::new() })
     }
 
     /// Adds the entries in a piece of a TOML file.
-    pub fn add_toml(&mut self, start: Place<'a>, piece: &SettingsFile) -> Result<(), String> {
+    pub fn add_toml(&mut self, start: Place<'a>, piece: &SettingsFile) -> Result<(), SettingsError> {
         for written in &piece.entries {
             let place = start.of(&written.table);
-            let entry = table_entry(written).map_err(|why| place.says(why))?;
+            let entry = table_entry(written).map_err(|why| place.error(why))?;
             self.add(place, entry, written.gateways.as_deref())?;
         }
         for written in &piece.meters {
@@ -77,14 +81,20 @@ impl<'a, 't> EntryReader<'a, 't> {
         Ok(())
     }
 
-    fn add(&mut self, place: Place<'a>, entry: UserEntry, gateways: Option<&[Value<String>]>) -> Result<(), String> {
+    /// Checks an entry, and adds it once for each of its gateways.
+    fn add(
+        &mut self,
+        place: Place<'a>,
+        entry: UserEntry,
+        gateways: Option<&[Value<String>]>,
+    ) -> Result<(), SettingsError> {
         let scope = match gateways {
             None => self.default_scope.clone(),
             // A template that has produced no names must not mean all gateways.
-            Some([]) => return Err(place.says("`gateways` is empty; name some, or omit the key to mean all")),
+            Some([]) => return Err(place.error(Fault::EmptyGateways)),
             Some(names) => {
                 let names: Vec<String> = names.iter().map(|name| name.0.clone()).collect();
-                Scope::named(&names, self.names).map_err(|why| place.says(why))?
+                Scope::named(&names, self.names).map_err(|why| place.error(why))?
             }
         };
 
@@ -96,13 +106,13 @@ impl<'a, 't> EntryReader<'a, 't> {
                 }
                 scope.entries(checked)
             }
-            Err(error) => self.unchanged(&entry, &scope).ok_or_else(|| place.says(error))?,
+            Err(error) => self.unchanged(&entry, &scope).ok_or_else(|| place.error(Fault::other(error)))?,
         };
         for (id, entry) in entries {
             insert(&mut self.wanted, place, id, entry)?;
         }
         if self.wanted.len() > MAX_USER_ENTRIES {
-            return Err(place.says(NoRoom::Cluster));
+            return Err(place.error(NoRoom::Cluster));
         }
         Ok(())
     }
@@ -127,54 +137,49 @@ impl<'a, 't> EntryReader<'a, 't> {
     }
 
     /// Adds the entries of the files in JSON, and checks that the tables have room for all.
-    pub fn finish(mut self, files: &'a [v1::SettingsFile], prune: bool) -> Result<WantedEntries<'a>, String> {
-        if prune && !files.is_empty() && files.iter().all(is_runtime_json) {
-            return Err(
-                "--prune would remove all other settings, because runtime JSON has only entries; add the file of \
-                        your settings, or empty the table with `dmux entry remove TABLE --all`"
-                    .to_owned(),
-            );
+    pub fn finish(mut self, files: &'a [v1::SettingsFile], prune: bool) -> Result<WantedEntries<'a>, SettingsError> {
+        let are_all_json = !files.is_empty() && files.iter().all(is_runtime_json);
+        if prune && are_all_json {
+            return Err(SettingsError::PruneWithOnlyJson);
         }
+
         for file in files.iter().filter(|file| is_runtime_json(file)) {
             runtime_json::read(file, self.target.program, |place, entry| self.add(place, entry, None))?;
         }
         if self.wanted.is_empty() && self.default_scope != Scope::All {
-            return Err("--gateway is for the entries of your own tables, and the files have none; omit it".to_owned());
+            return Err(SettingsError::GatewayOptionWithoutEntries);
         }
 
         self.check_sizes(prune)?;
         Ok(WantedEntries(self.wanted))
     }
 
-    fn check_sizes(&self, prune: bool) -> Result<(), String> {
+    /// Refuses a table that would outgrow its size. The error names the last entry that is added to it.
+    fn check_sizes(&self, prune: bool) -> Result<(), SettingsError> {
         let stored = self.stored.all();
         let mut last_additions: BTreeMap<&Resource, Place<'_>> = BTreeMap::new();
         for (id, (place, _)) in self.wanted.iter().filter(|(id, _)| !stored.contains_key(id)) {
             last_additions.insert(&id.resource, *place);
         }
 
+        let Target { program, gateway, .. } = self.target;
         for (resource, place) in last_additions {
             let kept = if prune { None } else { Some(stored.keys()) };
-            let Target { program, gateway, .. } = self.target;
-            check_sizes(
-                kept.into_iter().flatten().chain(self.wanted.keys()),
-                &BTreeSet::from([resource]),
-                program,
-                gateway,
-            )
-            .map_err(|why| place.says(why))?;
+            let ids_afterwards = kept.into_iter().flatten().chain(self.wanted.keys());
+            check_sizes(ids_afterwards, &BTreeSet::from([resource]), program, gateway)
+                .map_err(|why| place.error(why))?;
         }
         Ok(())
     }
 }
 
-fn table_entry(written: &TableEntry) -> Result<UserEntry, &'static str> {
+fn table_entry(written: &TableEntry) -> Result<UserEntry, Fault> {
     let table = written.table.get_ref().0.clone();
     let matches = written.matches.0.clone();
     let priority = written.priority.map_or(0, |priority| priority.0);
     let is_default = written.default.is_some_and(|Value(Flag(is_set))| is_set);
     if is_default && (!matches.is_empty() || priority != 0) {
-        return Err("a default action has neither `match` nor `priority`; omit them");
+        return Err(Fault::DefaultWithKeyInToml);
     }
 
     let key = if is_default { EntryKey::DefaultAction { table } } else { EntryKey::Table { table, matches, priority } };
@@ -218,6 +223,7 @@ impl<'a> WantedEntries<'a> {
         let unplaced = |step: Vec<Command>| step.into_iter().map(|command| (None, command)).collect();
         let removals = removal_steps(pruned).into_iter().map(unplaced);
 
+        // Only if the cluster has no room for the old and the new entries together do the removals come first.
         let new = self.0.keys().filter(|id| !stored.contains_key(id)).count();
         if stored.len() + new > MAX_USER_ENTRIES {
             return removals.chain(additions).collect();

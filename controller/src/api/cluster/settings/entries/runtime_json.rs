@@ -1,4 +1,5 @@
-//! Reads the runtime JSON of p4lang/tutorials, such as `s1-runtime.json`.
+//! Reads the runtime JSON of p4lang/tutorials, such as `s1-runtime.json`, so that `dmux apply` takes those files as they are.
+//! Its entries become the same `UserEntry` values as those in TOML. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use super::super::error::{Fault, SettingsError};
 use super::super::place::Place;
 use crate::internal::user_tables::{ActionCall, EntryKey, NamedValues, Program, Replica, UserEntry};
 
@@ -63,21 +65,22 @@ struct ReplicaEntry {
     instance: u32,
 }
 
-/// Passes each entry to `add`, up to the first error. Errors are messages for the user.
+/// Passes each entry to `add`, up to the first error.
 pub(super) fn read<'a>(
     file: &'a v1::SettingsFile,
     program: Program<'_>,
-    mut add: impl FnMut(Place<'a>, UserEntry) -> Result<(), String>,
-) -> Result<(), String> {
+    mut add: impl FnMut(Place<'a>, UserEntry) -> Result<(), SettingsError>,
+) -> Result<(), SettingsError> {
+    // serde_json returns slices of the file's text, so a part's address gives its offset.
     let place_of = |part: &str| Place::new(file, part.as_ptr().addr() - file.text.as_ptr().addr());
     let runtime: RuntimeFile<'_> = parse(&file.text, place_of(&file.text))?;
     if let Some(session) = runtime.clone_session_entries.first() {
-        return Err(place_of(session.get()).says("dmux keeps no clone sessions; use a multicast group"));
+        return Err(place_of(session.get()).error(Fault::CloneSession));
     }
 
     for text in runtime.table_entries {
         let place = place_of(text.get());
-        let entry = table_entry(parse(text.get(), place)?, program).map_err(|why| place.says(why))?;
+        let entry = table_entry(parse(text.get(), place)?, program).map_err(|why| place.error(why))?;
         add(place, entry)?;
     }
     for text in runtime.multicast_group_entries {
@@ -91,17 +94,17 @@ pub(super) fn read<'a>(
 }
 
 /// Parses a part of the file that begins at `start`. serde_json counts its lines from there.
-fn parse<'a, T: Deserialize<'a>>(text: &'a str, start: Place<'_>) -> Result<T, String> {
+fn parse<'a, T: Deserialize<'a>>(text: &'a str, start: Place<'_>) -> Result<T, SettingsError> {
     serde_json::from_str(text).map_err(|error| {
         let before: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
         let message = error.to_string();
         let cause = message.rsplit_once(" at line ").map_or(message.as_str(), |(cause, _)| cause);
-        start.plus(before).says(cause)
+        start.plus(before).error(Fault::other(cause))
     })
 }
 
-fn table_entry(written: TableEntry<'_>, program: Program<'_>) -> Result<UserEntry, String> {
-    let table = program.table(&written.table).map_err(|error| error.to_string())?;
+fn table_entry(written: TableEntry<'_>, program: Program<'_>) -> Result<UserEntry, Fault> {
+    let table = program.table(&written.table).map_err(Fault::other)?;
     let mut matches = NamedValues::new();
     for (name, value) in written.matches.unwrap_or_default() {
         matches.push((name.clone(), pattern(table, &name, value)?));
@@ -110,7 +113,7 @@ fn table_entry(written: TableEntry<'_>, program: Program<'_>) -> Result<UserEntr
     let priority = written.priority.unwrap_or(0);
     let key = if written.default_action {
         if !matches.is_empty() || priority != 0 {
-            return Err("a default action has neither \"match\" nor \"priority\"; omit them".to_owned());
+            return Err(Fault::DefaultWithKeyInJson);
         }
         EntryKey::DefaultAction { table: written.table }
     } else {
@@ -123,15 +126,15 @@ fn table_entry(written: TableEntry<'_>, program: Program<'_>) -> Result<UserEntr
 }
 
 /// A field's value in dmux's spelling. What a pair means depends on the field's match kind.
-fn pattern(table: &Table, name: &str, value: &RawValue) -> Result<String, String> {
-    let kind = Program::field(table, name).map_err(|error| error.to_string())?.kind;
+fn pattern(table: &Table, name: &str, value: &RawValue) -> Result<String, Fault> {
+    let kind = Program::field(table, name).map_err(Fault::other)?.kind;
     let parts: Vec<&RawValue> = serde_json::from_str(value.get()).unwrap_or_else(|_| vec![value]);
     let (first, separator, second) = match (parts.as_slice(), kind) {
         ([only], _) => return Ok(scalar(only)),
         ([value, length], MatchKind::Lpm) => (value, "/", length),
         ([value, mask], MatchKind::Ternary) => (value, "&&&", mask),
         ([low, high], MatchKind::Range) => (low, "..", high),
-        _ => return Err(format!("field {name} takes one value, or a pair if its match kind is lpm, ternary or range")),
+        _ => return Err(Fault::MatchValues(name.to_owned())),
     };
     Ok(format!("{}{separator}{}", scalar(first), scalar(second)))
 }
