@@ -12,6 +12,7 @@
 
 mod changed_fields;
 mod descriptions;
+mod dry_run;
 mod memberships;
 
 use std::convert::Infallible;
@@ -20,7 +21,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
+use dmux_api::{DRY_RUN_PACKAGE, PACKAGE};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -28,23 +29,19 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response, Uri};
-use tonic::metadata::MetadataValue;
 
 pub(super) use descriptions::describe;
 
+use self::dry_run::{DryRun, MAX_DESCRIPTION};
 use self::memberships::RecentMemberships;
 use super::audit_log::{AuditLog, LogEntry};
 use super::backend;
-use super::refusals::status_with_name;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::certificates::{Operator, Role};
 use crate::config::ConfigFile;
 use crate::model::Command;
-use crate::plan::{Difference, plan};
 use crate::replicated::Replicated;
-use crate::selection::Selection;
-use crate::site::SiteConfig;
 
 /// Calls that support a dry run: they propose one command and have no other effect. `Apply`, `PutEntry` and
 /// `RemoveEntries` have their own, and `RemoveMachine` leaves out its other step.
@@ -87,10 +84,6 @@ const UNLOGGED_CALLS: [&str; 9] =
     ["AwaitMetalink", "Backup", "Deregister", "Join", "Keepalive", "Leave", "Probe", "Register", "Serve"];
 /// The exceptions among them, which are logged unless they repeat the last call about their member.
 const MEMBER_CALLS: [&str; 2] = ["Join", "Leave"];
-/// Maximum number of entries in the answer to a dry run.
-const MAX_NAMED: usize = 16;
-/// Maximum length of a change's description, in characters.
-const MAX_DESCRIPTION: usize = 400;
 
 /// Metadata key of the answers of a controller that has no quorum.
 pub const NO_QUORUM_KEY: &str = "dmux-no-quorum";
@@ -140,76 +133,6 @@ pub(crate) fn describe_change(text: &str) {
             description.extend(text.chars().take(MAX_DESCRIPTION));
         }
     });
-}
-
-/// Context of a dry run.
-#[derive(Clone)]
-pub(crate) struct DryRun {
-    config: watch::Receiver<Arc<ConfigFile>>,
-    inputs: mpsc::Sender<Input>,
-}
-
-impl DryRun {
-    /// Applies a command to a copy of the state. The result is always a status, so that the service stops as after a failed
-    /// proposal: the cluster's refusal, or `Aborted` with the effects and the metadata key [`TRIED_KEY`].
-    pub(crate) async fn try_command(&self, store: &Store<Replicated>, command: Command) -> Status {
-        let local = match backend::actor(&self.inputs, Input::Local).await {
-            Ok(local) => local,
-            Err(status) => return status,
-        };
-        let (before, applied) = store.read(|r| (r.clone(), *store.changed().borrow()));
-        let site: SiteConfig = self.config.borrow().site.clone();
-        let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
-
-        // Two whole plans take too long for the runtime's thread.
-        let tried = tokio::task::spawn_blocking(move || {
-            let mut after = before.clone();
-            let reply = after.0.apply_command(applied + 1, &command);
-            if let Some(refusal) = reply.refusal() {
-                return Err(status_with_name(&before, refusal));
-            }
-
-            let (old_plan, _) = plan(&before, &local, &site, &Selection::default());
-            let (new_plan, _) = plan(&after, &local, &site, &Selection::default());
-            Ok(old_plan.changed_keys(&new_plan).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
-        });
-
-        match tried.await {
-            Ok(Ok(changes)) => {
-                let mut status = Status::aborted(format!("{}\nchange: {description}", self.summary(&changes)));
-                status.metadata_mut().insert(TRIED_KEY, MetadataValue::from_static("yes"));
-                status
-            }
-            Ok(Err(refused)) => refused,
-            Err(error) => Status::internal(error.to_string()),
-        }
-    }
-
-    /// Counts the table entries that this gateway's switch would get, lose and change, and lists the keys of the first ones.
-    fn summary(&self, changes: &[(Difference, String)]) -> String {
-        let count = |wanted| changes.iter().filter(|(how, _)| *how == wanted).count();
-        let added = count(Difference::Missing);
-        let removed = count(Difference::Unexpected);
-        let changed = count(Difference::Different);
-        let mut text = format!(
-            "the cluster would accept it; the switch of {} would get {added} {}, lose {removed}, and change {changed}",
-            self.config.borrow().gateway.name,
-            if added == 1 { "entry" } else { "entries" }
-        );
-
-        for (how, what) in changes.iter().take(MAX_NAMED) {
-            let sign = match how {
-                Difference::Missing => '+',
-                Difference::Unexpected => '-',
-                Difference::Different => '~',
-            };
-            text += &format!("\n  {sign} {what}");
-        }
-        if changes.len() > MAX_NAMED {
-            text += &format!("\n  and {} more", changes.len() - MAX_NAMED);
-        }
-        text
-    }
 }
 
 /// Middleware for the services that operators call.

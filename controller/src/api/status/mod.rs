@@ -22,6 +22,7 @@
 //! | `user_tables` | entries of users' tables that the switch lacks |
 //! | `versions` | programs that an upgrade has not reached |
 //! | `findings` | the list |
+//! | `merging` | one list from those of all gateways |
 
 mod clients;
 mod entrance;
@@ -32,6 +33,7 @@ mod gateway;
 mod interfaces;
 mod ipv6;
 mod kernel_queues;
+mod merging;
 mod own;
 mod priorities;
 mod promises;
@@ -41,7 +43,6 @@ mod tunnels;
 mod user_tables;
 mod versions;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -58,6 +59,7 @@ use tonic::{Code, Response};
 use self::clients::Clients;
 use self::findings::Findings;
 use self::gateway::GatewayStatus;
+use self::merging::merged;
 use super::names::GatewayNames;
 use super::services::DmuxService;
 use super::status_memory::RecentProtocols;
@@ -318,46 +320,6 @@ fn add_report(all: &mut StatusReport, peer: &Peer, theirs: StatusReport) {
     all.programs.extend(theirs.programs);
 }
 
-/// One list of the cluster's findings and those of all gateways.
-fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
-    let (unreachable, others): (Vec<_>, Vec<_>) =
-        of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
-    let (of_entrance, others): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|finding| matches!(finding.kind(), Kind::Entrance | Kind::GroupEntrance));
-    all.extend(others);
-
-    // Each gateway misses one that is down. One of them is enough, and none if the cause is known.
-    for finding in unreachable {
-        if !all.has(Kind::SwitchDown, finding.gateway) && !all.has(Kind::GatewayUnreachable, finding.gateway) {
-            all.extend(vec![finding]);
-        }
-    }
-
-    // These checks pass any gateway, and some a member. So their silence points to the site's router only if those work.
-    let known: Vec<_> = all.listed().chain(&of_entrance).cloned().collect();
-    let is_explained = |silence: &Finding| known.iter().any(|other| explains(other, silence));
-    all.extend(of_entrance.into_iter().filter(|silence| !is_explained(silence)).collect());
-
-    // Routers and members need the registration address, too, so their findings may only be its effects.
-    let mut list = all.into_list();
-    list.sort_by_key(|finding| (Reverse(finding.severity()), finding.kind() != Kind::Entrance));
-    list
-}
-
-/// Whether another finding can be why a check of the entrance gets no answer.
-fn explains(other: &Finding, silence: &Finding) -> bool {
-    let is_of_group = silence.kind() == Kind::GroupEntrance;
-    match other.kind() {
-        Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses => true,
-        Kind::Founders | Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
-        Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => is_of_group,
-        Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => {
-            is_of_group && other.cause.contains(&silence.service)
-        }
-        _ => false,
-    }
-}
-
 /// The critical findings about the clients of a gateway that announces, for simulated clusters.
 pub(crate) fn failing_clients(
     model: &Model,
@@ -392,40 +354,4 @@ struct Peer {
 
 fn node_name(names: &GatewayNames, node: NodeId, gateway: Option<GatewayId>) -> String {
     gateway.map_or_else(|| format!("node {node}"), |gateway| names.name(gateway))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn kinds_after_merge(kinds: [Kind; 2]) -> Vec<Kind> {
-        let mut of_gateways = Findings::default();
-        for kind in kinds {
-            of_gateways.add(Severity::Warning, kind, None, || Problem::new(kind.to_string(), String::new()));
-        }
-        merged(Findings::default(), of_gateways.into_list()).iter().map(Finding::kind).collect()
-    }
-
-    #[test]
-    fn the_entrance_is_blamed_only_if_nothing_else_explains_its_silence() {
-        assert_eq!(kinds_after_merge([Kind::Entrance, Kind::NextHop]), [Kind::NextHop]);
-        assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::MemberFailing]), [Kind::MemberFailing]);
-        assert_eq!(kinds_after_merge([Kind::GroupEntrance, Kind::Entrance]), [Kind::Entrance]);
-        assert!(kinds_after_merge([Kind::GroupEntrance, Kind::Certificate]).contains(&Kind::GroupEntrance));
-    }
-
-    #[test]
-    fn the_member_of_one_group_does_not_explain_the_silence_of_another() {
-        let cause = "member 10.1.2.2:80 of 198.51.100.20:80/tcp fails its health checks".to_owned();
-        let member = Finding { kind: Kind::MemberFailing.into(), cause, ..Finding::default() };
-        let silence =
-            |group: &str| Finding { kind: Kind::GroupEntrance.into(), service: group.into(), ..Finding::default() };
-        assert!(explains(&member, &silence("198.51.100.20:80/tcp")));
-        assert!(!explains(&member, &silence("198.51.100.20:443/tcp")));
-    }
-
-    #[test]
-    fn members_that_miss_the_prefix_too_do_not_hide_that_it_is_not_routed() {
-        assert_eq!(kinds_after_merge([Kind::MemberFailing, Kind::Entrance]), [Kind::Entrance, Kind::MemberFailing]);
-    }
 }
