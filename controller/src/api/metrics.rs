@@ -78,20 +78,22 @@ pub(crate) fn findings(status: &StatusMemory) -> String {
 /// Metrics of the announcement. `status` is `None` without `[announce]`: then there are no samples.
 fn announced(status: Option<AnnouncementStatus>, sessions: &Sessions) -> String {
     let mut text = Text::default();
-    let mut add = |name: &str, help: &str, value_of: fn(&AnnouncementStatus) -> u64| {
-        let mut family = text.family(name, help);
-        if let Some(status) = &status {
-            family.sample(&[], value_of(status));
-        }
-    };
+    let mut announced = text.family("dmux_announced", "Whether this gateway announces its anycast prefixes.");
+    if let Some(status) = &status {
+        let is_announced = matches!(status.state, AnnouncementState::Announced | AnnouncementState::Draining);
+        announced.sample(&[], u8::from(is_announced));
+    }
 
-    let help = "Whether this gateway announces its anycast prefixes.";
-    add("dmux_announced", help, |status| {
-        matches!(status.state, AnnouncementState::Announced | AnnouncementState::Draining).into()
-    });
-    add("dmux_gateway_drained", "Whether an operator drains this gateway.", |status| status.is_drained.into());
+    let mut drained = text.family("dmux_gateway_drained", "Whether an operator drains this gateway.");
+    if let Some(status) = &status {
+        drained.sample(&[], u8::from(status.is_drained));
+    }
+
     let help = "Test frames that the switch did not return in time.";
-    add("dmux_switch_test_frames_lost_total", help, |status| status.lost_test_frames);
+    let mut lost = text.family("dmux_switch_test_frames_lost_total", help);
+    if let Some(status) = &status {
+        lost.sample(&[], status.lost_test_frames);
+    }
 
     routing_sessions(&mut text, sessions);
     text.finish()

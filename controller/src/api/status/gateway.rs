@@ -35,7 +35,9 @@ use crate::agent_hop::{agent_port, has_one_address};
 use crate::api::backend;
 use crate::api::names::GatewayNames;
 use crate::api::services::DmuxService;
+use crate::certificates::Expiry;
 use crate::config::AnnounceVia;
+use crate::disk::WriteTest;
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::internal::statistics::ListedMember;
@@ -82,43 +84,35 @@ struct SwitchReport {
     links: Option<BTreeMap<u32, bool>>,
 }
 
+/// What is known without the actor.
+struct Readings {
+    /// The certificates that others have shown to this controller.
+    certificates: Vec<Expiry>,
+    /// Other voters have a quorum, and this node has none.
+    is_left_out: bool,
+    /// The reason why one of those voters refuses this node.
+    refusal: Option<String>,
+    switch: SwitchReport,
+    /// The switch has not answered in time, so `switch` is empty.
+    is_switch_silent: bool,
+    /// `None` if they were not known in time.
+    queue_problems: Option<Vec<Problem>>,
+    disk: WriteTest,
+}
+
 impl DmuxService {
     /// Runs all checks. `checks_cluster` adds those of the replicated state that are the same at every controller, which only
     /// the one that the operator asks should report.
     pub(super) async fn gateway_status(&self, names: &GatewayNames, checks_cluster: bool) -> GatewayStatus {
-        // All sources are asked at once, each with a deadline, so that the report comes in time even if one of them hangs.
-        let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
-            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
-            self.is_left_out(),
-            timeout(ACTOR_DEADLINE, self.ask_actor()),
-            timeout(SWITCH_DEADLINE, self.ask_switch()),
-            timeout(SWITCH_DEADLINE, priorities::problems(self))
-        );
-        let refusal = if is_left_out { self.store.refusal_by_voter(ACTOR_DEADLINE).await } else { None };
-        let is_switch_silent = switch.is_err();
-        let switch = switch.unwrap_or_default();
-        let queue_problems = queue_problems.ok();
-        let disk = self.status.write_tests.latest(self.store.sync_times().running_for);
-
-        // The checks that need no answer of the actor.
+        let (readings, observed) = self.gather().await;
         let mut findings = Findings::default();
         let name = names.name(self.config.gateway_id());
-        let programs = self.programs(&name, &switch);
+        let programs = self.programs(&name, &readings.switch);
+
+        // The checks that need no answer of the actor.
         let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
-        own.controller();
-        own.access_links();
-        own.user_tables();
-        self.store.read(|model| own.founders(model.config()));
-        own.kernel_rules();
-        own.interfaces();
-        own.quorum(is_left_out, refusal, &disk);
-        own.ports(&switch.port_faults.unwrap_or_default());
-        for problem in queue_problems.iter().flatten() {
-            own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
-        }
-        for cause in certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
-            own.warn(Kind::Certificate, &cause, RENEW_CERTIFICATE);
-        }
+        self.check_controller_and_machine(&mut own, &readings);
+        let Readings { switch, is_switch_silent, queue_problems, disk, .. } = readings;
 
         // A fault that fails clients is only a warning while the gateway gets none.
         let is_announcing = own.announcement();
@@ -129,7 +123,7 @@ impl DmuxService {
         let agent = own.agent(outage);
         let mut is_switch_down = own.switch(outage);
 
-        let Ok(Ok(Observed { next_hops, members, view, evidence })) = observed else {
+        let Some(Observed { next_hops, members, view, evidence }) = observed else {
             own.unanswered(ACTOR_DEADLINE);
             return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
         };
@@ -217,6 +211,51 @@ impl DmuxService {
 
         let unknown_protocols = self.unknown_protocols(&view.unrouted);
         GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
+    }
+
+    /// Asks all sources at once, each with a deadline, so that the report comes in time even if one of them hangs. The second
+    /// result is `None` if the actor has not answered.
+    async fn gather(&self) -> (Readings, Option<Observed>) {
+        let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
+            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
+            self.is_left_out(),
+            timeout(ACTOR_DEADLINE, self.ask_actor()),
+            timeout(SWITCH_DEADLINE, self.ask_switch()),
+            timeout(SWITCH_DEADLINE, priorities::problems(self))
+        );
+        let refusal = if is_left_out { self.store.refusal_by_voter(ACTOR_DEADLINE).await } else { None };
+
+        let readings = Readings {
+            certificates,
+            is_left_out,
+            refusal,
+            is_switch_silent: switch.is_err(),
+            switch: switch.unwrap_or_default(),
+            queue_problems: queue_problems.ok(),
+            disk: self.status.write_tests.latest(self.store.sync_times().running_for),
+        };
+        (readings, observed.ok().and_then(Result::ok))
+    }
+
+    /// The checks whose findings are only warnings, and whose results no later check needs.
+    fn check_controller_and_machine(&self, own: &mut OwnChecks<'_>, readings: &Readings) {
+        own.controller();
+        own.access_links();
+        own.user_tables();
+        self.store.read(|model| own.founders(model.config()));
+        own.kernel_rules();
+        own.interfaces();
+        own.quorum(readings.is_left_out, readings.refusal.as_deref(), &readings.disk);
+
+        if let Some(port_faults) = &readings.switch.port_faults {
+            own.ports(port_faults);
+        }
+        for problem in readings.queue_problems.iter().flatten() {
+            own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
+        }
+        for cause in readings.certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
+            own.warn(Kind::Certificate, &cause, RENEW_CERTIFICATE);
+        }
     }
 
     /// The first of the `unrouted` protocols that have had no router lately.

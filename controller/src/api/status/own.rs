@@ -97,7 +97,7 @@ impl OwnChecks<'_> {
 
     /// Names the most specific reason why this node has no quorum. `is_left_out`: other voters have one. `refusal`: the reason
     /// why one of them refuses this node.
-    pub fn quorum(&mut self, is_left_out: bool, refusal: Option<String>, disk: &WriteTest) {
+    pub fn quorum(&mut self, is_left_out: bool, refusal: Option<&str>, disk: &WriteTest) {
         let DmuxService { store, config, .. } = self.service;
         // `replacement` has the finding then.
         if store.replaced_by().is_some() {
