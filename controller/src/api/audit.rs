@@ -7,8 +7,9 @@
 //!          audit_log
 //! ```
 //!
-//! The layer sees only a call's path and outcome. The service describes the change, and learns that the call is a dry run,
-//! through a task-local variable. A client asks for a dry run by calling the method in the package `DRY_RUN_PACKAGE`.
+//! The layer sees only a call's path and outcome. The service describes the change, and learns that the call is a dry
+//! run, through a task-local variable. A client asks for a dry run by calling the method in the package
+//! `DRY_RUN_PACKAGE`.
 
 mod changed_fields;
 mod descriptions;

@@ -1,8 +1,8 @@
 //! The services' reads of the cluster's state, and their requests to this controller's actor.
 //!
-//! The cluster's state is replicated by Raft, and this controller's replica may lag. Its format version (`Level`) is the
-//! highest that all controllers support, and limits the commands that may be proposed. The actor is the task that owns the
-//! state which is not replicated.
+//! The cluster's state is replicated by Raft, and this controller's replica may lag. Its format version (`Level`) is
+//! the highest that all controllers support, and limits the commands that may be proposed. The actor is the task that
+//! owns the state which is not replicated.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! For `dmux explain`: the entries that only the packets of an IPv6 client hit, in the switch and in the plan.
 //!
-//! A switch translates such a packet to IPv4 when it enters, and translates the answer back. Inside the switch, a service's
-//! IPv6 address is represented by an IPv4 address, its twin.
+//! A switch translates such a packet to IPv4 when it enters, and translates the answer back. Inside the switch, a
+//! service's IPv6 address is represented by an IPv4 address, its twin.
 //!
 //! ```text
 //!   guard ─▶ address ─▶ filter ─▶ the entries that IPv4 packets hit, too ─▶ source ─▶ route

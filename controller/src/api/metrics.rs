@@ -1,8 +1,8 @@
 //! Metrics for Prometheus (docs/reference/metrics.md lists them), made from the controller's state. A scrape does not read the
 //! switch, and no series is per endpoint, metalink or router.
 //!
-//! The scrape handler in `runtime.rs` joins the texts of the crate-wide functions here. A family is one metric with its help
-//! text and all its samples; it is written even if it has no samples.
+//! The scrape handler in `runtime.rs` joins the texts of the crate-wide functions here. A family is one metric with its
+//! help text and all its samples; it is written even if it has no samples.
 
 mod access_links;
 mod groups;
@@ -33,8 +33,8 @@ use crate::plan::{SiteConfig, State};
 use crate::replicated::Replicated;
 use crate::speaker::Sessions;
 
-/// The metrics of Raft, the switch, the plan and the announcement. `expiries` are those of the certificates, and `clock` is
-/// this machine's offset from the cluster's time, once that is known.
+/// The metrics of Raft, the switch, the plan and the announcement. `expiries` are those of the certificates, and
+/// `clock` is this machine's offset from the cluster's time, once that is known.
 pub(crate) fn scrape(
     config: &ControllerConfig,
     store: &Store<Replicated>,
@@ -260,7 +260,8 @@ fn endpoints(text: &mut Text, snapshot: &Snapshot) {
 }
 
 fn registrations(text: &mut Text, own: GatewayId, model: &Model) {
-    // Each router also serves its protocol's destination for any provider, so those destinations count each router once.
+    // Each router also serves its protocol's destination for any provider, so those destinations count each router
+    // once.
     let mut counts = Vec::new();
     for (destination, _) in model.destinations() {
         if destination.provider == ProviderId::ANY {

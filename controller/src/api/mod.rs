@@ -1,8 +1,8 @@
 //! The operator API's services, and the metrics for Prometheus.
 //!
-//! They read the replicated state, the switch's counters, and the snapshot of the actor, which is the task that owns all
-//! other state of a controller. They change the replicated state only by proposing commands to the Raft cluster. Data
-//! that only another controller has is requested from it.
+//! They read the replicated state, the switch's counters, and the snapshot of the actor, which is the task that owns
+//! all other state of a controller. They change the replicated state only by proposing commands to the Raft cluster.
+//! Data that only another controller has is requested from it.
 //!
 //! ```text
 //!   local call ──▶ local_users ─┬─▶ audit ─▶ a service ─┬─▶ proposal ───────────▶ the cluster

@@ -57,8 +57,8 @@ pub(super) fn invitation_name(id: &Fingerprint) -> String {
     format!("{:.8}", id.to_string())
 }
 
-/// Refuses a name with control characters, unless the object had it `before`. The state machine cannot check this, because
-/// its log may have such names.
+/// Refuses a name with control characters, unless the object had it `before`. The state machine cannot check this,
+/// because its log may have such names.
 pub(super) fn check_name(name: &str, before: Option<&str>) -> Result<(), UnprintableName> {
     if name.chars().all(is_printable) || before == Some(name) {
         return Ok(());

@@ -1,8 +1,8 @@
 //! The `Dmux` service, behind `dmux get`, `explain`, `watch` and `ping --from-gateway`.
 //!
-//! Most calls only pass their request to the module of their subject, in `cluster/`, `routers/`, `site/` or `status/`. A request
-//! with `local` asks for this gateway's part of a list alone. A `Stream…` call returns the list of its `Get…` call in several
-//! messages.
+//! Most calls only pass their request to the module of their subject, in `cluster/`, `routers/`, `site/` or `status/`.
+//! A request with `local` asks for this gateway's part of a list alone. A `Stream…` call returns the list of its `Get…`
+//! call in several messages.
 
 use dmux_api::v1::dmux_server::Dmux;
 use dmux_api::v1::{self, ExplainRequest, GetRequest, ProbeRequest, WatchRequest};

@@ -58,8 +58,8 @@ pub(crate) fn other_gateways(model: &Model, own: GatewayId) -> Vec<Gateway> {
     model.gateways().filter(|gateway| gateway.id != own).cloned().collect()
 }
 
-/// Calls the controllers of these gateways concurrently, except those whose nodes are not `answering`. The results are in
-/// the order of their arrival.
+/// Calls the controllers of these gateways concurrently, except those whose nodes are not `answering`. The results are
+/// in the order of their arrival.
 pub(crate) async fn call_each<T, F>(
     store: &Store<Replicated>,
     gateways: Vec<Gateway>,

@@ -1,8 +1,8 @@
 //! The `Peering` service, behind `dmux peer` (proto/dmux/api/v1/peering.proto).
 //!
-//! A peer is another operator's cluster. One side makes a token (`InvitePeer`), and the other accepts it (`AcceptPeer`). Each
-//! side then chooses the protocols whose routers it exports and imports (`PutPeer`). This file checks the requests and proposes
-//! the changes; `crate::peering` has the connections between the clusters.
+//! A peer is another operator's cluster. One side makes a token (`InvitePeer`), and the other accepts it
+//! (`AcceptPeer`). Each side then chooses the protocols whose routers it exports and imports (`PutPeer`). This file
+//! checks the requests and proposes the changes; `crate::peering` has the connections between the clusters.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

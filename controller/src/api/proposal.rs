@@ -1,5 +1,6 @@
 //! The services' changes of the cluster's state. Each change is a command that is proposed to the Raft cluster, which
-//! applies or refuses it. The command is also described for the audit log; in a dry run it is only tried on a copy of the state.
+//! applies or refuses it. The command is also described for the audit log; in a dry run it is only tried on a copy of
+//! the state.
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ pub const OUTCOME_UNKNOWN: &str =
 /// Maximum number of proposals of one call under way. The cluster writes them together.
 const MAX_CONCURRENT: usize = 256;
 
-/// Proposes commands step by step: those of one step concurrently, and those of the next step afterwards. After a failure it
-/// starts no further ones.
+/// Proposes commands step by step: those of one step concurrently, and those of the next step afterwards. After a
+/// failure it starts no further ones.
 pub(crate) async fn propose_all(
     store: &Store<Replicated>,
     steps: Vec<Vec<Command>>,
@@ -49,8 +50,8 @@ fn partly_made(made: usize, total: usize, failure: &Status) -> Status {
     Status::new(failure.code(), text)
 }
 
-/// Proposes a command. Returns the log index at which it was applied, and its reply. A refusal is an error, and so is the
-/// result of a dry run.
+/// Proposes a command. Returns the log index at which it was applied, and its reply. A refusal is an error, and so is
+/// the result of a dry run.
 pub(crate) async fn propose(
     store: &Store<Replicated>,
     command: Command,

@@ -1,8 +1,8 @@
 //! The public addresses of gateways with one address, and of their groups: for `GetGateways` and `StreamGroups`.
 //!
-//! Such a gateway, for example a cloud VM, announces no prefix. Its switch has only inner addresses, and its agent translates
-//! between those and the address of the machine. Its issuer, the CA that `dmux up` has made there, records the machine's host
-//! name or IPv4 address.
+//! Such a gateway, for example a cloud VM, announces no prefix. Its switch has only inner addresses, and its agent
+//! translates between those and the address of the machine. Its issuer, the CA that `dmux up` has made there, records
+//! the machine's host name or IPv4 address.
 //!
 //! ```text
 //!  the issuer's host, in the replicated state ──────────────┐

@@ -1,5 +1,5 @@
-//! gRPC statuses for the cluster's refusals. A refusal is the reply of the replicated state machine to a command that it does
-//! not apply.
+//! gRPC statuses for the cluster's refusals. A refusal is the reply of the replicated state machine to a command that
+//! it does not apply.
 
 use std::fmt::Display;
 
@@ -38,7 +38,8 @@ pub(super) fn status_with_name(model: &Model, refusal: &Refusal) -> Status {
     Status::new(status.code(), status.message().replacen(&format!("gateway {gateway}"), &format!("gateway {name}"), 1))
 }
 
-/// The gRPC status of a refusal. Its metadata has the rate that would have fitted and the time for a retry, if there are any.
+/// The gRPC status of a refusal. Its metadata has the rate that would have fitted and the time for a retry, if there
+/// are any.
 pub(crate) fn status_of(refusal: &Refusal) -> Status {
     let mut status = Status::new(code_of(refusal), refusal.to_string());
     let metadata = status.metadata_mut();

@@ -50,8 +50,8 @@ use crate::config::ConfigFile;
 use crate::machines::SiteIssuer;
 
 impl DmuxService {
-    /// Serves until a listener fails. `remote` is there if the remote API is configured, and `issuer`, with the socket for
-    /// joins, if this site issues certificates. Other controllers get the services through `offered`.
+    /// Serves until a listener fails. `remote` is there if the remote API is configured, and `issuer`, with the socket
+    /// for joins, if this site issues certificates. Other controllers get the services through `offered`.
     pub(crate) async fn serve(
         self,
         (listener, remote, issuer): (TcpListener, Option<Remote>, Option<(TcpListener, SiteIssuer)>),

@@ -1,7 +1,7 @@
 //! The state of the gRPC services whose calls are spread over several files. `runtime.rs` fills in these structs.
 //!
-//! Their fields are handles to the other parts of the controller. The most important one is the actor: the task that plans the
-//! switch's entries, and owns all state that is not replicated.
+//! Their fields are handles to the other parts of the controller. The most important one is the actor: the task that
+//! plans the switch's entries, and owns all state that is not replicated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -109,8 +109,8 @@ pub(crate) struct AccessService {
     pub within: Duration,
 }
 
-/// The state of the `Groups` and `Filters` services, whose calls are in `groups/`. The services for machines, settings and
-/// users' tables reach the cluster through it, too.
+/// The state of the `Groups` and `Filters` services, whose calls are in `groups/`. The services for machines, settings
+/// and users' tables reach the cluster through it, too.
 pub(crate) struct GroupsService {
     pub gateway: GatewayId,
     /// The configuration after the last reload.

@@ -1,7 +1,7 @@
 //! The state that `GetStatus` keeps between calls, and shares with the metrics.
 //!
-//! Background tasks, the remote API and the listener for machines write their observations here. The checks in `status/` read
-//! them, and turn them into findings, which are the problems that `dmux status` lists.
+//! Background tasks, the remote API and the listener for machines write their observations here. The checks in
+//! `status/` read them, and turn them into findings, which are the problems that `dmux status` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -156,8 +156,8 @@ impl AgentVersions {
 pub(crate) struct RecentProtocols(pub BTreeMap<Destination, u64>);
 
 impl RecentProtocols {
-    /// Adds the protocols that have routers, and forgets those that have long had none. A protocol also stays while it is
-    /// `unrouted`, which means that clients still ask for it. Returns the protocols if they have changed.
+    /// Adds the protocols that have routers, and forgets those that have long had none. A protocol also stays while it
+    /// is `unrouted`, which means that clients still ask for it. Returns the protocols if they have changed.
     pub fn update(&mut self, model: &Model, unrouted: &BTreeSet<ProtocolId>, now_ms: u64) -> Option<Vec<ProtocolId>> {
         let before = self.protocols();
 

@@ -1,8 +1,9 @@
 //! Conversions between the messages of the `Access` service and the replicated state. Pure.
 //!
-//! A metanet is a network that endpoints attach to, and an access link is a gateway's LAN for endpoints. A metalink joins one
-//! endpoint to one metanet with a promised rate, and is named by its gateway and a number, the MLI. The functions `…_of` check a
-//! request, and those named `…_to_api` make an answer, with the figures that follow from the state.
+//! A metanet is a network that endpoints attach to, and an access link is a gateway's LAN for endpoints. A metalink
+//! joins one endpoint to one metanet with a promised rate, and is named by its gateway and a number, the MLI. The
+//! functions `…_of` check a request, and those named `…_to_api` make an answer, with the figures that follow from the
+//! state.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -94,7 +95,8 @@ pub(crate) fn link_of(wanted: &v1::AccessLink) -> Result<AccessLink, RequestErro
     })
 }
 
-/// An access link, with what is promised on it. `in_site` and `lent` stay empty, because only its own gateway knows them.
+/// An access link, with what is promised on it. `in_site` and `lent` stay empty, because only its own gateway knows
+/// them.
 pub(crate) fn link_to_api(model: &Model, link: &AccessLink) -> v1::AccessLink {
     let promised = model.link_use(&link.key);
     let uplink = UplinkUse::of(model, link.key.gateway);

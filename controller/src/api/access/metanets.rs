@@ -1,8 +1,8 @@
 //! The `MetanetService`: metanet owners grant or refuse metalinks to their metanets (proto/dmux/api/v1/metanet.proto).
 //!
-//! A metanet is a network that endpoints attach to, and a metalink is one endpoint's attachment with a promised rate. A metanet's
-//! owner is an application that decides on the endpoints' requests. It opens one stream in each direction, names its metanets in a
-//! `Hello`, and then answers each request with a verdict. The actor holds the open requests.
+//! A metanet is a network that endpoints attach to, and a metalink is one endpoint's attachment with a promised rate. A
+//! metanet's owner is an application that decides on the endpoints' requests. It opens one stream in each direction,
+//! names its metanets in a `Hello`, and then answers each request with a verdict. The actor holds the open requests.
 //!
 //! ```text
 //!   owner ──Hello, verdicts──▶ forward_verdicts ──▶ actor

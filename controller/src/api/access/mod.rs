@@ -1,8 +1,8 @@
 //! Calls about metanets, access links and metalinks.
 //!
-//! An access link is a LAN at a gateway, with a capacity. An endpoint is a host on such a LAN. A metanet is a network that endpoints
-//! attach to, named by a protocol and a provider. A metalink joins one endpoint to one metanet, with a promised rate for the time of
-//! a lease.
+//! An access link is a LAN at a gateway, with a capacity. An endpoint is a host on such a LAN. A metanet is a network
+//! that endpoints attach to, named by a protocol and a provider. A metalink joins one endpoint to one metanet, with a
+//! promised rate for the time of a lease.
 
 pub(crate) mod messages;
 pub(crate) mod metanets;

@@ -1,8 +1,9 @@
 //! The `Access` service: metanets, access links and metalinks for operators (proto/dmux/api/v1/access.proto).
 //!
-//! An access link is a gateway's LAN for endpoints, and a metanet is a network that they attach to. A metalink joins one endpoint
-//! to one metanet, with a promised rate for the time of a lease. All three are in the replicated state, so any controller takes
-//! their changes. A call that claims or adjusts a metalink also waits until that metalink's switch is programmed:
+//! An access link is a gateway's LAN for endpoints, and a metanet is a network that they attach to. A metalink joins
+//! one endpoint to one metanet, with a promised rate for the time of a lease. All three are in the replicated state, so
+//! any controller takes their changes. A call that claims or adjusts a metalink also waits until that metalink's switch
+//! is programmed:
 //!
 //! ```text
 //!   claim ─▶ the cluster applies it ─▶ this gateway's actor, or `AwaitMetalink` at the other gateway ─▶ answer

@@ -1,9 +1,10 @@
 //! `GetUse` and `GetCapacity` of the `Access` service: how much of what is promised to endpoints is used.
 //!
-//! A metalink is an endpoint's promised rate on an access link, which is a gateway's LAN. `GetUse` has the switches' counters of
-//! each metalink, and their sums for each endpoint; each controller reads its own switch. `GetCapacity` has the promises on each
-//! access link. A loan is a rate that a metalink gets beyond its promise while others leave theirs unused. Only the gateway's own
-//! actor knows the loans, and the violations, which count how often an endpoint has exceeded its rate.
+//! A metalink is an endpoint's promised rate on an access link, which is a gateway's LAN. `GetUse` has the switches'
+//! counters of each metalink, and their sums for each endpoint; each controller reads its own switch. `GetCapacity` has
+//! the promises on each access link. A loan is a rate that a metalink gets beyond its promise while others leave theirs
+//! unused. Only the gateway's own actor knows the loans, and the violations, which count how often an endpoint has
+//! exceeded its rate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,8 +73,8 @@ impl AccessService {
         uses
     }
 
-    /// The access links of a gateway, or of all (0), by gateway and name, with their promised and lent rates. The links of
-    /// each gateway are read when the caller takes them.
+    /// The access links of a gateway, or of all (0), by gateway and name, with their promised and lent rates. The links
+    /// of each gateway are read when the caller takes them.
     pub(crate) async fn capacity(
         &self,
         only: u32,

@@ -1,7 +1,7 @@
 //! For the descriptions of commands: the fields in which two versions of an object differ, as text. Pure.
 //!
-//! Both versions are turned into JSON, so that any stored type works. Their fields get the names and spellings of a settings
-//! file, and are then compared one by one:
+//! Both versions are turned into JSON, so that any stored type works. Their fields get the names and spellings of a
+//! settings file, and are then compared one by one:
 //!
 //! ```text
 //!   name web → www, margin 10ms → 20ms, allow +02:00:00:00:00:02 -02:00:00:00:00:01

@@ -1,7 +1,8 @@
 //! Descriptions of commands, for the audit log, dry runs and `dmux apply`. Pure.
 //!
 //! A description names the object, what is done to it, and its values before and after, as in
-//! `group 198.51.100.20:80/tcp: name web → www`. The values before come from the state to which the command is yet to be applied.
+//! `group 198.51.100.20:80/tcp: name web → www`. The values before come from the state to which the command is yet to
+//! be applied.
 
 use std::fmt::Display;
 use std::ops::Bound;

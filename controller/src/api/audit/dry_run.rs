@@ -1,7 +1,8 @@
 //! The dry run of a command: what the cluster would answer, and which entries this gateway's switch would get or lose.
 //!
-//! The command is applied to a copy of the replicated state. The plan, which is the set of table entries that the switch should
-//! have, is then computed for both states and compared. `proposal.rs` calls this in place of the proposal.
+//! The command is applied to a copy of the replicated state. The plan, which is the set of table entries that the
+//! switch should have, is then computed for both states and compared. `proposal.rs` calls this in place of the
+//! proposal.
 
 use std::sync::Arc;
 
@@ -36,8 +37,8 @@ pub(crate) struct DryRun {
 }
 
 impl DryRun {
-    /// Applies a command to a copy of the state. The result is always a status, so that the service stops as after a failed
-    /// proposal: the cluster's refusal, or `Aborted` with the effects and the metadata key [`TRIED_KEY`].
+    /// Applies a command to a copy of the state. The result is always a status, so that the service stops as after a
+    /// failed proposal: the cluster's refusal, or `Aborted` with the effects and the metadata key [`TRIED_KEY`].
     pub(crate) async fn try_command(&self, store: &Store<Replicated>, command: Command) -> Status {
         let local = match backend::actor(&self.inputs, Input::Local).await {
             Ok(local) => local,
@@ -71,7 +72,8 @@ impl DryRun {
         }
     }
 
-    /// Counts the table entries that this gateway's switch would get, lose and change, and lists the keys of the first ones.
+    /// Counts the table entries that this gateway's switch would get, lose and change, and lists the keys of the first
+    /// ones.
     fn summary(&self, changes: &[(Difference, String)]) -> String {
         let count = |wanted| changes.iter().filter(|(how, _)| *how == wanted).count();
         let added = count(Difference::Missing);

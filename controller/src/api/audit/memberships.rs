@@ -1,5 +1,5 @@
-//! For the audit layer: tells the `Join` and `Leave` calls of a group's members that belong in the audit log from renewals and
-//! retries, which repeat those calls every second. Pure.
+//! For the audit layer: tells the `Join` and `Leave` calls of a group's members that belong in the audit log from
+//! renewals and retries, which repeat those calls every second. Pure.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! `GetChanges`, behind `dmux get changes`. Each controller logs only the changes that were requested at it, so this call
-//! merges the audit logs of all controllers.
+//! `GetChanges`, behind `dmux get changes`. Each controller logs only the changes that were requested at it, so this
+//! call merges the audit logs of all controllers.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::calls::PeerChannel;
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
 
 impl DmuxService {
-    /// The changes that were requested at this controller and, unless `local`, at the others that answer; the latest first.
+    /// The changes that were requested at this controller and, unless `local`, at the others that answer; the latest
+    /// first.
     pub(crate) async fn changes(&self, local: bool) -> v1::Changes {
         let gateway = self.config.gateway.id.into();
         let mut all = v1::Changes::default();

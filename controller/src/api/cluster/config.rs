@@ -1,8 +1,8 @@
-//! `GetConfig` and `PutConfig`: the cluster's replicated configuration, with its addresses, timers and the selection of routers
-//! for each protocol.
+//! `GetConfig` and `PutConfig`: the cluster's replicated configuration, with its addresses, timers and the selection of
+//! routers for each protocol.
 //!
-//! A client reads the configuration, changes it, and writes it back with the version that it has read. The cluster refuses the
-//! write if another one has come first.
+//! A client reads the configuration, changes it, and writes it back with the version that it has read. The cluster
+//! refuses the write if another one has come first.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

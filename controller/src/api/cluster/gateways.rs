@@ -4,7 +4,8 @@
 //!
 //! - A controller is reachable if it answers a short check. The Raft leader also knows for how long it has not.
 //! - Another gateway's switch is reachable if it answers the probes that this gateway sends through its own switch.
-//! - While the own switch cannot probe, a few other controllers are asked for their results. Their answers are the reports.
+//! - While the own switch cannot probe, a few other controllers are asked for their results. Their answers are the
+//!   reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -158,8 +159,8 @@ pub(crate) struct ControllerView<'a> {
     pub reports: &'a [GatewayReport],
 }
 
-/// The state of this gateway's switch. `is_primary`: whether the switch has this controller as its P4Runtime primary; `None`
-/// without a session.
+/// The state of this gateway's switch. `is_primary`: whether the switch has this controller as its P4Runtime primary;
+/// `None` without a session.
 fn own_switch(snapshot: &Snapshot, is_primary: Option<bool>) -> SwitchReachability {
     match (snapshot.silent_since, is_primary) {
         (_, None) => SwitchReachability::Disconnected,

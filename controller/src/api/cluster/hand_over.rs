@@ -1,7 +1,7 @@
 //! `HandOver`, behind `dmux gateway hand-over`: the transfer of a gateway to another node.
 //!
-//! Each gateway's switch is controlled by one Raft node, its owner. An operator hands the gateway over when another controller
-//! is to take that place.
+//! Each gateway's switch is controlled by one Raft node, its owner. An operator hands the gateway over when another
+//! controller is to take that place.
 
 use std::time::Duration;
 

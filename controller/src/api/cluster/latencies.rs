@@ -1,4 +1,5 @@
-//! `GetLatencies`, behind `dmux get latencies`: the round-trip times between gateways. Each pair has one of three sources:
+//! `GetLatencies`, behind `dmux get latencies`: the round-trip times between gateways. Each pair has one of three
+//! sources:
 //!
 //! | source | meaning |
 //! | --- | --- |
@@ -6,7 +7,8 @@
 //! | probed | this gateway has probed the other, and the result is not recorded |
 //! | estimated | computed from the network coordinates of both, because a large cluster does not probe all pairs |
 //!
-//! A gateway's coordinate is a point in a space whose distances approximate round-trip times. It is trusted if its error is low.
+//! A gateway's coordinate is a point in a space whose distances approximate round-trip times. It is trusted if its
+//! error is low.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,8 +90,8 @@ impl Distances {
         messages
     }
 
-    /// The pairs with a known distance: first the measured ones, then the estimated ones. The latter are listed once, not
-    /// for each direction. They are computed on demand, because their number is quadratic in that of the gateways.
+    /// The pairs with a known distance: first the measured ones, then the estimated ones. The latter are listed once,
+    /// not for each direction. They are computed on demand, because their number is quadratic in that of the gateways.
     fn pairs(self) -> impl Iterator<Item = v1::Latency> + Send + 'static {
         let Self { mut measured, mut coordinates, only } = self;
         coordinates.retain(|_, coordinate| coordinate.is_trusted());

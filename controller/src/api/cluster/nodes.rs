@@ -1,7 +1,8 @@
-//! The `Nodes` service, behind `dmux get nodes`, `dmux node …` and `dmux gateway remove` (proto/dmux/api/v1/nodes.proto).
+//! The `Nodes` service, behind `dmux get nodes`, `dmux node …` and `dmux gateway remove`
+//! (proto/dmux/api/v1/nodes.proto).
 //!
-//! A node is a controller's membership in Raft, as a voter or as a learner. Only the leader knows how far each node has got, and
-//! only it can change votes or hand over its leadership, so other nodes forward such calls to it.
+//! A node is a controller's membership in Raft, as a voter or as a learner. Only the leader knows how far each node has
+//! got, and only it can change votes or hand over its leadership, so other nodes forward such calls to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

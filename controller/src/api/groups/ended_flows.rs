@@ -1,10 +1,10 @@
-//! A background task that ends the flows of members that have left and of groups that were removed, and the idlest flows of a
-//! full table.
+//! A background task that ends the flows of members that have left and of groups that were removed, and the idlest
+//! flows of a full table.
 //!
-//! The switch keeps each flow to a member of an anycast group in a cell of its registers. It ends such a flow only with its
-//! client's next packet. An idle client may never send one, and its flow would keep a port for two hours. A client that repeats a
-//! segment sends it up to two minutes late. So this task clears the cells. It also has the actor prod both ends of each TCP
-//! connection: it makes them send a segment now, which gets a reset.
+//! The switch keeps each flow to a member of an anycast group in a cell of its registers. It ends such a flow only with
+//! its client's next packet. An idle client may never send one, and its flow would keep a port for two hours. A client
+//! that repeats a segment sends it up to two minutes late. So this task clears the cells. It also has the actor prod
+//! both ends of each TCP connection: it makes them send a segment now, which gets a reset.
 //!
 //! ```text
 //!   the actor counts a departure ─▶ read all cells ─▶ those without a planned member ─▶ clear ─▶ prod

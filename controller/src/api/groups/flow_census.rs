@@ -1,7 +1,9 @@
-//! A background task that periodically counts the flows of anycast group members, for `dmux get members` and the metrics.
+//! A background task that periodically counts the flows of anycast group members, for `dmux get members` and the
+//! metrics.
 //!
-//! The switch keeps each flow in a cell of its registers, with an expiry by the switch's own clock. The task reads the used cells,
-//! lets a `FlowCensus` compare them with the last reading, and sends the counts to the actor, which keeps the statistics.
+//! The switch keeps each flow in a cell of its registers, with an expiry by the switch's own clock. The task reads the
+//! used cells, lets a `FlowCensus` compare them with the last reading, and sends the counts to the actor, which keeps
+//! the statistics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,8 @@ const INTERVALS_AFTER_REFUSAL: u32 = 6;
 /// Maximum flows that are counted on the runtime's thread. More would delay the actor's probes.
 const MAX_INLINE_FLOWS: usize = 10_000;
 
-/// Counts one reading. `now` is the time since the task began, and `clock_us` the switch's time. `None` if the thread fails.
+/// Counts one reading. `now` is the time since the task began, and `clock_us` the switch's time. `None` if the thread
+/// fails.
 async fn count(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
     if used.cells.len() <= MAX_INLINE_FLOWS {
         return Some(census.count(now, clock_us, &used));

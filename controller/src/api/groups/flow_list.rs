@@ -1,8 +1,9 @@
 //! `ListFlows` of the `Groups` service, behind `dmux get flows`: the running flows to the members of anycast groups.
 //!
-//! A switch keeps each flow in a cell of its registers. The cell has the client, the member, and an expiry by the switch's clock;
-//! its index determines the source address and port that the gateway uses towards the member. Each controller reads its own switch
-//! and matches the cells with its members. The controller that the operator asks merges these lists.
+//! A switch keeps each flow in a cell of its registers. The cell has the client, the member, and an expiry by the
+//! switch's clock; its index determines the source address and port that the gateway uses towards the member. Each
+//! controller reads its own switch and matches the cells with its members. The controller that the operator asks merges
+//! these lists.
 
 use std::collections::HashMap;
 use std::fmt::Display;

@@ -1,12 +1,12 @@
-//! For `ExplainFlow`: follows the first packet of a flow through the switch's tables for anycast groups, by reading the entry
-//! that it would hit in each. The steps mirror p4src/group.p4.
+//! For `ExplainFlow`: follows the first packet of a flow through the switch's tables for anycast groups, by reading the
+//! entry that it would hit in each. The steps mirror p4src/group.p4.
 //!
 //! ```text
 //!   anycast address ─▶ group ─▶ scope ─▶ IPv6 scope ─▶ bucket ─▶ member
 //! ```
 //!
-//! The group's entry names a set of buckets. A scope replaces that set by another group's, for a prefix of clients. A hash of
-//! the flow selects one bucket of the set, and the bucket names the member.
+//! The group's entry names a set of buckets. A scope replaces that set by another group's, for a prefix of clients. A
+//! hash of the flow selects one bucket of the set, and the bucket names the member.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -46,7 +46,8 @@ struct BucketSet {
 }
 
 impl FlowTrace {
-    /// Reads the switch. `has_scopes`: the group has scopes for IPv4. `ipv6_scope`: the key of the scope of an IPv6 client.
+    /// Reads the switch. `has_scopes`: the group has scopes for IPv4. `ipv6_scope`: the key of the scope of an IPv6
+    /// client.
     pub async fn read(
         session: &Session,
         flow: Flow,
@@ -103,7 +104,8 @@ impl FlowTrace {
         Ok(hit)
     }
 
-    /// The buckets of the most specific IPv4 scope that contains the client. A miss is not recorded, because it has no one key.
+    /// The buckets of the most specific IPv4 scope that contains the client. A miss is not recorded, because it has no
+    /// one key.
     async fn look_up_scope(&mut self, session: &Session, flow: Flow) -> Result<Option<BucketSet>, NoProof> {
         let GroupKey { dst, protocol, dst_port } = group_key(flow.group);
         let lookup =

@@ -1,9 +1,9 @@
-//! `ExplainFlow` of the `Groups` service, behind `dmux explain`: how this gateway's switch forwards one client's flow to an
-//! anycast group.
+//! `ExplainFlow` of the `Groups` service, behind `dmux explain`: how this gateway's switch forwards one client's flow
+//! to an anycast group.
 //!
-//! The answer has three parts: the member that a new flow would get (`flow_trace.rs` finds it in the switch's tables); each
-//! entry on that way beside the planned one, as proof; and the member that the flow already has, if a cell of the switch's
-//! registers holds it. A switch that cannot be read is no error: the answer then says why it has no proof.
+//! The answer has three parts: the member that a new flow would get (`flow_trace.rs` finds it in the switch's tables);
+//! each entry on that way beside the planned one, as proof; and the member that the flow already has, if a cell of the
+//! switch's registers holds it. A switch that cannot be read is no error: the answer then says why it has no proof.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV4};
 
@@ -128,7 +128,8 @@ impl GroupsService {
         Ok((FlowTrace::read(session, flow, has_scopes, scope).await?, Some(entries)))
     }
 
-    /// The message about a stored flow. `None` if it has expired, which can only be seen if the switch's clock is known.
+    /// The message about a stored flow. `None` if it has expired, which can only be seen if the switch's clock is
+    /// known.
     fn remembered_flow(
         &self,
         group: GroupAddress,

@@ -1,7 +1,9 @@
-//! `PutGroup`, `DeleteGroup`, `PutScope` and `DeleteScope` of the `Groups` service: operators' changes of anycast groups.
+//! `PutGroup`, `DeleteGroup`, `PutScope` and `DeleteScope` of the `Groups` service: operators' changes of anycast
+//! groups.
 //!
-//! A group is a load-balanced address and port. Its IPv6 address and its range of ports are separate commands, so `PutGroup`
-//! checks everything before it proposes the first. A scope sends a prefix of a group's clients to the members of another group.
+//! A group is a load-balanced address and port. Its IPv6 address and its range of ports are separate commands, so
+//! `PutGroup` checks everything before it proposes the first. A scope sends a prefix of a group's clients to the
+//! members of another group.
 
 use dmux_api::v1;
 use dmux_wire::internal::twin;

@@ -1,7 +1,7 @@
 //! `StreamGroups` of the `Groups` service, behind `dmux get groups`.
 //!
-//! The anycast groups and their settings come from the replicated state. The actor adds what it knows at this gateway: the
-//! number of members, and where it sends new flows.
+//! The anycast groups and their settings come from the replicated state. The actor adds what it knows at this gateway:
+//! the number of members, and where it sends new flows.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};

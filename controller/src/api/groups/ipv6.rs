@@ -1,7 +1,7 @@
 //! The parts of the `Groups` service for IPv6.
 //!
-//! The cluster and its switches know each group by an IPv4 address. A group's IPv6 address is attached to that IPv4 address, which
-//! is called its twin. A group that has only an IPv6 address gets a hidden twin, which users never see.
+//! The cluster and its switches know each group by an IPv4 address. A group's IPv6 address is attached to that IPv4
+//! address, which is called its twin. A group that has only an IPv6 address gets a hidden twin, which users never see.
 
 use std::net::Ipv6Addr;
 
@@ -39,8 +39,8 @@ impl GroupsService {
         Ok(prefix)
     }
 
-    /// Checks the IPv6 address in a request to create or change a group. It is in the field `ipv6_address`, where an empty
-    /// text removes it, or else in brackets in the field `address`.
+    /// Checks the IPv6 address in a request to create or change a group. It is in the field `ipv6_address`, where an
+    /// empty text removes it, or else in brackets in the field `address`.
     pub(super) async fn ipv6_change(&self, group: GroupAddress, wanted: &v1::Group) -> Result<Ipv6Change, Status> {
         let twin = *group.address.ip();
         let address = match (wanted.ipv6_address.as_deref(), twin::split_brackets(&wanted.address)) {

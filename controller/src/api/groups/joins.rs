@@ -1,7 +1,8 @@
 //! `Join`, `Leave` and `Discover` of the `Groups` service: the calls of servers and clients, and not of operators.
 //!
-//! A server becomes a member of an anycast group at this gateway by `Join`, and repeats that call before its lease ends. The
-//! actor keeps the members; they are not in the replicated state. `Discover` returns a random sample of a group's members.
+//! A server becomes a member of an anycast group at this gateway by `Join`, and repeats that call before its lease
+//! ends. The actor keeps the members; they are not in the replicated state. `Discover` returns a random sample of a
+//! group's members.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! The members of anycast groups, which are their servers, for operators: `StreamMembers`, `ListMembers`, `DrainMember`,
-//! `CloseFlows` and `SetMemberWeight` of the `Groups` service.
+//! The members of anycast groups, which are their servers, for operators: `StreamMembers`, `ListMembers`,
+//! `DrainMember`, `CloseFlows` and `SetMemberWeight` of the `Groups` service.
 //!
-//! A member is known only to the actor of the gateway at which it has joined, so lists and `CloseFlows` go to all controllers. An
-//! operator's drain and weight are in the replicated state, and so hold wherever the member joins.
+//! A member is known only to the actor of the gateway at which it has joined, so lists and `CloseFlows` go to all
+//! controllers. An operator's drain and weight are in the replicated state, and so hold wherever the member joins.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -47,8 +47,8 @@ enum NoCounters {
 }
 
 impl GroupsService {
-    /// The members at this gateway, of `only` one group or of all. Also returns a sentence for the field `silent` if their
-    /// packet counts cannot be read `within` this time.
+    /// The members at this gateway, of `only` one group or of all. Also returns a sentence for the field `silent` if
+    /// their packet counts cannot be read `within` this time.
     pub(crate) async fn own_members(
         &self,
         only: Option<GroupAddress>,

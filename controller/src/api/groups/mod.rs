@@ -1,7 +1,7 @@
 //! Calls about anycast groups, their members and their flows.
 //!
-//! A group is a load-balanced address and port, and a member is one of its servers. Groups are in the replicated state. Members are
-//! known only to the gateway at which they have joined, and flows only to its switch.
+//! A group is a load-balanced address and port, and a member is one of its servers. Groups are in the replicated state.
+//! Members are known only to the gateway at which they have joined, and flows only to its switch.
 //!
 //! `service` and `filters` are the gRPC services. `ended_flows` and `flow_census` are background tasks.
 

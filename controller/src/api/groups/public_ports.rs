@@ -1,7 +1,7 @@
 //! For `PutGroup`: refuses a group whose ports the gateways with one address could not open. Pure.
 //!
-//! Such a gateway, for example a cloud VM, serves groups at the address of its own machine. The groups share that address's ports
-//! with the machine's ssh server and with dmux itself, and their number is limited.
+//! Such a gateway, for example a cloud VM, serves groups at the address of its own machine. The groups share that
+//! address's ports with the machine's ssh server and with dmux itself, and their number is limited.
 
 use std::net::SocketAddrV4;
 use std::ops::Bound;

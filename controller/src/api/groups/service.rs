@@ -1,5 +1,5 @@
-//! The `Groups` service (proto/dmux/api/v1/groups.proto). An anycast group is a load-balanced address and port, and a member is
-//! one of its servers.
+//! The `Groups` service (proto/dmux/api/v1/groups.proto). An anycast group is a load-balanced address and port, and a
+//! member is one of its servers.
 //!
 //! This file only dispatches the calls:
 //!

@@ -1,5 +1,5 @@
-//! A background task that keeps a record of this gateway's machine in the replicated state: its IPv6 subnets, and the address and
-//! ports at which its agent serves groups.
+//! A background task that keeps a record of this gateway's machine in the replicated state: its IPv6 subnets, and the
+//! address and ports at which its agent serves groups.
 //!
 //! IPv6 routers use the record to keep their clients away from the gateways' machines, except from those ports.
 

@@ -1,7 +1,7 @@
 //! The answer to `GetMachines`: the machines and invitations of the replicated state, with the traffic at all gateways.
 //!
-//! A machine has a tunnel to each gateway, and each gateway's agent counts only the traffic of its own tunnels. So the controller
-//! that an operator asks adds the other controllers' counts to its own.
+//! A machine has a tunnel to each gateway, and each gateway's agent counts only the traffic of its own tunnels. So the
+//! controller that an operator asks adds the other controllers' counts to its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,8 +6,8 @@
 //!  handshake ──▶ request ──▶ join, if it has a token ──▶ decision ──▶ certificates ──▶ answer
 //! ```
 //!
-//! The applicant is the other side of a connection, known by the key of its TLS certificate. The issuer is this gateway's CA, which
-//! signs the machines' certificates, and which the listener also publishes in the replicated state.
+//! The applicant is the other side of a connection, known by the key of its TLS certificate. The issuer is this
+//! gateway's CA, which signs the machines' certificates, and which the listener also publishes in the replicated state.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -183,7 +183,8 @@ impl Listener {
         machine.gateway() == Some(self.service.config.gateway_id())
     }
 
-    /// Lets the machine join if it has a token, and returns its view of the network, with certificates and further files.
+    /// Lets the machine join if it has a token, and returns its view of the network, with certificates and further
+    /// files.
     async fn answer(&self, applicant: &Applicant, request: &Request) -> Result<Answer, Refused> {
         let DmuxService { store, wall, .. } = &*self.service;
         if let Some(join) = &request.join {

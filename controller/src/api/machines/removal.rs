@@ -1,5 +1,5 @@
-//! `RemoveMachine`, behind `dmux machine remove` and `dmux leave`: takes a joined machine out of the network. `WithdrawGroup`
-//! takes only one group from it, and has the same steps except the second.
+//! `RemoveMachine`, behind `dmux machine remove` and `dmux leave`: takes a joined machine out of the network.
+//! `WithdrawGroup` takes only one group from it, and has the same steps except the second.
 //!
 //! ```text
 //!  checks ──▶ remove the Raft node of a gateway ──▶ Command::RemoveMachine ──▶ confirmations of the other gateways

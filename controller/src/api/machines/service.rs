@@ -1,8 +1,8 @@
 //! The `Machines` service (proto/dmux/api/v1/machines.proto): operators make and withdraw tokens, list and remove
 //! machines, and withdraw groups from them.
 //!
-//! A machine joins the network with a token, which is a secret together with the gateways' addresses and CAs. The cluster stores
-//! only the invitation: the token's id, its expiry, and its grants, which say what the machine may be.
+//! A machine joins the network with a token, which is a secret together with the gateways' addresses and CAs. The
+//! cluster stores only the invitation: the token's id, its expiry, and its grants, which say what the machine may be.
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Metrics of the site's access links. An access link is a LAN for endpoints, and a metalink is the rate that one endpoint has
-//! leased on it.
+//! Metrics of the site's access links. An access link is a LAN for endpoints, and a metalink is the rate that one
+//! endpoint has leased on it.
 
 use std::collections::BTreeMap;
 

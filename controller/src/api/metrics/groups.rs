@@ -1,14 +1,15 @@
 //! Metrics of anycast groups with members at this gateway.
 //!
-//! A group is a load-balanced address and port, and a member is one of its servers. The switch keeps each flow in a flow cell,
-//! which is one index of its registers.
+//! A group is a load-balanced address and port, and a member is one of its servers. The switch keeps each flow in a
+//! flow cell, which is one index of its registers.
 
 use dmux_metrics::Text;
 
 use crate::internal::statistics::GroupStatistics;
 use crate::model::GroupAddress;
 
-/// Writes all metrics of groups. `name` gives a group's label. There are samples of flows only if the switch shows them.
+/// Writes all metrics of groups. `name` gives a group's label. There are samples of flows only if the switch shows
+/// them.
 pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics, name: impl Fn(&GroupAddress) -> String) {
     let help = "Members of an anycast group at this gateway, by state.";
     let mut states = text.family("dmux_group_members", help);

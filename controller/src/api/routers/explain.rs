@@ -5,9 +5,9 @@
 //!                               ▲──────────── again, if they differ ────────────┘
 //! ```
 //!
-//! A walk is the series of table lookups that a packet makes. The plan is the set of entries that the actor wants the switch to
-//! have. The answer lists each lookup with the entry in the switch and that in the plan, as proof. If the switch cannot be read,
-//! the answer follows the plan alone.
+//! A walk is the series of table lookups that a packet makes. The plan is the set of entries that the actor wants the
+//! switch to have. The answer lists each lookup with the entry in the switch and that in the plan, as proof. If the
+//! switch cannot be read, the answer follows the plan alone.
 
 mod decision;
 mod metalinks;
@@ -77,7 +77,8 @@ pub(crate) struct Explainer<'a> {
 struct Comparison {
     in_switch: Result<PacketPath, NoProof>,
     in_plan: PlannedPath,
-    /// The lookups in the switch: those of the packet, and then those of its answer. Empty if the switch cannot be read.
+    /// The lookups in the switch: those of the packet, and then those of its answer. Empty if the switch cannot be
+    /// read.
     proof: Vec<v1::Proof>,
 }
 

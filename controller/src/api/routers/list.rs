@@ -1,7 +1,7 @@
 //! `GetRouters` and `StreamRouters`, behind `dmux get routers`: the registered protocol routers, and suppressed ones.
 //!
-//! Each change of a router's registration adds to its penalty. A router with a high penalty is suppressed (dampened) until the
-//! penalty has decayed. A provisional registration is one that this gateway has accepted without a quorum.
+//! Each change of a router's registration adds to its penalty. A router with a high penalty is suppressed (dampened)
+//! until the penalty has decayed. A provisional registration is one that this gateway has accepted without a quorum.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

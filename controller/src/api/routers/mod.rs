@@ -1,5 +1,5 @@
-//! Calls about routers, and the paths to them. A router here is a protocol router: a daemon that registers at a gateway to get
-//! the clients of one protocol.
+//! Calls about routers, and the paths to them. A router here is a protocol router: a daemon that registers at a gateway
+//! to get the clients of one protocol.
 //!
 //! `registry` is a gRPC service. The other modules are calls of the `Dmux` service in `operator.rs`.
 

@@ -1,5 +1,5 @@
-//! `Probe`, behind `dmux ping --from-gateway`: sends a packet through the switch as if from a client, and returns the router's
-//! answer.
+//! `Probe`, behind `dmux ping --from-gateway`: sends a packet through the switch as if from a client, and returns the
+//! router's answer.
 //!
 //! ```text
 //! API ──packet-out, "as received"──▶ switch: service ─ demux ─ bucket ─ router ─ route ──▶ IPvN router

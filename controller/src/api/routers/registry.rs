@@ -1,9 +1,10 @@
-//! The `Registry` service: the registrations of protocol routers (proto/dmux/api/v1/registry.proto). It has two kinds of caller:
+//! The `Registry` service: the registrations of protocol routers (proto/dmux/api/v1/registry.proto). It has two kinds
+//! of caller:
 //!
-//! - Routers register, send keepalives and deregister. Their requests go through the actor to the registrar, which checks their
-//!   signatures and treats them like the same requests in UDP datagrams.
-//! - Operators list and drain routers, clear the penalties of those that have flapped, and revoke keys. Their changes are proposed
-//!   to the cluster.
+//! - Routers register, send keepalives and deregister. Their requests go through the actor to the registrar, which
+//!   checks their signatures and treats them like the same requests in UDP datagrams.
+//! - Operators list and drain routers, clear the penalties of those that have flapped, and revoke keys. Their changes
+//!   are proposed to the cluster.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! `GetAnnouncements` and `DrainGateway`: which gateways announce their anycast prefixes, and to which neighbours.
 //!
-//! A drained gateway withdraws its prefixes. A drain is normally a command of the cluster. But an operator must be able to drain
-//! a gateway during an outage, so a controller takes the drain of its own gateway even without a quorum. That local drain holds
-//! at once, and is proposed to the cluster later.
+//! A drained gateway withdraws its prefixes. A drain is normally a command of the cluster. But an operator must be able
+//! to drain a gateway during an outage, so a controller takes the drain of its own gateway even without a quorum. That
+//! local drain holds at once, and is proposed to the cluster later.
 
 use std::time::Duration;
 
@@ -76,7 +76,8 @@ impl DmuxService {
         }
     }
 
-    /// Drains this gateway through the cluster if possible, and locally otherwise. `was_draining` is the replica's state.
+    /// Drains this gateway through the cluster if possible, and locally otherwise. `was_draining` is the replica's
+    /// state.
     async fn drain_own_gateway(
         &self,
         draining: bool,

@@ -1,7 +1,8 @@
 //! `GetDifferences` and `SyncSwitch`: the differences between a switch and its plan, and their correction.
 //!
-//! The plan is the set of table entries that the controller wants the switch to have. This module reads the switch's entries,
-//! and lets the actor, which owns the plan, compare them. A request about another gateway is forwarded to its controller.
+//! The plan is the set of table entries that the controller wants the switch to have. This module reads the switch's
+//! entries, and lets the actor, which owns the plan, compare them. A request about another gateway is forwarded to its
+//! controller.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +27,8 @@ const MAX_NAMED: usize = 1000;
 const CORRECT_WITHIN: Duration = Duration::from_secs(4);
 /// Deadline for one reading of a switch, whose CPUs may be starved.
 const READ_WITHIN: Duration = Duration::from_secs(12);
-/// Deadline for another gateway's answer. Its last check may begin just before [`CORRECT_WITHIN`], and reads the switch twice;
-/// the rest is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
+/// Deadline for another gateway's answer. Its last check may begin just before [`CORRECT_WITHIN`], and reads the switch
+/// twice; the rest is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
 const PEER_DEADLINE: Duration = CORRECT_WITHIN.saturating_add(READ_WITHIN).saturating_mul(2);
 /// Interval between checks of a switch that is being corrected.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,4 +1,5 @@
-//! Calls about a site's switch, ports and neighbours. A site is a gateway's location, as its configuration file describes it.
+//! Calls about a site's switch, ports and neighbours. A site is a gateway's location, as its configuration file
+//! describes it.
 //!
 //! These are calls of the `Dmux` service in `operator.rs`, except `table_sizes`, which is a background task.
 

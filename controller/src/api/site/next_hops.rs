@@ -1,4 +1,5 @@
-//! `GetNextHops`, behind `dmux get next-hops`: the upstream routers to which each switch sends, and whether they answer.
+//! `GetNextHops`, behind `dmux get next-hops`: the upstream routers to which each switch sends, and whether they
+//! answer.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::calls::PeerChannel;
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
 
 impl DmuxService {
-    /// The next hops of all gateways, or only of this one if `local`; ordered by gateway and name. Gateways whose controllers
-    /// do not answer are named in the field `silent`.
+    /// The next hops of all gateways, or only of this one if `local`; ordered by gateway and name. Gateways whose
+    /// controllers do not answer are named in the field `silent`.
     pub(crate) async fn next_hops(&self, local: bool) -> Result<v1::NextHops, Status> {
         let own = backend::actor(&self.inputs, Input::NextHops);
         if local {

@@ -1,4 +1,5 @@
-//! `GetPorts`, behind `dmux get ports`: the ports in each site's configuration, with their links and counters in the switch.
+//! `GetPorts`, behind `dmux get ports`: the ports in each site's configuration, with their links and counters in the
+//! switch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::site::{PortRole, SiteConfig};
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
 
 impl DmuxService {
-    /// The ports of all switches, or only of this one if `local`; ordered by gateway and number. Gateways whose controllers
-    /// do not answer are named in the field `silent`.
+    /// The ports of all switches, or only of this one if `local`; ordered by gateway and number. Gateways whose
+    /// controllers do not answer are named in the field `silent`.
     pub(crate) async fn ports(&self, local: bool) -> v1::Ports {
         if local {
             return v1::Ports { ports: self.own_ports().await, ..Default::default() };

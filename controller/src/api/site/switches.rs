@@ -142,7 +142,8 @@ struct SwitchReading {
     link_problems: Option<String>,
 }
 
-/// The state of this gateway's switch as text. A switch that does not answer may still have a session, so that comes first.
+/// The state of this gateway's switch as text. A switch that does not answer may still have a session, so that comes
+/// first.
 pub(crate) fn state(snapshot: &Snapshot) -> String {
     if snapshot.silent_since.is_some() { SwitchState::NoAnswer.into() } else { snapshot.switch.state.to_string() }
 }

@@ -1,4 +1,5 @@
-//! A background task that polls all gateways for the tables of their switches, and tells this controller's actor two things:
+//! A background task that polls all gateways for the tables of their switches, and tells this controller's actor two
+//! things:
 //!
 //! - the smallest table sizes in the cluster, because every switch needs the entries of all routers;
 //! - the gateways whose switches answer the checks of tunnels, which not every P4 program does.

@@ -1,11 +1,12 @@
-//! The findings of `dmux status` about the clients of one gateway: protocols without a live router, and anycast groups without a
-//! usable member. Pure.
+//! The findings of `dmux status` about the clients of one gateway: protocols without a live router, and anycast groups
+//! without a usable member. Pure.
 //!
-//! Each controller makes them for its own gateway, so the result does not depend on which one an operator asks. Gateways with the
-//! same problem use the same cause, so that their findings are merged. One that knows more appends it after a colon.
+//! Each controller makes them for its own gateway, so the result does not depend on which one an operator asks.
+//! Gateways with the same problem use the same cause, so that their findings are merged. One that knows more appends it
+//! after a colon.
 //!
-//! The checks also return the offers: each service that clients may ask for, with who serves it. `promises/` then looks for evidence
-//! that those servers work.
+//! The checks also return the offers: each service that clients may ask for, with who serves it. `promises/` then looks
+//! for evidence that those servers work.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -75,8 +76,8 @@ impl Clients<'_> {
         routers.map(|router| &router.registration)
     }
 
-    /// Whether a router of the destination is alive. Drained and suppressed routers count, because they serve while there are
-    /// no others.
+    /// Whether a router of the destination is alive. Drained and suppressed routers count, because they serve while
+    /// there are no others.
     fn is_served(&self, destination: Destination) -> bool {
         // A router that this gateway has found dead is alive again once it has registered with a later sequence number.
         let dead = &self.view.local.dead;

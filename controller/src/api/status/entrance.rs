@@ -1,8 +1,8 @@
-//! A background task for `dmux status`: chooses the anycast addresses that this machine contacts [as a client](crate::entrance),
-//! and runs those checks.
+//! A background task for `dmux status`: chooses the anycast addresses that this machine contacts
+//! [as a client](crate::entrance), and runs those checks.
 //!
-//! They test the entrance: the upstream router's route to the anycast prefixes, and its firewall. No other check passes that way. A
-//! check means something only if its packets really pass the router, and if no filter of dmux denies them.
+//! They test the entrance: the upstream router's route to the anycast prefixes, and its firewall. No other check passes
+//! that way. A check means something only if its packets really pass the router, and if no filter of dmux denies them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

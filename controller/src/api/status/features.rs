@@ -1,7 +1,8 @@
-//! The findings of `dmux status` about settings of groups and protocols that this gateway's P4 program cannot carry out.
+//! The findings of `dmux status` about settings of groups and protocols that this gateway's P4 program cannot carry
+//! out.
 //!
-//! Settings hold for the whole cluster, but a switch may run a reduced or older program. The tables that a program has tell which
-//! features it supports.
+//! Settings hold for the whole cluster, but a switch may run a reduced or older program. The tables that a program has
+//! tell which features it supports.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -1,7 +1,8 @@
-//! A bounded list of findings, which the checks of `dmux status` fill. A finding is a problem with its cause and its remedy.
+//! A bounded list of findings, which the checks of `dmux status` fill. A finding is a problem with its cause and its
+//! remedy.
 //!
-//! Only the first few findings of each kind and severity are listed. The last listed one counts the others in its field `more`, so a
-//! large outage cannot make the report large.
+//! Only the first few findings of each kind and severity are listed. The last listed one counts the others in its field
+//! `more`, so a large outage cannot make the report large.
 
 use std::collections::BTreeMap;
 

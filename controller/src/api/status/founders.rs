@@ -25,8 +25,8 @@ impl OwnChecks<'_> {
     }
 }
 
-/// A cause for each address that differs. `first_nodes` is the number of members that the file lists. The file of a node that
-/// has joined later lists only that node, and its addresses were never proposed.
+/// A cause for each address that differs. `first_nodes` is the number of members that the file lists. The file of a
+/// node that has joined later lists only that node, and its addresses were never proposed.
 fn disagreements(file: &Config, first_nodes: usize, cluster: &Config) -> Vec<String> {
     if first_nodes < 2 || cluster.version != FIRST_VERSION {
         return Vec::new();

@@ -6,8 +6,8 @@
 //!             └──▶ Facts ──▶ Ledger: a verdict on each promise ──┘
 //! ```
 //!
-//! A promise is something that a gateway has to do, such as reaching a next hop. One without recent evidence becomes a finding,
-//! unless a known cause explains it. So the promises are judged after the other checks.
+//! A promise is something that a gateway has to do, such as reaching a next hop. One without recent evidence becomes a
+//! finding, unless a known cause explains it. So the promises are judged after the other checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -101,8 +101,8 @@ struct Readings {
 }
 
 impl DmuxService {
-    /// Runs all checks. `checks_cluster` adds those of the replicated state that are the same at every controller, which only
-    /// the one that the operator asks should report.
+    /// Runs all checks. `checks_cluster` adds those of the replicated state that are the same at every controller,
+    /// which only the one that the operator asks should report.
     pub(super) async fn gateway_status(&self, names: &GatewayNames, checks_cluster: bool) -> GatewayStatus {
         let (readings, observed) = self.gather().await;
         let mut findings = Findings::default();
@@ -213,8 +213,8 @@ impl DmuxService {
         GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
     }
 
-    /// Asks all sources at once, each with a deadline, so that the report comes in time even if one of them hangs. The second
-    /// result is `None` if the actor has not answered.
+    /// Asks all sources at once, each with a deadline, so that the report comes in time even if one of them hangs. The
+    /// second result is `None` if the actor has not answered.
     async fn gather(&self) -> (Readings, Option<Observed>) {
         let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
             self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),

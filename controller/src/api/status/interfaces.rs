@@ -1,5 +1,5 @@
-//! The findings of `dmux status` about interfaces of this machine whose MTU is below that of a next hop in the configuration. No
-//! probe finds those, because all probes are short.
+//! The findings of `dmux status` about interfaces of this machine whose MTU is below that of a next hop in the
+//! configuration. No probe finds those, because all probes are short.
 
 use dmux_api::states::FindingKind as Kind;
 use dmux_kernel::link::Link;

@@ -1,5 +1,5 @@
-//! The findings of `dmux status` about a gateway's IPv6: a prefix that it does not announce, and members of anycast groups that
-//! cannot get their group's IPv6 clients here.
+//! The findings of `dmux status` about a gateway's IPv6: a prefix that it does not announce, and members of anycast
+//! groups that cannot get their group's IPv6 clients here.
 
 use std::collections::BTreeSet;
 

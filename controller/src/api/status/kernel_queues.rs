@@ -1,8 +1,9 @@
-//! For `dmux status`: the queues that `dmux site queues` has made on this machine, and whether they still fit the configuration.
+//! For `dmux status`: the queues that `dmux site queues` has made on this machine, and whether they still fit the
+//! configuration.
 //!
-//! A switch such as BMv2 has no shaper of its own, so HTB qdiscs of the kernel keep the rates that are promised to endpoints
-//! (metalinks). Each port has an output queue with the port's `rate`. One input queue in front of the switch limits all ports
-//! together to `max_packet_rate`.
+//! A switch such as BMv2 has no shaper of its own, so HTB qdiscs of the kernel keep the rates that are promised to
+//! endpoints (metalinks). Each port has an output queue with the port's `rate`. One input queue in front of the switch
+//! limits all ports together to `max_packet_rate`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! For `dmux status`: merges the findings of all gateways into one list, so that one fault is reported once. Pure.
 //!
-//! Some findings are only symptoms: a gateway that answers no probes, or an anycast address that does not answer a gateway's own
-//! machine (a check of the entrance). Those are dropped if another finding names their cause.
+//! Some findings are only symptoms: a gateway that answers no probes, or an anycast address that does not answer a
+//! gateway's own machine (a check of the entrance). Those are dropped if another finding names their cause.
 
 use std::cmp::Reverse;
 

@@ -1,8 +1,8 @@
-//! `GetStatus`, behind `dmux status`: the problems of the cluster. Each problem is a finding, with a severity, a cause and a
-//! remedy.
+//! `GetStatus`, behind `dmux status`: the problems of the cluster. Each problem is a finding, with a severity, a cause
+//! and a remedy.
 //!
-//! Each controller checks its own gateway. The one that the operator asks collects the other controllers' reports, adds a
-//! finding for each that does not answer, and merges the lists.
+//! Each controller checks its own gateway. The one that the operator asks collects the other controllers' reports, adds
+//! a finding for each that does not answer, and merges the lists.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -76,8 +76,8 @@ const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Interval at which protocols are remembered, and findings are counted for the metrics.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The background work for the status: tests of the disk and of the entrance, and the counts for the metrics. Runs until the
-/// controller stops.
+/// The background work for the status: tests of the disk and of the entrance, and the counts for the metrics. Runs
+/// until the controller stops.
 pub(super) async fn refresh(service: Arc<DmuxService>) {
     let status = &service.status;
     let data = &service.config.data;
@@ -242,7 +242,7 @@ impl DmuxService {
         let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
         let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway));
         let is_unreachable = can_probe && probed.is_some_and(|probed| !probed.reachable);
-        // A switch goes on forwarding without its controller.
+        // Its gateway counts as announcing, unless the probes show that its switch is down.
         if gateway.is_some() && !is_unreachable {
             report.announcing += 1;
         }

@@ -1,9 +1,10 @@
-//! The findings of `dmux status` that only a gateway's own controller can make: about itself, its switch, its announcement, its
-//! members and its agent. `gateway.rs` calls these checks, and other files of this directory add further ones to [`OwnChecks`].
+//! The findings of `dmux status` that only a gateway's own controller can make: about itself, its switch, its
+//! announcement, its members and its agent. `gateway.rs` calls these checks, and other files of this directory add
+//! further ones to [`OwnChecks`].
 //!
-//! A finding has a severity, a cause and a remedy. Some checks take `outage`, the severity of a fault that fails clients: critical
-//! if the gateway announces its prefixes, and a warning otherwise. The agent is the daemon of `dmux up` that has the tunnels to
-//! joined machines.
+//! A finding has a severity, a cause and a remedy. Some checks take `outage`, the severity of a fault that fails
+//! clients: critical if the gateway announces its prefixes, and a warning otherwise. The agent is the daemon of
+//! `dmux up` that has the tunnels to joined machines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,8 +96,8 @@ impl OwnChecks<'_> {
         self.add(Severity::Unknown, Kind::Unchecked, &cause, "repeat the command; check the load of its machine");
     }
 
-    /// Names the most specific reason why this node has no quorum. `is_left_out`: other voters have one. `refusal`: the reason
-    /// why one of them refuses this node.
+    /// Names the most specific reason why this node has no quorum. `is_left_out`: other voters have one. `refusal`: the
+    /// reason why one of them refuses this node.
     pub fn quorum(&mut self, is_left_out: bool, refusal: Option<&str>, disk: &WriteTest) {
         let DmuxService { store, config, .. } = self.service;
         // `replacement` has the finding then.
@@ -270,7 +271,8 @@ impl OwnChecks<'_> {
         hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
     }
 
-    /// Reports a switch that is not connected or not programmed yet. `why` is the detail of its state, and may be empty.
+    /// Reports a switch that is not connected or not programmed yet. `why` is the detail of its state, and may be
+    /// empty.
     fn unready_switch(&mut self, state: State, why: &str, outage: Severity) {
         let at = &self.service.config.switch.p4runtime;
         let detail = if why.is_empty() { String::new() } else { format!(": {why}") };

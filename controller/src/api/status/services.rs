@@ -1,5 +1,5 @@
-//! The findings of `dmux status` that follow from the replicated state: about protocol routers, anycast groups, and peers, which
-//! are other operators' clusters. Pure.
+//! The findings of `dmux status` that follow from the replicated state: about protocol routers, anycast groups, and
+//! peers, which are other operators' clusters. Pure.
 
 use std::ops::Bound;
 

@@ -1,5 +1,5 @@
-//! The remedies that `dmux status` gives for a switch that the controller cannot use, or whose packets have wrong checksums.
-//! `own.rs` makes the findings. Pure.
+//! The remedies that `dmux status` gives for a switch that the controller cannot use, or whose packets have wrong
+//! checksums. `own.rs` makes the findings. Pure.
 
 use std::time::Duration;
 

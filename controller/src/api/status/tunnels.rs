@@ -1,5 +1,5 @@
-//! The findings of `dmux status` about joined machines that serve anycast groups, and do not answer in their tunnels. The
-//! gateway's agent, which has those tunnels, reports such machines. Pure.
+//! The findings of `dmux status` about joined machines that serve anycast groups, and do not answer in their tunnels.
+//! The gateway's agent, which has those tunnels, reports such machines. Pure.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::GatewayId;

@@ -1,5 +1,5 @@
-//! The findings of `dmux status` about the entries of users' own P4 tables: those that this gateway's switch lacks, and a
-//! failure of the task that writes them.
+//! The findings of `dmux status` about the entries of users' own P4 tables: those that this gateway's switch lacks, and
+//! a failure of the task that writes them.
 
 use dmux_api::states::FindingKind as Kind;
 

@@ -1,5 +1,5 @@
-//! For `dmux status`: the versions of the running controllers, switches and agents, and the note about those that an upgrade has
-//! not reached. The API calls each of these processes a `Program`. Pure.
+//! For `dmux status`: the versions of the running controllers, switches and agents, and the note about those that an
+//! upgrade has not reached. The API calls each of these processes a `Program`. Pure.
 
 use std::collections::BTreeMap;
 

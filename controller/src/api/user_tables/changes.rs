@@ -1,7 +1,8 @@
-//! The commands that add and remove the entries of users' own P4 tables, for the `Tables` service and for `dmux apply`. Pure.
+//! The commands that add and remove the entries of users' own P4 tables, for the `Tables` service and for `dmux apply`.
+//! Pure.
 //!
-//! The cluster stores an entry under an `EntryId`: its resource (a table, a default action, a meter, or the multicast groups), its
-//! slot, and a gateway unless it holds for all. The slot is the entry's key in a canonical form.
+//! The cluster stores an entry under an `EntryId`: its resource (a table, a default action, a meter, or the multicast
+//! groups), its slot, and a gateway unless it holds for all. The slot is the entry's key in a canonical form.
 
 use std::collections::{BTreeMap, BTreeSet};
 

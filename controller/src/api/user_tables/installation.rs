@@ -1,8 +1,8 @@
 //! Waits until the switches have a change of users' entries, so that a command reports only what has been read back.
 //!
-//! Each change raises the revision of the replicated entries. Each controller writes its own switch, and publishes the revision
-//! that it has reached, with the entries that the switch lacks (its faults). This module waits for that here, and asks the other
-//! controllers by `GetInstallation`.
+//! Each change raises the revision of the replicated entries. Each controller writes its own switch, and publishes the
+//! revision that it has reached, with the entries that the switch lacks (its faults). This module waits for that here,
+//! and asks the other controllers by `GetInstallation`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `StreamEntries`, behind `dmux get entries`: the stored entries of users' own P4 tables. Each controller reads its own switch,
-//! and this module adds up in how many switches each entry is installed, and its counters.
+//! `StreamEntries`, behind `dmux get entries`: the stored entries of users' own P4 tables. Each controller reads its
+//! own switch, and this module adds up in how many switches each entry is installed, and its counters.
 
 use std::collections::HashMap;
 use std::sync::Arc;

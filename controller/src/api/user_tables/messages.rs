@@ -1,7 +1,7 @@
 //! Conversions between the `Tables` service's messages and the stored entries of users' own P4 tables. Pure.
 //!
-//! One message type carries all four kinds of entry: a table entry, a default action, a meter cell and a multicast group. The kind
-//! follows from the fields that are set.
+//! One message type carries all four kinds of entry: a table entry, a default action, a meter cell and a multicast
+//! group. The kind follows from the fields that are set.
 
 use dmux_api::v1;
 use thiserror::Error;

@@ -41,7 +41,8 @@ pub(crate) struct TablesService {
     pub own: Arc<UserTables>,
 }
 
-/// The status of a request that is wrong. The audit log gets a general description, because there is no command to describe.
+/// The status of a request that is wrong. The audit log gets a general description, because there is no command to
+/// describe.
 fn refused(why: impl std::fmt::Display) -> Status {
     audit::describe_change("an entry of a user's table");
     Status::invalid_argument(format!("{why}. Nothing is changed"))

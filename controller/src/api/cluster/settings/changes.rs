@@ -1,7 +1,7 @@
 //! The commands that make a cluster match the files of `dmux apply`, in the order in which they can be applied. Pure.
 //!
-//! The commands form steps. Each step is computed by `differences.rs` from a copy of the state, and is then applied to that
-//! copy. So the next step sees its effects, and a file with any fault is refused before the cluster has changed.
+//! The commands form steps. Each step is computed by `differences.rs` from a copy of the state, and is then applied to
+//! that copy. So the next step sees its effects, and a file with any fault is refused before the cluster has changed.
 
 use dmux_wire::internal::AnyPrefix;
 
@@ -42,7 +42,8 @@ pub(super) struct NewPrefix {
 }
 
 impl Changes {
-    /// The changes that lead from `model` to `wanted`. `prune` removes what the files omit. `at` is the time of the commands.
+    /// The changes that lead from `model` to `wanted`. `prune` removes what the files omit. `at` is the time of the
+    /// commands.
     pub fn between(model: Model, wanted: &Wanted<'_>, prune: bool, at: u64) -> Result<Self, SettingsError> {
         let new_prefixes = new_prefixes(&model, wanted);
         let warnings = unregistered_routers(&model, wanted);

@@ -1,8 +1,8 @@
 //! The differences between a cluster's state and the files of `dmux apply`, as commands. Pure.
 //!
-//! Each method compares one kind of object, and returns nothing for those that are already as wanted. `changes.rs` calls the
-//! methods in the right order, each with the state after the earlier commands. A command comes with the place in the files that
-//! asks for it, or with `None` if it removes something.
+//! Each method compares one kind of object, and returns nothing for those that are already as wanted. `changes.rs`
+//! calls the methods in the right order, each with the state after the earlier commands. A command comes with the place
+//! in the files that asks for it, or with `None` if it removes something.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -70,7 +70,8 @@ impl<'a> Differences<'_, 'a> {
         commands
     }
 
-    /// Changes how routers are selected. All protocols are in the cluster's configuration, so this is one command at most.
+    /// Changes how routers are selected. All protocols are in the cluster's configuration, so this is one command at
+    /// most.
     pub fn protocols(&self, model: &Model) -> Result<Vec<Placed<'a>>, SettingsError> {
         let Self { wanted, prune, at } = *self;
         let mut config = model.config().clone();
@@ -118,8 +119,8 @@ impl<'a> Differences<'_, 'a> {
         vec![(place, Command::SetIpv6Prefix { at: self.at, prefix })]
     }
 
-    /// Removes the IPv6 addresses of groups that get another one or none. An IPv6 address is stored by its twin: the IPv4
-    /// address of the same groups.
+    /// Removes the IPv6 addresses of groups that get another one or none. An IPv6 address is stored by its twin: the
+    /// IPv4 address of the same groups.
     pub fn removed_ipv6_addresses(&self, model: &Model) -> Vec<Placed<'a>> {
         let mut commands = Vec::new();
         for (&twin, old) in Ipv6View(model).given() {
@@ -245,7 +246,8 @@ impl<'a> Differences<'_, 'a> {
         commands
     }
 
-    /// Changes the settings of peers. Pruning resets them and keeps the peering, which only two operators can begin again.
+    /// Changes the settings of peers. Pruning resets them and keeps the peering, which only two operators can begin
+    /// again.
     pub fn peers(&self, model: &Model) -> Vec<Placed<'a>> {
         let mut commands = Vec::new();
         for known in model.peers() {

@@ -1,7 +1,7 @@
 //! `dmux export`: the settings of a cluster as a file that `dmux apply` takes. Pure.
 //!
-//! Each function turns one kind of object of the replicated state into its form in `file.rs`. Values that are defaults are
-//! omitted.
+//! Each function turns one kind of object of the replicated state into its form in `file.rs`. Values that are defaults
+//! are omitted.
 
 use std::convert::identity;
 use std::ops::Bound;
@@ -88,8 +88,8 @@ fn prefixes(model: &Model, names: &GatewayNames) -> Vec<PrefixEntry> {
     entries
 }
 
-/// A group or a protocol as users write it. A group that has only an IPv6 address is stored under a hidden IPv4 address,
-/// which is replaced here.
+/// A group or a protocol as users write it. A group that has only an IPv6 address is stored under a hidden IPv4
+/// address, which is replaced here.
 fn written(model: &Model, service: impl ToString) -> String {
     Ipv6View(model).revealed(service)
 }

@@ -1,8 +1,9 @@
-//! The format of settings in TOML (docs/guide/settings.md), as serde's types. `wanted.rs` reads them, and `export.rs` writes them.
+//! The format of settings in TOML (docs/guide/settings.md), as serde's types. `wanted.rs` reads them, and `export.rs`
+//! writes them.
 //!
-//! [`SettingsFile`] has a list for each kind of object, and each `…Entry` is one object, with a field for each key. Values are
-//! wrapped in [`Value`], which converts them by `FromStr` and `Display`, so that a file takes the same spellings as the command
-//! line. The errors of those conversions are strings because serde only displays them.
+//! [`SettingsFile`] has a list for each kind of object, and each `…Entry` is one object, with a field for each key.
+//! Values are wrapped in [`Value`], which converts them by `FromStr` and `Display`, so that a file takes the same
+//! spellings as the command line. The errors of those conversions are strings because serde only displays them.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -130,7 +131,8 @@ impl fmt::Display for MetanetId {
 /// The address of a group, and the IPv6 address if it is written with that.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WrittenGroup {
-    /// For a group that is written with an IPv6 address, this has the IPv4 address that stands for it inside the switch.
+    /// For a group that is written with an IPv6 address, this has the IPv4 address that stands for it inside the
+    /// switch.
     pub address: GroupAddress,
     pub ipv6: Option<Ipv6Addr>,
 }

@@ -1,7 +1,7 @@
 //! The `Settings` service: `dmux apply` and `dmux export` (proto/dmux/api/v1/settings.proto).
 //!
-//! An operator keeps the cluster's groups, prefixes and other objects in files. `apply` makes the cluster match the files; with
-//! `prune` it also removes the objects that they omit. `export` writes the present objects as such a file.
+//! An operator keeps the cluster's groups, prefixes and other objects in files. `apply` makes the cluster match the
+//! files; with `prune` it also removes the objects that they omit. `export` writes the present objects as such a file.
 //!
 //! ```text
 //!   TOML ─▶ pieces ─▶ file ─▶ wanted ─▶ differences ─▶ changes, tried on a copy of the state ─▶ proposals

@@ -1,7 +1,7 @@
 //! Divides a file of settings into pieces with one object each, for `wanted.rs`. Pure.
 //!
-//! The TOML parser takes about forty times the size of its input, and reads all of it before it reports an error, so it gets one
-//! object at a time. Each piece is a TOML document of its own. TOML has two notations for a list of objects:
+//! The TOML parser takes about forty times the size of its input, and reads all of it before it reports an error, so it
+//! gets one object at a time. Each piece is a TOML document of its own. TOML has two notations for a list of objects:
 //!
 //! ```text
 //!   the file                   its pieces

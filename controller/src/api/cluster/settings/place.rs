@@ -1,5 +1,5 @@
-//! Positions in the files of `dmux apply`. Each object and each command keeps the position that it comes from, so that a
-//! refusal can name the file and the line. Pure.
+//! Positions in the files of `dmux apply`. Each object and each command keeps the position that it comes from, so that
+//! a refusal can name the file and the line. Pure.
 
 use std::collections::BTreeMap;
 

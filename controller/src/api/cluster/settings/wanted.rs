@@ -1,8 +1,8 @@
-//! The objects that the files of `dmux apply` ask for, each with its place in them. `differences.rs` compares them with the
-//! cluster. Pure.
+//! The objects that the files of `dmux apply` ask for, each with its place in them. `differences.rs` compares them with
+//! the cluster. Pure.
 //!
-//! The files are parsed twice. The first pass reads the objects that stand alone. The second reads filters, scopes and members,
-//! which may refer to a group by a name that a later line defines.
+//! The files are parsed twice. The first pass reads the objects that stand alone. The second reads filters, scopes and
+//! members, which may refer to a group by a name that a later line defines.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};

@@ -1,5 +1,6 @@
-//! For `Explain`: the controller's decision about a packet, as a message. It names the router that the plan gives the client, and
-//! the reason against each other router of the protocol. `explain.rs` adds what it has read from the switch. Pure.
+//! For `Explain`: the controller's decision about a packet, as a message. It names the router that the plan gives the
+//! client, and the reason against each other router of the protocol. `explain.rs` adds what it has read from the
+//! switch. Pure.
 
 use dmux_api::v1;
 use dmux_wire::GatewayId;
@@ -55,7 +56,8 @@ pub(super) fn explanation(
     }
 }
 
-/// The routers that the client does not get: the registered ones, then those that may not register yet, then revoked ones.
+/// The routers that the client does not get: the registered ones, then those that may not register yet, then revoked
+/// ones.
 fn rejected_routers(explained: explain::Explanation) -> Vec<v1::Rejected> {
     let mut rejected = Vec::new();
     for explain::Rejected { registered, reason, .. } in explained.rejected {
@@ -103,8 +105,8 @@ fn draining(model: &Model, leaving: explain::Leaving) -> v1::Draining {
     }
 }
 
-/// What happens to the packet at the end of a walk through the tables, as text. It mentions a port without a link and a next
-/// hop that does not answer, which the tables do not show.
+/// What happens to the packet at the end of a walk through the tables, as text. It mentions a port without a link and a
+/// next hop that does not answer, which the tables do not show.
 pub(super) fn outcome(walk: &Walk, local: &LocalState) -> String {
     let Some(outcome) = walk.outcome() else { return String::new() };
     if let Some(port) = outcome.port()

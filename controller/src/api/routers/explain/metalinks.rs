@@ -1,8 +1,8 @@
 //! `Explain` for packets that come by a metalink: the metalink, and whether the switch carries out its promise.
 //!
-//! A metalink is an endpoint's attachment at a gateway's LAN, with a promised rate; its number at that gateway is the MLI. It
-//! determines the packet's sender and destination. The explanation follows both directions: the endpoint's packet (rx), and the
-//! router's answer (tx).
+//! A metalink is an endpoint's attachment at a gateway's LAN, with a promised rate; its number at that gateway is the
+//! MLI. It determines the packet's sender and destination. The explanation follows both directions: the endpoint's
+//! packet (rx), and the router's answer (tx).
 
 use dmux_api::v1::{self, ExplainRequest};
 use dmux_tables::internal::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};

@@ -1,5 +1,5 @@
-//! For `Explain` and `Probe`: turns a request into a `Question`, which describes one packet of a client to the routers of a
-//! protocol. Fields that the request leaves empty get their defaults. Pure.
+//! For `Explain` and `Probe`: turns a request into a `Question`, which describes one packet of a client to the routers
+//! of a protocol. Fields that the request leaves empty get their defaults. Pure.
 
 use std::net::{IpAddr, Ipv4Addr};
 

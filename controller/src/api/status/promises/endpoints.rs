@@ -1,5 +1,6 @@
-//! The promise of `dmux status` that frames pass between a gateway and each endpoint of a LAN. An endpoint is a host that leases
-//! a rate from the gateway, and keeps renewing it. Only faults can be observed, so the promise is never called working. Pure.
+//! The promise of `dmux status` that frames pass between a gateway and each endpoint of a LAN. An endpoint is a host
+//! that leases a rate from the gateway, and keeps renewing it. Only faults can be observed, so the promise is never
+//! called working. Pure.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::ethernet::SUBSTRATE;

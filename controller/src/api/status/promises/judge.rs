@@ -1,6 +1,7 @@
 //! The verdict about each kind of promise of `dmux status`. A promise is something that a gateway has to do. Pure.
 //!
-//! Most rules look at a `Sign`, which is the actor's evidence: seen some time ago, still awaited, missing, or unobtainable.
+//! Most rules look at a `Sign`, which is the actor's evidence: seen some time ago, still awaited, missing, or
+//! unobtainable.
 //!
 //! | verdict | meaning |
 //! | --- | --- |
@@ -73,7 +74,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether the ports of a promise have no link. The switch reports that by itself, so it is known even if no frame passes.
+    /// Whether the ports of a promise have no link. The switch reports that by itself, so it is known even if no frame
+    /// passes.
     fn has_no_link(&self, promise: Promise<'_>) -> bool {
         if self.is_switch_down {
             return false;

@@ -1,5 +1,5 @@
-//! The verdicts about all promises of a gateway, in the three forms that are needed: findings for `dmux status`, a list for
-//! `dmux status --all`, and counts for the metrics. A promise is something that a gateway has to do. Pure.
+//! The verdicts about all promises of a gateway, in the three forms that are needed: findings for `dmux status`, a list
+//! for `dmux status --all`, and counts for the metrics. A promise is something that a gateway has to do. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

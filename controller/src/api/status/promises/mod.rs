@@ -1,7 +1,8 @@
-//! The promises of `dmux status`: what a gateway has to do for its clients, and whether it has been seen to do it. Pure.
+//! The promises of `dmux status`: what a gateway has to do for its clients, and whether it has been seen to do it.
+//! Pure.
 //!
-//! A promise is one such duty, for example that a next hop answers or that a group is served. Evidence is what the actor has
-//! observed to pass the switch. `gateway.rs` gathers it into [`Facts`].
+//! A promise is one such duty, for example that a next hop answers or that a group is served. Evidence is what the
+//! actor has observed to pass the switch. `gateway.rs` gathers it into [`Facts`].
 //!
 //! ```text
 //!   configuration, replicated state ──▶ `Promise::all` ──▶ `judge`, with the evidence ──▶ `Verdict`

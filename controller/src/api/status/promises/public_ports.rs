@@ -1,5 +1,5 @@
-//! The promises of `dmux status` that the ports of anycast groups are open to visitors, at a gateway that serves them at the
-//! address of its own machine. The evidence is a test connection that a joined server makes from outside. Pure.
+//! The promises of `dmux status` that the ports of anycast groups are open to visitors, at a gateway that serves them
+//! at the address of its own machine. The evidence is a test connection that a joined server makes from outside. Pure.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! For `dmux export`: writes the entries of users' own P4 tables as TOML. The text is made by hand, because `toml`'s serialiser
-//! would give each `match` a section of its own. Pure.
+//! For `dmux export`: writes the entries of users' own P4 tables as TOML. The text is made by hand, because `toml`'s
+//! serialiser would give each `match` a section of its own. Pure.
 
 use crate::api::names::GatewayNames;
 use crate::internal::model::Model;

@@ -6,8 +6,9 @@
 //!   TOML ◀─ export ◀─ the state
 //! ```
 //!
-//! The cluster stores an entry under an `EntryId`: its resource (a table, a meter, or the multicast groups), its slot, and a
-//! gateway unless it holds for all. The slot is the entry's key in a canonical form, so that two spellings of a key are one entry.
+//! The cluster stores an entry under an `EntryId`: its resource (a table, a meter, or the multicast groups), its slot,
+//! and a gateway unless it holds for all. The slot is the entry's key in a canonical form, so that two spellings of a
+//! key are one entry.
 
 mod export;
 mod runtime_json;

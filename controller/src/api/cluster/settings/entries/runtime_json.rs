@@ -1,5 +1,5 @@
-//! Reads the runtime JSON of p4lang/tutorials, such as `s1-runtime.json`, so that `dmux apply` takes those files as they are.
-//! Its entries become the same `UserEntry` values as those in TOML. Pure.
+//! Reads the runtime JSON of p4lang/tutorials, such as `s1-runtime.json`, so that `dmux apply` takes those files as
+//! they are. Its entries become the same `UserEntry` values as those in TOML. Pure.
 
 use std::collections::BTreeMap;
 
