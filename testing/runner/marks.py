@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-FORMS = '"needs root and PROGRAM", "long", "long, alone" or "long, needs PROGRAM"'
+FORMS = '"check", "needs root and PROGRAM", "long", "long, alone" or "long, needs PROGRAM"'
 
 
 class Tier(Enum):
@@ -27,6 +27,9 @@ class Mark:
     @staticmethod
     def parse(reason: str) -> "Mark | None":
         """None unless the reason has one of the FORMS. Such a test would be in no tier."""
+        if reason == "check":
+            return Mark()
+
         is_long = False
         is_alone = False
         needs: tuple[str, ...] = ()
@@ -40,6 +43,10 @@ class Mark:
             else:
                 return None
         return Mark(is_long, is_alone, needs)
+
+    def is_plain_check(self) -> bool:
+        """Whether the mark is "check". Such a test is like an unmarked one, and only keeps the everyday tier short."""
+        return not self.is_long and not self.needs
 
     def tier(self) -> Tier:
         """The first tier that runs the test. The long tier runs all tests."""

@@ -11,8 +11,9 @@ use std::process::Command;
 
 use dmux_wire::MacAddr;
 
+use crate::machine::nft;
 use crate::namespace::{NetNamespace, ip};
-use crate::network::{End, cable, forward_ipv4, nat};
+use crate::network::{End, cable, forward_ipv4, forward_ipv6, nat};
 use crate::{Process, Processes, Result, run};
 
 /// The addresses of this namespace.
@@ -50,7 +51,7 @@ pub struct Cloud {
 fn rent(machine: &NetNamespace, provider: &NetNamespace, n: u8) -> Result<()> {
     let net = format!("2001:db8:{n}::");
     forward_ipv4(provider)?;
-    provider.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"))??;
+    forward_ipv6(provider)?;
     for (side, interface, last) in [(provider, "lan", 1), (machine, "eth0", 2)] {
         side.ip(&format!("link set {interface} mtu 1460"))?;
         side.ip(&format!("address add {net}{last}/64 dev {interface} nodad"))?;
@@ -71,7 +72,7 @@ fn rent(machine: &NetNamespace, provider: &NetNamespace, n: u8) -> Result<()> {
             }}
         }}"
     );
-    run(provider.command("nft").arg(rules)).map(drop)
+    nft(Some(provider), &rules).map(drop)
 }
 
 impl Cloud {
@@ -116,7 +117,7 @@ impl Cloud {
         provider.ip(&format!("route replace default via {INTERNET}"))?;
 
         let rules = format!("flush chain ip cloud out; add rule ip cloud out oifname eth0 snat to {new}");
-        run(provider.command("nft").arg(rules))?;
+        nft(Some(provider), &rules)?;
         // Its connections would keep the old address.
         run(provider.command("conntrack").arg("--flush")).map(drop)
     }

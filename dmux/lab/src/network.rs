@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use dmux_lab_hosts::namespace::until_it_carries;
 use dmux_wire::MacAddr;
 
+use crate::machine::{self, nft, sysctl};
 use crate::namespace::{NetNamespace, ip};
 use crate::{Result, run};
 
@@ -52,7 +53,7 @@ impl<'a> End<'a> {
     }
 
     fn ip(&self, arguments: &str) -> std::io::Result<String> {
-        self.machine.map_or_else(|| ip(arguments), |machine| machine.ip(arguments))
+        machine::ip(self.machine, arguments)
     }
 
     /// The arguments of `ip link add` for this end.
@@ -78,6 +79,20 @@ pub fn cable(near: End<'_>, far: End<'_>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Makes a bridge, which is the Ethernet switch of a LAN. [`End::in_bridge`] gives it its ports.
+pub fn bridge(machine: Option<&NetNamespace>, name: &str) -> Result<()> {
+    machine::ip(machine, &format!("link add {name} up type bridge"))?;
+    Ok(())
+}
+
+/// Makes a machine that has a /24 to itself on `eth0`, and a default route. `port` becomes the router's end of the cable.
+pub fn routed_machine(port: End<'_>, router: impl Display, address: impl Display) -> Result<NetNamespace> {
+    let machine = NetNamespace::new()?;
+    let eth0 = End::of(&machine, "eth0").address(address, 24).via(&router);
+    cable(port.address(&router, 24), eth0)?;
+    Ok(machine)
 }
 
 /// Makes a veth pair here with this number of queues, on which the kernel sends nothing by itself.
@@ -107,14 +122,19 @@ pub fn attach(machine: &NetNamespace, interface: &str, address: Ipv4Addr, gatewa
 
 /// Makes a machine an IPv4 router.
 pub fn forward_ipv4(machine: &NetNamespace) -> Result<()> {
-    Ok(machine.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??)
+    sysctl(Some(machine), "ipv4/ip_forward", "1")
+}
+
+/// Makes a machine an IPv6 router.
+pub fn forward_ipv6(machine: &NetNamespace) -> Result<()> {
+    sysctl(Some(machine), "ipv6/conf/all/forwarding", "1")
 }
 
 /// Makes a machine a NAT for the packets that leave by an interface. Needs `nft`.
 pub fn nat(machine: &NetNamespace, interface: &str) -> Result<()> {
     forward_ipv4(machine)?;
     let chain = format!("type nat hook postrouting priority 100; oifname {interface} masquerade;");
-    run(machine.command("nft").arg(format!("table ip nat {{ chain out {{ {chain} }}; }}"))).map(drop)
+    nft(Some(machine), &format!("table ip nat {{ chain out {{ {chain} }}; }}")).map(drop)
 }
 
 /// Limits the rate at which an interface sends, in Mbit/s. `None` removes the limit.

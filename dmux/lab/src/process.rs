@@ -39,6 +39,13 @@ impl Process {
         Self::start(logs, name, command, false)
     }
 
+    /// As [`spawn`](Self::spawn), with a number after the name, so that the process has a log of its own.
+    pub fn spawn_numbered(logs: &Path, name: &str, command: &Command) -> Result<Self> {
+        // Each process adds a file to the folder, so the number is new.
+        let number = std::fs::read_dir(logs)?.count();
+        Self::spawn(logs, &format!("{name}{number}"), command)
+    }
+
     /// As [`spawn`](Self::spawn), with pipes to its standard input and from its standard output.
     pub fn spawn_piped(logs: &Path, name: &str, command: &Command) -> Result<(Self, ChildStdin, ChildStdout)> {
         let mut process = Self::start(logs, name, command, true)?;
@@ -215,6 +222,28 @@ impl Processes {
 /// Runs a command, which must succeed. Returns its standard output.
 pub fn run(command: &mut Command) -> Result<String> {
     Ok(dmux_kernel::process::run(command)?)
+}
+
+/// The end of a command that may fail.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// The exit status; `None` if a signal has ended the command.
+    pub code: Option<i32>,
+    /// Its standard output, followed by its standard error.
+    pub text: String,
+}
+
+impl Outcome {
+    pub fn is_success(&self) -> bool {
+        self.code == Some(0)
+    }
+}
+
+/// Runs a command to its end. Fails only if it cannot be started.
+pub fn outcome(command: &mut Command) -> Result<Outcome> {
+    let output = command.output().map_err(Error::start(command.get_program()))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Ok(Outcome { code: output.status.code(), text })
 }
 
 /// The path of a program, if it is on PATH and can be run.

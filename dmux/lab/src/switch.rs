@@ -1,7 +1,7 @@
 //! The command line of a switch. No other file of the labs, tests and benchmarks has one.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use dmux_lab_hosts::loopback::free_address;
@@ -16,6 +16,8 @@ const TEST_SWITCH: &str = "DMUX_TEST_SWITCH";
 pub const DEVICE_ID: u64 = 1;
 /// Port number of packet-in and packet-out.
 pub const CPU_PORT: u16 = 510;
+/// The switch's address in the file of `dmux site new`.
+const DEFAULT_P4RUNTIME: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9559);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SwitchKind {
@@ -54,6 +56,12 @@ impl Switch {
     /// A switch without ports, at a free address.
     pub fn new() -> Result<Self> {
         Ok(Self { kind: SwitchKind::of_tests(), p4runtime: free_address()?, ports: Vec::new(), options: Vec::new() })
+    }
+
+    /// The switch that `dmux site new --interface eth0` expects. Its port is an interface, so BMv2 needs no cables.
+    pub fn on_eth0(kind: SwitchKind) -> Self {
+        let kind = if kind == SwitchKind::CabledBmv2 { SwitchKind::Bmv2 } else { kind };
+        Self { kind, p4runtime: DEFAULT_P4RUNTIME, ports: vec!["1@eth0".to_owned()], options: Vec::new() }
     }
 
     /// Adds a port. The device is a network interface or an end of a link, with options after commas.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dmux_kit::host::{Host, Message};
 use dmux_lab::cloud::Place;
+use dmux_lab::machine::{HERE, disable_tx_offload, sysctl};
 use dmux_lab::network::{End, cable, nat};
 use dmux_lab::testing::{inside, ip, wait};
 use dmux_lab::{Process, Switch, SwitchKind};
@@ -42,21 +43,17 @@ fn start(net: &mut Network) -> Vec<Process> {
     )
     .unwrap();
     nat(net.cloud.on("nat"), "eth0").unwrap();
-    std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+    sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
     ip("route add 198.51.100.0/24 via 203.0.113.101");
     // Segments as on a cable, so that filters and BMv2 see single packets.
     for cable in ["gateway", "nat"] {
-        dmux_lab::run(Command::new("ethtool").args(["-K", cable, "tx", "off"])).unwrap();
+        disable_tx_offload(HERE, cable).unwrap();
     }
-    net.sh("laptop", "ethtool -K eth0 tx off");
+    disable_tx_offload(Some(net.cloud.on("laptop")), "eth0").unwrap();
 
     net.run("gateway", "ca init --out site/authority");
     net.run("gateway", "site new --id 1 --name one --address 203.0.113.101 --interface eth0 --out site");
-    let kind = if SwitchKind::of_tests() == SwitchKind::Embedded { SwitchKind::Embedded } else { SwitchKind::Bmv2 };
-    let switch =
-        Switch { kind, p4runtime: ([127, 0, 0, 1], 9559).into(), ports: vec!["1@eth0".into()], options: Vec::new() }
-            .command(Command::new(DMUX), false)
-            .unwrap();
+    let switch = Switch::on_eth0(SwitchKind::of_tests()).command(Command::new(DMUX), false).unwrap();
     let mut example = net.cloud.on("r7").command("python3");
     example
         .args(["-Bc", &program_on(manual("guide/protocols.md"), "router.py")])

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use dmux_host::namespace;
+use dmux_lab::machine::{HERE, sysctl};
 
 use crate::support::{self, DMUX};
 
@@ -254,7 +255,7 @@ fn the_help_warns_that_an_access_links_capacity_limits_all_traffic() {
 fn a_command_that_connects_to_itself_leaves_the_port_free_for_the_controller() {
     crate::support::namespace::inside(|| {
         // The only source port that the command can get is the API's.
-        std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "51710 51710").unwrap();
+        sysctl(HERE, "ipv4/ip_local_port_range", "51710 51710").unwrap();
         let status = std::process::Command::new(crate::support::DMUX).args(["get", "nodes"]).output().unwrap().status;
 
         assert!(!status.success());

@@ -5,8 +5,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::member_checks::{WEB, member, wait_for_line};
-use crate::support::namespace::{Host, inside};
+use crate::member_checks::{member, wait_for_line};
+use crate::support::members::WEB;
+use crate::support::namespace::inside;
+use crate::support::shell::preload_library;
 use crate::support::{Api, DMUX, Gateway, Process, get, host_address, run_at, wait};
 
 /// A library for LD_PRELOAD that adds SHIFT seconds to a process's wall clock.
@@ -29,11 +31,7 @@ const SET_BACK_S: i64 = -600;
 const HOUR_MS: u64 = 3_600_000;
 
 fn library(dir: &Path, shift_s: i64) -> String {
-    let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
-    std::fs::write(&source, CLOCK.replace("SHIFT", &shift_s.to_string())).expect("written");
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
-    assert!(built.expect("cc, which Rust links with").success());
-    library.display().to_string()
+    preload_library(dir, &CLOCK.replace("SHIFT", &shift_s.to_string())).display().to_string()
 }
 
 #[test]
@@ -79,8 +77,7 @@ fn a_clock_two_days_ahead_is_reported_and_stretches_no_lease() {
 #[test]
 fn a_member_and_a_router_return_at_once_with_their_clocks_set_back() {
     inside(|| {
-        let host = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([host], gateway) = Gateway::start_with_hosts();
         let dir = gateway.dir.path();
         let address = host_address(1);
         let library = library(dir, SET_BACK_S);

@@ -9,9 +9,9 @@ use crate::support::{Gateway, succeed};
 
 /// Runs a command. Returns its exit status and its whole output.
 fn outcome(mut command: Command, dir: &Path, line: &str) -> (Option<i32>, String) {
-    let output = command.args(line.split_whitespace()).current_dir(dir).env("DMUX_CONTEXTS", "contexts.toml").output();
-    let output = output.expect("dmux runs");
-    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    command.args(line.split_whitespace()).current_dir(dir).env("DMUX_CONTEXTS", "contexts.toml");
+    let outcome = dmux_lab::outcome(&mut command).unwrap();
+    (outcome.code, outcome.text)
 }
 
 /// Checks that two forms of a command are accepted and have the same outcome.

@@ -2,40 +2,26 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::hosts::talk;
 use crate::protocols::program_on;
+use crate::support::members::{self, ATTEMPT, GROUP, WEB};
 use crate::support::namespace::{Host, inside};
 use crate::support::{
     DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, manual, refused, succeed, wait,
 };
 
-const WEB: &str = "198.51.100.20:80/tcp";
-const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
 const NAMES: &str = "198.51.100.20:53/udp";
 /// TCP port of the servers.
 const PORT: u16 = 8080;
-const ATTEMPT: Duration = Duration::from_secs(2);
 /// Number of clients tried until one reaches a given member.
 const CLIENTS: u8 = 40;
 
 /// Starts a TCP server that sends its port number and then echoes.
 fn serve(host: &Host, port: u16) {
-    host.run(move || {
-        let listener = TcpListener::bind((host_address(port), PORT)).expect("bound");
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let mut stream = stream.expect("a connection");
-                stream.write_all(&[port as u8]).expect("written");
-                let mut copy = stream.try_clone().expect("a second handle");
-                // Ends when the client closes the connection.
-                std::thread::spawn(move || std::io::copy(&mut stream, &mut copy));
-            }
-        });
-    });
+    members::serve(host, port, SocketAddrV4::new(host_address(port), PORT));
 }
 
 /// Starts `dmux member` for a server, without the health check, because the test's own network does not reach the
@@ -54,13 +40,7 @@ fn join(gateway: &Gateway, group: &str, port: u16, more: &[&str]) -> Process {
 /// Connects from this client address. Returns the connection and the port number of the server.
 fn connect(host: &Host, client: Ipv4Addr) -> Option<(TcpStream, u16)> {
     host.ip(&format!("route replace {} via {GATEWAY} src {client}", GROUP.ip()));
-    host.run(move || {
-        let mut stream = TcpStream::connect_timeout(&GROUP.into(), ATTEMPT).ok()?;
-        stream.set_read_timeout(Some(ATTEMPT)).ok()?;
-        let mut name = [0];
-        stream.read_exact(&mut name).ok()?;
-        Some((stream, name[0].into()))
-    })
+    members::connect(host, ATTEMPT)
 }
 
 /// A connection to the server on this port, from any client that reaches it.
@@ -80,9 +60,8 @@ fn wait_for_server(host: &Host, client: Ipv4Addr, port: u16) {
 #[test]
 fn programs_share_an_address() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        let ([here, first, second], mut gateway) = Gateway::start_with_hosts();
         (1..=CLIENTS).for_each(|last| drop(here.ip(&format!("address add {}/32 dev cable1", client_address(1, last)))));
-        let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
         let get = |what: &str| -> Value {
             serde_json::from_str(&succeed(&["get", what, "-o", "json", "--api", &api])).expect("JSON")
@@ -156,8 +135,7 @@ fn programs_share_an_address() {
 #[test]
 fn a_question_by_udp_is_answered_from_the_groups_address() {
     inside(|| {
-        let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         succeed(&["group", "create", NAMES, "--name", "names", "--api", &gateway.api.address().to_string()]);
         let member = join(&gateway, NAMES, 2, &[]);
         there.run(|| {
@@ -203,14 +181,11 @@ fn serve_who(host: &Host) {
 #[test]
 fn a_server_with_the_groups_address_sees_its_clients() {
     inside(|| {
-        let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", WEB, "--name", "web", "--api", &api]);
-        let path = |name: &str| gateway.dir.path().join(name).display().to_string();
-        let (authority, credentials, address) = (path("authority"), path("member"), host_address(2).to_string());
-        let certify = ["ca", "member", "--ca", &authority, "--group", WEB, "--address", &address, "--name", "s"];
-        succeed(&[&certify[..], &["--out", &credentials]].concat());
+        let credentials = gateway.certify_member("member", WEB, 2);
+        let address = host_address(2);
         serve_who(&there);
         let serve = format!("{address}:{}", GROUP.port());
         let member = |name: &str| {
@@ -256,8 +231,7 @@ fn a_server_with_the_groups_address_sees_its_clients() {
 #[test]
 fn a_policy_determines_the_members_for_new_flows() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         serve(&first, 2);
         serve(&second, 3);
@@ -316,8 +290,7 @@ fn a_policy_determines_the_members_for_new_flows() {
 #[test]
 fn several_servers_get_a_question() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", NAMES, "--name", "names", "--copies", "2", "--api", &api]);
         for (port, host) in [(2, &first), (3, &second)] {
@@ -352,8 +325,7 @@ fn several_servers_get_a_question() {
 #[test]
 fn a_prefix_is_served_by_its_own_gateways() {
     inside(|| {
-        let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         serve(&there, 2);
         let put =
@@ -379,8 +351,7 @@ fn a_prefix_is_served_by_its_own_gateways() {
 #[test]
 fn peers_find_each_other() {
     inside(|| {
-        let hosts = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let (hosts, gateway) = Gateway::start_with_hosts::<3>();
         let (dir, api) = (gateway.dir.path(), gateway.api.address().to_string());
         succeed(&["group", "create", NAMES, "--name", "peers", "--affinity", "no", "--api", &api]);
         let _members = [1, 2, 3].map(|port| join(&gateway, NAMES, port, &[]));

@@ -4,13 +4,13 @@ mod own_table;
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Command;
 
 use dmux_lab::wait::until;
 use tempfile::TempDir;
 
-use crate::support::{DMUX, PATIENCE, Process, manual, reserve_processors, wait};
+use crate::support::shell::path_with_dmux;
+use crate::support::{PATIENCE, Process, manual, reserve_processors, wait};
 
 const PROTOCOLS: &str = "guide/protocols.md";
 const I3: &str = "guide/i3.md";
@@ -49,10 +49,9 @@ impl Terminal {
     }
 
     fn command(&self, line: &str) -> Command {
-        let path = format!("{}:{}", Path::new(DMUX).parent().unwrap().display(), std::env::var("PATH").unwrap());
         let mut shell = Command::new("sh");
         shell.args(["-c", &line.replace("sudo ", "")]).current_dir(&self.dir);
-        shell.env("PATH", path).env("DMUX_LAB", self.dir.path().join("lab"));
+        shell.env("PATH", path_with_dmux()).env("DMUX_LAB", self.dir.path().join("lab"));
         shell
     }
 

@@ -4,14 +4,13 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use crate::hosts::{connect, router, serve, talk};
-use crate::support::namespace::{Host, inside};
+use crate::support::namespace::inside;
 use crate::support::{DMUX, Gateway, Process, host_address, succeed, wait};
 
 #[test]
 fn a_client_that_requires_encryption_accepts_certified_routers_only() {
     inside(|| {
-        let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let credentials = gateway.certify("r", 7, host_address(2));
         let mut first = router(&gateway, &there, 2, &credentials);
         let server = serve(&there);

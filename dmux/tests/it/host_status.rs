@@ -18,8 +18,7 @@ fn status(host: &Host, daemon: &str) -> Option<Value> {
 #[ignore = "long"]
 fn clients_and_routers_show_their_paths_and_why_they_are_silent() {
     inside(|| {
-        let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let credentials = gateway.certify("r", 7, host_address(2));
         let mut far = router(&gateway, &there, 2, &credentials);
         let mut command = here.command(DMUX);

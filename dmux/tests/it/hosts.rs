@@ -90,8 +90,7 @@ pub fn talk(stream: &mut TcpStream) {
 
 /// Two hosts on the ports of a gateway, for a client and a router, and the router's credentials.
 fn two_hosts() -> (Host, Host, Gateway, String) {
-    let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
-    let gateway = Gateway::start_on(&["port1", "port2"], 2);
+    let ([here, there], gateway) = Gateway::start_with_hosts();
     let credentials = gateway.certify("r", 7, host_address(2));
     (here, there, gateway, credentials)
 }
@@ -187,15 +186,14 @@ fn routers_of_one_prefix_hand_an_encrypted_client_over() {
 
 /// The server's packets arrive at the first router, also after the client has moved to the second.
 fn hand_a_client_over(encrypt: &str, peer: Option<&str>) {
-    let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-    let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+    let ([here, first, second], gateway) = Gateway::start_with_hosts();
     let server = serve(&first);
     // The provider's own network, with the server behind the first router.
     first.join("inner", &second, "inner");
     first.ip("address add 2001:db8:fffe::1/64 dev inner nodad");
     second.ip("address add 2001:db8:fffe::2/64 dev inner nodad");
     second.ip(&format!("route add {SERVER} via 2001:db8:fffe::1"));
-    second.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")).expect("it forwards");
+    second.sysctl("ipv6/conf/all/forwarding", "1");
 
     let [one, two] = [2, 3]
         .map(|port| (gateway.certify(&format!("r{port}"), 7, host_address(port)), host_address(port).to_string()));

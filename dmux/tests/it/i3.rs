@@ -28,8 +28,7 @@ struct Network {
 
 impl Network {
     fn start() -> Self {
-        let [laptop, desk, machine] = [1, 2, 3].map(|port| Host::on(port, &format!("port{port}")));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([laptop, desk, machine], gateway) = Gateway::start_with_hosts();
         gateway.testbed.issue_provider(ProviderId(9), &[ProtocolId(257)]).unwrap();
         gateway.testbed.issue_router("s1", ProviderId(9), host_address(3)).unwrap();
         let line = format!("exec $DMUX i3 server --address {} --provider 9 --credentials s1", host_address(3));
@@ -187,8 +186,7 @@ fn a_proxy_that_ssh_hangs_up_counts_as_no_failure() {
 #[test]
 fn a_missing_server_is_not_blamed_on_the_service_address() {
     inside(|| {
-        let laptop = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([laptop], gateway) = Gateway::start_with_hosts();
         let command = shell(&gateway, &laptop, "exec $DMUX i3 listen --dir laptop");
         // A listener checks once, and waits only a second for the gateway's ICMP error, which a busy machine may delay.
         let mut attempts = 0;

@@ -6,6 +6,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use dmux_lab::bgp_routers::{start_bird, start_frr};
+use dmux_lab::machine::{HERE, sysctl};
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::network::{End, cable};
 use dmux_lab::{SwitchKind, run};
@@ -132,7 +133,7 @@ fn groups_serve_ipv6_clients_through_changes_of_routes_and_restarts() {
         ip("-6 neighbour flush all");
         assert_alive();
         gateways[0].controller.restart().unwrap();
-        fs::write("/proc/sys/net/ipv6/conf/g2/disable_ipv6", "1").unwrap();
+        sysctl(HERE, "ipv6/conf/g2/disable_ipv6", "1").unwrap();
         sites.until_status(&ALL, 1, "g2: IPv6 next hop upstream (fe80::1) does not answer");
         assert_alive();
 

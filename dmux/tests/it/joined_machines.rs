@@ -4,6 +4,7 @@ use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
 use crate::support::{DMUX, Process, manual, wait};
 use dmux_lab::cloud::Place;
+use dmux_lab::machine::{HERE, sysctl};
 use dmux_lab::network::{End, cable};
 
 const GUIDES: [&str; 4] = ["guide/start.md", "guide/cloud-gateways.md", "guide/machines.md", "guide/phones.md"];
@@ -292,7 +293,7 @@ fn a_site_later_gets_bgp_and_an_access_lan() {
             "berlin",
             r#"sed -i 's/^switch = ./&"--port", "1@eth0", "--port", "2@eth1", /' dmux/machine/options.toml"#,
         );
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
         crate::support::bgp::start_router(([0; 4], 179).into(), &[[203, 0, 113, 1].into()], |routes| {
             for (prefix, route) in routes.values().flatten() {
                 ip(&format!("route replace {prefix} via {}", route.next_hop));

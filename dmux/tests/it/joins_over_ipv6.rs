@@ -1,6 +1,7 @@
 //! The section "Machines without IPv4" of docs/guide/machines.md.
 
 use dmux_lab::cloud::INTERNET_V6;
+use dmux_lab::machine::{HERE, sysctl};
 
 use crate::support::cloud::{Network, UP};
 use crate::support::namespace::inside;
@@ -10,7 +11,7 @@ fn network(machine: &str) -> Network {
     let mut net = Network::new(&format!("berlin paris {machine}"), "visitor");
     net.sh(machine, "ip -4 address flush dev eth0");
 
-    std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1").unwrap();
+    sysctl(HERE, "ipv6/conf/all/forwarding", "1").unwrap();
     for name in ["berlin", "paris", machine] {
         let provider = net.cloud.machines[name].nat.as_ref().unwrap();
         provider.ip(&format!("route add default via {INTERNET_V6}")).unwrap();

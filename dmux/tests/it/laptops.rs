@@ -8,6 +8,8 @@
 use std::net::{Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
+use dmux_lab::machine::HERE;
+use dmux_lab::network::bridge;
 use dmux_wire::ipv6::Echo;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -20,7 +22,7 @@ use crate::support::{DMUX, Gateway, Process, host_address, host_mac, wait};
 /// Starts a gateway with an Ethernet switch at each of its two access ports. `uplink` has the interface of port 3, if any.
 fn gateway_with_two_lans(uplink: &[&str]) -> Gateway {
     for n in [1, 2] {
-        ip(&format!("link add lan{n} up type bridge"));
+        bridge(HERE, &format!("lan{n}")).unwrap();
         ip(&format!("link add port{n} up type veth peer name trunk{n}"));
         ip(&format!("link set trunk{n} up master lan{n}"));
     }

@@ -1,12 +1,11 @@
 //! Health checks of anycast group members, with servers that listen, stop listening and fail.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use dmux_tls::{Acceptor, Refusals, TlsIdentity};
 use rcgen::{CertificateParams, KeyPair};
@@ -17,15 +16,13 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::TcpListenerStream;
 
 use crate::hosts::talk;
+use crate::support::members::{self, GROUP, WEB};
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, Gateway, PATIENCE, Process, host_address, refused, succeed, wait};
 
-pub const WEB: &str = "198.51.100.20:80/tcp";
-const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
 const NAMES: &str = "198.51.100.20:53/udp";
 /// Port of the servers.
 const PORT: u16 = 8080;
-const ATTEMPT: Duration = Duration::from_secs(2);
 
 fn server_address(port: u16) -> String {
     format!("{}:{PORT}", host_address(port))
@@ -33,13 +30,12 @@ fn server_address(port: u16) -> String {
 
 /// Starts `dmux member` on a server's host, with a certificate.
 pub fn member(gateway: &Gateway, host: &Host, port: u16, group: &str, more: &[&str]) -> Process {
-    let path = |name: &str| gateway.dir.path().join(name).display().to_string();
-    let (authority, credentials, address) =
-        (path("authority"), path(&format!("server{port}")), host_address(port).to_string());
+    let folder = format!("server{port}");
+    let credentials = gateway.testbed.path(&folder);
     if !Path::new(&credentials).exists() {
-        let certify = ["ca", "member", "--ca", &authority, "--group", group, "--address", &address, "--name", "s"];
-        succeed(&[&certify[..], &["--out", &credentials]].concat());
+        gateway.certify_member(&folder, group, port);
     }
+
     let mut command = host.command(DMUX);
     command.args(["member", "--group", group, "--server", &server_address(port), "--credentials", &credentials]);
     Process::spawn(gateway.dir.path(), &format!("member{port}"), command.args(more)).unwrap()
@@ -61,21 +57,7 @@ pub struct Echo(TcpListener);
 
 impl Echo {
     pub fn start(host: &Host, port: u16) -> Self {
-        host.run(move || {
-            let listener = TcpListener::bind((host_address(port), PORT)).expect("bound");
-            let accepting = listener.try_clone().expect("a second handle");
-            std::thread::spawn(move || {
-                // Ends when the socket listens no more.
-                while let Ok((mut stream, _)) = accepting.accept() {
-                    std::thread::spawn(move || {
-                        stream.write_all(&[port as u8])?;
-                        let mut copy = stream.try_clone()?;
-                        std::io::copy(&mut stream, &mut copy)
-                    });
-                }
-            });
-            Self(listener)
-        })
+        Self(members::serve(host, port, SocketAddrV4::new(host_address(port), PORT)))
     }
 
     /// Refuses new connections, and goes on with those that it has.
@@ -86,20 +68,13 @@ impl Echo {
 
 /// Connects to the group. Returns the connection and the port number of the server's host.
 pub fn connect(host: &Host) -> Option<(TcpStream, u16)> {
-    host.run(|| {
-        let mut stream = TcpStream::connect_timeout(&GROUP.into(), ATTEMPT).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
-        let mut name = [0];
-        stream.read_exact(&mut name).ok()?;
-        Some((stream, name[0].into()))
-    })
+    members::connect(host, PATIENCE)
 }
 
 #[test]
 fn connections_continue_when_their_server_stops_listening() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", WEB, "--name", "web", "--affinity", "no", "--api", &api]);
         let server = Echo::start(&first, 2);
@@ -128,8 +103,7 @@ fn connections_continue_when_their_server_stops_listening() {
 #[test]
 fn a_udp_server_leaves_when_nothing_listens_on_its_port() {
     inside(|| {
-        let server = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([server], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", NAMES, "--name", "names", "--api", &api]);
         let bind = || server.run(|| UdpSocket::bind((host_address(1), PORT)).expect("bound"));
@@ -153,8 +127,7 @@ fn a_udp_server_leaves_when_nothing_listens_on_its_port() {
 #[test]
 fn an_http_status_or_a_script_decides() {
     inside(|| {
-        let server = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([server], gateway) = Gateway::start_with_hosts();
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
         let status = Arc::new(AtomicU16::new(503));
         let current = status.clone();
@@ -201,8 +174,7 @@ fn an_http_status_or_a_script_decides() {
 #[test]
 fn a_check_by_https_accepts_any_certificate() {
     inside(|| {
-        let server = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([server], gateway) = Gateway::start_with_hosts();
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
         let key = KeyPair::generate().expect("a key");
         let certificate = CertificateParams::new(["www.example.org".to_owned()]).and_then(|p| p.self_signed(&key));
@@ -250,8 +222,7 @@ fn a_check_that_cannot_work_is_refused_at_the_start() {
 fn nginx_finishes_its_downloads_when_it_quits() {
     const LENGTH: usize = 2_000_000;
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
         let dir = gateway.dir.path().display();
         std::fs::write(gateway.dir.path().join("file"), vec![b'x'; LENGTH]).expect("written");

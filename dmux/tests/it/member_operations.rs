@@ -1,22 +1,19 @@
 //! Operation of group members without access to their servers: draining, weights, events and figures.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
 use std::process::Command;
-use std::time::Duration;
 
 use dmux_api::v1::event::What;
 use serde_json::Value;
 
 use crate::hosts::talk;
+use crate::support::members::{self, ATTEMPT, GROUP, WEB};
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, GATEWAY, Gateway, Process, get, host_address, prometheus, refused, succeed, wait};
 
-const WEB: &str = "198.51.100.20:80/tcp";
-const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
 /// TCP port of the servers.
 const PORT: u16 = 8080;
-const ATTEMPT: Duration = Duration::from_secs(2);
 /// New connections after which each of two equal members has had one, with a probability of 1 - 2⁻²³.
 const CONNECTIONS: usize = 24;
 
@@ -26,18 +23,7 @@ fn serve(host: &Host, port: u16) {
 }
 
 fn serve_at(host: &Host, port: u16, at: u16) {
-    host.run(move || {
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, at)).expect("bound");
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let mut stream = stream.expect("a connection");
-                stream.write_all(&[port as u8]).expect("written");
-                let mut copy = stream.try_clone().expect("a second handle");
-                // Ends when the client closes the connection.
-                std::thread::spawn(move || std::io::copy(&mut stream, &mut copy));
-            }
-        });
-    });
+    members::serve(host, port, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, at));
 }
 
 fn server(port: u16) -> String {
@@ -56,13 +42,7 @@ fn join(gateway: &Gateway, port: u16, name: &str) -> Process {
 
 /// Connects to the group. Returns the connection and the port number of the server.
 fn connect(client: &Host) -> Option<(TcpStream, u16)> {
-    client.run(|| {
-        let mut stream = TcpStream::connect_timeout(&GROUP.into(), ATTEMPT).ok()?;
-        stream.set_read_timeout(Some(ATTEMPT)).ok()?;
-        let mut name = [0];
-        stream.read_exact(&mut name).ok()?;
-        Some((stream, name[0].into()))
-    })
+    members::connect(client, ATTEMPT)
 }
 
 /// The servers of several new connections.
@@ -94,9 +74,8 @@ fn a_member_whose_output_is_closed_leaves_its_group() {
 #[ignore = "long"]
 fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        let ([here, first, second], mut gateway) = Gateway::start_with_hosts();
         here.ip(&format!("route replace {} via {GATEWAY}", GROUP.ip()));
-        let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
         serve(&first, 2);
         serve(&second, 3);
@@ -183,20 +162,16 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
 #[test]
 fn connections_outlast_restarts_until_an_operator_closes_them() {
     inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        let ([here, first, second], mut gateway) = Gateway::start_with_hosts();
         here.ip(&format!("route replace {} via {GATEWAY}", GROUP.ip()));
-        let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
         serve_at(&first, 2, GROUP.port());
         serve(&second, 3);
         succeed(&["group", "create", WEB, "--name", "web", "--api", &api]);
         let dir = gateway.dir.path().to_owned();
-        let [authority, credentials, full] =
-            ["authority", "member", "full"].map(|name| dir.join(name).display().to_string());
-        let address = host_address(2).to_string();
-        let certify = ["ca", "member", "--ca", &authority, "--group", WEB, "--address", &address, "--name", "s"];
-        succeed(&[&certify[..], &["--out", &credentials]].concat());
-        let direct = format!("{address}:{}", GROUP.port());
+        let credentials = gateway.certify_member("member", WEB, 2);
+        let full = gateway.testbed.path("full");
+        let direct = format!("{}:{}", host_address(2), GROUP.port());
         let start = |name: &str| {
             let mut command = first.command(DMUX);
             command.args(["member", "--group", WEB, "--server", &direct, "--credentials", &credentials]);
@@ -247,8 +222,7 @@ fn connections_outlast_restarts_until_an_operator_closes_them() {
 fn a_udp_socket_leaves_a_server_whose_checks_fail() {
     inside(|| {
         const NAMES: &str = "198.51.100.20:53/udp";
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", NAMES, "--name", "names", "--api", &api]);
         for (port, host) in [(2, &first), (3, &second)] {

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 
-use crate::support::namespace::{Host, inside};
+use crate::support::namespace::inside;
 use crate::support::{DMUX, Gateway, Process, host_address, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
@@ -16,14 +16,11 @@ print(socket.create_connection(('198.51.100.20', 80), 2).getsockopt(socket.IPPRO
 #[test]
 fn a_server_joins_at_each_gateway_that_answers() {
     inside(|| {
-        let [client, server] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([client, server], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         succeed(&["group", "create", WEB, "--name", "web", "--api", &api]);
-        let path = |name: &str| gateway.dir.path().join(name).display().to_string();
-        let (authority, credentials, address) = (path("authority"), path("member"), host_address(2).to_string());
-        let certify = ["ca", "member", "--ca", &authority, "--group", WEB, "--address", &address, "--name", "s"];
-        succeed(&[&certify[..], &["--out", &credentials]].concat());
+        let credentials = gateway.certify_member("member", WEB, 2);
+        let address = host_address(2);
         server.run(|| {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)).expect("bound");
             std::thread::spawn(move || {

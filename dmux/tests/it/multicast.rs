@@ -26,8 +26,7 @@ struct Network {
 
 impl Network {
     fn start() -> Self {
-        let [sender, receiver, domain] = [1, 2, 3].map(|port| Host::on(port, &format!("port{port}")));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([sender, receiver, domain], gateway) = Gateway::start_with_hosts();
         gateway.testbed.issue_provider(ProviderId(9), &[ProtocolId(256)]).unwrap();
         gateway.testbed.issue_router("r1", ProviderId(9), host_address(3)).unwrap();
         let line = format!("frm --address {} --provider 9 --credentials r1", host_address(3));
@@ -98,17 +97,12 @@ fn join(host: &Host, group: impl Into<IpAddr>) -> UdpSocket {
     socket
 }
 
-fn set(host: &Host, setting: &str, value: &'static str) {
-    let path = format!("/proc/sys/net/{setting}");
-    host.run(move || std::fs::write(path, value)).unwrap();
-}
-
 #[test]
 fn all_versions_of_igmp_and_mld_join_and_leave_on_a_host_with_many_interfaces_and_groups() {
     inside(|| {
         let network = Network::start();
         let Network { receiver, domain, .. } = &network;
-        set(receiver, "ipv4/conf/all/rp_filter", "1");
+        receiver.sysctl("ipv4/conf/all/rp_filter", "1");
         for n in 0..20 {
             receiver.ip(&format!("link add a{n} up type veth peer name b{n}"));
         }
@@ -125,8 +119,8 @@ fn all_versions_of_igmp_and_mld_join_and_leave_on_a_host_with_many_interfaces_an
         router_has(0);
 
         for (igmp, mld) in [("3", "2"), ("2", "1")] {
-            set(receiver, &format!("ipv4/conf/{DEVICE}/force_igmp_version"), igmp);
-            set(receiver, &format!("ipv6/conf/{DEVICE}/force_mld_version"), mld);
+            receiver.sysctl(&format!("ipv4/conf/{DEVICE}/force_igmp_version"), igmp);
+            receiver.sysctl(&format!("ipv6/conf/{DEVICE}/force_mld_version"), mld);
             for group in [IpAddr::from(GROUP), GROUP6.into()] {
                 let socket = join(receiver, group);
                 [10, 1332, 1472, 20_000].into_iter().for_each(|length| _ = network.reaches(&socket, group, length));
@@ -274,8 +268,8 @@ fn machines_without_dmux_send_and_receive_through_the_client_of_their_lan() {
         drop(channel);
 
         for (igmp, mld) in [("3", "2"), ("2", "1")] {
-            set(&camera, "ipv4/conf/eth0/force_igmp_version", igmp);
-            set(&camera, "ipv6/conf/eth0/force_mld_version", mld);
+            camera.sysctl("ipv4/conf/eth0/force_igmp_version", igmp);
+            camera.sysctl("ipv6/conf/eth0/force_mld_version", mld);
             for group in [IpAddr::from(GROUP), GROUP6.into()] {
                 for (from, to) in [(sender, &camera), (&camera, sender), (receiver, &camera)] {
                     let socket = join(to, group);

@@ -106,9 +106,8 @@ fn commands_without_a_home_folder_ask_the_controller_of_this_machine() {
         let dmux = |home: Option<&str>, more: &[(&str, &str)]| {
             let mut command = Command::new(DMUX);
             command.args(["get", "nodes"]).env_clear().envs(more.iter().copied());
-            let output = command.envs(home.map(|home| ("HOME", home))).output().expect("dmux runs");
-            let said = [output.stdout, output.stderr].concat();
-            (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+            let outcome = dmux_lab::outcome(command.envs(home.map(|home| ("HOME", home)))).unwrap();
+            (outcome.is_success(), outcome.text)
         };
         wait("the controller answers", || dmux(None, &[]).1.contains("leader").then_some(()));
         // An unreadable home directory.

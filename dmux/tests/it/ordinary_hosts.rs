@@ -1,6 +1,7 @@
 //! dmux beside what else a host does, and commands that are given a second time.
 
 use dmux_lab::cloud::{PRIVATE, Place};
+use dmux_lab::machine::nft;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::network::{End, cable};
 
@@ -107,7 +108,7 @@ fn the_ports_open_at_the_address_to_which_a_floating_one_is_translated() {
         let provider = net.cloud.machines["berlin"].nat.as_ref().unwrap();
         provider.ip("address add 203.0.113.50/24 dev eth0").unwrap();
         let rules = "insert rule ip cloud in ip daddr 203.0.113.50 dnat to 10.0.0.5; flush chain ip cloud through";
-        dmux_lab::run(provider.command("nft").arg(rules)).unwrap();
+        nft(Some(provider), rules).unwrap();
 
         net.serve_tcp("server", "0.0.0.0:80");
         net.start("berlin", "up --address 203.0.113.50");

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::support::prometheus::{has, scrape};
 use crate::support::{
-    Api, DMUX, Gateway, Process, controllers, get, host_address, refused, run_at, succeed, testbed, wait,
+    Api, DMUX, Gateway, Process, controllers, get, host_address, outcome_at, refused, run_at, succeed, testbed, wait,
 };
 
 const ANNOUNCEMENTS: &str = "get announcements -o json";
@@ -13,8 +13,8 @@ const DRAINED: &str = "\"drained\": true";
 
 /// Runs a command at a controller. Returns whether it has succeeded, and all its output.
 fn attempt(api: &Api, line: &str) -> (bool, String) {
-    let output = Command::new(DMUX).args(line.split(' ')).args(["--api", &api.address().to_string()]).output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    let outcome = outcome_at(&api.address().to_string(), line);
+    (outcome.is_success(), outcome.text)
 }
 
 /// Waits until a command prints a text. Returns all its output.
@@ -184,8 +184,8 @@ fn a_controller_serves_from_a_full_disk_and_returns_when_it_has_room() {
     // The commit index becomes durable with the next entry, or else after 0.2 s, and the kill may come sooner.
     run_at(&only.api.to_string(), "config set --protocol 44 --buckets 128");
     until_shown(&api, "get nodes", "MiB free");
-    let checked = testbed.command(&["controller", "--check", &testbed.path("controller1.toml")]).output().unwrap();
-    assert!(String::from_utf8_lossy(&[checked.stdout, checked.stderr].concat()).contains("MiB free"));
+    let mut check = testbed.command(&["controller", "--check", &testbed.path("controller1.toml")]);
+    assert!(dmux_lab::outcome(&mut check).unwrap().text.contains("MiB free"));
 
     let filler = disk.join("filler");
     for _ in 0..3 {

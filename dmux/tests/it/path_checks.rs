@@ -7,15 +7,10 @@ use dmux_wire::frame::Datagram;
 use dmux_wire::ipv6::Echo;
 use dmux_wire::{DMUX_PORT, Ipv6, ProtocolId, ProviderId, Shim, ShimKind};
 
-use crate::member_checks::{Echo as EchoServer, WEB, connect, member, wait_for_line};
+use crate::member_checks::{Echo as EchoServer, connect, member, wait_for_line};
+use crate::support::members::WEB;
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, GATEWAY, Gateway, Process, host_address, wait};
-
-const PORTS: [&str; 3] = ["port1", "port2", "port3"];
-
-fn hosts() -> [Host; 3] {
-    [1, 2, 3].map(|port| Host::on(port, PORTS[usize::from(port) - 1]))
-}
 
 /// Drops or passes a host's packets to the gateway's own address. Renewals and keepalives go to another one.
 fn set_route_back(host: &Host, exists: bool) {
@@ -25,8 +20,7 @@ fn set_route_back(host: &Host, exists: bool) {
 #[test]
 fn a_member_without_a_route_back_gets_no_clients() {
     inside(|| {
-        let [here, first, second] = hosts();
-        let gateway = Gateway::start_on(&PORTS, 3);
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
         gateway.run(&format!("group create {WEB} --name web"));
         let _servers = [EchoServer::start(&first, 2), EchoServer::start(&second, 3)];
         let cut_off = member(&gateway, &first, 2, WEB, &[]);
@@ -50,8 +44,8 @@ fn a_member_without_a_route_back_gets_no_clients() {
 #[ignore = "long"]
 fn members_are_checked_without_a_quorum_and_across_a_restart() {
     inside(|| {
-        let [here, first, second] = hosts();
-        let mut gateway = Gateway::start_cluster_on(&PORTS, 3);
+        let [here, first, second] = [1, 2, 3].map(|port| Host::on(port, &format!("port{port}")));
+        let mut gateway = Gateway::start_cluster_on(&["port1", "port2", "port3"], 3);
         wait("the format has risen", || {
             let api = gateway.api.address().to_string();
             gateway.testbed.run(&["group", "create", WEB, "--name", "web", "--api", &api]).ok()
@@ -81,8 +75,7 @@ fn members_are_checked_without_a_quorum_and_across_a_restart() {
 #[test]
 fn a_direct_member_is_checked_at_the_address_of_its_group() {
     inside(|| {
-        let server = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([server], gateway) = Gateway::start_with_hosts();
         let group = "198.51.100.20:8080/tcp";
         gateway.run(&format!("group create {group} --name web"));
         let _at_own_address = EchoServer::start(&server, 1);
@@ -122,8 +115,7 @@ fn ping(socket: &UdpSocket) -> Option<u16> {
 #[test]
 fn clients_leave_a_router_that_has_only_keepalives() {
     inside(|| {
-        let hosts = hosts();
-        let gateway = Gateway::start_on(&PORTS, 3);
+        let (hosts, gateway) = Gateway::start_with_hosts::<3>();
         let _routers = [2, 3].map(|port| {
             let name = format!("router{port}");
             let address = host_address(port);

@@ -15,9 +15,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::prometheus::{has, scrape};
-use crate::support::{
-    Api, DMUX, PATIENCE, Process, free_addresses, get, host_address, host_mac, manual, refused, run_at,
-};
+use crate::support::shell::path_with_dmux;
+use crate::support::{Api, PATIENCE, Process, free_addresses, get, host_address, host_mac, manual, refused, run_at};
 use crate::support::{succeed, testbed, wait};
 
 const PAGE: &str = "guide/peering.md";
@@ -33,9 +32,9 @@ fn block<'a>(page: &'a str, title: &str) -> &'a str {
 }
 
 fn shell(dir: &Path, api: &str, script: &str) -> String {
-    let path = format!("{}:{}", Path::new(DMUX).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
-    dmux_lab::run(shell.args(["-ec", script]).current_dir(dir).env("PATH", path).env("DMUX_API", api)).unwrap()
+    dmux_lab::run(shell.args(["-ec", script]).current_dir(dir).env("PATH", path_with_dmux()).env("DMUX_API", api))
+        .unwrap()
 }
 
 /// A cluster with one gateway, and a link for a router.

@@ -73,8 +73,7 @@ pub fn program_on(page: &str, name: &str) -> String {
 #[test]
 fn a_protocol_of_ones_own_gets_from_host_to_host() {
     inside(|| {
-        let [alice, bob, there] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([alice, bob, there], gateway) = Gateway::start_with_hosts();
         let dir = gateway.dir.path().to_owned();
         let python = |host: &Host, name: &str, program: &str, arguments: &[&str]| -> (Command, String) {
             let file = dir.join(name);
@@ -122,8 +121,7 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
 #[test]
 fn a_router_is_registered_only_while_its_program_runs() {
     inside(|| {
-        let there = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([there], gateway) = Gateway::start_with_hosts();
         let dir = gateway.dir.path();
         let credentials = gateway.certify("r", 7, host_address(1));
         let mut command = there.command(DMUX);
@@ -188,8 +186,7 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
 /// Runs a test with a host and a router's program. Its last argument moves the host to another address.
 fn with_moving_host(options: &[&str], test: impl FnOnce(&Host, router::Router, &dyn Fn())) {
     inside(|| {
-        let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let start = |host: &Host, line: String| {
             let mut command = host.command(DMUX);
             command.args(line.split(' ')).args(["--protocol", "253"]).args(options);
@@ -290,8 +287,7 @@ fn mirror(host: &Host) -> SocketAddr {
 #[test]
 fn a_protocol_may_have_packets_as_the_kernel_makes_them() {
     inside(|| {
-        let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
-        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let ([here, there], gateway) = Gateway::start_with_hosts();
         let (dir, dmux) = (gateway.dir.path(), DMUX);
         let (credentials, own, program) =
             (gateway.certify("r", 7, host_address(2)), host_address(2).to_string(), mirror(&there).to_string());

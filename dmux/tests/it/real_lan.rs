@@ -15,8 +15,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dmux_lab::machine;
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::network::{End, cable};
+use dmux_lab::network::{End, bridge, cable};
 use dmux_lab::{BMV2, SwitchKind};
 use dmux_wire::{MacAddr, Udp, ipv6};
 use rustix::process::Signal;
@@ -69,8 +70,8 @@ struct Site {
 impl Site {
     fn cabled(kind: SwitchKind) -> Self {
         let [gateway, cables, host, neighbour] = [(); 4].map(|()| NetNamespace::new().unwrap());
-        for bridge in ["modem", "lan"] {
-            cables.ip(&format!("link add {bridge} up type bridge")).unwrap();
+        for name in ["modem", "lan"] {
+            bridge(Some(&cables), name).unwrap();
         }
         let port = |name, bridge| End::of(&cables, name).in_bridge(bridge);
         cable(End::here("site").address("10.0.1.254", 24), port("wan", "modem")).unwrap();
@@ -162,7 +163,7 @@ impl Site {
 
     fn shell(&self, machine: Option<&NetNamespace>, line: &str) -> Command {
         let line = line.strip_prefix("dmux ").map_or_else(|| line.to_owned(), |rest| format!("'{DMUX}' {rest}"));
-        let mut shell = machine.map_or_else(|| Command::new("sh"), |machine| machine.command("sh"));
+        let mut shell = machine::command(machine, "sh");
         shell.args(["-c", &format!("exec {line}")]).current_dir(&self.folder);
         shell
     }
@@ -176,8 +177,7 @@ impl Site {
     }
 
     fn spawn(&self, machine: Option<&NetNamespace>, line: &str) -> Process {
-        let name = format!("daemon{}", std::fs::read_dir(&self.folder).unwrap().count());
-        Process::spawn(self.folder.path(), &name, &self.shell(machine, line)).unwrap()
+        Process::spawn_numbered(self.folder.path(), "daemon", &self.shell(machine, line)).unwrap()
     }
 
     fn shows(&self, line: &str, text: &str) -> bool {

@@ -8,9 +8,8 @@ use crate::support::{DMUX, controllers, free_addresses, refused, set_section, su
 /// Runs `dmux` with a user's own contexts. Returns whether it succeeded, and its output.
 fn dmux(dir: &Path, arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(DMUX);
-    let output = command.args(arguments).env("DMUX_CONTEXTS", dir.join("contexts.toml")).output().expect("dmux");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+    let outcome = dmux_lab::outcome(command.args(arguments).env("DMUX_CONTEXTS", dir.join("contexts.toml"))).unwrap();
+    (outcome.is_success(), outcome.text)
 }
 
 #[test]

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use dmux_controller::config::ConfigFile;
+use dmux_lab::machine::HERE;
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::network::{End, cable};
+use dmux_lab::network::{End, bridge, cable};
 use tempfile::TempDir;
 
-use crate::support::namespace::{inside, ip};
+use crate::support::namespace::inside;
 use crate::support::{DMUX, Process, wait};
 
 /// Machines on one LAN, with a shared folder. Machine N has the addresses 10.0.0.N and fd00::N, and its controller's
@@ -20,7 +21,7 @@ struct Lan {
 
 impl Lan {
     fn new(count: usize) -> Self {
-        ip("link add lan up type bridge");
+        bridge(HERE, "lan").unwrap();
         let machine = |n| {
             let machine = NetNamespace::new().unwrap();
             let eth0 = End::of(&machine, "eth0").address(format!("10.0.0.{n}"), 24).address(format!("fd00::{n}"), 64);
@@ -44,9 +45,8 @@ impl Lan {
     /// The output of a command of dmux, or its error message.
     fn run(&self, machine: usize, arguments: &str) -> Result<String, String> {
         let mut dmux = self.machines[machine - 1].command(DMUX);
-        let output = dmux.args(arguments.split_whitespace()).current_dir(self.dir()).output().unwrap();
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+        let outcome = dmux_lab::outcome(dmux.args(arguments.split_whitespace()).current_dir(self.dir())).unwrap();
+        if outcome.is_success() { Ok(outcome.text) } else { Err(outcome.text) }
     }
 
     /// Writes the configuration of machine N to `siteN`.

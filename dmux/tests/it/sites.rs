@@ -10,12 +10,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dmux_controller::speaker::CollectedRoutes;
+use dmux_lab::machine::{HERE, sysctl};
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::network::{End, cable, forward_ipv4};
+use dmux_lab::network::{End, forward_ipv4, routed_machine};
 use tempfile::TempDir;
 
 use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
+use crate::support::shell::words;
 use crate::support::{DMUX, PATIENCE, Process, manual, wait};
 
 const INSTALLATION: &str = "guide/sites.md";
@@ -37,30 +39,16 @@ fn commands(page: &str) -> Vec<(&str, &str)> {
     lines.map(|(place, line)| (place, line.split("  #").next().unwrap_or(line).trim())).collect()
 }
 
-/// Splits a command into its arguments, some of which are quoted.
-fn words(command: &str) -> Vec<String> {
-    let parts = command.split('"').enumerate();
-    let words = parts.flat_map(|(n, part)| match n % 2 {
-        0 => part.split_whitespace().map(str::to_owned).collect::<Vec<_>>(),
-        _ => vec![part.to_owned()],
-    });
-    words.collect()
-}
-
 /// Runs a command. Returns its output.
 fn run(mut command: Command, dir: &Path, arguments: &[String]) -> String {
-    let output = command.args(arguments).current_dir(dir).output().expect("dmux");
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{arguments:?}: {said}");
-    said
+    let outcome = dmux_lab::outcome(command.args(arguments).current_dir(dir)).unwrap();
+    assert!(outcome.is_success(), "{arguments:?}: {}", outcome.text);
+    outcome.text
 }
 
 /// A machine in its own network, routed by this namespace.
 fn machine(name: &str, net: usize) -> NetNamespace {
-    let machine = NetNamespace::new().expect("a machine");
-    let router = format!("10.0.{net}.254");
-    let eth0 = End::of(&machine, "eth0").address(format!("10.0.{net}.10"), 24).via(&router);
-    cable(End::here(name).address(router, 24), eth0).expect("a cable");
+    let machine = routed_machine(End::here(name), format!("10.0.{net}.254"), format!("10.0.{net}.10")).unwrap();
     forward_ipv4(&machine).expect("a kernel that forwards");
     machine
 }
@@ -127,7 +115,7 @@ struct Sites {
 impl Sites {
     /// Machines without any files. This namespace routes packets between them.
     fn new() -> Self {
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
+        sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
         start_router((Ipv4Addr::UNSPECIFIED, 179).into(), &[1, 2, 3, 4].map(|n| Ipv4Addr::new(10, 0, n, 10)), route);
         let machines = (1..).zip(SITES).map(|(n, site)| machine(site, n)).collect();
         let folder = tempfile::tempdir().expect("a folder");
@@ -270,7 +258,7 @@ fn three_sites_are_upgraded_replaced_and_restored_as_documented() {
 #[test]
 fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
     inside(|| {
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
+        sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
         let (berlin, client) = (machine("berlin", 1), machine("client", 9));
         let folder = tempfile::tempdir().expect("a folder");
         let dir = folder.path();

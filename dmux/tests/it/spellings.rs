@@ -2,15 +2,15 @@
 
 use std::process::Command;
 
-use crate::member_checks::{Echo, WEB, member, wait_for_line};
+use crate::member_checks::{Echo, member, wait_for_line};
+use crate::support::members::WEB;
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, Gateway, get, manual, refused, succeed, testbed, wait};
 
 #[test]
 fn objects_are_named_in_commands_lists_and_completions() {
     inside(|| {
-        let server = Host::on(1, "port1");
-        let gateway = Gateway::start_on(&["port1"], 1);
+        let ([server], gateway) = Gateway::start_with_hosts();
         let api = gateway.api.address().to_string();
         gateway.run("group create 198.51.100.20:80/TCP --name web --margin-ms 1s --affinity No");
         let _echo = Echo::start(&server, 1);
@@ -184,8 +184,8 @@ fn keys_are_read_by_openssl_and_unusable_ones_are_named() {
         let [mut controller] = crate::support::controllers(1);
         let files = [("cert", "own/controller.crt"), ("key", key), ("ca", "own/ca.crt"), ("listen", "127.0.0.1:0")];
         crate::support::set_section(&mut controller, "api.remote", &files);
-        let output = testbed.command(&["controller", "--check", &testbed.write_config(&controller).unwrap()]).output();
-        let said = output.map(|output| String::from_utf8([output.stdout, output.stderr].concat())).unwrap().unwrap();
+        let mut check = testbed.command(&["controller", "--check", &testbed.write_config(&controller).unwrap()]);
+        let said = dmux_lab::outcome(&mut check).unwrap().text;
         assert!(said.contains(key) && said.contains(words), "{said}");
     }
 }

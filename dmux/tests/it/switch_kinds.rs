@@ -1,12 +1,10 @@
 //! What docs/guide/bmv2.md says about each kind of switch.
 
-use std::process::Command;
-
 use dmux_lab::SwitchKind;
 use dmux_wire::{ProtocolId, ProviderId};
 
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, Gateway, Process, get, host_address, manual, prometheus, wait};
+use crate::support::{DMUX, Gateway, Process, get, host_address, manual, outcome_at, prometheus, wait};
 
 const PAGE: &str = "guide/bmv2.md";
 const WEB: &str = "198.51.100.20:80/tcp";
@@ -20,10 +18,7 @@ fn check_column(kind: SwitchKind, column: usize) {
     gateway.run(&format!("group create {WEB} --name web"));
     let join = ["member", "--group", WEB, "--server", SERVER, "--no-health-check", "--api", &api];
     let _member = gateway.spawn("member", &join);
-    let said = |line: &str| {
-        let output = Command::new(DMUX).args(line.split(' ')).args(["--api", &api]).output().unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-    };
+    let said = |line: &str| outcome_at(&api, line).text;
     let eventually = |line: &str, text: &str| wait(line, || Some(said(line)).filter(|said| said.contains(text)));
     let rows = manual(PAGE).lines().skip_while(|line| !line.starts_with("| ---")).skip(1);
     let rows: Vec<Vec<_>> =

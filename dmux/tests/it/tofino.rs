@@ -7,6 +7,7 @@ mod on_the_stand_in;
 use std::path::Path;
 
 use crate::support::manual;
+use crate::support::namespace::ip;
 
 const PAGE: &str = "guide/tofino.md";
 
@@ -31,6 +32,13 @@ fn configuration_for_the_model() -> String {
 fn toml_example(number: usize) -> &'static str {
     let rest = manual(PAGE).split("```toml\n").nth(number + 1).expect("an example");
     rest.split_once("```").expect("its end").0
+}
+
+/// Makes the interface that the chip's kernel module would make for the CPU port. Its peer `chip` stands for the chip.
+pub(crate) fn add_cpu_interface() {
+    ip("link add bf_pci0 type veth peer name chip");
+    ip("link set chip up");
+    ip("link set bf_pci0 up");
 }
 
 /// Copies the compiled program to `dir/tofino-configs`.

@@ -3,6 +3,8 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use dmux_lab::machine::{HERE, disable_tx_offload, nft};
+
 use crate::support::cloud::{Network, UP, Visit, serve_tcp_at};
 use crate::support::namespace::{inside, ip};
 use crate::support::wait;
@@ -20,11 +22,11 @@ fn narrow(net: &Network, name: &str, mtu: u16) {
             chain out { type filter hook output priority 0; ip protocol icmp drop; }
             chain through { type filter hook forward priority 0; tcp flags syn tcp option maxseg size set 1240; }
         }";
-    dmux_lab::run(router.command("nft").arg(rules)).unwrap();
+    nft(Some(router), rules).unwrap();
 
     // A veth pair would pass a batch of datagrams whatever their length.
-    dmux_lab::run(router.command("ethtool").args(["-K", "eth0", "tx", "off"])).unwrap();
-    dmux_lab::run(std::process::Command::new("ethtool").args(["-K", name, "tx", "off"])).unwrap();
+    disable_tx_offload(Some(router), "eth0").unwrap();
+    disable_tx_offload(HERE, name).unwrap();
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Daemons and sites that an operator has set up by hand, without BGP and behind NATs.
 
 use dmux_lab::cloud::{INTERNET_V6, Place};
+use dmux_lab::machine::{HERE, sysctl};
 
 use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
@@ -19,10 +20,10 @@ fn authorities(net: &Network, at: &str) {
 /// Gateways on the Internet's LAN, of which the first answers ARP for the prefix. Each has a switch and a controller.
 fn sites<const N: usize>(net: &mut Network, names: [&str; N]) -> [[Process; 2]; N] {
     let hosts = names.map(|name| net.cloud.add(name, Place::Open).unwrap());
-    std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
-    ["all", "internet"]
-        .iter()
-        .for_each(|at| std::fs::write(format!("/proc/sys/net/ipv4/conf/{at}/send_redirects"), "0").unwrap());
+    sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
+    for interface in ["all", "internet"] {
+        sysctl(HERE, &format!("ipv4/conf/{interface}/send_redirects"), "0").unwrap();
+    }
     ip("route add 198.51.100.0/24 dev internet");
     authorities(net, names[0]);
     net.run(names[0], "ca init --out ../controllers --name controllers");

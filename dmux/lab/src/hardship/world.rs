@@ -13,8 +13,9 @@ use super::probes::{Connect, Signs, Try, Watch, datagrams, serve_echo};
 use super::{Hardship, Service};
 use crate::bgp_routers::start_bird;
 use crate::cloud::{Cloud, Place};
+use crate::machine::{HERE, sysctl};
 use crate::namespace::{NetNamespace, ip};
-use crate::network::{End, cable};
+use crate::network::{self, End, cable};
 use crate::testing::PATIENCE;
 use crate::wait::until;
 use crate::{Process, Switch, SwitchKind, run};
@@ -132,7 +133,7 @@ impl World {
 
     /// Moves the cables of these machines behind a new line.
     fn add_line(&mut self, bridge: &str, machines: &[&str], nearby: &BTreeSet<Ipv4Addr>) -> crate::Result<()> {
-        ip(&format!("link add {bridge} up type bridge"))?;
+        network::bridge(HERE, bridge)?;
         for machine in machines {
             ip(&format!("link set {machine} master {bridge}"))?;
         }
@@ -145,10 +146,10 @@ impl World {
         for (key, value) in
             [("ip_forward", "1"), ("conf/all/send_redirects", "0"), ("conf/internet/send_redirects", "0")]
         {
-            fs::write(format!("/proc/sys/net/ipv4/{key}"), value)?;
+            sysctl(HERE, &format!("ipv4/{key}"), value)?;
         }
         // Otherwise the bridges behind a line would answer for the router, and packets would take a short cut.
-        fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")?;
+        sysctl(HERE, "ipv4/conf/all/arp_ignore", "1")?;
         for name in AT_SITE.into_iter().chain(ELSEWHERE) {
             self.cloud.add(name, Place::Open)?;
         }
@@ -167,7 +168,7 @@ impl World {
         if self.has(Service::Metalink) {
             self.cloud.add("lan", Place::Open)?;
             for bridge in ["access", "hosts"] {
-                ip(&format!("link add {bridge} up type bridge"))?;
+                network::bridge(HERE, bridge)?;
             }
             ip(&format!("address add {LAN_SINK}/24 dev access"))?;
             cable(End::here("g1-lan").in_bridge("access"), End::of(self.cloud.on("g1"), "eth1"))?;

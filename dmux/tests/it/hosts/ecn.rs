@@ -16,12 +16,11 @@ const DISCARD_PORT: u16 = 9;
 fn congest(host: &Host) {
     let rules = "ip ecn != not-ect ip ecn set ce; ip6 ecn ce counter drop;";
     let table = format!("table inet hop {{ chain in {{ type filter hook input priority 0; {rules} }}; }}");
-    dmux_lab::run(host.command("nft").arg(table)).expect("nft takes the rules");
+    host.nft(&table);
 }
 
 fn has_received_a_mark(host: &Host) -> bool {
-    let rules = dmux_lab::run(host.command("nft").args(["list", "table", "inet", "hop"])).expect("nft lists the rules");
-    !rules.contains("packets 0 ")
+    !host.nft("list table inet hop").contains("packets 0 ")
 }
 
 fn send_with_ecn(from: &Host, to: IpAddr) {

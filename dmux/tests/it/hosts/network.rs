@@ -100,12 +100,10 @@ pub fn address(host: &Host, interface: &str) -> Option<Ipv6Addr> {
 
 /// Changes a setting in a host's /proc/sys/net/ipv6. Returns the value before.
 pub fn set(host: &Host, name: &str, value: &str) -> String {
-    let (file, value) = (format!("/proc/sys/net/ipv6/{name}"), value.to_owned());
-    host.run(move || {
-        let before = std::fs::read_to_string(&file).expect("a setting");
-        std::fs::write(&file, value).expect("it can be changed");
-        before
-    })
+    let file = format!("/proc/sys/net/ipv6/{name}");
+    let before = host.run(move || std::fs::read_to_string(file)).expect("a setting");
+    host.sysctl(&format!("ipv6/{name}"), value);
+    before
 }
 
 /// The error of a connection attempt that ends before `timeout`.

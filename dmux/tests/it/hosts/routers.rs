@@ -1,11 +1,11 @@
 //! Routers with wrong settings or a wrong clock, and machines with the same identity.
 
 use std::net::{Ipv6Addr, UdpSocket};
-use std::process::Command;
 
 use super::network::{Network, set};
 use super::{SERVER, router, router_command, serve, two_hosts};
 use crate::support::namespace::{Host, inside};
+use crate::support::shell::preload_library;
 use crate::support::{DMUX, Gateway, Process, host_address, wait};
 
 /// A library for LD_PRELOAD that sets a process's wall clock an hour ahead, as long as a file exists.
@@ -30,11 +30,9 @@ const MACHINE: &str = "mount -t tmpfs tmpfs /etc && echo 0123456789abcdef0123456
 fn a_router_registers_as_soon_as_its_clock_is_corrected() {
     inside(|| {
         let (_here, there, gateway, credentials) = two_hosts();
-        let [source, library, ahead] = ["clock.c", "clock.so", "ahead"].map(|name| gateway.dir.path().join(name));
-        std::fs::write(&source, CLOCK).expect("written");
+        let library = preload_library(gateway.dir.path(), CLOCK);
+        let ahead = gateway.dir.path().join("ahead");
         std::fs::write(&ahead, "").expect("written");
-        let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
-        assert!(built.expect("cc, which Rust links with").success());
 
         let mut command = router_command(&there, 2, &credentials);
         command.env("LD_PRELOAD", &library).env("DMUX_TEST_AHEAD", &ahead);
@@ -80,9 +78,7 @@ fn copied_machine(gateway: &Gateway, host: &Host, name: &str) -> Process {
 #[test]
 fn machines_with_one_machine_id_are_reported_on_all_sides() {
     inside(|| {
-        let [first, there, second] =
-            [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let ([first, there, second], gateway) = Gateway::start_with_hosts();
         let credentials = gateway.certify("r", 7, host_address(2));
         let router = router(&gateway, &there, 2, &credentials);
         serve(&there);

@@ -8,6 +8,7 @@ use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dmux_lab::machine::{HERE, disable_tx_offload};
 use dmux_lab::{BMV2, SwitchKind};
 use rustix::process::Signal;
 
@@ -58,8 +59,8 @@ fn lease(kind: SwitchKind, queues: Queues) -> Leased {
         Queues::InKernel => site.add_kernel_queues(&mut daemons),
         Queues::OnlyOutputInKernel => {
             site.at_gateway(&bmv2_line("dmux site queues --config"));
-            site.run(None, "ethtool -K site tx off");
-            site.run(Some(&site.host), "ethtool -K eth0 tx off");
+            disable_tx_offload(HERE, "site").unwrap();
+            disable_tx_offload(Some(&site.host), "eth0").unwrap();
             let guide = bmv2_line(&format!("{BMV2} --no-p4"));
             daemons.switch = guide.replace("dmux-port1", "eth0").replace("dmux-port2", "eth1");
         }

@@ -4,16 +4,18 @@
 //! and the daemons' options, so they include some that no check was written for.
 
 mod by_hand;
+mod clients;
 mod lan;
 mod mistakes;
 mod tofino;
 mod up;
 
 use std::fmt::Display;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::PATIENCE;
 use crate::support::namespace::inside;
+use crate::support::{DMUX, PATIENCE};
 
 /// Time in which the status has to agree with the clients.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -22,6 +24,11 @@ const HARMLESS_AFTER: Duration = Duration::from_secs(20);
 /// Time in which the findings of a start end. They name gateways, too.
 const SETTLES_WITHIN: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_secs(2);
+
+/// The program of the daemons: this build, or the one that `DMUX_SABOTAGED` names.
+fn sabotaged_dmux() -> String {
+    std::env::var("DMUX_SABOTAGED").unwrap_or(DMUX.into())
+}
 
 /// A network that is set up by its guide, with real clients.
 trait Setup {
@@ -66,6 +73,12 @@ struct Status {
 }
 
 impl Status {
+    /// Runs `dmux status`, or another command that may fail.
+    fn of(command: &mut Command) -> Self {
+        let outcome = dmux_lab::outcome(command).unwrap();
+        Self { code: outcome.code, text: outcome.text }
+    }
+
     fn is_well(&self) -> bool {
         self.code == Some(0)
     }

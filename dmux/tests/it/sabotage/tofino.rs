@@ -13,10 +13,10 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::mistakes::{files_with_a_wrong_key, files_without_a_key, mistype, spoilt_options};
-use super::{Moment, PAUSE, SETTLES_WITHIN, Status, WITHIN};
+use super::{Moment, PAUSE, SETTLES_WITHIN, Status, WITHIN, sabotaged_dmux};
 use crate::support::namespace::{inside, ip};
 use crate::support::{DMUX, PATIENCE, Process};
-use crate::tofino::{copy_program, guide_command, guide_configuration};
+use crate::tofino::{add_cpu_interface, copy_program, guide_command, guide_configuration};
 
 const NO_FRAME: &str = "no frame that the controller has sent into it has come back";
 const NO_ADAPTER: &str = "cannot connect to the switch";
@@ -70,9 +70,7 @@ struct Gateway {
 impl Gateway {
     /// Only the driver runs yet.
     fn new() -> Self {
-        ip("link add bf_pci0 type veth peer name chip");
-        ip("link set chip up");
-        ip("link set bf_pci0 up");
+        add_cpu_interface();
 
         let folder = tempfile::tempdir().unwrap();
         copy_program(folder.path());
@@ -90,9 +88,8 @@ impl Gateway {
         arguments_of(&format!("{} --driver {}", guide_command("dmux switch tofino"), self.driver.address()))
     }
 
-    /// `DMUX_SABOTAGED` names another build for the daemons.
     fn spawn(&self, name: &str, arguments: &[String]) -> Process {
-        let mut command = Command::new(std::env::var("DMUX_SABOTAGED").unwrap_or(DMUX.into()));
+        let mut command = Command::new(sabotaged_dmux());
         Process::spawn(self.folder.path(), name, command.args(arguments).current_dir(&self.folder)).unwrap()
     }
 
@@ -186,9 +183,7 @@ impl Gateway {
     fn watch(&self, within: Duration, are_right: impl Fn(&str) -> bool) -> Result<Status, Status> {
         let began = Instant::now();
         loop {
-            let output = Command::new(DMUX).arg("status").output().unwrap();
-            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            let status = Status { code: output.status.code(), text };
+            let status = Status::of(Command::new(DMUX).arg("status"));
             if status.is_well() {
                 return Err(status);
             }

@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 
+use dmux_lab::machine::{HERE, disable_tx_offload, nft};
+
 use super::*;
 
 const SERVER: &str = "10.0.8.10";
@@ -58,7 +60,7 @@ fn rules() -> String {
 
 /// Makes a cable carry single frames with complete checksums, which the machine collects for a millisecond.
 fn coalesce(machine: &NetNamespace, cable: &str) {
-    run(Command::new("ethtool"), Path::new("/"), &words(&format!("-K {cable} tx off")));
+    disable_tx_offload(HERE, cable).unwrap();
     let card = "mount -t sysfs sysfs /sys; ethtool -K eth0 gro on; echo 1000000 >/sys/class/net/eth0/gro_flush_timeout";
     run(machine.command("unshare"), Path::new("/"), &words(&format!("--mount sh -ec \"{card}\"")));
 }
@@ -92,7 +94,7 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
         let mut sites = Sites::new();
         let server = machine("server", 8);
         let dir = &sites.folder.path().to_owned();
-        run(Command::new("nft"), dir, &[rules()]);
+        nft(HERE, &rules()).unwrap();
         for (machine, cable) in sites.machines.iter().zip(SITES).chain([(&server, "server"), (&sites.client, "client")])
         {
             coalesce(machine, cable);
@@ -161,7 +163,7 @@ fn ipv6_clients_are_served_with_the_listed_ports() {
     inside(|| {
         // The client's packets enter at g1, and router and members are at g2.
         let sites = crate::support::sites::Sites::with(true);
-        run(Command::new("nft"), Path::new("/"), &[rules()]);
+        nft(HERE, &rules()).unwrap();
         let _gateways = sites.start();
         sites.run(1, &format!("prefix create {IPV6_PREFIX}"));
 

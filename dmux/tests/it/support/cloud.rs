@@ -49,8 +49,7 @@ impl Network {
 
     /// All that `dmux LINE` prints, also if it fails.
     pub fn output(&self, name: &str, line: &str) -> String {
-        let output = self.cloud.dmux(name, line).output().unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        dmux_lab::outcome(&mut self.cloud.dmux(name, line)).unwrap().text
     }
 
     /// Waits until the output of `dmux LINE` has a text.
@@ -79,8 +78,7 @@ impl Network {
     }
 
     pub fn spawn(&self, name: &str, line: &str) -> Process {
-        let log = format!("{name}{}", std::fs::read_dir(&self.cloud.dir).unwrap().count());
-        Process::spawn(&self.cloud.dir, &log, &self.cloud.dmux(name, line)).unwrap()
+        Process::spawn_numbered(&self.cloud.dir, name, &self.cloud.dmux(name, line)).unwrap()
     }
 
     pub fn process(&mut self, name: &str) -> &mut Process {

@@ -3,8 +3,10 @@
 mod api;
 pub mod bgp;
 pub mod cloud;
+pub mod members;
 pub mod namespace;
 pub mod prometheus;
+pub mod shell;
 pub mod sites;
 
 use std::fs::File;
@@ -15,13 +17,14 @@ use std::time::Duration;
 
 use dmux_host::link::LinkSpec;
 use dmux_host::loopback::free_address;
-use dmux_lab::{Cluster, Router, SwitchKind, Testbed, far_end, free_link};
+use dmux_lab::{Cluster, Outcome, Router, SwitchKind, Testbed, far_end, free_link};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 use tempfile::TempDir;
 
 pub use api::Api;
 pub use dmux_lab::Process;
 pub use dmux_lab::testing::{PATIENCE, wait};
+use namespace::Host;
 
 /// The program under test.
 pub const DMUX: &str = env!("CARGO_BIN_EXE_dmux");
@@ -118,6 +121,11 @@ pub fn succeed(arguments: &[&str]) -> String {
 /// Runs a `dmux` command at the controller with this API address. It must succeed.
 pub fn run_at(api: &str, line: &str) -> String {
     succeed(&line.split_whitespace().chain(["--api", api]).collect::<Vec<_>>())
+}
+
+/// As [`run_at`], for a command that may fail.
+pub fn outcome_at(api: &str, line: &str) -> Outcome {
+    dmux_lab::outcome(Command::new(DMUX).args(line.split(' ')).args(["--api", api])).unwrap()
 }
 
 /// The answer of `dmux get RESOURCE` at the controller with this API address.
@@ -224,6 +232,13 @@ impl Gateway {
     /// Starts a gateway with network interfaces instead of the first hosts' links.
     pub fn start_on(interfaces: &[&str], hosts: u16) -> Self {
         Self::start_site(&Site { wan: hosts, interfaces, ..SITE })
+    }
+
+    /// Starts a gateway with a host in a namespace on each of its ports. Their cables end here as `port1`, `port2`, ….
+    pub fn start_with_hosts<const N: usize>() -> ([Host; N], Self) {
+        let interfaces = &["port1", "port2", "port3"][..N];
+        let hosts = std::array::from_fn(|index| Host::on(index as u16 + 1, interfaces[index]));
+        (hosts, Self::start_on(interfaces, N as u16))
     }
 
     /// As `start_on`, in a cluster with two other gateways' controllers.
@@ -404,6 +419,15 @@ impl Gateway {
     pub fn certify(&self, name: &str, provider: u32, certified: Ipv4Addr) -> String {
         self.testbed.issue_provider(ProviderId(provider), &[ProtocolId(41), ProtocolId(253)]).unwrap();
         self.testbed.issue_router(name, ProviderId(provider), certified).unwrap()
+    }
+
+    /// Issues a certificate with the name `s` to a group's member on the host at a port. Returns the path of `folder`,
+    /// which then has it.
+    pub fn certify_member(&self, folder: &str, group: &str, port: u16) -> String {
+        let issued = self.testbed.issue_member("s", &[group.to_owned()], host_address(port)).unwrap();
+        let credentials = self.testbed.path(folder);
+        std::fs::rename(issued, &credentials).unwrap();
+        credentials
     }
 
     fn start_router(&mut self, port: u16, name: &str, provider: u32, certified: Ipv4Addr, more: &[&str]) -> Process {

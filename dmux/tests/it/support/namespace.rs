@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use dmux_lab::machine;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::network::{self, End, cable};
 pub use dmux_lab::testing::{inside, inside_as_root, ip};
@@ -44,6 +45,16 @@ impl Host {
     /// Runs `ip ARGUMENTS…` in the host's namespace, which must succeed. Returns its output.
     pub fn ip(&self, arguments: &str) -> String {
         self.0.ip(arguments).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Changes a setting below /proc/sys/net.
+    pub fn sysctl(&self, key: &str, value: &str) {
+        machine::sysctl(Some(&self.0), key, value).unwrap();
+    }
+
+    /// Runs a script of nftables, which must succeed. Returns its output.
+    pub fn nft(&self, script: &str) -> String {
+        machine::nft(Some(&self.0), script).unwrap()
     }
 
     /// Runs a function in the host's namespace. Sockets that it creates stay there.

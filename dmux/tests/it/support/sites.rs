@@ -10,8 +10,9 @@ use std::fs;
 use std::process::Command;
 
 use dmux_controller::speaker::CollectedRoutes;
+use dmux_lab::machine::{HERE, disable_tx_offload, sysctl};
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::network::{End, cable};
+use dmux_lab::network::{End, routed_machine};
 use dmux_lab::{Switch, SwitchKind};
 use tempfile::TempDir;
 
@@ -48,6 +49,15 @@ fn route(routes: &CollectedRoutes) {
         );
     }
     set("main", hops.iter().map(ToString::to_string).collect());
+}
+
+/// A machine with the address NET.LAST. The router's end of its cable has this name and the address NET.254.
+fn machine(name: &str, net: &str, last: u8) -> NetNamespace {
+    let machine = routed_machine(End::here(name), format!("{net}.254"), format!("{net}.{last}")).unwrap();
+    if SwitchKind::of_tests() != SwitchKind::Embedded {
+        disable_tx_offload(HERE, name).unwrap();
+    }
+    machine
 }
 
 pub struct Site {
@@ -93,26 +103,18 @@ impl Sites {
             ("conf/all/rp_filter", "0"),
             ("conf/default/rp_filter", "0"),
         ] {
-            fs::write(format!("/proc/sys/net/ipv4/{key}"), value).unwrap();
+            sysctl(HERE, &format!("ipv4/{key}"), value).unwrap();
         }
-        let machine = |name: String, net: String, last: u8| {
-            let machine = NetNamespace::new().unwrap();
-            let far = End::of(&machine, "eth0").address(format!("{net}.{last}"), 24).via(format!("{net}.254"));
-            cable(End::here(&name).address(format!("{net}.254"), 24), far).unwrap();
-            if SwitchKind::of_tests() != SwitchKind::Embedded {
-                dmux_lab::run(Command::new("ethtool").args(["-K", &name, "tx", "off"])).unwrap();
-            }
-            machine
-        };
+
         let sites = Self {
-            client: machine("client".into(), "10.2.0".into(), 2),
-            gateways: ALL.map(|n| machine(format!("g{n}"), format!("10.0.{n}"), 10)),
-            servers: ALL.map(|n| machine(format!("s{n}"), format!("10.1.{n}"), 2)),
+            client: machine("client", "10.2.0", 2),
+            gateways: ALL.map(|n| machine(&format!("g{n}"), &format!("10.0.{n}"), 10)),
+            servers: ALL.map(|n| machine(&format!("s{n}"), &format!("10.1.{n}"), 2)),
             folder: tempfile::tempdir().unwrap(),
             switch: SwitchKind::of_tests(),
         };
         if has_ipv6 {
-            fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1").unwrap();
+            sysctl(HERE, "ipv6/conf/all/forwarding", "1").unwrap();
             for ((name, net), machine) in [("g1", 1), ("g2", 2), ("g3", 3), ("client", 0xc)]
                 .into_iter()
                 .zip(sites.gateways.iter().chain([&sites.client]))
@@ -163,8 +165,8 @@ impl Sites {
 
     /// Runs `dmux LINE` on a gateway's machine. Returns the exit status and all output.
     pub fn output(&self, n: usize, line: &str) -> (Option<i32>, String) {
-        let output = self.command(&self.gateways, n, DMUX, line).output().unwrap();
-        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        let outcome = dmux_lab::outcome(&mut self.command(&self.gateways, n, DMUX, line)).unwrap();
+        (outcome.code, outcome.text)
     }
 
     pub fn run(&self, n: usize, line: &str) -> String {
@@ -190,8 +192,7 @@ impl Sites {
     }
 
     pub fn spawn(&self, command: &Command) -> Process {
-        let name = format!("daemon{}", fs::read_dir(&self.folder).unwrap().count());
-        Process::spawn(self.folder.path(), &name, command).unwrap()
+        Process::spawn_numbered(self.folder.path(), "daemon", command).unwrap()
     }
 
     pub fn start(&self) -> [Site; 3] {
@@ -200,14 +201,11 @@ impl Sites {
 
     /// Starts the gateways with these programs, and waits until all announce.
     pub fn start_with(&self, switch: &str, controller: &str) -> [Site; 3] {
-        let kind = if self.switch == SwitchKind::Embedded { self.switch } else { SwitchKind::Bmv2 };
-        let is_this_release = kind == SwitchKind::Embedded && switch == DMUX;
-        let on_eth0 = Switch {
-            kind,
-            p4runtime: ([127, 0, 0, 1], 9559).into(),
-            ports: vec!["1@eth0".into()],
-            options: if is_this_release { vec!["--state-dir=switch-state".into()] } else { Vec::new() },
-        };
+        let mut on_eth0 = Switch::on_eth0(self.switch);
+        let is_this_release = self.switch == SwitchKind::Embedded && switch == DMUX;
+        if is_this_release {
+            on_eth0.add_options(&["--state-dir=switch-state"]);
+        }
         let switch = on_eth0.command(Command::new(switch), false).unwrap();
         let sites = ALL.map(|n| Site {
             switch: self.spawn(

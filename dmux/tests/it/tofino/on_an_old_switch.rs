@@ -7,7 +7,7 @@ use dmux_lab::{Testbed, run};
 use dmux_tofino_testing::{StandIn, imitate_linux_4_14};
 use tempfile::TempDir;
 
-use super::{copy_program, guide_command, guide_configuration};
+use super::{add_cpu_interface, copy_program, guide_command, guide_configuration};
 use crate::support::namespace::{Host, inside, ip};
 use crate::support::{Api, DMUX, Process, wait};
 
@@ -22,9 +22,7 @@ struct Switch {
 
 impl Switch {
     fn new() -> Self {
-        ip("link add bf_pci0 type veth peer name chip");
-        ip("link set chip up");
-        ip("link set bf_pci0 up");
+        add_cpu_interface();
         Self { driver: StandIn::start(), dir: tempfile::tempdir().unwrap() }
     }
 

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dmux_host::interface::Interface;
+use dmux_lab::machine;
 use dmux_lab::namespace::{self, NetNamespace};
 use dmux_lab::network::{self, End, cable};
 use dmux_lab::testing::inside_as_root;
@@ -70,7 +71,7 @@ impl Network {
         let alice = NetNamespace::new().unwrap();
         cable(End::here("lan"), End::of(&alice, "eth0").mac(ALICE_MAC.parse().unwrap())).unwrap();
         // The model reads frames as they are, so their checksums must be complete.
-        run(upstream.command("ethtool").args(["-K", "site1", "tx", "off"])).unwrap();
+        machine::disable_tx_offload(Some(&upstream), "site1").unwrap();
 
         let model = Model::start(dir.path(), &[(4, "uplink1"), (8, "lan")]);
         for start in ["sysctl", "ip link set", "dmux ca init"] {
@@ -158,18 +159,15 @@ impl Network {
 
 /// A machine behind the upstream router, with the address 10.1.NUMBER.2.
 fn machine(upstream: &NetNamespace, number: u8) -> NetNamespace {
-    let machine = NetNamespace::new().unwrap();
-    let router = format!("10.1.{number}.1");
-    let own = End::of(&machine, "eth0").address(format!("10.1.{number}.2"), 24).via(&router);
-    cable(End::of(upstream, format!("machine{number}")).address(&router, 24), own).unwrap();
-    machine
+    let port = End::of(upstream, format!("machine{number}"));
+    network::routed_machine(port, format!("10.1.{number}.1"), format!("10.1.{number}.2")).unwrap()
 }
 
 /// A line of words without quotes, as a command in the test's folder.
 fn shell(dir: &TempDir, machine: Option<&NetNamespace>, line: &str) -> Command {
     let mut words = line.split(' ');
     let program = words.next().filter(|program| *program != "dmux").unwrap_or(DMUX);
-    let mut command = machine.map_or_else(|| Command::new(program), |machine| machine.command(program));
+    let mut command = machine::command(machine, program);
     command.args(words).current_dir(dir);
     command
 }

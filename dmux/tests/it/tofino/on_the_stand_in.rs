@@ -1,14 +1,13 @@
 //! A controller and the adapter in front of a stand-in for the driver, which passes no packets.
 
 use std::fs;
-use std::process::Command;
 
 use dmux_lab::{Testbed, free_link};
 use dmux_tofino_testing::StandIn;
 use tempfile::TempDir;
 
 use super::{copy_program, guide_command, guide_configuration};
-use crate::support::{Api, DMUX, Process, free_addresses, get, run_at, succeed, testbed, wait};
+use crate::support::{Api, Process, free_addresses, get, outcome_at, run_at, succeed, testbed, wait};
 
 /// The guide's gateway, at free addresses.
 struct Gateway {
@@ -55,8 +54,7 @@ impl Gateway {
     }
 
     fn said(&self, line: &str) -> String {
-        let output = Command::new(DMUX).args(line.split(' ')).args(["--api", &self.api]).output().unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        outcome_at(&self.api, line).text
     }
 
     /// Waits until `dmux status` has these words, however it wraps its lines.

@@ -1,6 +1,6 @@
 //! The same network with BMv2 as the switch of site 1, as in docs/guide/bmv2.md, and the faults that only it can have.
 
-use std::process::Command;
+use dmux_lab::machine::{HERE, disable_tx_offload};
 
 use super::faults::{self, Fault, Place, SPOILT_SITE};
 use super::network::{Machine, Network};
@@ -37,7 +37,7 @@ fn with_switch_at(interface: &str) -> Network {
 /// The guide's gateway without metalinks.
 pub fn without_queues() -> Network {
     let network = with_switch_at("eth0");
-    dmux_lab::run(Command::new("ethtool").args(["-K", "g1", "tx", "off"])).unwrap();
+    disable_tx_offload(HERE, "g1").unwrap();
     network
 }
 

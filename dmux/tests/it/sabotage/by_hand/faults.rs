@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
-use std::process::Command;
 
+use dmux_lab::machine::{self, HERE};
 use rustix::process::Signal;
 
 use super::disks::Defect;
@@ -277,7 +277,7 @@ fn names_of(machine: Machine) -> Vec<String> {
 }
 
 fn nft(script: &str) {
-    dmux_lab::run(Command::new("nft").arg(script)).unwrap();
+    machine::nft(HERE, script).unwrap();
 }
 
 impl Breakage<Network> for Fault {

@@ -2,17 +2,18 @@
 //! the members are at site 2, so clients need the paths between the sites. The status is read at site 3, whose daemons are never touched.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::path::Path;
+use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
+
+use dmux_lab::machine::{HERE, sysctl};
 
 use super::disks::{Disk, keep_mounts_private};
 use super::faults::{Fault, Place, SPOILT_SITE};
-use crate::sabotage::{Setup, Status};
+use crate::sabotage::clients::{ask_by_tcp, ask_by_udp};
+use crate::sabotage::{Setup, Status, sabotaged_dmux};
 use crate::support::bgp::{ROUTER_AS, SITE_AS};
 use crate::support::namespace::ip;
+use crate::support::shell::path_with_dmux;
 use crate::support::sites::{ALL, CONTROLLER, GROUP, SERVER, Sites};
 use crate::support::{DMUX, Process};
 
@@ -25,7 +26,6 @@ const SERVICES: [&str; 3] = [
 ];
 /// Flows of each kind, which the upstream router spreads over the gateways.
 const FLOWS: usize = 12;
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const UNTOUCHED_SITE: usize = 3;
 /// What the daemons read and write. The gateway of site 2 also has the registrations.
 pub const DIRECTORIES: [(Machine, &str); 8] = [
@@ -72,16 +72,16 @@ pub struct Network {
 }
 
 impl Network {
-    /// Nothing runs yet. `DMUX_SABOTAGED` names another build for the daemons.
+    /// Nothing runs yet.
     pub fn new() -> Self {
         let sites = Sites::without_bgp_router(true).embedded();
         for n in ALL {
             sites.edit(n, |text| text + "bfd_ms = 1000\n");
         }
         let _bird = start_bird(&sites);
-        fs::write("/proc/sys/net/ipv6/conf/all/keep_addr_on_down", "1").unwrap();
+        sysctl(HERE, "ipv6/conf/all/keep_addr_on_down", "1").unwrap();
 
-        let dmux = std::env::var("DMUX_SABOTAGED").unwrap_or(DMUX.into());
+        let dmux = sabotaged_dmux();
         let daemon = |name: String, machine, line: &str| Daemon {
             name,
             machine,
@@ -131,8 +131,7 @@ impl Network {
             Place::Router => Command::new("sh"),
             Place::Gateway => self.sites.gateways[SPOILT_SITE - 1].command("sh"),
         };
-        let path = format!("{}:{}", Path::new(DMUX).parent().unwrap().display(), std::env::var("PATH").unwrap());
-        shell.args(["-ec", script]).env("PATH", path).current_dir(self.sites.path(SPOILT_SITE, ""));
+        shell.args(["-ec", script]).env("PATH", path_with_dmux()).current_dir(self.sites.path(SPOILT_SITE, ""));
         dmux_lab::run(&mut shell).unwrap()
     }
 
@@ -215,9 +214,9 @@ impl Setup for Network {
         std::thread::scope(|scope| {
             let clients = [
                 ("TCP", scope.spawn(|| flows(visit_by_tcp, GROUP))),
-                ("UDP", scope.spawn(|| flows(visit_by_udp, GROUP))),
+                ("UDP", scope.spawn(|| flows(ask_by_udp, GROUP))),
                 ("TCP over IPv6", scope.spawn(|| flows(visit_by_tcp, GROUP_OVER_IPV6))),
-                ("UDP over IPv6", scope.spawn(|| flows(visit_by_udp, GROUP_OVER_IPV6))),
+                ("UDP over IPv6", scope.spawn(|| flows(ask_by_udp, GROUP_OVER_IPV6))),
                 ("tunnel", scope.spawn(|| (0..FLOWS / 3).all(|_| ping("198.51.100.1")))),
                 ("tunnel over IPv6", scope.spawn(|| ping("2001:db8::1"))),
             ];
@@ -256,16 +255,5 @@ fn start_bird(sites: &Sites) -> Process {
 }
 
 fn visit_by_tcp(to: SocketAddr) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    stream.write_all(b"?")?;
-    stream.read_exact(&mut [0])
-}
-
-fn visit_by_udp(to: SocketAddr) -> std::io::Result<()> {
-    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    socket.connect(to)?;
-    socket.send(b"?")?;
-    socket.recv(&mut [0]).map(drop)
+    ask_by_tcp(to, b"?")
 }

@@ -13,23 +13,24 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use dmux_lab::machine::{HERE, nft, sysctl};
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::network::{End, cable};
+use dmux_lab::network::{End, bridge, cable, forward_ipv6};
 use dmux_wire::MacAddr;
 use tempfile::TempDir;
 
 use super::faults::Case;
-use crate::sabotage::{Setup, Status};
+use crate::sabotage::clients::ask_by_udp;
+use crate::sabotage::{Setup, Status, sabotaged_dmux};
 use crate::support::cloud::echo;
 use crate::support::namespace::ip;
-use crate::support::{DMUX, Process};
+use crate::support::{DMUX, Process, shell};
 
 pub const GUIDE: &str = include_str!("../../../../../docs/guide/access.md");
 pub const ALICE: MacAddr = MacAddr([2, 0, 0, 0, 5, 2]);
 const BOB: MacAddr = MacAddr([2, 0, 0, 0, 5, 3]);
 /// The router's own address in its prefix.
 const ECHO_SERVER: &str = "[2001:db8:7::1]:7";
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Daemon {
@@ -60,17 +61,7 @@ pub struct Network {
 fn in_guide(words: &str) -> Vec<String> {
     let commands = GUIDE.lines().filter_map(|line| line.split_once("# dmux ")).map(|(_, command)| command);
     let command = commands.into_iter().find(|command| command.starts_with(words)).expect(words);
-
-    let mut arguments = Vec::new();
-    for (index, part) in command.split('"').enumerate() {
-        let is_quoted = index % 2 == 1;
-        if is_quoted {
-            arguments.push(part.to_owned());
-        } else {
-            arguments.extend(part.split_whitespace().map(str::to_owned));
-        }
-    }
-    arguments
+    shell::words(command)
 }
 
 /// The VLANs that the guide has the Ethernet switches pass.
@@ -80,7 +71,7 @@ pub fn vlans() -> Vec<u16> {
 }
 
 impl Network {
-    /// Nothing runs yet. `DMUX_SABOTAGED` names another build.
+    /// Nothing runs yet.
     pub fn new() -> Self {
         let [ethernet_switch, berlin, r1, alice, bob] = [(); 5].map(|()| NetNamespace::new().unwrap());
         let mut network = Self {
@@ -92,7 +83,7 @@ impl Network {
             r1,
             alice,
             bob,
-            dmux: std::env::var("DMUX_SABOTAGED").unwrap_or(DMUX.into()),
+            dmux: sabotaged_dmux(),
             folder: tempfile::tempdir().unwrap(),
         };
         network.connect();
@@ -106,11 +97,11 @@ impl Network {
         cable(End::here("berlin").address("10.0.1.254", 24), uplink).unwrap();
         let router = End::of(&self.r1, "eth0").address("203.0.113.100", 24).via("203.0.113.254");
         cable(End::here("r1").address("203.0.113.254", 24), router).unwrap();
-        fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        sysctl(HERE, "ipv4/ip_forward", "1").unwrap();
         route_prefix();
-        self.r1.run(|| fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")).unwrap().unwrap();
+        forward_ipv6(&self.r1).unwrap();
 
-        self.ethernet_switch.ip("link add lan up type bridge").unwrap();
+        bridge(Some(&self.ethernet_switch), "lan").unwrap();
         let port = |name| End::of(&self.ethernet_switch, name).in_bridge("lan");
         cable(End::of(&self.berlin, "eth1"), port("access")).unwrap();
         cable(End::of(&self.alice, "eth0").mac(ALICE), port("alice")).unwrap();
@@ -149,7 +140,7 @@ impl Network {
     }
 
     pub fn nft(&self, script: &str) {
-        dmux_lab::run(self.ethernet_switch.command("nft").arg(script)).unwrap();
+        nft(Some(&self.ethernet_switch), script).unwrap();
     }
 
     pub fn configuration(&self) -> PathBuf {
@@ -165,8 +156,7 @@ impl Network {
     }
 
     fn at_berlin(&self, arguments: &[String]) -> Status {
-        let output = self.command(&self.berlin, arguments).output().unwrap();
-        Status { code: output.status.code(), text: String::from_utf8([output.stdout, output.stderr].concat()).unwrap() }
+        Status::of(&mut self.command(&self.berlin, arguments))
     }
 
     fn run_at_berlin(&self, line: &str) -> Status {
@@ -251,9 +241,5 @@ impl Network {
 }
 
 fn ask_router() -> io::Result<()> {
-    let socket = UdpSocket::bind("[::]:0")?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    socket.connect(ECHO_SERVER)?;
-    socket.send(b"?")?;
-    socket.recv(&mut [0]).map(drop)
+    ask_by_udp(ECHO_SERVER.parse().unwrap())
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use dmux_lab::machine::nft;
 use rustix::process::Signal;
 
 use super::network::{DIRECTORIES, GUIDE, Network, Program, Target, UDP_PORT};
@@ -116,7 +117,7 @@ pub fn wrong_options(network: &Network) -> Vec<Fault> {
 
 fn nft_at_provider(network: &Network, script: &str) {
     let provider = network.machines.cloud.machines["berlin"].nat.as_ref().unwrap();
-    dmux_lab::run(provider.command("nft").arg(script)).unwrap();
+    nft(Some(provider), script).unwrap();
 }
 
 fn set_link(network: &Network, link: Link, state: &str) {

@@ -4,25 +4,23 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
-use std::time::Duration;
 
 use dmux_lab::cloud::INTERNET_V6;
+use dmux_lab::machine::sysctl;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::disks::{Disk, separate_mounts};
 use super::faults::Fault;
-use crate::sabotage::{Setup, Status};
-use crate::support::{DMUX, Process, cloud, wait};
+use crate::sabotage::clients::{ask_by_tcp, ask_by_udp};
+use crate::sabotage::{Setup, Status, sabotaged_dmux};
+use crate::support::{Process, cloud, wait};
 
 pub const GUIDE: &str = include_str!("../../../../../docs/guide/start.md");
 pub const UDP_PORT: u16 = 27_015;
 /// The directories in which the machines store something.
 pub const DIRECTORIES: [&str; 3] = ["berlin/dmux/machine", "berlin/dmux/data", "server/dmux/machine"];
 const MACHINES: [&str; 3] = ["berlin", "server", "laptop"];
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const WEB_SERVER: &str = "
 import http.server, socket, socketserver
 class Server(socketserver.ThreadingTCPServer):
@@ -93,17 +91,16 @@ fn options_in_guide(command: &str) -> Vec<String> {
 }
 
 impl Network {
-    /// Nothing runs yet. `DMUX_SABOTAGED` names another build.
+    /// Nothing runs yet.
     pub fn new() -> Self {
         separate_mounts();
-        let dmux = std::env::var("DMUX_SABOTAGED").unwrap_or(DMUX.into());
+        let dmux = sabotaged_dmux();
         let machines = cloud::Network::of_program(dmux.as_ref(), "berlin", "server laptop");
         let provider = machines.cloud.machines["berlin"].nat.as_ref().unwrap();
-        provider.run(|| fs::write("/proc/sys/net/ipv6/conf/all/keep_addr_on_down", "1")).unwrap().unwrap();
+        sysctl(Some(provider), "ipv6/conf/all/keep_addr_on_down", "1").unwrap();
 
         // A closed connection from one of dmux's ports would keep the next first start waiting for a minute.
-        let reserve = || fs::write("/proc/sys/net/ipv4/ip_local_reserved_ports", "51700-51799");
-        machines.cloud.on("berlin").run(reserve).unwrap().unwrap();
+        sysctl(Some(machines.cloud.on("berlin")), "ipv4/ip_local_reserved_ports", "51700-51799").unwrap();
 
         let folder = &machines.cloud.dir;
         let mut disks = BTreeMap::new();
@@ -267,8 +264,7 @@ impl Setup for Network {
     }
 
     fn status(&self) -> Status {
-        let output = self.machines.cloud.dmux("berlin", "status").output().unwrap();
-        Status { code: output.status.code(), text: String::from_utf8([output.stdout, output.stderr].concat()).unwrap() }
+        Status::of(&mut self.machines.cloud.dmux("berlin", "status"))
     }
 
     fn failing_clients(&self) -> Vec<&'static str> {
@@ -276,9 +272,9 @@ impl Setup for Network {
         let laptop = self.machines.cloud.on("laptop");
         std::thread::scope(|scope| {
             let clients = [
-                ("TCP", scope.spawn(|| load_page((public, 80).into()))),
-                ("UDP", scope.spawn(|| echo((public, UDP_PORT).into()))),
-                ("laptop", scope.spawn(|| laptop.run(|| echo((INTERNET_V6, 7).into())).unwrap())),
+                ("TCP", scope.spawn(|| ask_by_tcp((public, 80).into(), b"GET / HTTP/1.0\r\n\r\n"))),
+                ("UDP", scope.spawn(|| ask_by_udp((public, UDP_PORT).into()))),
+                ("laptop", scope.spawn(|| laptop.run(|| ask_by_udp((INTERNET_V6, 7).into())).unwrap())),
             ];
             clients.into_iter().filter_map(|(name, client)| client.join().unwrap().err().map(|_| name)).collect()
         })
@@ -288,19 +284,4 @@ impl Setup for Network {
 /// Empty once the process has ended.
 fn command_line(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default().replace('\0', " ")
-}
-
-fn load_page(from: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&from, ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    stream.read_exact(&mut [0])
-}
-
-fn echo(to: SocketAddr) -> io::Result<()> {
-    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    socket.connect(to)?;
-    socket.send(b"?")?;
-    socket.recv(&mut [0]).map(drop)
 }
