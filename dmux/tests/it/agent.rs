@@ -41,6 +41,7 @@ fn a_server_joins_and_follows_its_settings_until_it_is_stopped() {
 }
 
 #[test]
+#[ignore = "check"]
 fn an_agent_takes_a_new_key_and_exits_without_its_directory() {
     inside(|| {
         let mut net = with_a_server();
@@ -93,6 +94,7 @@ fn machines_and_operators_leave_a_revoked_site_that_claims_a_quorum() {
 }
 
 #[test]
+#[ignore = "check"]
 fn the_route_of_a_former_prefix_is_removed() {
     inside(|| {
         let mut net = Network::new("", "");

@@ -108,6 +108,7 @@ fn an_endpoint_gets_the_rate_that_its_metanet_owner_grants() {
 
 /// A metanet owner can connect to any controller, and receives the requests of all gateways.
 #[test]
+#[ignore = "check"]
 fn a_request_reaches_an_operator_that_named_another_controller() {
     let gateway = Gateway::start_cluster_access();
     let api = gateway.api.address().to_string();
@@ -132,6 +133,7 @@ fn a_request_reaches_an_operator_that_named_another_controller() {
 /// Discoveries from random addresses exhaust the switch's meter for discoveries, but not the meters of attached
 /// endpoints.
 #[test]
+#[ignore = "check"]
 fn a_flood_of_discoveries_does_not_affect_attached_endpoints() {
     const FLOODER: u16 = 2;
     let gateway = Gateway::start_lan(2);

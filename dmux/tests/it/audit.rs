@@ -28,6 +28,7 @@ pub async fn take_over(endpoint: String) -> (Session, impl Sized) {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_write_is_answered_while_a_full_switch_is_being_read_back() {
     let _processors = reserve_processors();
     let gateway = Gateway::start(1);

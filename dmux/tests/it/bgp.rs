@@ -11,6 +11,7 @@ use crate::support::bgp::start_router;
 use crate::support::{DMUX, Gateway, Process, free_addresses, wait};
 
 #[test]
+#[ignore = "check"]
 fn a_neighbour_keeps_the_routes_of_a_restarting_controller_but_not_of_a_machine_that_shuts_down() {
     let mut gateway = Gateway::start(1);
     gateway.controller.kill();

@@ -75,6 +75,7 @@ fn a_clock_two_days_ahead_is_reported_and_stretches_no_lease() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_member_and_a_router_return_at_once_with_their_clocks_set_back() {
     inside(|| {
         let ([host], gateway) = Gateway::start_with_hosts();

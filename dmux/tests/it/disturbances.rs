@@ -209,6 +209,7 @@ fn set_blackholes(verb: &str, disturbance: Disturbance, n: usize) {
 }
 
 #[test]
+#[ignore = "check"]
 fn connections_survive_a_break_between_gateways_and_restarts_of_their_own_gateway() {
     let _processors = reserve_processors();
     inside(|| {

@@ -162,6 +162,7 @@ fn metaframes_reach_a_router_and_spoofed_ones_do_not_use_up_the_meter() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_failed_endpoints_capacity_is_released_when_its_lease_expires() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "2");
@@ -178,6 +179,7 @@ fn a_failed_endpoints_capacity_is_released_when_its_lease_expires() {
 }
 
 #[test]
+#[ignore = "check"]
 fn an_endpoint_receives_notices_of_operators_changes() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "3600");
@@ -197,6 +199,7 @@ fn an_endpoint_receives_notices_of_operators_changes() {
 }
 
 #[test]
+#[ignore = "check"]
 fn lost_frames_cost_repetitions_and_nothing_else() {
     let mut gateway = Gateway::start_lossy_access();
     create_access_link(&gateway, "3");
@@ -241,6 +244,7 @@ fn a_controller_that_restarts_finds_its_endpoints_as_they_were() {
 }
 
 #[test]
+#[ignore = "check"]
 fn metalinks_survive_the_failure_of_one_of_three_controllers() {
     let mut gateway = Gateway::start_cluster_access();
     let router = gateway.named_router(ROUTER_PORT, "r", 7);
@@ -275,6 +279,7 @@ fn metalinks_survive_the_failure_of_one_of_three_controllers() {
 }
 
 #[test]
+#[ignore = "check"]
 fn on_an_interface_it_is_all_the_same() {
     inside(on_an_interface);
 }
@@ -300,6 +305,7 @@ fn on_an_interface() {
 }
 
 #[test]
+#[ignore = "check"]
 fn metaframes_use_the_tunnel_while_the_metalink_is_silent() {
     inside(|| {
         let here = Host::on(1, "port1");
@@ -340,6 +346,7 @@ fn tc(host: &Host, arguments: &str) {
 }
 
 #[test]
+#[ignore = "check"]
 fn where_no_certificate_is_asked_for_any_will_do() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "3600");

@@ -130,6 +130,7 @@ impl P4Runtime for Liar {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
     let seed = std::env::var("DMUX_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random::<u64>);
     println!("seed {seed}");

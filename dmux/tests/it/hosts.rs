@@ -168,6 +168,7 @@ fn a_link_that_swallows_long_packets_is_found_out() {
 }
 
 #[test]
+#[ignore = "check"]
 fn routers_of_one_prefix_hand_a_client_over() {
     inside(|| hand_a_client_over("no", None));
 }

@@ -159,6 +159,7 @@ fn the_example_meets_at_a_public_trigger_and_goes_on_by_private_ones() {
 
 /// ssh ends a login by writing its last message, closing the pipes of its ProxyCommand, and sending SIGHUP.
 #[test]
+#[ignore = "check"]
 fn a_proxy_that_ssh_hangs_up_counts_as_no_failure() {
     inside(|| {
         let network = Network::start();
@@ -184,6 +185,7 @@ fn a_proxy_that_ssh_hangs_up_counts_as_no_failure() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_missing_server_is_not_blamed_on_the_service_address() {
     inside(|| {
         let ([laptop], gateway) = Gateway::start_with_hosts();

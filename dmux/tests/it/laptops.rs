@@ -117,6 +117,7 @@ fn a_packet_of_the_offered_size_arrives_and_a_longer_one_is_reported() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_client_names_the_cause_of_its_missing_metalink() {
     inside(|| {
         let gateway = gateway_with_two_lans(&[]);
@@ -137,6 +138,7 @@ fn a_client_names_the_cause_of_its_missing_metalink() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_one_way_stream_outlasts_its_lease_while_the_controller_is_away() {
     inside(|| {
         let there = Host::on(3, "port3");

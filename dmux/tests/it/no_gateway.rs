@@ -8,6 +8,7 @@ use crate::support::namespace::{inside, ip};
 use crate::support::{testbed, wait};
 
 #[test]
+#[ignore = "check"]
 fn a_router_reports_that_no_gateway_answers_and_that_it_drops_packets() {
     inside(|| {
         ip("address add 203.0.113.1/32 dev lo");

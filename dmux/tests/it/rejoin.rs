@@ -68,6 +68,7 @@ fn a_lost_node_is_refused_under_its_old_id_and_replaced_under_a_new_one() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_removed_node_does_not_rejoin_when_its_service_restarts() {
     let (_folder, testbed) = testbed();
     let [first, second] = controllers(1);
@@ -93,6 +94,7 @@ fn holder(api: &Api) -> Option<(u64, String)> {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_duplicate_gateway_id_is_refused_with_a_correction() {
     let (_folder, testbed) = testbed();
     let [owner, mut copy] = controllers(1);

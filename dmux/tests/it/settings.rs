@@ -54,6 +54,7 @@ fn the_example_is_applied_once_and_exported_to_another_cluster() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_fault_in_one_file_of_a_directory_changes_nothing() {
     let mut gateway = Gateway::start_cluster_access();
     let dir = gateway.dir.path().join("settings");

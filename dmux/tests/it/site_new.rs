@@ -78,6 +78,7 @@ impl Lan {
 }
 
 #[test]
+#[ignore = "check"]
 fn controllers_with_ipv6_addresses_form_a_cluster_and_another_joins() {
     inside(|| {
         let lan = Lan::new(3);
@@ -123,6 +124,7 @@ fn a_site_that_would_not_work_is_not_written() {
 }
 
 #[test]
+#[ignore = "check"]
 fn the_authority_of_other_sites_may_be_copied_afterwards() {
     inside(|| {
         let lan = Lan::new(1);

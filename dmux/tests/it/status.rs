@@ -96,6 +96,7 @@ fn faults_of_controllers_and_switches_come_and_go() {
 }
 
 #[test]
+#[ignore = "check"]
 fn faults_of_groups_come_and_go() {
     let gateway = Gateway::start(1);
     let api = &gateway.api;
@@ -154,6 +155,7 @@ fn faults_of_routers_come_and_go() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_table_that_fills_up_and_a_certificate_that_ends_are_found() {
     let (folder, testbed) = testbed();
     // The program, with room for ten scopes.

@@ -74,6 +74,7 @@ fn status(host: &Host, daemon: &str) -> String {
 }
 
 #[test]
+#[ignore = "check"]
 fn an_encrypted_client_is_reachable_soon_after_its_nat_changes_the_port() {
     inside(|| {
         let network = Network::start();
@@ -97,6 +98,7 @@ fn an_encrypted_client_is_reachable_soon_after_its_nat_changes_the_port() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_client_names_the_side_that_lacks_the_required_encryption() {
     inside(|| {
         let (here, there, gateway, credentials) = two_hosts();

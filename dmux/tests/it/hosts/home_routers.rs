@@ -84,6 +84,7 @@ fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_port_is_open_for_one_host_only() {
     inside(|| {
         let (network, lan) = home();

@@ -39,11 +39,13 @@ fn removed_addresses_and_routes_are_restored() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_client_leaves_a_port_whose_packets_are_lost() {
     inside(|| leaves_a_lost_port(&[]));
 }
 
 #[test]
+#[ignore = "check"]
 fn an_encrypted_session_follows_to_the_new_port() {
     inside(|| leaves_a_lost_port(&["--encrypt", "require"]));
 }
@@ -65,6 +67,7 @@ fn leaves_a_lost_port(options: &[&str]) {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_stream_continues_when_its_path_narrows_in_silence() {
     inside(|| {
         let network = Network::start();

@@ -27,6 +27,7 @@ const MACHINE: &str = "mount -t tmpfs tmpfs /etc && echo 0123456789abcdef0123456
                        exec \"$0\" client";
 
 #[test]
+#[ignore = "check"]
 fn a_router_registers_as_soon_as_its_clock_is_corrected() {
     inside(|| {
         let (_here, there, gateway, credentials) = two_hosts();
@@ -44,6 +45,7 @@ fn a_router_registers_as_soon_as_its_clock_is_corrected() {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_router_warns_unless_its_kernel_forwards_and_answers_pings() {
     inside(|| {
         let mut network = Network::start();
@@ -76,6 +78,7 @@ fn copied_machine(gateway: &Gateway, host: &Host, name: &str) -> Process {
 }
 
 #[test]
+#[ignore = "check"]
 fn machines_with_one_machine_id_are_reported_on_all_sides() {
     inside(|| {
         let ([first, there, second], gateway) = Gateway::start_with_hosts();

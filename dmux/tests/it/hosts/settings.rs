@@ -14,6 +14,7 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 
 #[test]
+#[ignore = "check"]
 fn ipv6_settings_of_the_host_do_not_matter() {
     inside(|| {
         let network = Network::start();

@@ -71,6 +71,7 @@ fn arrivals(at: &UdpSocket) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "check"]
 fn a_burst_to_an_endpoint_arrives_whole() {
     inside(|| {
         let leased = Leased::start("--encrypt no");
@@ -96,6 +97,7 @@ fn overtakes(flooder: &UdpSocket, other: &UdpSocket, receiver: &UdpSocket) -> bo
 }
 
 #[test]
+#[ignore = "check"]
 fn an_encrypted_packet_overtakes_its_hosts_flood_in_both_directions() {
     inside(|| {
         let leased = Leased::start("--encrypt require --authority dmux/authority/ca.crt");

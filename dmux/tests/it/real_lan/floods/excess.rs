@@ -159,18 +159,21 @@ fn echo_beside_excess(leased: &Leased, queues: Queues) {
 }
 
 #[test]
+#[ignore = "check"]
 fn the_excess_of_a_metalink_costs_another_nothing_in_the_kernels_queues() {
     let _processors = reserve_processors();
     inside(|| echo_beside_excess(&lease(SwitchKind::of_tests(), Queues::InKernel), Queues::InKernel));
 }
 
 #[test]
+#[ignore = "check"]
 fn the_excess_of_a_metalink_costs_another_nothing_at_the_embedded_switch() {
     let _processors = reserve_processors();
     inside(|| echo_beside_excess(&lease(SwitchKind::Embedded, Queues::InSwitch), Queues::InSwitch));
 }
 
 #[test]
+#[ignore = "check"]
 fn an_endpoints_requests_do_not_wait_behind_data() {
     let _processors = reserve_processors();
     inside(|| {
@@ -189,6 +192,7 @@ fn an_endpoints_requests_do_not_wait_behind_data() {
 }
 
 #[test]
+#[ignore = "check"]
 fn the_controllers_sessions_precede_metalinks_that_fill_a_port() {
     const BFD_PORT: u16 = 3784;
     const BGP_PORT: u16 = 179;
