@@ -45,7 +45,7 @@ class Mark:
         return Mark(is_long, is_alone, needs)
 
     def is_plain_check(self) -> bool:
-        """Whether the mark is "check". Such a test is like an unmarked one, and only keeps the everyday tier short."""
+        """Whether the mark is "check". Such a test runs as an unmarked one does, but not in the everyday tier."""
         return not self.is_long and not self.needs
 
     def tier(self) -> Tier:

@@ -29,22 +29,28 @@ class Binary:
     folder: Path
     # Its tests compute, and have no timeouts of a real clock. So they can run beside others, at the lowest priority.
     is_computing: bool
+    # Its tests keep the CPUs busy and have such timeouts. So only steps of the lowest priority run beside it.
+    is_busy: bool
 
     def step(self, name: str, arguments: Sequence[str]) -> Step:
         """Runs the binary as `cargo test` does."""
         environment = {"CARGO_MANIFEST_DIR": str(self.folder)}
         command: list[str | Path] = [self.path, *arguments]
-        return Step(name, command, libtest, self.folder, environment, is_computing=self.is_computing)
+        return Step(
+            name, command, libtest, self.folder, environment, is_computing=self.is_computing, is_busy=self.is_busy
+        )
 
-    def unmarked_tests(self) -> Step:
+    def side_by_side(self, tests: Sequence[str]) -> Step:
+        """Runs tests that may share the machine with other steps: unmarked ones, and those with the mark "check"."""
         threads = CPUS if self.is_computing else CPUS * WAITING_TESTS_PER_CPU
-        return self.step(self.name, ["--test-threads", str(threads)])
+        return self.step(self.name, ["--test-threads", str(threads), "--include-ignored", "--exact", *tests])
 
     def marked_tests(self, name: str, tests: Sequence[str], threads: int) -> Step:
         return self.step(name, ["--test-threads", str(threads), "--ignored", "--exact", *tests])
 
-    def has_unmarked_tests(self) -> bool:
-        return self._names() != self._names("--ignored")
+    def unmarked_tests(self) -> list[str]:
+        ignored = set(self._names("--ignored"))
+        return [name for name in self._names() if name not in ignored]
 
     def marks(self) -> dict[str, Mark | None]:
         """The mark of each ignored test, by the test's name. None stands for a reason that is no mark."""
@@ -69,20 +75,19 @@ def clippy_environment() -> dict[str, str]:
     }
 
 
-def computing_binaries(root: Path) -> dict[str, list[str]]:
-    """The test binaries that each manifest names in `[package.metadata.tests] computing`, by the manifest's path."""
+def test_settings(root: Path) -> dict[str, dict[str, list[str]]]:
+    """The table `[package.metadata.tests]` of each manifest, by the manifest's path. Its lists name test binaries."""
     metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version", "1"], cwd=root)
     found = {}
     for package in json.loads(metadata)["packages"]:
-        settings = (package["metadata"] or {}).get("tests", {})
-        found[package["manifest_path"]] = settings.get("computing", [])
+        found[package["manifest_path"]] = (package["metadata"] or {}).get("tests", {})
     return found
 
 
 def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
     """Runs cargo. Returns the test binaries that it has built; None if it fails."""
     command = ["cargo", *arguments, "--locked", "--quiet", "--message-format", "json-render-diagnostics"]
-    computing = computing_binaries(report.root)
+    settings = test_settings(report.root)
     binaries = []
 
     report.say("...", "building: cargo " + " ".join(arguments))
@@ -100,7 +105,9 @@ def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
                 folder = Path(manifest).parent
                 kind = target["name"] if target["kind"] == ["test"] else target["kind"][0]
                 name = f"Rust {folder.relative_to(report.root)} ({kind})"
-                binaries.append(Binary(name, Path(artifact["executable"]), folder, kind in computing[manifest]))
+                is_computing = kind in settings[manifest].get("computing", [])
+                is_busy = kind in settings[manifest].get("busy", [])
+                binaries.append(Binary(name, Path(artifact["executable"]), folder, is_computing, is_busy))
 
     if cargo.returncode:
         report.add("build", Counts(failed=1))

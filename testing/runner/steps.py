@@ -110,6 +110,8 @@ class Step:
     prepare: Callable[[], None] | None = None
     # It has no timeouts of a real clock, so it runs at the lowest priority.
     is_computing: bool = False
+    # It keeps the CPUs busy and has such timeouts, so only steps of the lowest priority run beside it.
+    is_busy: bool = False
 
     def mentions(self, file: Path) -> bool:
         """Whether the command gets this file, as an argument or in its environment."""

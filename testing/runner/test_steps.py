@@ -6,8 +6,12 @@ import os
 import sys
 import tempfile
 import unittest
+from dataclasses import dataclass
 from pathlib import Path
 
+import catalogue
+import plan
+import rust
 from marks import Mark, Tier
 from steps import Report, Step, libtest, one_check, plain, tap
 
@@ -79,13 +83,80 @@ class Marks(unittest.TestCase):
         mark = Mark.parse("needs root and nft")
         self.assertEqual((mark.tier(), mark.needs), (Tier.CHECK, ("root", "nft")))
 
+    def test_the_mark_check_puts_a_test_without_needs_into_the_checks(self):
+        mark = Mark.parse("check")
+        self.assertEqual((mark.tier(), mark.needs), (Tier.CHECK, ()))
+
     def test_a_long_test_is_in_the_long_tier_whatever_it_needs(self):
         for reason in ("long", "long, alone", "long, needs nft"):
             self.assertEqual(Mark.parse(reason).tier(), Tier.LONG, reason)
 
     def test_any_other_reason_is_refused(self):
-        for reason in ("", "flaky", "alone", "long, broken"):
+        for reason in ("", "flaky", "alone", "long, broken", "check, alone", "long, check"):
             self.assertIsNone(Mark.parse(reason), reason)
+
+
+@dataclass(frozen=True)
+class BinaryWithEachMark(rust.Binary):
+    def unmarked_tests(self):
+        return ["unmarked"]
+
+    def marks(self):
+        return {"checked": Mark.parse("check"), "needy": Mark.parse("needs sh"), "slow": Mark.parse("long")}
+
+
+BINARY = BinaryWithEachMark("it", Path("it"), Path(), is_computing=False, is_busy=False)
+
+
+def selected_tests(*tiers):
+    """The names of the tests in each step of these tiers."""
+    planned = plan.Plan()
+    planned.add_tests(BINARY, tiers)
+    return [step.command[step.command.index("--exact") + 1 :] for step in planned.steps()]
+
+
+class Tiers(unittest.TestCase):
+    def test_the_everyday_tier_has_only_unmarked_tests(self):
+        self.assertEqual(selected_tests(Tier.EVERYDAY), [["unmarked"]])
+
+    def test_the_checks_have_no_unmarked_tests(self):
+        self.assertEqual(selected_tests(Tier.CHECK), [["checked"], ["needy"]])
+
+    def test_the_mark_check_adds_no_step_to_a_run_of_both_tiers(self):
+        self.assertEqual(selected_tests(Tier.EVERYDAY, Tier.CHECK), [["unmarked", "checked"], ["needy"]])
+
+    def test_the_long_tier_has_all_tests(self):
+        self.assertEqual(selected_tests(Tier.LONG), [["unmarked", "checked"], ["needy", "slow"]])
+
+    def test_bmv2_repeats_marked_tests_unless_they_have_needs(self):
+        with tempfile.NamedTemporaryFile() as selection:
+            command = catalogue.system_tests_on_bmv2(BINARY, Path(selection.name)).command
+        self.assertEqual(command[command.index("--include-ignored") + 1 :], ["--skip=needy"])
+
+
+def run_plan(planned):
+    """Runs steps in a new folder. Returns the runner's last line."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()) as printed:
+        report = Report(Path(folder), Path(folder), os.environ, 60)
+        plan.run(report, planned)
+        report.close()
+    return printed.getvalue().splitlines()[-1]
+
+
+def meeting(own, other):
+    """A step that ends only if the step `other` runs at the same time. It then leaves the file `OWN.ended`."""
+    return Step(own, ["sh", "-c", f"touch {own}; until [ -e {other} ]; do sleep 0.1; done; touch {own}.ended"])
+
+
+class Order(unittest.TestCase):
+    def test_two_binaries_that_wait_run_side_by_side(self):
+        planned = plan.Plan(binaries=[meeting("first", "second"), meeting("second", "first")])
+        self.assertEqual(run_plan(planned), "2 passed, 0 failed")
+
+    def test_a_busy_binary_begins_after_the_steps_that_wait(self):
+        busy = Step("busy", ["ls", "binary.ended", "script.ended"], is_busy=True)
+        planned = plan.Plan(binaries=[busy, meeting("binary", "script")], scripts=[meeting("script", "binary")])
+        self.assertEqual(run_plan(planned), "3 passed, 0 failed")
 
 
 if __name__ == "__main__":
