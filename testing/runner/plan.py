@@ -68,7 +68,9 @@ class Plan:
         if side_by_side:
             self.binaries.append(binary.side_by_side(side_by_side))
         if together:
-            self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests", together, rust.CPUS))
+            # Long tests compute more than they wait.
+            threads = rust.CPUS if Tier.LONG in tiers else rust.CPUS * rust.MARKED_TESTS_PER_CPU
+            self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests", together, threads))
         if alone:
             self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests, alone", alone, 1))
         if on_bmv2:

@@ -16,6 +16,8 @@ from steps import LIBTEST_IGNORED, Counts, Report, Step, libtest
 CPUS = len(os.sched_getaffinity(0))
 # Tests at once, for each CPU, in a binary whose tests mostly wait.
 WAITING_TESTS_PER_CPU = 3
+# The same for the tests of `make check` that need root or programs. Many of them start several gateways.
+MARKED_TESTS_PER_CPU = 2
 CLIPPY_ARGUMENTS = ("-D", "warnings")
 
 
