@@ -1,7 +1,7 @@
 //! Hashes and checksums over fields (BMv2's "calculations").
 
-use super::hashes::{Algo, add, fold, sum16};
-use super::layout::{Field, Slot, Varbit};
+use crate::hashes::{Algo, add, fold, sum16};
+use crate::layout::{Field, Slot, Varbit};
 
 /// One input of a calculation.
 #[derive(Debug, Clone, Copy)]

@@ -8,12 +8,13 @@
 //! [`Digest`] is the state machine, a function of the time; [`Digests`] shares it between packet threads and the
 //! control plane. Times are nanoseconds of the switch's clock.
 
-use super::program::Program;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+
+use crate::program::Program;
 
 /// Maximum samples of a list, even if the controller allows more.
 pub const MAX_LIST: usize = 1024;

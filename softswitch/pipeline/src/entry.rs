@@ -1,8 +1,8 @@
-//! Values exchanged between a control plane and the [`Dataplane`](super::Dataplane).
+//! Values exchanged between a control plane and the [`Dataplane`](crate::Dataplane).
 
-use super::info::ActionIx;
+use crate::info::ActionIx;
 
-/// The match value of one key field, or of one of its [`pieces`](super::pieces). Values are right-aligned in the 128
+/// The match value of one key field, or of one of its [`pieces`](crate::pieces). Values are right-aligned in the 128
 /// bits and must fit the width. The pieces of a wide field share its prefix, range or absence: pieces within a prefix
 /// have their whole width as prefix length, those after its end 0; the bounds of a range are split as numbers are; an
 /// optional field has a value in all pieces or in none.
@@ -32,8 +32,8 @@ pub enum MatchValue {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ActionCall {
     pub action: ActionIx,
-    /// One value for each of [`ActionInfo::params`](super::ActionInfo::params), or several for a wide one
-    /// ([`pieces`](super::pieces)). Each fits its width.
+    /// One value for each of [`ActionInfo::params`](crate::ActionInfo::params), or several for a wide one
+    /// ([`pieces`](crate::pieces)). Each fits its width.
     pub args: Vec<u128>,
 }
 
@@ -162,7 +162,7 @@ pub struct IdleState {
 /// A table entry as written by a control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntrySpec {
-    /// One value for each field of the table's key ([`pieces`](super::pieces)).
+    /// One value for each field of the table's key ([`pieces`](crate::pieces)).
     pub key: Vec<MatchValue>,
     /// Higher wins; at least 1 where the table has priorities, 0 elsewhere.
     pub priority: i32,
@@ -173,7 +173,7 @@ pub struct EntrySpec {
 /// A table entry as read by a control plane.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EntryView {
-    /// One value for each field of the table's key ([`pieces`](super::pieces)).
+    /// One value for each field of the table's key ([`pieces`](crate::pieces)).
     pub key: Vec<MatchValue>,
     /// The priority as written (0 where the table has none). Constant entries have priorities that preserve their order
     /// in the program.

@@ -1,7 +1,8 @@
 //! The link state of the switch's ports, as the data plane sees it.
 
-use super::entry::Watch;
 use std::collections::BTreeMap;
+
+use crate::entry::Watch;
 
 /// Whether each port is up. `None` until ports are reported: then every port exists and is up.
 #[derive(Debug, Clone, Default)]

@@ -4,14 +4,16 @@
 //! All workers enqueue packets. A single worker, always the same, dequeues and runs them: packets of a flow could
 //! overtake each other otherwise. A packet for a port without queues continues at once.
 
-use super::program::Program;
-use super::queue::{Dequeued, PortQueues, QueueConfig, QueueStatistics};
-use super::replication::CloneSession;
-use arc_swap::ArcSwap;
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::program::Program;
+use crate::queue::{Dequeued, PortQueues, QueueConfig, QueueStatistics};
+use crate::replication::CloneSession;
 
 /// Maximum packets of one port that are run before the next port is served.
 const SERVE_BUDGET: usize = 64;

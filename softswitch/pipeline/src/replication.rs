@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::link_states::LinkStates;
+use crate::link_states::LinkStates;
 
 /// Maximum replicas of one group or session.
 pub const MAX_REPLICAS: usize = 4096;

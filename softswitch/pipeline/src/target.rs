@@ -1,6 +1,6 @@
 //! Target options of a switch, which BMv2 takes on its command line.
 
-use super::marks::Marking;
+use crate::marks::Marking;
 
 /// v1model's default drop port.
 pub const DEFAULT_DROP_PORT: u16 = 511;

@@ -1,9 +1,10 @@
 //! Conversion between fields and the bytes of a frame.
 
-use super::super::layout::{Field, Header, Varbit};
+use num_bigint::BigUint;
+
 use super::mask;
 use super::slots::Slots;
-use num_bigint::BigUint;
+use crate::layout::{Field, Header, Varbit};
 
 /// Eight bytes at `at`, big-endian. Bytes after the end read 0.
 #[inline]
@@ -241,8 +242,8 @@ fn put(b: &mut Bits<'_>, f: &Field, s: Slots<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::layout::{Field, words};
     use super::*;
+    use crate::layout::{Field, words};
     use proptest::prelude::*;
 
     fn header(widths: &[u32]) -> (Header, usize) {

@@ -8,14 +8,15 @@
 //! They are processed in order, right after the packet that they come from. So frames leave a port in the order in
 //! which BMv2 queues them.
 
-use super::super::layout::{Field, Slot};
-use super::super::program::instance;
-use super::super::queues::{DeferredPacket, EgressQueues, PreservedFields, Start};
-use super::super::replication::{CloneSession, MAX_SESSION, Replica};
-use super::interpreter::Machine;
-use super::{ASSERT_FAILED, DEFERRED, KEPT, MAX_COPIES, MAX_PASSES, QUEUES, RECIRCULATE, Verdict};
 use std::collections::VecDeque;
 use std::sync::Arc;
+
+use super::interpreter::Machine;
+use super::{ASSERT_FAILED, DEFERRED, KEPT, MAX_COPIES, MAX_PASSES, QUEUES, RECIRCULATE, Verdict};
+use crate::layout::{Field, Slot};
+use crate::program::instance;
+use crate::queues::{DeferredPacket, EgressQueues, PreservedFields, Start};
+use crate::replication::{CloneSession, MAX_SESSION, Replica};
 
 /// Deferred packets of the current frame.
 #[derive(Default)]

@@ -1,12 +1,13 @@
 //! Execution of deferred packets. [`copies`](super::copies) describes why packets are deferred.
 
-use super::super::layout::Field;
-use super::super::queue::Dequeued;
-use super::super::queues::{DeferredPacket, QueuedPacket, Start};
+use std::sync::Arc;
+
 use super::slots::Slots;
 use super::{Batch, MAX_COPIES, MAX_PASSES, Packet, RECIRCULATE, RunResult, TRACED, Verdict, Worker};
 use crate::LOG_TARGET;
-use std::sync::Arc;
+use crate::layout::Field;
+use crate::queue::Dequeued;
+use crate::queues::{DeferredPacket, QueuedPacket, Start};
 
 /// Queueing metadata of a packet from an egress queue.
 pub(super) struct QueueingMetadata {
@@ -72,7 +73,7 @@ impl Batch<'_, '_> {
 
     /// Runs packets that are due in egress queues at `now_ns` (nanoseconds of the packet clock). Frames are passed to
     /// `out`, the text of traced packets to `told`. Only one worker may call this: see
-    /// [`EgressQueues`](super::super::EgressQueues), which also has the time of the next call.
+    /// [`EgressQueues`](crate::EgressQueues), which also has the time of the next call.
     pub fn serve_queues(&mut self, now_ns: u64, out: &mut impl FnMut(u16, &[u8]), told: &mut impl FnMut(String)) {
         let Some(queues) = self.worker.work.queues.clone() else { return };
         let now_us = now_ns / 1000;

@@ -1,9 +1,9 @@
 //! The deparser: emits the headers and the unparsed rest of the received frame.
 
-use super::super::machine_code::MachineCode;
-use super::super::program::Program;
 use super::slots::Slots;
 use super::{Packet, bytes};
+use crate::machine_code::MachineCode;
+use crate::program::Program;
 
 /// Writes the deparsed frame into `out`, which has room for all headers and the longest payload. Returns its length.
 ///

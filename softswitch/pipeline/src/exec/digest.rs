@@ -1,7 +1,7 @@
 //! Samples of digests.
 
-use super::super::info::Member;
 use super::interpreter::Machine;
+use crate::info::Member;
 
 impl Machine<'_, '_> {
     /// Sends the sample of the requested digest to the control plane.

@@ -1,4 +1,4 @@
-//! A worker's flow cache: for each flow a record with the [steps](super::super::steps) of its last packet, that is the
+//! A worker's flow cache: for each flow a record with the [steps](crate::steps) of its last packet, that is the
 //! keys and results of its table lookups and hashes.
 //!
 //! ```text
@@ -12,10 +12,10 @@
 //! Flows without a record share one, in which lookups with a common key still hit. A full cache admits few new flows,
 //! so packets that all differ do not move records through the processor's caches.
 
-use super::super::steps::{LINE_WORDS, MAX_STEP_WORDS, STAMP_UNIT, Step};
-use super::super::tables::zeroed;
 use super::flow_hash::flow_hash;
 use crate::prefetch::prefetch;
+use crate::steps::{LINE_WORDS, MAX_STEP_WORDS, STAMP_UNIT, Step};
+use crate::tables::zeroed;
 
 /// Maximum flows with a record in one worker's cache.
 pub const MAX_CACHED_FLOWS: usize = 1 << RECORD_BITS;

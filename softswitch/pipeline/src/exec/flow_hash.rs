@@ -50,7 +50,7 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 
 #[inline]
 fn mix(a: u64, b: u64) -> u64 {
-    use super::super::tables::Key;
+    use crate::tables::Key;
     (u128::from(a) | u128::from(b) << 64).mix(0x1319_8a2e_0370_7344)
 }
 

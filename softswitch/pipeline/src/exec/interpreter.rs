@@ -1,9 +1,10 @@
 //! The interpreter.
 
-use super::super::machine_code::{HotCode, MachineCode, RECEIVED};
-use super::super::ops::{Op, Select, SelectFrom};
-use super::super::program::Program;
-use super::super::tables::{Dataplane, LookupResult, Side};
+use std::ptr;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::MutexGuard;
+
 use super::bytes::{bits, extract, extract_field, sign64};
 use super::copies::DeferredQueue;
 use super::flow_cache::FlowCache;
@@ -12,10 +13,10 @@ use super::slots::Slots;
 use super::trace::Trace;
 use super::train::TrainReport;
 use super::{ASSERT_FAILED, MAX_PARSER_STATES, Packet, Verdict, mask, wide_mask};
-use std::ptr;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use parking_lot::MutexGuard;
+use crate::machine_code::{HotCode, MachineCode, RECEIVED};
+use crate::ops::{Op, Select, SelectFrom};
+use crate::program::Program;
+use crate::tables::{Dataplane, LookupResult, Side};
 
 pub(crate) struct Machine<'a, 'f> {
     pub p: &'a Program,

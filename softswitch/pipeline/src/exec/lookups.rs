@@ -1,11 +1,12 @@
 //! Table lookups and hashes of a packet: for the interpreter, and for machine code after a miss in the flow cache.
 
-use super::super::steps::{EntryState, NO_STEP_ACTION, hash_stamp};
-use super::super::tables::{LookupResult, MemberSelection};
+use std::sync::atomic::Ordering;
+
 use super::interpreter::Machine;
 use super::mask;
 use super::scratch::table_bit;
-use std::sync::atomic::Ordering;
+use crate::steps::{EntryState, NO_STEP_ACTION, hash_stamp};
+use crate::tables::{LookupResult, MemberSelection};
 
 impl<'a> Machine<'a, '_> {
     /// Looks up a table, and updates the state of the entry that is hit.

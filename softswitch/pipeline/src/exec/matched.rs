@@ -1,10 +1,11 @@
 //! Formats a table entry for traces.
 
-use super::super::entry::{ActionCall, EntryView, IndirectAction, MatchValue, Outcome};
-use super::super::info::TableInfo;
-use super::super::numbers::{PIECE, pieces};
-use super::super::program::Program;
 use num_bigint::BigUint;
+
+use crate::entry::{ActionCall, EntryView, IndirectAction, MatchValue, Outcome};
+use crate::info::TableInfo;
+use crate::numbers::{PIECE, pieces};
+use crate::program::Program;
 
 /// Maximum actions of a one-shot set that are printed; there may be hundreds.
 const NAMED_ACTIONS: usize = 8;
@@ -62,7 +63,7 @@ fn outcome(p: &Program, outcome: &Outcome) -> String {
         Outcome::Via(IndirectAction::Member(id)) => format!("member {id}"),
         Outcome::Via(IndirectAction::Group(id)) => format!("group {id}"),
         Outcome::Via(IndirectAction::Set(set)) => {
-            let one = |a: &super::super::entry::WeightedCall| format!("{} x {}", a.weight, call(p, &a.call));
+            let one = |a: &crate::entry::WeightedCall| format!("{} x {}", a.weight, call(p, &a.call));
             let mut all: Vec<_> = set.actions.iter().take(NAMED_ACTIONS).map(one).collect();
             if set.actions.len() > NAMED_ACTIONS {
                 all.push("…".to_owned());

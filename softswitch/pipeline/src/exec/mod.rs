@@ -29,26 +29,27 @@ mod trace;
 pub(crate) mod train;
 mod tree;
 
-use super::program::Program;
-use super::queues::EgressQueues;
-use super::tables::{Dataplane, Side, WorkerTallies};
-use super::tiering::Tier;
-use copies::DeferredQueue;
-use flow_cache::FlowCache;
-pub use flow_cache::{FlowCacheStats, FlowCaching, MAX_CACHED_FLOWS};
-pub use prefetch::PREFETCH_DISTANCE;
-use prefetch::Prefetcher;
-use sampling::Sampler;
-use scratch::Scratch;
-use slots::Slots;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use trace::Trace;
-use train::Trains;
 
-pub use stats::WorkerStats;
-pub use trace::MAX_TRACE_BYTES;
+use self::copies::DeferredQueue;
+use self::flow_cache::FlowCache;
+use self::prefetch::Prefetcher;
+use self::sampling::Sampler;
+use self::scratch::Scratch;
+use self::slots::Slots;
+use self::trace::Trace;
+use self::train::Trains;
+use crate::program::Program;
+use crate::queues::EgressQueues;
+use crate::tables::{Dataplane, Side, WorkerTallies};
+use crate::tiering::Tier;
+
+pub use self::flow_cache::{FlowCacheStats, FlowCaching, MAX_CACHED_FLOWS};
+pub use self::prefetch::PREFETCH_DISTANCE;
+pub use self::stats::WorkerStats;
+pub use self::trace::MAX_TRACE_BYTES;
 
 /// Maximum frame length. Longer frames are dropped and counted in [`WorkerStats::oversize`].
 pub const MAX_FRAME: usize = 65_535;

@@ -10,12 +10,12 @@
 //! from the first frame of the previous batch. A wrong prediction costs a few nanoseconds and affects the processor's
 //! cache only.
 
-use super::super::layout::{Header, Slot};
-use super::super::ops::KeyPart;
-use super::super::program::Program;
-use super::super::tables::{Dataplane, Packing, Side};
 use super::scratch::table_bit;
 use super::slots::Slots;
+use crate::layout::{Header, Slot};
+use crate::ops::KeyPart;
+use crate::program::Program;
+use crate::tables::{Dataplane, Packing, Side};
 
 /// Prefetch distance: number of frames between the call of [`Batch::prefetch`](super::Batch::prefetch) for a frame and
 /// its processing.
@@ -208,10 +208,10 @@ fn place(h: &Header, part: &KeyPart) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::entry::{ActionCall, EntrySpec, MatchValue};
-    use super::super::super::tables::Clock;
     use super::super::{Batch, Worker};
     use super::*;
+    use crate::entry::{ActionCall, EntrySpec, MatchValue};
+    use crate::tables::Clock;
     use std::sync::Arc;
 
     struct Still;

@@ -1,12 +1,13 @@
 //! Infrequent instructions, and those on 128 bits.
 
-use super::super::hashes::State;
-use super::super::marks::Mark;
-use super::super::ops::{Cc, Op, WideOp, WideShift};
+use std::sync::atomic::Ordering;
+
 use super::bytes::sign128;
 use super::interpreter::Machine;
 use super::{ASSERT_FAILED, mask, wide_mask};
-use std::sync::atomic::Ordering;
+use crate::hashes::State;
+use crate::marks::Mark;
+use crate::ops::{Cc, Op, WideOp, WideShift};
 
 impl Machine<'_, '_> {
     /// Runs an infrequent instruction, out of line to keep the interpreter's loop small.

@@ -1,15 +1,16 @@
 //! One run of a packet, to its deparsed frame in `Worker::out`.
 
-use super::super::machine_code::{MachineCode, RECEIVED};
-use super::super::program::Program;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+
 use super::deparse::{append_payload, deparse};
 use super::interpreter::Machine;
 use super::sampling::Sampler;
 use super::slots::Slots;
 use super::train::Trains;
 use super::{Batch, Packet, RunResult, Verdict};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
+use crate::machine_code::{MachineCode, RECEIVED};
+use crate::program::Program;
 
 /// The parts of a worker that its [`Machine`] does not borrow.
 pub(super) struct WorkerParts<'a> {

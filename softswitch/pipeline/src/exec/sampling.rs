@@ -1,13 +1,14 @@
-//! A worker's use of [hot paths](super::super::hot_paths), and its samples of the packets that take other paths.
+//! A worker's use of [hot paths](crate::hot_paths), and its samples of the packets that take other paths.
 
-use super::super::hot_paths::{MAX_PATH_LENGTH, Path};
-use super::super::machine_code::{HotCode, MachineCode};
-use super::super::native::hot_code;
-use super::super::ops::Op;
-use super::super::program::Program;
+use std::sync::Arc;
+
 use super::interpreter::{Machine, STOP};
 use super::{FlowCaching, Packet};
-use std::sync::Arc;
+use crate::hot_paths::{MAX_PATH_LENGTH, Path};
+use crate::machine_code::{HotCode, MachineCode};
+use crate::native::hot_code;
+use crate::ops::Op;
+use crate::program::Program;
 
 /// Packets outside of hot paths for each sample, while samples find new paths. A sample takes as long as ten packets.
 const MIN_INTERVAL: u32 = 256;

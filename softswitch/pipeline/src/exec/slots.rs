@@ -4,10 +4,11 @@
 //! store, would cost more than the instructions themselves. `compile::check` verifies all slot numbers once, when a
 //! program is loaded.
 
-use super::super::layout::{Field, Slot};
+use std::marker::PhantomData;
+
 use super::bytes::{sign64, sign128};
 use super::{mask, wide_mask};
-use std::marker::PhantomData;
+use crate::layout::{Field, Slot};
 
 /// The slots of a packet.
 #[derive(Clone, Copy)]

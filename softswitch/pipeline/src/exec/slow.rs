@@ -2,10 +2,10 @@
 
 use num_bigint::BigInt;
 
-use super::super::layout::Header;
-use super::super::tree::{ExtractTo, HeaderAt, LValue, Slow};
 use super::bytes;
 use super::interpreter::Machine;
+use crate::layout::Header;
+use crate::tree::{ExtractTo, HeaderAt, LValue, Slow};
 
 /// The `tracing` target of `log_msg` events.
 const LOG: &str = "dmux_softswitch::log_msg";

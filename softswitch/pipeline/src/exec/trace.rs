@@ -3,16 +3,17 @@
 //! The program's marks give the position. The effect of a step is found by comparing every named value with its value
 //! at the previous mark.
 
-use super::super::layout::Named;
-use super::super::marks::Mark;
-use super::super::program::Program;
-use super::super::program::instance;
-use super::super::queues::{DeferredPacket, Start};
-use super::super::tables::{Dataplane, Side};
+use std::fmt::Write;
+
 use super::deferred::QueueingMetadata;
 use super::matched;
 use super::{Batch, MAX_FRAME, RECIRCULATE, RunResult, TRACED, Verdict, Worker};
-use std::fmt::Write;
+use crate::layout::Named;
+use crate::marks::Mark;
+use crate::program::Program;
+use crate::program::instance;
+use crate::queues::{DeferredPacket, Start};
+use crate::tables::{Dataplane, Side};
 
 /// Maximum length of a trace. The rest is omitted.
 pub const MAX_TRACE_BYTES: usize = 256 << 10;
@@ -140,7 +141,7 @@ impl Trace {
 
 impl Batch<'_, '_> {
     /// As [`process`](Self::process), and returns a trace of the packet. It is detailed if the program was compiled
-    /// with [`Marking::Steps`](super::super::Marking::Steps).
+    /// with [`Marking::Steps`](crate::Marking::Steps).
     pub fn process_traced(
         &mut self,
         ingress_port: u16,

@@ -3,13 +3,14 @@
 //! It is used only where instructions do not suffice: for values of more than 128 bits, and for headers selected at run
 //! time.
 
-use super::super::layout::{Field, Part, Slot, Varbit, words};
-use super::super::numbers::cut_number;
-use super::super::tree::{Bin, Expr, HeaderAt, LValue, Rel};
+use num_bigint::{BigInt, Sign};
+
 use super::bytes::{big, sign64};
 use super::interpreter::Machine;
 use super::mask;
-use num_bigint::{BigInt, Sign};
+use crate::layout::{Field, Part, Slot, Varbit, words};
+use crate::numbers::cut_number;
+use crate::tree::{Bin, Expr, HeaderAt, LValue, Rel};
 
 /// A left shift by more gives 0: no field is that wide, and the result of a shift is truncated.
 const MAX_SHIFT: u64 = 1 << 16;

@@ -135,7 +135,7 @@ pub(crate) fn take(b: &Bits, pos: u32, width: u32) -> u128 {
     if bit != 0 {
         v |= u128::from(word(at + 2)) << (128 - bit);
     }
-    v & super::super::numbers::ones(width)
+    v & crate::numbers::ones(width)
 }
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
     proptest! {
         #[test]
         fn take_is_the_inverse_of_put(pos in 0u32..384, width in 1u32..=128, v in any::<u128>()) {
-            let v = v & super::super::super::numbers::ones(width);
+            let v = v & crate::numbers::ones(width);
             let mut b = Bits::ZERO;
             put_wide(&mut b, pos, v);
             prop_assert_eq!(take(&b, pos, width), v);

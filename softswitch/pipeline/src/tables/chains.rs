@@ -3,9 +3,10 @@
 //! most two of each size), and each block has a chain. A value lies in one block of each size, so a search visits at
 //! most one chain per size, for any number and overlap of ranges.
 
+use std::collections::BTreeSet;
+
 use super::map::Map;
 use super::record::Records;
-use std::collections::BTreeSet;
 
 /// Maximum length of a chain that is not split.
 const SHORT: usize = 12;
@@ -120,7 +121,7 @@ fn split_range(low: u128, high: u128, width: u32, f: &mut impl FnMut(u32, u128))
     loop {
         let mut size = at.trailing_zeros().min(width);
         // Offset of the last value of a block from its first.
-        let last = |size: u32| if size == 0 { 0 } else { super::super::numbers::ones(size) };
+        let last = |size: u32| if size == 0 { 0 } else { crate::numbers::ones(size) };
         while last(size) > high - at {
             size -= 1;
         }

@@ -1,13 +1,13 @@
 //! Validation, packing and unpacking of keys and actions from a control plane.
 
-use super::super::entry::{ActionCall, MatchValue};
-use super::super::error::TableError;
-use super::super::info::{ActionIx, MatchKind, TableInfo};
-use super::super::numbers::{ones, pieces};
-use super::super::ops::KeyPart;
-use super::super::program::Program;
 use super::bits::{Bits, Key, put_wide, take};
 use super::record::FullKey;
+use crate::entry::{ActionCall, MatchValue};
+use crate::error::TableError;
+use crate::info::{ActionIx, MatchKind, TableInfo};
+use crate::numbers::{ones, pieces};
+use crate::ops::KeyPart;
+use crate::program::Program;
 
 /// Validates and packs a key; `parts` has the positions of its fields.
 pub(super) fn encode(

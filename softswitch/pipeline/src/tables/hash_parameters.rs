@@ -1,8 +1,8 @@
 //! Configurable parameters of hash calculations.
 
-use super::super::error::TableError;
-use super::super::hashes::{CrcParams, State};
 use super::Dataplane;
+use crate::error::TableError;
+use crate::hashes::{CrcParams, State};
 
 impl Dataplane {
     fn hash_state(&self, calculation: &str) -> Result<&State, TableError> {

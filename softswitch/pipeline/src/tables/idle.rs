@@ -4,15 +4,16 @@
 //! A hit costs a packet one store, of the start time of its batch. Hits are checked only when a timer is due. If the
 //! entry was hit meanwhile, the timer is restarted from the hit, otherwise from the current time.
 
-use super::super::entry::{IdleState, MatchValue};
-use super::super::error::TableError;
-use super::super::info::TableIx;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::encode::decode;
 use super::memory::Zero;
 use super::record::FullKey;
 use super::{Dataplane, Txn};
-use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use crate::entry::{IdleState, MatchValue};
+use crate::error::TableError;
+use crate::info::TableIx;
 
 /// The time of the last hit and the idle timeout of an entry.
 #[derive(Debug, Default)]

@@ -1,13 +1,14 @@
 //! The index of a table: from key to entry number, with a search structure that depends on the match kinds. Each side
 //! has its own. The keys are in the entries' [`Records`].
 
-use super::super::ops::KeyPart;
+use std::sync::atomic::AtomicU64;
+
 use super::bits::{Bits, Key};
 use super::map::Map;
 use super::record::{FullKey, Records};
 use super::trie::Trie;
 use super::tuple_space::Tss;
-use std::sync::atomic::AtomicU64;
+use crate::ops::KeyPart;
 
 /// The search structure of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

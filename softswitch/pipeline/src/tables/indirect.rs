@@ -1,15 +1,16 @@
 //! Writes of action profiles, and of indirect tables' entries.
 
-use super::super::entry::{ActionCall, GroupSpec, IndirectAction, MatchValue, ProfileLimits, Watch};
-use super::super::error::TableError;
-use super::super::info::{ProfileIx, TableIx};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use super::encode::check_args;
 use super::profile_allocator::{ProfileAllocator, ProfileError};
 use super::profiles::{EntryReference, Origin, ProfileChange, SideGroup};
 use super::txn::Txn;
 use super::{Dataplane, LinkStates, words_of};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use crate::entry::{ActionCall, GroupSpec, IndirectAction, MatchValue, ProfileLimits, Watch};
+use crate::error::TableError;
+use crate::info::{ProfileIx, TableIx};
 
 impl Dataplane {
     fn profile(&self, ProfileIx(p): ProfileIx) -> Result<usize, TableError> {

@@ -1,9 +1,10 @@
 //! Lookups of packets, and the state that their hits update.
 
+use std::sync::atomic::AtomicU64;
+
 use super::index::Entry;
 use super::{Dataplane, Shared, Side, Table};
 use crate::prefetch::prefetch;
-use std::sync::atomic::AtomicU64;
 
 /// Maximum entries with counters that fit the processor's cache, so that they need no prefetch.
 const CACHED: u32 = 16_384;

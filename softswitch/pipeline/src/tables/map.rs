@@ -4,10 +4,12 @@
 //!
 //! The position of a cell increases with its hash bits, so the map can grow by any factor without reading the keys.
 
+use std::hash::BuildHasher;
+
+use foldhash::fast::RandomState;
+
 use super::memory::zeroed;
 use crate::prefetch::prefetch;
-use foldhash::fast::RandomState;
-use std::hash::BuildHasher;
 
 /// Minimum cells of a non-empty map.
 const MIN_CELLS: usize = 8;

@@ -1,8 +1,9 @@
 //! Allocation of large arrays. They are zeroed by the kernel page by page on first access, and use huge pages:
 //! otherwise, a lookup in a table of a million entries costs a page-table walk in addition to a cache miss.
 
-use super::state::{Counter, Meter};
 use std::sync::atomic::AtomicU64;
+
+use super::state::{Counter, Meter};
 
 /// Minimum size of arrays that use huge pages.
 const LARGE_BYTES: usize = 4 << 20;

@@ -39,40 +39,43 @@ mod tuple_space;
 mod txn;
 mod value_set;
 
-use super::digest::Digests;
-use super::entry::{ActionCall, CounterValue};
-use super::hashes::State;
-use super::info::{MAX_ENTRIES, MeterUnit, ProfileIx, TableIx};
-use super::link_states::LinkStates;
-use super::numbers::pieces;
-use super::ops::KeyPart;
-use super::program::Program;
-use super::replication::Replication;
-use super::steps::new_stamp;
-use crate::prefetch::prefetch;
-pub(crate) use bits::Key;
-pub use idle::Idled;
-use idle::{Idle, LastHit};
-use index::{Index, Search};
-pub(crate) use lookup::LookupResult;
-pub(crate) use memory::zeroed;
-pub(crate) use packing::Packing;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use profile_allocator::ProfileAllocator;
-pub(crate) use profiles::MemberSelection;
-use profiles::{MemberRecords, SideProfile};
-pub(crate) use record::NO_ACTION;
-use record::Records;
-use slab::Slab;
-pub(crate) use state::{Counter, Meter, Register};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tallies::Tallies;
-pub(crate) use tallies::WorkerTallies;
-pub use txn::Txn;
-pub(crate) use value_set::ValueSet;
+
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use self::idle::{Idle, LastHit};
+use self::index::{Index, Search};
+use self::profile_allocator::ProfileAllocator;
+use self::profiles::{MemberRecords, SideProfile};
+use self::record::Records;
+use self::slab::Slab;
+use self::tallies::Tallies;
+use crate::digest::Digests;
+use crate::entry::{ActionCall, CounterValue};
+use crate::hashes::State;
+use crate::info::{MAX_ENTRIES, MeterUnit, ProfileIx, TableIx};
+use crate::link_states::LinkStates;
+use crate::numbers::pieces;
+use crate::ops::KeyPart;
+use crate::prefetch::prefetch;
+use crate::program::Program;
+use crate::replication::Replication;
+use crate::steps::new_stamp;
+
+pub(crate) use self::bits::Key;
+pub use self::idle::Idled;
+pub(crate) use self::lookup::LookupResult;
+pub(crate) use self::memory::zeroed;
+pub(crate) use self::packing::Packing;
+pub(crate) use self::profiles::MemberSelection;
+pub(crate) use self::record::NO_ACTION;
+pub(crate) use self::state::{Counter, Meter, Register};
+pub(crate) use self::tallies::WorkerTallies;
+pub use self::txn::Txn;
+pub(crate) use self::value_set::ValueSet;
 
 /// Record 0 of every table has no action, for a missing default action. No entry has this number.
 const NO_ENTRY: u32 = 0;
@@ -102,7 +105,7 @@ pub(crate) struct Side {
     /// The side's number, 0 or 1.
     number: usize,
     tables: Vec<Table>,
-    /// The [stamp](super::steps) of each table's contents.
+    /// The [stamp](crate::steps) of each table's contents.
     stamps: Box<[u64]>,
     profiles: Vec<SideProfile>,
 }
@@ -316,9 +319,9 @@ impl Dataplane {
     }
 
     /// Hits and misses of a table since the program was loaded; `None` if they are not counted
-    /// ([`Marking::None`](super::Marking::None)).
+    /// ([`Marking::None`](crate::Marking::None)).
     pub fn hits_and_misses(&self, TableIx(t): TableIx) -> Option<(u64, u64)> {
-        self.tallies.read(t).filter(|_| self.program.target.marking != super::Marking::None)
+        self.tallies.read(t).filter(|_| self.program.target.marking != crate::Marking::None)
     }
 
     /// The program that the data plane runs.

@@ -1,8 +1,8 @@
 //! The positions of a table's key fields in the packed key.
 
-use super::super::info::{MatchKind, TableInfo};
-use super::super::ops::KeyPart;
 use super::index::Search;
+use crate::info::{MatchKind, TableInfo};
+use crate::ops::KeyPart;
 
 /// The layout of a table's packed key.
 pub(crate) struct Packing {

@@ -5,9 +5,10 @@
 //! the largest weight in use. Handles are allocated here by the same rules, so that the same hash selects the same
 //! member. Packets read one record per member, for any number of handles.
 
-use super::super::entry::{ActionCall, ActionSet, GroupMember, GroupSpec, ProfileLimits, SizeBy, Watch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use crate::entry::{ActionCall, ActionSet, GroupMember, GroupSpec, ProfileLimits, SizeBy, Watch};
 
 /// Maximum handles of one profile: members, and their copies for weights.
 pub(super) const MAX_HANDLES: u64 = 1 << 20;

@@ -6,14 +6,15 @@
 //! ```
 //! A group's members are in the order of BMv2's handles, so that the same hash selects the same member.
 
-use super::super::entry::{ActionSet, IndirectAction, Selection};
-use super::super::info::{ParamInfo, ProfileIx};
-use super::super::ops::IndirectRuntime;
-use super::super::program::Program;
-use super::slab::Slab;
-use super::{Dataplane, LookupResult, NO_ACTION, Side};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::slab::Slab;
+use super::{Dataplane, LookupResult, NO_ACTION, Side};
+use crate::entry::{ActionSet, IndirectAction, Selection};
+use crate::info::{ParamInfo, ProfileIx};
+use crate::ops::IndirectRuntime;
+use crate::program::Program;
 
 /// Instead of an action, the record of an indirect table's entry has `MEMBER`, with the number of a member's record as
 /// first argument, …

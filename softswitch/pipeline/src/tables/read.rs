@@ -1,13 +1,15 @@
 //! Reads of tables, and reads and writes of counters, meters and registers.
 
-use super::super::entry::{ActionCall, ColourCounts, CounterValue, EntryView, MatchValue, MeterConfig, Outcome};
-use super::super::error::TableError;
-use super::super::info::{ProfileIx, TableIx};
-use super::super::numbers::pieces;
+use std::sync::atomic::Ordering;
+
+use num_bigint::BigUint;
+
 use super::encode::{decode, encode};
 use super::{Counter, Dataplane, LastHit, Meter, Register, Side};
-use num_bigint::BigUint;
-use std::sync::atomic::Ordering;
+use crate::entry::{ActionCall, ColourCounts, CounterValue, EntryView, MatchValue, MeterConfig, Outcome};
+use crate::error::TableError;
+use crate::info::{ProfileIx, TableIx};
+use crate::numbers::pieces;
 
 impl Dataplane {
     pub(super) fn check_table(&self, t: usize) -> Result<usize, TableError> {
@@ -236,7 +238,7 @@ impl Dataplane {
         self.with_meter(table, key, priority, |m| m.set_marked(counts))
     }
 
-    /// A cell of the counter with this index in [`Program::counters`](super::super::Program::counters).
+    /// A cell of the counter with this index in [`Program::counters`](crate::Program::counters).
     ///
     /// # Errors
     /// There is no such counter or cell.
@@ -264,7 +266,7 @@ impl Dataplane {
         cells.get(index).ok_or_else(|| TableError::BadIndex { name: name.clone(), size: cells.len(), index })
     }
 
-    /// The configuration of a cell of the meter with this index in [`Program::meters`](super::super::Program::meters).
+    /// The configuration of a cell of the meter with this index in [`Program::meters`](crate::Program::meters).
     ///
     /// # Errors
     /// There is no such meter or cell.
@@ -319,7 +321,7 @@ impl Dataplane {
         TableError::BadIndex { name: info.name.clone(), size: info.size, index }
     }
 
-    /// A cell of the register with this index in [`Program::registers`](super::super::Program::registers).
+    /// A cell of the register with this index in [`Program::registers`](crate::Program::registers).
     ///
     /// # Errors
     /// There is no such register or cell.

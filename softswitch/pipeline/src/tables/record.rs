@@ -8,10 +8,11 @@
 //! another record. State that packets change (counter, meter) is in separate arrays at the index `cell`, which an entry
 //! keeps for its lifetime.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::bits::{Bits, Key};
 use super::slab::Slab;
 use crate::prefetch::prefetch;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The action field of a record without an action.
 pub(crate) const NO_ACTION: u64 = 0xffff;

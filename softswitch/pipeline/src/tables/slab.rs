@@ -1,10 +1,11 @@
 //! A growable array that never moves, so that packets read entries while a control plane adds more.
 
-use super::memory::Cell;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 use parking_lot::Mutex;
+
+use super::memory::Cell;
 
 /// Records of the first chunk. Each further chunk has twice the size of the previous one.
 const FIRST: usize = 64;

@@ -1,11 +1,13 @@
 //! Counters, meters and registers: state that packets change.
 
-use super::super::entry::{ColourCounts, CounterValue, MeterConfig};
-use super::super::info::MeterUnit;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use dmux_kernel::bpf::shared::Words;
 use num_bigint::BigUint;
 use parking_lot::{Mutex, MutexGuard};
-use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::entry::{ColourCounts, CounterValue, MeterConfig};
+use crate::info::MeterUnit;
 
 #[derive(Debug, Default)]
 pub(crate) struct Counter {

@@ -1,9 +1,10 @@
 //! Hits and misses of tables, for programs with marks. Each worker has counts of its own, because an atomic addition
 //! to shared ones would cost more than a lookup in the flow cache.
 
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 /// Misses and hits of each table.
 type Counts = Arc<[[AtomicU64; 2]]>;

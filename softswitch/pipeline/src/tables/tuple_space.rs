@@ -3,13 +3,15 @@
 //! is skipped, and with many masks a [`Filter`] excludes groups in advance. Entries that differ only by priority or
 //! ranges share a [`Bucket`]. Among equal priorities the lowest cell wins, as in BMv2.
 
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
+
 use super::bits::Key;
 use super::chains::Bucket;
 use super::filter::Filter;
 use super::map::Map;
 use super::record::{FullKey, Records};
-use foldhash::fast::RandomState;
-use std::collections::HashMap;
 
 /// Minimum number of groups for which a filter makes lookups faster.
 const FILTERED: usize = 24;

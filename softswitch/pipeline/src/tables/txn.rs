@@ -1,17 +1,18 @@
 //! Table writes: batches that become visible to packets atomically.
 
-use super::super::entry::{ActionCall, CounterValue, EntrySpec, MatchValue, MeterConfig};
-use super::super::error::TableError;
-use super::super::info::TableIx;
-use super::super::steps::new_stamp;
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering;
+
 use super::encode::{check_action, encode};
 use super::profiles::ProfileChange;
 use super::read::check_rates;
 use super::record::FullKey;
 use super::{Dataplane, Meter, NO_ENTRY, Side, Writer, words_of};
 use crate::LOG_TARGET;
-use std::cmp::Reverse;
-use std::sync::atomic::Ordering;
+use crate::entry::{ActionCall, CounterValue, EntrySpec, MatchValue, MeterConfig};
+use crate::error::TableError;
+use crate::info::TableIx;
+use crate::steps::new_stamp;
 
 /// A change made on one side, to be repeated on the other: record `old` is replaced by `new`. Either may be
 /// [`NO_ENTRY`], for an insertion or a deletion.

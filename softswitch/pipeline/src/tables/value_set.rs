@@ -1,12 +1,13 @@
 //! The members of parser value sets.
 
-use super::super::entry::MatchValue;
-use super::super::error::TableError;
-use super::super::numbers::{ones, pieces};
-use super::Dataplane;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+
+use super::Dataplane;
+use crate::entry::MatchValue;
+use crate::error::TableError;
+use crate::numbers::{ones, pieces};
 
 /// The members of a value set. Each has one value for each field.
 type Members = Arc<[Vec<MatchValue>]>;
@@ -60,7 +61,7 @@ fn matches(member: &[MatchValue], widths: &[u32], key: &[u128]) -> bool {
 }
 
 impl Dataplane {
-    /// The members of the value set with this index in [`Program::value_sets`](super::super::Program::value_sets).
+    /// The members of the value set with this index in [`Program::value_sets`](crate::Program::value_sets).
     ///
     /// # Errors
     /// There is no such value set.
@@ -70,7 +71,7 @@ impl Dataplane {
     }
 
     /// Replaces all members of a value set. Each has one value for each of
-    /// [`ValueSetInfo::widths`](super::super::ValueSetInfo::widths) ([`pieces`]). A prefix is given as a value and a
+    /// [`ValueSetInfo::widths`](crate::ValueSetInfo::widths) ([`pieces`]). A prefix is given as a value and a
     /// mask.
     ///
     /// # Errors

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-pub(super) use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv4::UDP;
 
 use super::maps::RECORD_BITS;
+
+pub(super) use dmux_wire::ipv4::TCP;
 
 // Positions in the frame.
 pub(super) const ETHER_TYPE: Range<usize> = 12..14;

@@ -4,8 +4,9 @@
 //! interpreter has their values. The others get expressions, and each decision on one becomes a guard. An instruction
 //! without a rule here pins its operands to their present values, which is always right, and at worst fits no other packet.
 
-use dmux_kernel::bpf::uapi::*;
 use std::sync::atomic::Ordering::Relaxed;
+
+use dmux_kernel::bpf::uapi::*;
 
 use super::frame::{MAX_HEADERS, Transport, varies};
 use super::graph::{Graph, Guard, Id, LENGTH, Node, Operand};
