@@ -1,4 +1,10 @@
-//! Numbers of any width, stored and exchanged as values of at most 128 bits.
+//! Numbers of any width, stored and exchanged as values of at most 128 bits, called pieces.
+//!
+//! Keys and action arguments have this form between a control plane and the tables.
+//!
+//! ```text
+//!   a number of 300 bits:   │ 44 bits │ 128 bits │ 128 bits │     three pieces, the most significant first
+//! ```
 
 use num_bigint::BigUint;
 
@@ -12,8 +18,8 @@ pub const PIECE: u32 = 128;
 /// [`PIECE`] bits is one value. A wider one is split into pieces of [`PIECE`] bits from its low end, the high piece
 /// first.
 pub fn pieces(width: u32) -> impl Iterator<Item = u32> {
-    let n = width.div_ceil(PIECE).max(1);
-    (0..n).map(move |i| if i == 0 { width - PIECE * (n - 1) } else { PIECE })
+    let count = width.div_ceil(PIECE).max(1);
+    (0..count).map(move |index| if index == 0 { width - PIECE * (count - 1) } else { PIECE })
 }
 
 /// A number with the low `width` bits 1.
@@ -23,12 +29,35 @@ pub(crate) fn ones(width: u32) -> u128 {
 
 /// The [`pieces`] of a number, truncated to `width` bits.
 pub fn cut_number(number: &BigUint, width: u32) -> Vec<u128> {
-    let mut below = width;
-    let piece = |bits: u32| {
-        below -= bits;
-        let mut words = (number >> below).iter_u64_digits().map(u128::from).collect::<Vec<_>>().into_iter();
-        let low = words.next().unwrap_or(0) | words.next().unwrap_or(0) << 64;
-        low & ones(bits)
-    };
-    pieces(width).map(piece).collect()
+    let mut values = Vec::with_capacity(pieces(width).count());
+    let mut bits_below = width;
+    for piece_width in pieces(width) {
+        bits_below -= piece_width;
+        let shifted = number >> bits_below;
+        let mut words = shifted.iter_u64_digits().map(u128::from);
+        let low = words.next().unwrap_or(0);
+        let high = words.next().unwrap_or(0);
+        values.push((low | high << 64) & ones(piece_width));
+    }
+    values
+}
+
+/// The comparison of a number with the bounds of a range, piece by piece from the most significant one. For each bound,
+/// the first piece in which the number differs from it decides.
+#[derive(Default)]
+pub(crate) struct RangeComparison {
+    is_above_low: bool,
+    is_below_high: bool,
+}
+
+impl RangeComparison {
+    /// Compares the next piece of the number with those of the bounds. The range contains the number if all its pieces
+    /// are accepted.
+    #[inline]
+    pub(crate) fn accepts_piece(&mut self, piece: u128, low: u128, high: u128) -> bool {
+        let is_inside = (self.is_above_low || piece >= low) && (self.is_below_high || piece <= high);
+        self.is_above_low |= piece > low;
+        self.is_below_high |= piece < high;
+        is_inside
+    }
 }

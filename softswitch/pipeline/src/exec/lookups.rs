@@ -36,7 +36,7 @@ impl<'a> Machine<'a, '_> {
         match &self.p.table_rt[t].via {
             Some(via) => dp.resolve(side, via, found, |draw| match draw {
                 MemberSelection::Hash(calc) => self.calculate(calc),
-                MemberSelection::Chance(most) => self.scratch.random(0, most),
+                MemberSelection::Random(most) => self.scratch.random(0, most),
             }),
             None => found,
         }

@@ -1,88 +1,109 @@
 //! An allocator for short arrays (1 to 64 elements) in one long array, so that a reference takes four bytes.
+//!
+//! The [trie](super::trie) keeps the children and the entries of its nodes here. The arena does not know the length of
+//! an array, so the caller passes it with the array's position.
 
-/// Size classes of arrays. A growing array seldom moves, and a sixth of the memory is unused on average.
-const SIZES: [usize; 12] = [1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64];
+/// The capacity of each size class. A growing array seldom moves, and a sixth of the memory is unused on average.
+const CAPACITIES: [usize; 12] = [1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64];
 
-fn class(len: usize) -> usize {
-    SIZES.iter().position(|s| *s >= len).unwrap_or(SIZES.len() - 1)
+/// The smallest size class with room for `len` elements.
+fn size_class(len: usize) -> usize {
+    CAPACITIES.iter().position(|capacity| *capacity >= len).unwrap_or(CAPACITIES.len() - 1)
 }
 
+/// Short arrays, each known by the position of its first element.
 pub(super) struct Arena<T> {
-    all: Vec<T>,
-    /// Starts of free arrays, by size class.
-    free: Box<[Vec<u32>; SIZES.len()]>,
+    elements: Vec<T>,
+    /// Positions of free arrays, by size class.
+    free: Box<[Vec<u32>; CAPACITIES.len()]>,
 }
 
 impl<T> Default for Arena<T> {
     fn default() -> Self {
-        Self { all: Vec::new(), free: Default::default() }
+        Self { elements: Vec::new(), free: Default::default() }
     }
 }
 
 impl<T: Copy + Default> Arena<T> {
+    /// The element at an array's position plus an index.
     #[inline(always)]
     pub(super) fn get(&self, at: u32) -> &T {
-        &self.all[at as usize]
+        &self.elements[at as usize]
     }
 
+    /// As [`get`](Self::get), for a change.
     pub(super) fn get_mut(&mut self, at: u32) -> &mut T {
-        &mut self.all[at as usize]
+        &mut self.elements[at as usize]
     }
 
+    /// The array of `len` elements at `at`.
     pub(super) fn slice(&self, at: u32, len: u32) -> &[T] {
-        &self.all[at as usize..(at + len) as usize]
+        &self.elements[at as usize..(at + len) as usize]
     }
 
-    fn take(&mut self, class: usize) -> u32 {
-        self.free[class].pop().unwrap_or_else(|| {
-            let at = self.all.len();
-            self.all.resize(at + SIZES[class], T::default());
-            at as u32
-        })
+    /// The position of an unused array of a size class.
+    fn allocate(&mut self, class: usize) -> u32 {
+        if let Some(at) = self.free[class].pop() {
+            return at;
+        }
+        let end = self.elements.len();
+        self.elements.resize(end + CAPACITIES[class], T::default());
+        end as u32
     }
 
-    /// Allocates an array of one element.
-    pub(super) fn one(&mut self, value: T) -> u32 {
-        let at = self.take(0);
-        self.all[at as usize] = value;
+    /// Allocates an array of one element, and returns its position.
+    pub(super) fn new_array(&mut self, value: T) -> u32 {
+        let at = self.allocate(0);
+        self.elements[at as usize] = value;
         at
     }
 
-    /// Inserts a value before element `i` into the array of `len` elements at `at`. Returns the array's new position.
-    pub(super) fn insert(&mut self, at: u32, len: u32, i: u32, value: T) -> u32 {
-        let (from, n, i) = (at as usize, len as usize, i as usize);
-        let (old, new) = (class(n), class(n + 1));
-        if old == new {
-            self.all.copy_within(from + i..from + n, from + i + 1);
-            self.all[from + i] = value;
+    /// Inserts a value before element `index` into the array of `len` elements at `at`. Returns the array's new
+    /// position.
+    pub(super) fn insert(&mut self, at: u32, len: u32, index: u32, value: T) -> u32 {
+        let start = at as usize;
+        let gap = start + index as usize;
+        let end = start + len as usize;
+
+        let old_class = size_class(len as usize);
+        let new_class = size_class(len as usize + 1);
+        if old_class == new_class {
+            self.elements.copy_within(gap..end, gap + 1);
+            self.elements[gap] = value;
             return at;
         }
-        let to = self.take(new);
-        let t = to as usize;
-        self.all.copy_within(from..from + i, t);
-        self.all[t + i] = value;
-        self.all.copy_within(from + i..from + n, t + i + 1);
-        self.free[old].push(at);
-        to
+
+        let new_at = self.allocate(new_class);
+        let new_gap = new_at as usize + index as usize;
+        self.elements.copy_within(start..gap, new_at as usize);
+        self.elements[new_gap] = value;
+        self.elements.copy_within(gap..end, new_gap + 1);
+        self.free[old_class].push(at);
+        new_at
     }
 
-    /// Removes element `i` from the array of `len` elements at `at`. An empty array is freed. Returns the array's new
-    /// position.
-    pub(super) fn remove(&mut self, at: u32, len: u32, i: u32) -> u32 {
-        let (from, n, i) = (at as usize, len as usize, i as usize);
-        if n == 1 {
+    /// Removes element `index` from the array of `len` elements at `at`. Returns the array's new position, or 0 if the
+    /// array is empty and has been freed.
+    pub(super) fn remove(&mut self, at: u32, len: u32, index: u32) -> u32 {
+        if len == 1 {
             self.free[0].push(at);
             return 0;
         }
-        let (old, new) = (class(n), class(n - 1));
-        self.all.copy_within(from + i + 1..from + n, from + i);
-        if old == new {
+
+        let start = at as usize;
+        let gap = start + index as usize;
+        let end = start + len as usize;
+        self.elements.copy_within(gap + 1..end, gap);
+
+        let old_class = size_class(len as usize);
+        let new_class = size_class(len as usize - 1);
+        if old_class == new_class {
             return at;
         }
-        let to = self.take(new);
-        self.all.copy_within(from..from + n - 1, to as usize);
-        self.free[old].push(at);
-        to
+        let new_at = self.allocate(new_class);
+        self.elements.copy_within(start..end - 1, new_at as usize);
+        self.free[old_class].push(at);
+        new_at
     }
 }
 
@@ -100,7 +121,7 @@ mod tests {
                 let len = plain[which].len() as u32;
                 let v = &mut plain[which];
                 if add && v.is_empty() {
-                    at[which] = arena.one(seed);
+                    at[which] = arena.new_array(seed);
                     v.push(seed);
                 } else if add && v.len() < 64 {
                     let i = seed % (len + 1);

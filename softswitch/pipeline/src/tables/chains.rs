@@ -1,17 +1,36 @@
-//! Ternary entries with equal value and mask, which differ by priority or ranges: linked lists (chains), highest rank
-//! first. A long chain is split by ranges. Each range of one field is divided into aligned blocks of a power of two (at
-//! most two of each size), and each block has a chain. A value lies in one block of each size, so a search visits at
-//! most one chain per size, for any number and overlap of ranges.
+//! Buckets of a [ternary table](super::tuple_space): entries with equal value and mask, which differ by priority or by
+//! the bounds of their range fields.
+//!
+//! A small bucket is one chain: a linked list of entries, highest [rank](Records::rank) first. A large bucket is split
+//! by one range field. Each entry's range is divided into blocks, which are aligned and have a power of two as their
+//! size (at most two of each size), and each block has a chain.
+//!
+//! ```text
+//!   range 3..=12  =  [3]  [4 5 6 7]  [8 9 10 11]  [12]        the entry is in four chains
+//! ```
+//! A value lies in one block of each size, so a search visits at most one chain per size, for any number and overlap of
+//! ranges.
 
 use std::collections::BTreeSet;
 
+use super::bits::Key;
 use super::map::Map;
 use super::record::Records;
+use crate::numbers::ones;
 
 /// Maximum length of a chain that is not split.
-const SHORT: usize = 12;
-/// Number of block sizes: 2^0 to 2^127, and the whole range.
-const SIZES: usize = 129;
+const MAX_UNSPLIT: usize = 12;
+/// Number of block sizes: 2^0 to 2^128.
+const ORDERS: usize = 129;
+/// The position after the last link of a chain, and the head of an empty chain.
+const END: u32 = u32::MAX;
+
+/// An entry that matches a packet, and its rank.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Match {
+    pub rank: u64,
+    pub entry: u32,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Link {
@@ -20,324 +39,390 @@ struct Link {
     next: u32,
 }
 
-/// End of a chain.
-const END: u32 = u32::MAX;
+/// The position of a link, and that of the link before it in its chain.
+struct LinkPosition {
+    previous: Option<u32>,
+    at: u32,
+}
 
-/// The links of all chains, in one array.
+/// The links of all chains of a bucket, in one array. A chain is known by its head, the position of its first link.
 #[derive(Default)]
 struct Links {
     all: Vec<Link>,
+    /// Positions of unused links.
     free: Vec<u32>,
 }
 
 impl Links {
+    /// Adds an entry to a chain, after those of at least its rank.
     fn insert(&mut self, head: &mut u32, rank: u64, entry: u32) {
-        let link = Link { rank, entry, next: END };
-        let new = match self.free.pop() {
-            Some(at) => {
-                self.all[at as usize] = link;
-                at
-            }
-            None => {
-                self.all.push(link);
-                self.all.len() as u32 - 1
-            }
-        };
-        let mut before = None;
-        let mut at = *head;
-        while at != END && self.all[at as usize].rank >= rank {
-            (before, at) = (Some(at), self.all[at as usize].next);
+        let mut previous = None;
+        let mut next = *head;
+        while next != END && self.all[next as usize].rank >= rank {
+            previous = Some(next);
+            next = self.all[next as usize].next;
         }
-        self.all[new as usize].next = at;
-        *before.map_or(head, |b| &mut self.all[b as usize].next) = new;
+
+        let new = self.allocate(Link { rank, entry, next });
+        self.set_next(head, previous, new);
     }
 
-    fn find(&self, head: u32, is: impl Fn(u32) -> bool) -> Option<(Option<u32>, u32)> {
-        let (mut before, mut at) = (None, head);
+    fn allocate(&mut self, link: Link) -> u32 {
+        if let Some(at) = self.free.pop() {
+            self.all[at as usize] = link;
+            return at;
+        }
+        self.all.push(link);
+        self.all.len() as u32 - 1
+    }
+
+    /// Makes `next` follow the link `previous`, or begin the chain.
+    fn set_next(&mut self, head: &mut u32, previous: Option<u32>, next: u32) {
+        match previous {
+            Some(previous) => self.all[previous as usize].next = next,
+            None => *head = next,
+        }
+    }
+
+    /// The first link of a chain whose entry is wanted.
+    fn find(&self, head: u32, is_wanted: impl Fn(u32) -> bool) -> Option<LinkPosition> {
+        let mut previous = None;
+        let mut at = head;
         while at != END {
             let link = &self.all[at as usize];
-            if is(link.entry) {
-                return Some((before, at));
+            if is_wanted(link.entry) {
+                return Some(LinkPosition { previous, at });
             }
-            (before, at) = (Some(at), link.next);
+            previous = Some(at);
+            at = link.next;
         }
         None
     }
 
     fn remove(&mut self, head: &mut u32, entry: u32) {
-        if let Some((before, at)) = self.find(*head, |e| e == entry) {
-            *before.map_or(head, |b| &mut self.all[b as usize].next) = self.all[at as usize].next;
-            self.free.push(at);
-        }
+        let Some(LinkPosition { previous, at }) = self.find(*head, |other| other == entry) else { return };
+        self.set_next(head, previous, self.all[at as usize].next);
+        self.free.push(at);
     }
 
     fn replace(&mut self, head: u32, old: u32, new: u32) {
-        if let Some((_, at)) = self.find(head, |e| e == old) {
-            self.all[at as usize].entry = new;
+        if let Some(found) = self.find(head, |entry| entry == old) {
+            self.all[found.at as usize].entry = new;
         }
     }
 
+    /// The links of the chain that begins at `at`.
     fn iter(&self, mut at: u32) -> impl Iterator<Item = &Link> {
         std::iter::from_fn(move || {
+            // `END` is beyond the array.
             let link = self.all.get(at as usize)?;
             at = link.next;
             Some(link)
         })
     }
+
+    /// The first link of a chain with a rank above `min_rank` whose entry matches.
+    #[inline]
+    fn first_match(&self, head: u32, min_rank: u64, matches: impl Fn(u32) -> bool) -> Option<Match> {
+        for link in self.iter(head) {
+            if link.rank <= min_rank {
+                break;
+            }
+            if matches(link.entry) {
+                return Some(Match { rank: link.rank, entry: link.entry });
+            }
+        }
+        None
+    }
 }
 
-/// Chains by block of one range field.
+/// The 2^`order` values from `number << order` on.
+#[derive(Clone, Copy)]
+struct Block {
+    order: u32,
+    number: u128,
+}
+
+impl Block {
+    #[inline]
+    fn containing(value: u128, order: u32) -> Self {
+        Self { order, number: value.checked_shr(order).unwrap_or(0) }
+    }
+}
+
+/// Divides the range `low..=high` of a field of `width` bits into the fewest blocks, lowest values first.
+fn for_each_block((low, high): (u128, u128), width: u32, visit: &mut impl FnMut(Block)) {
+    let mut first = low;
+    loop {
+        // The largest block that is aligned at `first` and ends within the range.
+        let mut order = first.trailing_zeros().min(width);
+        while ones(order) > high - first {
+            order -= 1;
+        }
+        visit(Block::containing(first, order));
+
+        let last = first + ones(order);
+        if last >= high {
+            return;
+        }
+        first = last + 1;
+    }
+}
+
+/// The chains of a split bucket.
 struct Blocks {
+    /// The index among the range fields of the one that the bucket is split by, and its width.
     field: usize,
     width: u32,
-    /// Heads of chains, by the hash of their block. Blocks with equal hashes share a chain. This is correct because the
-    /// search compares every link.
-    heads: Map,
-    chains: Vec<u32>,
-    free: Vec<u32>,
-    /// Number of blocks of each size.
-    sizes: Box<[u32; SIZES]>,
-    /// Block sizes in use, smallest first.
-    used: Vec<u8>,
+    /// Chain numbers by the hash of their block. They begin at 1, because a map cannot hold 0. Blocks with equal hashes
+    /// share a chain. This is correct because the search compares every link.
+    chains: Map,
+    /// The head of each chain, at its number minus 1.
+    heads: Vec<u32>,
+    /// Numbers of unused chains.
+    free_chains: Vec<u32>,
+    /// Number of links in blocks of each order.
+    links_by_order: Box<[u32; ORDERS]>,
+    /// The orders with any links, smallest first.
+    used_orders: Vec<u8>,
+}
+
+impl Blocks {
+    fn new(field: usize, width: u32) -> Self {
+        Self {
+            field,
+            width,
+            chains: Map::default(),
+            heads: Vec::new(),
+            free_chains: Vec::new(),
+            links_by_order: Box::new([0; ORDERS]),
+            used_orders: Vec::new(),
+        }
+    }
+
+    #[inline]
+    fn hash(&self, block: Block) -> u64 {
+        block.number.mix(self.chains.seed ^ u64::from(block.order) << 57)
+    }
+
+    /// The head of a block's chain; `None` if no entry has the block.
+    #[inline]
+    fn head(&self, block: Block) -> Option<u32> {
+        let chain = self.chains.first_with_hash(self.hash(block))?;
+        Some(self.heads[chain as usize - 1])
+    }
+
+    fn all_heads(&self) -> impl Iterator<Item = u32> {
+        self.chains.iter().map(|chain| self.heads[chain as usize - 1])
+    }
+
+    /// The number of a block's chain, which is created if there is none.
+    fn chain_for(&mut self, block: Block) -> u32 {
+        let hash = self.hash(block);
+        if let Some(chain) = self.chains.first_with_hash(hash) {
+            return chain;
+        }
+
+        // A chain is freed only when it is empty, so its head is `END`.
+        let chain = self.free_chains.pop().unwrap_or_else(|| {
+            self.heads.push(END);
+            self.heads.len() as u32
+        });
+        self.chains.insert(hash, chain);
+        chain
+    }
+
+    /// Adds an entry to the chain of each of its blocks.
+    fn insert(&mut self, links: &mut Links, records: &Records, entry: u32) {
+        let rank = records.rank(entry);
+        for_each_block(records.range(entry, self.field), self.width, &mut |block| {
+            let chain = self.chain_for(block);
+            links.insert(&mut self.heads[chain as usize - 1], rank, entry);
+
+            self.links_by_order[block.order as usize] += 1;
+            if self.links_by_order[block.order as usize] == 1 {
+                let at = self.used_orders.partition_point(|order| u32::from(*order) < block.order);
+                self.used_orders.insert(at, block.order as u8);
+            }
+        });
+    }
+
+    /// Removes an entry from the chain of each of its blocks.
+    fn remove(&mut self, links: &mut Links, records: &Records, entry: u32) {
+        for_each_block(records.range(entry, self.field), self.width, &mut |block| {
+            let hash = self.hash(block);
+            let Some(chain) = self.chains.first_with_hash(hash) else { return };
+            let head = &mut self.heads[chain as usize - 1];
+            links.remove(head, entry);
+            if *head == END {
+                self.chains.remove(hash, chain);
+                self.free_chains.push(chain);
+            }
+
+            self.links_by_order[block.order as usize] -= 1;
+            if self.links_by_order[block.order as usize] == 0 {
+                self.used_orders.retain(|order| u32::from(*order) != block.order);
+            }
+        });
+    }
+
+    /// The head of the first chain among the blocks of a range; [`END`] if none has one.
+    fn first_head(&self, bounds: (u128, u128)) -> u32 {
+        let mut head = END;
+        for_each_block(bounds, self.width, &mut |block| {
+            if head == END {
+                head = self.head(block).unwrap_or(END);
+            }
+        });
+        head
+    }
 }
 
 /// Entries with equal value and mask.
 pub(super) struct Bucket {
     links: Links,
-    /// The first link of the chain of all entries, unless they are split into blocks.
+    /// The head of the chain of all entries, until the bucket is split.
     head: u32,
     len: usize,
+    /// The chains after the bucket has been split.
     blocks: Option<Blocks>,
 }
 
-fn hash(seed: u64, size: u32, block: u128) -> u64 {
-    use super::bits::Key;
-    block.mix(seed ^ u64::from(size) << 57)
-}
-
-/// Splits a range into blocks (size, number) with the values `number << size ..= (number << size) + 2^size - 1`.
-fn split_range(low: u128, high: u128, width: u32, f: &mut impl FnMut(u32, u128)) {
-    let mut at = low;
-    loop {
-        let mut size = at.trailing_zeros().min(width);
-        // Offset of the last value of a block from its first.
-        let last = |size: u32| if size == 0 { 0 } else { crate::numbers::ones(size) };
-        while last(size) > high - at {
-            size -= 1;
-        }
-        f(size, if size >= 128 { 0 } else { at >> size });
-        let end = at + last(size);
-        if end >= high {
-            return;
-        }
-        at = end + 1;
-    }
-}
-
-impl Blocks {
-    fn add(&mut self, links: &mut Links, records: &Records, entry: u32) {
-        let (low, high) = records.range(entry, self.field);
-        let rank = records.rank(entry);
-        split_range(low, high, self.width, &mut |size, block| {
-            let hash = hash(self.heads.seed, size, block);
-            let chain = self.heads.first_with_hash(hash).unwrap_or_else(|| {
-                let chain = self.free.pop().unwrap_or_else(|| {
-                    self.chains.push(END);
-                    self.chains.len() as u32 - 1
-                });
-                self.heads.insert(hash, chain + 1);
-                self.chains[chain as usize] = END;
-                chain + 1
-            }) - 1;
-            links.insert(&mut self.chains[chain as usize], rank, entry);
-            self.sizes[size as usize] += 1;
-            if self.sizes[size as usize] == 1 {
-                let place = self.used.partition_point(|s| u32::from(*s) < size);
-                self.used.insert(place, size as u8);
-            }
-        });
-    }
-
-    fn take(&mut self, links: &mut Links, records: &Records, entry: u32) {
-        let (low, high) = records.range(entry, self.field);
-        split_range(low, high, self.width, &mut |size, block| {
-            let hash = hash(self.heads.seed, size, block);
-            let Some(chain) = self.heads.first_with_hash(hash) else { return };
-            let head = &mut self.chains[chain as usize - 1];
-            links.remove(head, entry);
-            if *head == END {
-                self.heads.remove(hash, chain);
-                self.free.push(chain - 1);
-            }
-            self.sizes[size as usize] -= 1;
-            if self.sizes[size as usize] == 0 {
-                self.used.retain(|s| u32::from(*s) != size);
-            }
-        });
-    }
-
-    fn each_chain(&self, records: &Records, entry: u32, f: &mut impl FnMut(u32)) {
-        let (low, high) = records.range(entry, self.field);
-        split_range(low, high, self.width, &mut |size, block| {
-            if let Some(chain) = self.heads.first_with_hash(hash(self.heads.seed, size, block)) {
-                f(self.chains[chain as usize - 1]);
-            }
-        });
-    }
-}
-
 impl Bucket {
+    /// An empty bucket.
     pub(super) fn new() -> Self {
         Self { links: Links::default(), head: END, len: 0, blocks: None }
     }
 
+    /// Number of entries.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
     /// An arbitrary entry.
-    pub(super) fn any(&self) -> Option<u32> {
-        match &self.blocks {
-            None => self.links.all.get(self.head as usize).map(|l| l.entry),
-            Some(b) => b
-                .heads
-                .iter()
-                .next()
-                .and_then(|c| self.links.all.get(b.chains[c as usize - 1] as usize))
-                .map(|l| l.entry),
-        }
+    pub(super) fn any_entry(&self) -> Option<u32> {
+        let head = match &self.blocks {
+            None => self.head,
+            Some(blocks) => blocks.all_heads().next()?,
+        };
+        self.links.iter(head).next().map(|link| link.entry)
     }
 
-    /// The entry of the highest rank above `best` with ranges that contain the values of the fields.
+    /// The matching entry of the highest rank above `min_rank`. `range_value` returns the packet's value of a range
+    /// field, and `matches` whether all ranges of an entry contain the packet's values.
     #[inline]
     pub(super) fn lookup(
         &self,
-        mut best: u64,
-        field: impl Fn(usize) -> u128,
-        holds: impl Fn(u32) -> bool,
-    ) -> Option<(u64, u32)> {
-        let mut found = None;
-        let mut search = |head: u32| {
-            for link in self.links.iter(head) {
-                if link.rank <= best {
-                    break;
-                }
-                if holds(link.entry) {
-                    best = link.rank;
-                    found = Some((link.rank, link.entry));
-                    break;
-                }
-            }
-        };
-        match &self.blocks {
-            None => search(self.head),
-            Some(b) => {
-                let v = field(b.field);
-                for size in &b.used {
-                    let size = u32::from(*size);
-                    let block = v.checked_shr(size).unwrap_or(0);
-                    if let Some(chain) = b.heads.first_with_hash(hash(b.heads.seed, size, block)) {
-                        search(b.chains[chain as usize - 1]);
-                    }
-                }
+        mut min_rank: u64,
+        range_value: impl Fn(usize) -> u128,
+        matches: impl Fn(u32) -> bool,
+    ) -> Option<Match> {
+        let Some(blocks) = &self.blocks else { return self.links.first_match(self.head, min_rank, &matches) };
+
+        let value = range_value(blocks.field);
+        let mut best = None;
+        for order in &blocks.used_orders {
+            if let Some(head) = blocks.head(Block::containing(value, u32::from(*order)))
+                && let Some(found) = self.links.first_match(head, min_rank, &matches)
+            {
+                min_rank = found.rank;
+                best = Some(found);
             }
         }
-        found
+        best
     }
 
-    /// The entry with these bounds for which `is` returns true.
-    pub(super) fn find(&self, bounds: &[(u128, u128)], is: impl Fn(u32) -> bool) -> Option<u32> {
+    /// The wanted entry, which has these bounds in its range fields.
+    pub(super) fn find(&self, bounds: &[(u128, u128)], is_wanted: impl Fn(u32) -> bool) -> Option<u32> {
         let head = match &self.blocks {
             None => self.head,
-            Some(b) => {
-                let (low, high) = *bounds.get(b.field)?;
-                let mut head = END;
-                split_range(low, high, b.width, &mut |size, block| {
-                    if head == END
-                        && let Some(chain) = b.heads.first_with_hash(hash(b.heads.seed, size, block))
-                    {
-                        head = b.chains[chain as usize - 1];
-                    }
-                });
-                head
-            }
+            // An entry is in the chains of all its blocks, so any one of them will do.
+            Some(blocks) => blocks.first_head(*bounds.get(blocks.field)?),
         };
-        self.links.find(head, is).map(|(_, at)| self.links.all[at as usize].entry)
+        let found = self.links.find(head, is_wanted)?;
+        Some(self.links.all[found.at as usize].entry)
     }
 
+    /// Adds an entry. `widths` has the width of each range field, and 0 for the later pieces of a field that has
+    /// several because it is wider than 128 bits.
     pub(super) fn insert(&mut self, entry: u32, records: &Records, widths: &[u32]) {
         self.len += 1;
-        match &mut self.blocks {
-            Some(b) => b.add(&mut self.links, records, entry),
-            None => {
-                self.links.insert(&mut self.head, records.rank(entry), entry);
-                // Splitting is tried again each time the length has doubled, because the ranges may differ by then.
-                if self.len > SHORT && self.len.is_power_of_two() {
-                    self.split(records, widths);
-                }
-            }
+        if let Some(blocks) = &mut self.blocks {
+            blocks.insert(&mut self.links, records, entry);
+            return;
+        }
+
+        self.links.insert(&mut self.head, records.rank(entry), entry);
+        // Splitting is tried again each time the length has doubled, because the ranges may differ by then.
+        if self.len > MAX_UNSPLIT && self.len.is_power_of_two() {
+            self.split(records, widths);
         }
     }
 
     /// Splits the chain by the field with the most distinct ranges, if there are enough.
     fn split(&mut self, records: &Records, widths: &[u32]) {
-        let all: Vec<u32> = self.links.iter(self.head).map(|l| l.entry).collect();
-        let different = |f: usize| {
-            let mut ranges: Vec<_> = all.iter().map(|e| records.range(*e, f)).collect();
-            ranges.sort_unstable();
-            ranges.dedup();
-            ranges.len()
-        };
-        // Excludes continuation pieces of wide fields, because their bounds have no meaning alone.
-        let fields = (0..widths.len()).filter(|f| widths[*f] != 0);
-        let Some((most, field)) = fields.map(|f| (different(f), f)).max() else { return };
-        if most <= SHORT / 2 {
+        let entries: Vec<u32> = self.links.iter(self.head).map(|link| link.entry).collect();
+
+        // The later pieces of wide fields are left out, because their bounds have no meaning alone.
+        let fields = (0..widths.len()).filter(|field| widths[*field] != 0);
+        let most_distinct = fields.map(|field| (distinct_ranges(&entries, field, records), field)).max();
+        let Some((distinct, field)) = most_distinct else { return };
+        if distinct <= MAX_UNSPLIT / 2 {
             return;
         }
-        let mut blocks = Blocks {
-            field,
-            width: widths[field],
-            heads: Map::default(),
-            chains: Vec::new(),
-            free: Vec::new(),
-            sizes: Box::new([0; SIZES]),
-            used: Vec::new(),
-        };
+
+        let mut blocks = Blocks::new(field, widths[field]);
         self.links = Links::default();
         self.head = END;
-        // Lowest rank first, because each insertion is at the front of the chain.
-        all.iter().rev().for_each(|e| blocks.add(&mut self.links, records, *e));
+        // Lowest rank first, so that each insertion is at the front of its chain.
+        for entry in entries.iter().rev() {
+            blocks.insert(&mut self.links, records, *entry);
+        }
         self.blocks = Some(blocks);
     }
 
+    /// Removes an entry, which must be in the bucket.
     pub(super) fn remove(&mut self, entry: u32, records: &Records) {
         self.len -= 1;
         match &mut self.blocks {
-            Some(b) => b.take(&mut self.links, records, entry),
+            Some(blocks) => blocks.remove(&mut self.links, records, entry),
             None => self.links.remove(&mut self.head, entry),
         }
     }
 
+    /// Replaces an entry with another one of the same key and rank.
     pub(super) fn replace(&mut self, old: u32, new: u32, records: &Records) {
-        match &self.blocks {
-            Some(b) => b.each_chain(records, old, &mut |head| self.links.replace(head, old, new)),
-            None => self.links.replace(self.head, old, new),
-        }
+        let Some(blocks) = &self.blocks else {
+            self.links.replace(self.head, old, new);
+            return;
+        };
+        for_each_block(records.range(old, blocks.field), blocks.width, &mut |block| {
+            if let Some(head) = blocks.head(block) {
+                self.links.replace(head, old, new);
+            }
+        });
     }
 
-    pub(super) fn for_each(&self, f: &mut dyn FnMut(u32)) {
-        match &self.blocks {
-            None => self.links.iter(self.head).for_each(|l| f(l.entry)),
-            Some(b) => {
-                // Removes duplicates, because an entry may be in several chains.
-                let mut all = BTreeSet::new();
-                for chain in b.heads.iter() {
-                    self.links.iter(b.chains[chain as usize - 1]).for_each(|l| {
-                        all.insert(l.entry);
-                    });
-                }
-                all.into_iter().for_each(f);
-            }
+    /// Calls `visit` once with each entry.
+    pub(super) fn for_each(&self, visit: &mut dyn FnMut(u32)) {
+        let Some(blocks) = &self.blocks else {
+            self.links.iter(self.head).for_each(|link| visit(link.entry));
+            return;
+        };
+
+        // The set removes duplicates, because an entry may be in several chains.
+        let mut entries = BTreeSet::new();
+        for head in blocks.all_heads() {
+            entries.extend(self.links.iter(head).map(|link| link.entry));
         }
+        entries.into_iter().for_each(visit);
     }
+}
+
+/// The number of different ranges that the entries have in a field.
+fn distinct_ranges(entries: &[u32], field: usize, records: &Records) -> usize {
+    let mut ranges: Vec<_> = entries.iter().map(|entry| records.range(*entry, field)).collect();
+    ranges.sort_unstable();
+    ranges.dedup();
+    ranges.len()
 }

@@ -1,71 +1,95 @@
-//! A bitmap filter for ternary tables: which mask groups can contain an entry for a key. It has a bitmap of groups for
-//! each value of each byte of the key. The intersection of the bitmaps of a key's bytes is the set of groups to search,
-//! mostly a few of hundreds.
+//! A bitmap filter that tells a [ternary table](super::tuple_space) which groups can contain an entry for a key. A
+//! group is the table's entries with one mask, and is known here by its index.
 //!
-//! Deleted entries are not removed from the bitmaps. The filter is rebuilt after as many changes as there are entries.
+//! The filter has a bitmap of groups for each value of each byte of the key. The intersection of the bitmaps of a key's
+//! bytes is the set of groups to search, mostly a few of hundreds.
+//!
+//! Deleted entries are not removed from the bitmaps, which only costs searches. The table makes a new filter from time
+//! to time.
 
 use super::bits::Key;
 
+/// Groups in one word of a bitmap.
+pub(super) const GROUPS_PER_WORD: usize = 64;
+/// Number of values of a byte.
+const BYTE_VALUES: usize = 256;
+
+/// The groups that may match, by each byte of a key.
 pub(super) struct Filter {
     /// Words of a bitmap.
     words: usize,
-    /// Bitmaps by byte of the key (lowest first), then by value.
-    sets: Vec<u64>,
-    /// Bytes of the key that the mask of some group covers.
-    looked_at: Vec<u8>,
+    /// Bitmaps by the byte's position in the key (lowest first), then by its value.
+    bitmaps: Vec<u64>,
+    /// Positions of the bytes that the mask of some group covers. The others exclude no group.
+    masked_bytes: Vec<u8>,
 }
 
-fn byte<K: Key>(k: &K, i: usize) -> u8 {
-    (k.word(i / 8) >> (i % 8 * 8)) as u8
+fn byte_at<K: Key>(key: &K, position: usize) -> u8 {
+    (key.word(position / 8) >> (position % 8 * 8)) as u8
 }
 
 impl Filter {
     /// An empty filter for keys of `bytes` bytes and at most `groups` groups.
     pub(super) fn new(bytes: usize, groups: usize) -> Self {
-        let words = groups.div_ceil(64);
-        Self { words, sets: vec![0; bytes * 256 * words], looked_at: Vec::new() }
+        let words = groups.div_ceil(GROUPS_PER_WORD);
+        Self { words, bitmaps: vec![0; bytes * BYTE_VALUES * words], masked_bytes: Vec::new() }
     }
 
+    /// Whether the bitmaps have a bit for this group.
     pub(super) fn has_room_for(&self, group: usize) -> bool {
-        group < self.words * 64
+        group < self.words * GROUPS_PER_WORD
     }
 
+    /// Words of a bitmap.
     pub(super) fn words(&self) -> usize {
         self.words
     }
 
-    fn bytes(&self) -> usize {
-        self.sets.len() / (256 * self.words)
+    fn key_bytes(&self) -> usize {
+        self.bitmaps.len() / (BYTE_VALUES * self.words)
     }
 
-    fn put(&mut self, byte: usize, value: u8, group: usize) {
-        self.sets[(byte * 256 + usize::from(value)) * self.words + group / 64] |= 1 << (group % 64);
+    /// The first word of the bitmap for a value of a byte.
+    #[inline]
+    fn bitmap_at(&self, position: usize, value: u8) -> usize {
+        (position * BYTE_VALUES + usize::from(value)) * self.words
+    }
+
+    /// Makes a group a candidate for a value of a byte.
+    fn allow(&mut self, position: usize, value: u8, group: usize) {
+        let word = self.bitmap_at(position, value) + group / GROUPS_PER_WORD;
+        self.bitmaps[word] |= 1 << (group % GROUPS_PER_WORD);
     }
 
     /// Adds a group. Bytes outside its mask exclude nothing.
     pub(super) fn add_group<K: Key>(&mut self, group: usize, mask: &K) {
-        for i in 0..self.bytes() {
-            if byte(mask, i) == 0 {
-                (0..=255).for_each(|v| self.put(i, v, group));
-            } else if !self.looked_at.contains(&(i as u8)) {
-                self.looked_at.push(i as u8);
+        for position in 0..self.key_bytes() {
+            if byte_at(mask, position) == 0 {
+                for value in 0..=u8::MAX {
+                    self.allow(position, value, group);
+                }
+            } else if !self.masked_bytes.contains(&(position as u8)) {
+                self.masked_bytes.push(position as u8);
             }
         }
     }
 
     /// Adds an entry of a group.
     pub(super) fn add<K: Key>(&mut self, group: usize, mask: &K, value: &K) {
-        for i in 0..self.bytes() {
-            let (m, v) = (byte(mask, i), byte(value, i));
-            if m == 0 {
+        for position in 0..self.key_bytes() {
+            let wildcards = !byte_at(mask, position);
+            if wildcards == u8::MAX {
+                // `add_group` has allowed all values.
                 continue;
             }
-            // Enumerates all values of the unmasked bits.
-            let mut rest = 0u8;
+
+            // The subtraction counts through all combinations of the wildcard bits, and wraps to 0 after the last.
+            let fixed = byte_at(value, position);
+            let mut combination = 0u8;
             loop {
-                self.put(i, v | rest, group);
-                rest = rest.wrapping_sub(!m) & !m;
-                if rest == 0 {
+                self.allow(position, fixed | combination, group);
+                combination = combination.wrapping_sub(wildcards) & wildcards;
+                if combination == 0 {
                     break;
                 }
             }
@@ -74,13 +98,13 @@ impl Filter {
 
     /// The groups in one word of the bitmap that may contain an entry for the key.
     #[inline]
-    pub(super) fn candidates<K: Key>(&self, k: &K, word: usize) -> u64 {
-        let mut all = u64::MAX;
-        for i in &self.looked_at {
-            let i = usize::from(*i);
-            all &= self.sets[(i * 256 + usize::from(byte(k, i))) * self.words + word];
+    pub(super) fn candidates<K: Key>(&self, key: &K, word: usize) -> u64 {
+        let mut groups = u64::MAX;
+        for position in &self.masked_bytes {
+            let position = usize::from(*position);
+            groups &= self.bitmaps[self.bitmap_at(position, byte_at(key, position)) + word];
         }
-        all
+        groups
     }
 }
 

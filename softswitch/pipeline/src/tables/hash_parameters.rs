@@ -1,14 +1,19 @@
-//! Configurable parameters of hash calculations.
+//! A control plane's changes to the hashes that have parameters: custom CRCs and the Toeplitz hash. A calculation is
+//! BMv2's name for one hash of a program, with its algorithm and its input fields.
 
 use super::Dataplane;
 use crate::error::TableError;
 use crate::hashes::{CrcParams, State};
 
+fn bad_hash(calculation: &str, what: &'static str) -> TableError {
+    TableError::BadHash { name: calculation.to_owned(), what }
+}
+
 impl Dataplane {
     fn hash_state(&self, calculation: &str) -> Result<&State, TableError> {
-        let ix = self.program.calc_names.iter().position(|n| n == calculation);
-        let found = ix.and_then(|i| self.hash_states.get(i));
-        found.ok_or_else(|| TableError::BadHash { name: calculation.to_owned(), what: "there is no such calculation" })
+        let index = self.program.calc_names.iter().position(|name| name == calculation);
+        let state = index.and_then(|index| self.hash_states.get(index));
+        state.ok_or_else(|| bad_hash(calculation, "there is no such calculation"))
     }
 
     /// Sets the parameters of a calculation by its name in the JSON. It must use `crc8_custom`, `crc16_custom`,
@@ -17,9 +22,10 @@ impl Dataplane {
     /// # Errors
     /// There is no such calculation, it is not a custom CRC, or a parameter exceeds the width of the CRC.
     pub fn set_crc(&self, calculation: &str, params: CrcParams) -> Result<(), TableError> {
-        let what = "it is not a custom CRC, or a parameter exceeds its width";
-        let set = self.hash_state(calculation)?.set_crc(params);
-        if set { Ok(()) } else { Err(TableError::BadHash { name: calculation.to_owned(), what }) }
+        if !self.hash_state(calculation)?.set_crc(params) {
+            return Err(bad_hash(calculation, "it is not a custom CRC, or a parameter exceeds its width"));
+        }
+        Ok(())
     }
 
     /// Sets the key of a calculation by its name in the JSON. It must use `toeplitz`.
@@ -27,8 +33,10 @@ impl Dataplane {
     /// # Errors
     /// There is no such calculation, it is not a Toeplitz hash, or the key is not one or more words of four bytes.
     pub fn set_toeplitz_key(&self, calculation: &str, key: &[u8]) -> Result<(), TableError> {
-        let what = "it is not a Toeplitz hash, or the key is not one or more words of four bytes";
-        let set = self.hash_state(calculation)?.set_key(key);
-        if set { Ok(()) } else { Err(TableError::BadHash { name: calculation.to_owned(), what }) }
+        if !self.hash_state(calculation)?.set_key(key) {
+            let what = "it is not a Toeplitz hash, or the key is not one or more words of four bytes";
+            return Err(bad_hash(calculation, what));
+        }
+        Ok(())
     }
 }

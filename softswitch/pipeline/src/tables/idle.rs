@@ -3,6 +3,8 @@
 //!
 //! A hit costs a packet one store, of the start time of its batch. Hits are checked only when a timer is due. If the
 //! entry was hit meanwhile, the timer is restarted from the hit, otherwise from the current time.
+//!
+//! The owner of the data plane calls [`Dataplane::idled`] at the time that [`Dataplane::next_idle_us`] gives.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +28,7 @@ pub(crate) struct LastHit {
 unsafe impl Zero for LastHit {}
 
 impl LastHit {
+    /// Notes a packet's hit.
     #[inline]
     pub(super) fn hit(&self, now_us: u64) {
         // All frames of a batch have the same time: only the first takes the cache line from other workers.
@@ -35,11 +38,12 @@ impl LastHit {
     }
 
     /// Initialises the state of an added entry, without a timeout.
-    pub(super) fn begin(&self, now_us: u64) {
+    pub(super) fn reset(&self, now_us: u64) {
         self.last_hit_us.store(now_us, Ordering::Relaxed);
         self.timeout_ns.store(0, Ordering::Relaxed);
     }
 
+    /// The values that a control plane reads.
     pub(super) fn state(&self) -> IdleState {
         IdleState {
             timeout_ns: self.timeout_ns.load(Ordering::Relaxed),
@@ -68,56 +72,67 @@ struct Timer {
     due_us: u64,
 }
 
-/// Timers of the entries that have an idle timeout.
-#[derive(Debug, Default)]
-pub(crate) struct Idle {
-    timers: HashMap<(usize, u32), Timer>,
-    /// Timers by due time.
-    due: BTreeSet<(u64, usize, u32)>,
+/// An entry, by its table and its cell, which is the index of its [`LastHit`]. The cell stays when the entry is
+/// modified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct EntryId {
+    pub table: usize,
+    pub cell: u32,
 }
 
-impl Idle {
-    pub(super) fn forget(&mut self, t: usize, entry: u32) {
-        if let Some(timer) = self.timers.remove(&(t, entry)) {
-            self.due.remove(&(timer.due_us, t, entry));
+/// Timers of the entries that have an idle timeout.
+#[derive(Debug, Default)]
+pub(crate) struct IdleTimers {
+    timers: HashMap<EntryId, Timer>,
+    /// The same entries, ordered by the `due_us` of their timers.
+    by_due_time: BTreeSet<(u64, EntryId)>,
+}
+
+impl IdleTimers {
+    /// Removes the timer of an entry, if it has one.
+    pub(super) fn stop(&mut self, entry: EntryId) {
+        if let Some(timer) = self.timers.remove(&entry) {
+            self.by_due_time.remove(&(timer.due_us, entry));
         }
     }
 
-    fn set(&mut self, t: usize, entry: u32, key: FullKey, timeout_us: u64, now_us: u64) {
-        self.forget(t, entry);
+    fn start(&mut self, entry: EntryId, key: FullKey, timeout_us: u64, now_us: u64) {
+        self.stop(entry);
         let due_us = now_us.saturating_add(timeout_us);
-        self.timers.insert((t, entry), Timer { key, timeout_us, due_us });
-        self.due.insert((due_us, t, entry));
+        self.timers.insert(entry, Timer { key, timeout_us, due_us });
+        self.by_due_time.insert((due_us, entry));
     }
 
-    /// Restarts all timers that are due, and calls `f` for entries without a hit; `last_hit` returns the time of the
-    /// last one. Stops after `most` such entries.
-    fn expire(
-        &mut self,
-        now_us: u64,
-        most: usize,
-        last_hit: impl Fn(usize, u32) -> u64,
-        mut f: impl FnMut(usize, &FullKey, u32),
-    ) {
-        let mut found = 0;
-        while found < most
-            && let Some((due, t, entry)) = self.due.first().copied()
-            && due <= now_us
+    /// Restarts the timers that are due, and returns the entries among them that had no hit. Stops after `most` such
+    /// entries.
+    fn expire(&mut self, dataplane: &Dataplane, now_us: u64, most: usize) -> Vec<Idled> {
+        let mut idled = Vec::new();
+        while idled.len() < most
+            && let Some((due_us, entry)) = self.by_due_time.first().copied()
+            && due_us <= now_us
         {
-            self.due.pop_first();
-            let Some(timer) = self.timers.get_mut(&(t, entry)) else { continue };
-            let from_hit = last_hit(t, entry).saturating_add(timer.timeout_us);
-            timer.due_us = if from_hit > now_us {
-                from_hit
+            self.by_due_time.pop_first();
+            let Some(timer) = self.timers.get_mut(&entry) else { continue };
+
+            let shared = &dataplane.shared[entry.table];
+            let state = shared.last_hit(entry.cell).map_or(IdleState { timeout_ns: 0, last_hit_us: 0 }, LastHit::state);
+            let idle_from_us = state.last_hit_us.saturating_add(timer.timeout_us);
+            if idle_from_us > now_us {
+                timer.due_us = idle_from_us;
             } else {
-                found += 1;
-                f(t, &timer.key, entry);
+                idled.push(Idled {
+                    table: TableIx(entry.table),
+                    key: decode(&dataplane.program.tables[entry.table], &shared.fields, &timer.key),
+                    priority: timer.key.priority,
+                    timeout_ns: state.timeout_ns,
+                });
                 // The entry is reported again after another timeout (§16.4). The `max` prevents an endless loop while
                 // the clock does not advance.
-                now_us.saturating_add(timer.timeout_us.max(1))
-            };
-            self.due.insert((timer.due_us, t, entry));
+                timer.due_us = now_us.saturating_add(timer.timeout_us.max(1));
+            }
+            self.by_due_time.insert((timer.due_us, entry));
         }
+        idled
     }
 }
 
@@ -138,17 +153,22 @@ impl Txn<'_> {
         priority: i32,
         timeout_ns: u64,
     ) -> Result<(), TableError> {
-        let t = self.dp.check_table(table.0)?;
-        let Some(rests) = &self.dp.shared[t].last_hits else {
-            return Err(TableError::NoIdleTimeout { table: self.dp.program.tables[t].name.clone() });
-        };
-        let (key, record) = self.existing(t, key, priority)?;
-        let cell = self.dp.shared[t].records.cell(record);
-        rests.get(cell).iter().for_each(|r| r.timeout_ns.store(timeout_ns, Ordering::Relaxed));
+        let table = self.dp.check_table(table)?;
+        let shared = &self.dp.shared[table];
+        if shared.last_hits.is_none() {
+            return Err(TableError::NoIdleTimeout { table: self.dp.program.tables[table].name.clone() });
+        }
+
+        let (key, record) = self.find_entry(table, key, priority)?;
+        let entry = EntryId { table, cell: shared.records.cell(record) };
+        if let Some(last_hit) = shared.last_hit(entry.cell) {
+            last_hit.timeout_ns.store(timeout_ns, Ordering::Relaxed);
+        }
+
         if timeout_ns == 0 {
-            self.writer.idle.forget(t, cell);
+            self.writer.idle.stop(entry);
         } else {
-            self.writer.idle.set(t, cell, key, microseconds(timeout_ns), self.dp.clock.now_us());
+            self.writer.idle.start(entry, key, microseconds(timeout_ns), self.dp.clock.now_us());
         }
         Ok(())
     }
@@ -158,31 +178,12 @@ impl Dataplane {
     /// At most `most` entries with an idle timeout that has passed by `now_us`. Each is returned once per timeout. If
     /// the result has `most` entries, there may be more.
     pub fn idled(&self, now_us: u64, most: usize) -> Vec<Idled> {
-        let mut writer = self.writer.lock();
-        let mut all = Vec::new();
-        let rest = |t: usize, entry: u32| {
-            let rest = self.shared[t].last_hits.as_ref().and_then(|r| r.get(entry).first());
-            rest.map_or(IdleState { timeout_ns: 0, last_hit_us: 0 }, LastHit::state)
-        };
-        writer.idle.expire(
-            now_us,
-            most,
-            |t, e| rest(t, e).last_hit_us,
-            |t, key, e| {
-                all.push(Idled {
-                    table: TableIx(t),
-                    key: decode(&self.program, t, &self.shared[t].fields, key),
-                    priority: key.priority,
-                    timeout_ns: rest(t, e).timeout_ns,
-                });
-            },
-        );
-        all
+        self.writer.lock().idle.expire(self, now_us, most)
     }
 
     /// The time at which the next idle timeout may pass, in microseconds on the data plane's clock.
     pub fn next_idle_us(&self) -> Option<u64> {
         let writer = self.writer.lock();
-        writer.idle.due.first().map(|(due, _, _)| *due)
+        writer.idle.by_due_time.first().map(|(due_us, _)| *due_us)
     }
 }

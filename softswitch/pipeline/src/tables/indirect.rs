@@ -1,20 +1,38 @@
-//! Writes of action profiles, and of indirect tables' entries.
+//! A control plane's reads and writes of action profiles, and its writes of indirect tables' entries (P4Runtime 1.4
+//! §9.2). Such an entry has no action, but refers to a member or a group of the table's profile, or has a one-shot
+//! action set.
+//!
+//! ```text
+//!   write ─▶ validation ─▶ ProfileAllocator: ids, limits, references ─▶ the inactive side, and the batch's log
+//! ```
+//! The [allocator](super::profile_allocator) exists once and only writers use it. What packets read is in
+//! [`profiles`](super::profiles), on the two [sides](super) of the tables. In private functions, `profile` and `table`
+//! are indices in the program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::encode::check_args;
-use super::profile_allocator::{ProfileAllocator, ProfileError};
+use super::encode::{argument_words, check_args};
+use super::profile_allocator::{ProfileAllocator, ProfileError, ProgrammingMode};
 use super::profiles::{EntryReference, Origin, ProfileChange, SideGroup};
 use super::txn::Txn;
-use super::{Dataplane, LinkStates, words_of};
-use crate::entry::{ActionCall, GroupSpec, IndirectAction, MatchValue, ProfileLimits, Watch};
+use super::{Dataplane, LinkStates};
+use crate::entry::{ActionCall, ActionSet, GroupSpec, IndirectAction, MatchValue, ProfileLimits, Watch};
 use crate::error::TableError;
 use crate::info::{ProfileIx, TableIx};
 
 impl Dataplane {
-    fn profile(&self, ProfileIx(p): ProfileIx) -> Result<usize, TableError> {
-        if p < self.profiles.len() { Ok(p) } else { Err(TableError::NoSuchObject { kind: "action profile", index: p }) }
+    /// The index of a profile, if the program has it.
+    fn check_profile(&self, ProfileIx(profile): ProfileIx) -> Result<usize, TableError> {
+        if profile >= self.profiles.len() {
+            return Err(TableError::NoSuchObject { kind: "action profile", index: profile });
+        }
+        Ok(profile)
+    }
+
+    /// The profile's name, for errors.
+    fn profile_name(&self, profile: usize) -> String {
+        self.program.profiles[profile].name.clone()
     }
 
     /// Updates the state of the switch's ports. Members that watch a port that is down are not selected, and replicas
@@ -25,24 +43,28 @@ impl Dataplane {
         self.replication.set_ports(ports.clone());
         self.write(|txn| {
             txn.writer.ports = ports;
-            for p in 0..txn.writer.profiles.len() {
-                txn.update_watching_groups(p);
+            for profile in 0..txn.writer.profiles.len() {
+                txn.update_watching_groups(profile);
             }
         });
     }
 
     /// Sets the size limits of a profile and its groups. Existing members and groups stay.
-    pub fn set_profile_limits(&self, ProfileIx(p): ProfileIx, limits: ProfileLimits) {
+    pub fn set_profile_limits(&self, ProfileIx(profile): ProfileIx, limits: ProfileLimits) {
         let mut writer = self.writer.lock();
-        if let Some(profile) = writer.profiles.get_mut(p) {
-            profile.limits = limits;
+        if let Some(allocator) = writer.profiles.get_mut(profile) {
+            allocator.limits = limits;
         }
     }
 
-    fn with_ledger<R>(&self, profile: ProfileIx, f: impl FnOnce(&ProfileAllocator) -> R) -> Result<R, TableError> {
-        let p = self.profile(profile)?;
+    fn with_allocator<R>(
+        &self,
+        profile: ProfileIx,
+        read: impl FnOnce(&ProfileAllocator) -> R,
+    ) -> Result<R, TableError> {
+        let profile = self.check_profile(profile)?;
         let writer = self.writer.lock();
-        Ok(f(&writer.profiles[p]))
+        Ok(read(&writer.profiles[profile]))
     }
 
     /// The members of a profile: ids and actions.
@@ -50,7 +72,9 @@ impl Dataplane {
     /// # Errors
     /// There is no such profile.
     pub fn members(&self, profile: ProfileIx) -> Result<Vec<(u32, ActionCall)>, TableError> {
-        self.with_ledger(profile, |l| l.members.iter().map(|(id, m)| (*id, m.call.clone())).collect())
+        self.with_allocator(profile, |allocator| {
+            allocator.members.iter().map(|(id, member)| (*id, member.call.clone())).collect()
+        })
     }
 
     /// The action of one member, if it exists.
@@ -58,7 +82,7 @@ impl Dataplane {
     /// # Errors
     /// There is no such profile.
     pub fn member(&self, profile: ProfileIx, id: u32) -> Result<Option<ActionCall>, TableError> {
-        self.with_ledger(profile, |l| l.members.get(&id).map(|m| m.call.clone()))
+        self.with_allocator(profile, |allocator| allocator.members.get(&id).map(|member| member.call.clone()))
     }
 
     /// The groups of a selector.
@@ -66,7 +90,7 @@ impl Dataplane {
     /// # Errors
     /// There is no such profile.
     pub fn groups(&self, profile: ProfileIx) -> Result<Vec<GroupSpec>, TableError> {
-        self.with_ledger(profile, |l| l.groups.values().map(|g| g.spec.clone()).collect())
+        self.with_allocator(profile, |allocator| allocator.groups.values().map(|group| group.spec.clone()).collect())
     }
 
     /// One group, if it exists.
@@ -74,92 +98,112 @@ impl Dataplane {
     /// # Errors
     /// There is no such profile.
     pub fn group(&self, profile: ProfileIx, id: u32) -> Result<Option<GroupSpec>, TableError> {
-        self.with_ledger(profile, |l| l.groups.get(&id).map(|g| g.spec.clone()))
+        self.with_allocator(profile, |allocator| allocator.groups.get(&id).map(|group| group.spec.clone()))
     }
-}
-
-/// The profile's name, for errors.
-fn name(dp: &Dataplane, p: usize) -> String {
-    dp.program.profiles[p].name.clone()
 }
 
 /// The index of an action in the profile. Actions are compared by name, because each table has its own copy.
-fn action_in(dp: &Dataplane, p: usize, call: &ActionCall) -> Option<usize> {
-    let all = &dp.program.actions;
-    let name = &all.get(call.action.0)?.name;
-    dp.program.profiles[p].actions.iter().position(|a| all[a.0].name == *name)
+fn action_index(dp: &Dataplane, profile: usize, call: &ActionCall) -> Option<usize> {
+    let actions = &dp.program.actions;
+    let name = &actions.get(call.action.0)?.name;
+    dp.program.profiles[profile].actions.iter().position(|action| actions[action.0].name == *name)
 }
 
 impl Txn<'_> {
-    fn profile_error(&self, p: usize, m: ProfileError) -> TableError {
-        match m {
-            ProfileError::Bad(what) => TableError::BadProfile { profile: name(self.dp, p), what },
-            ProfileError::Full(what) => TableError::ProfileFull { profile: name(self.dp, p), what },
+    fn profile_error(&self, profile: usize, error: ProfileError) -> TableError {
+        match error {
+            ProfileError::Bad(what) => TableError::BadProfile { profile: self.dp.profile_name(profile), what },
+            ProfileError::Full(what) => TableError::ProfileFull { profile: self.dp.profile_name(profile), what },
         }
     }
 
-    fn bad(&self, p: usize, what: impl Into<String>) -> TableError {
-        self.profile_error(p, ProfileError::Bad(what.into()))
+    fn bad_profile(&self, profile: usize, what: impl Into<String>) -> TableError {
+        self.profile_error(profile, ProfileError::Bad(what.into()))
     }
 
-    fn missing(&self, p: usize, what: &'static str, id: u32) -> TableError {
-        TableError::NoSuchMember { profile: name(self.dp, p), what, id }
+    /// `what` is "member" or "group".
+    fn no_such_member(&self, profile: usize, what: &'static str, id: u32) -> TableError {
+        TableError::NoSuchMember { profile: self.dp.profile_name(profile), what, id }
     }
 
-    fn enter(&mut self, p: usize, one_shot: bool) -> Result<(), TableError> {
-        self.writer.profiles[p].set_mode(one_shot).map_err(|m| self.profile_error(p, m))
+    fn set_mode(&mut self, profile: usize, mode: ProgrammingMode) -> Result<(), TableError> {
+        self.writer.profiles[profile].set_mode(mode).map_err(|error| self.profile_error(profile, error))
     }
 
-    fn check_call(&self, p: usize, call: &ActionCall) -> Result<(), TableError> {
-        if action_in(self.dp, p, call).is_none() {
-            return Err(self.bad(p, "the action is not one of its tables'"));
+    fn check_call(&self, profile: usize, call: &ActionCall) -> Result<(), TableError> {
+        if action_index(self.dp, profile, call).is_none() {
+            return Err(self.bad_profile(profile, "the action is not one of its tables'"));
         }
-        check_args(&self.dp.program, call.action, &call.args).map_err(|what| self.bad(p, what))
+        check_args(&self.dp.program, call).map_err(|error| self.bad_profile(profile, error.to_string()))
     }
 
-    fn check_watch(&self, p: usize, watch: Option<Watch>) -> Result<(), TableError> {
-        match watch.map(|w| w.port).filter(|p| !self.writer.ports.can_watch(*p)) {
-            Some(port) => Err(self.bad(p, format!("a member watches port {port}, and the switch has no such port"))),
-            None => Ok(()),
+    fn check_watch(&self, profile: usize, watch: Option<Watch>) -> Result<(), TableError> {
+        if let Some(Watch { port, .. }) = watch
+            && !self.writer.ports.can_watch(port)
+        {
+            let what = format!("a member watches port {port}, and the switch has no such port");
+            return Err(self.bad_profile(profile, what));
         }
+        Ok(())
     }
 
+    /// Applies a change to this side, and logs it for the other.
     fn change_profile(&mut self, profile: usize, change: ProfileChange) {
         self.side.profiles[profile].apply(&change);
-        self.profile_log.push((profile, change));
+        self.log.profiles.push((profile, change));
     }
 
-    fn write_member(&mut self, p: usize, record: u32, id: u32, call: &ActionCall) {
-        let words: Vec<u64> = words_of(&self.dp.program, call).collect();
+    /// Writes a member's action for packets. A member of a one-shot set has the id 0.
+    fn write_member(&mut self, profile: usize, record: u32, id: u32, call: &ActionCall) {
+        let words: Vec<u64> = argument_words(&self.dp.program, call).collect();
         // The caller has validated the action.
-        let action = action_in(self.dp, p, call).unwrap_or(0);
-        self.dp.profiles[p].store(record, self.side.number, action, &words);
-        self.change_profile(p, ProfileChange::Member { record, id });
+        let action = action_index(self.dp, profile, call).unwrap_or(0);
+        self.dp.profiles[profile].store(record, self.side.number, action, &words);
+        self.change_profile(profile, ProfileChange::Member { record, id });
     }
 
-    fn write_group(&mut self, p: usize, id: u32, group: u32) {
-        let ports = &self.writer.ports;
-        let live = self.writer.profiles[p].selectable_in_group(id, &|w| ports.is_selectable(w));
-        self.change_profile(p, ProfileChange::Group { group, is: SideGroup { live, origin: Origin::Id(id) } });
+    /// Writes the selectable members of a group for packets, which know it by its `number`.
+    fn write_group(&mut self, profile: usize, id: u32, number: u32) {
+        let selectable = self.writer.profiles[profile].selectable_in_group(id, &self.writer.ports);
+        let group = SideGroup { selectable, origin: Origin::Id(id) };
+        self.change_profile(profile, ProfileChange::Group { number, group });
     }
 
-    fn write_set(&mut self, p: usize, group: u32) {
-        let (ports, ledger) = (&self.writer.ports, &self.writer.profiles[p]);
-        let Some(set) = ledger.sets.get(&group) else { return };
-        let (live, origin) =
-            (ledger.selectable_in_set(group, &|w| ports.is_selectable(w)), Origin::Set(Arc::clone(&set.set)));
-        self.change_profile(p, ProfileChange::Group { group, is: SideGroup { live, origin } });
+    /// As [`write_group`](Self::write_group), for a one-shot action set.
+    fn write_set(&mut self, profile: usize, number: u32) {
+        let allocator = &self.writer.profiles[profile];
+        let Some(one_shot) = allocator.sets.get(&number) else { return };
+        let selectable = allocator.selectable_in_set(number, &self.writer.ports);
+        let group = SideGroup { selectable, origin: Origin::Set(Arc::clone(&one_shot.set)) };
+        self.change_profile(profile, ProfileChange::Group { number, group });
+    }
+
+    fn erase_group(&mut self, profile: usize, number: u32) {
+        self.change_profile(profile, ProfileChange::Group { number, group: SideGroup::default() });
     }
 
     /// Updates the selectable members of all groups that watch ports.
-    fn update_watching_groups(&mut self, p: usize) {
-        let ledger = &self.writer.profiles[p];
-        let watching = ledger.groups.iter().filter(|(_, g)| g.spec.members.iter().any(|m| m.watch.is_some()));
-        let groups: Vec<_> = watching.map(|(id, g)| (*id, g.number)).collect();
-        let watching = ledger.sets.iter().filter(|(_, s)| s.set.actions.iter().any(|a| a.watch.is_some()));
-        let sets: Vec<_> = watching.map(|(number, _)| *number).collect();
-        groups.into_iter().for_each(|(id, number)| self.write_group(p, id, number));
-        sets.into_iter().for_each(|number| self.write_set(p, number));
+    fn update_watching_groups(&mut self, profile: usize) {
+        let allocator = &self.writer.profiles[profile];
+        let mut groups = Vec::new();
+        for (id, group) in &allocator.groups {
+            if group.spec.members.iter().any(|member| member.watch.is_some()) {
+                groups.push((*id, group.number));
+            }
+        }
+        let mut sets = Vec::new();
+        for (number, one_shot) in &allocator.sets {
+            if one_shot.set.actions.iter().any(|action| action.watch.is_some()) {
+                sets.push(*number);
+            }
+        }
+
+        for (id, number) in groups {
+            self.write_group(profile, id, number);
+        }
+        for number in sets {
+            self.write_set(profile, number);
+        }
     }
 
     /// Adds a member to a profile.
@@ -168,18 +212,19 @@ impl Txn<'_> {
     /// The id is 0 or in use, the action is not one of the profile's, a size limit is exceeded, or the profile is
     /// programmed with one-shot action sets.
     pub fn insert_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
+        let profile = self.dp.check_profile(profile)?;
         if id == 0 {
-            return Err(self.bad(p, "a member's id cannot be 0"));
+            return Err(self.bad_profile(profile, "a member's id cannot be 0"));
         }
-        self.check_call(p, call)?;
-        self.enter(p, false)?;
-        if self.writer.profiles[p].members.contains_key(&id) {
-            return Err(TableError::MemberExists { profile: name(self.dp, p), what: "member", id });
+        self.check_call(profile, call)?;
+        self.set_mode(profile, ProgrammingMode::Manual)?;
+        if self.writer.profiles[profile].members.contains_key(&id) {
+            return Err(TableError::MemberExists { profile: self.dp.profile_name(profile), what: "member", id });
         }
-        let added = self.writer.profiles[p].add_member(id, call.clone());
-        let record = added.map_err(|m| self.profile_error(p, m))?;
-        self.write_member(p, record, id, call);
+
+        let added = self.writer.profiles[profile].add_member(id, call.clone());
+        let record = added.map_err(|error| self.profile_error(profile, error))?;
+        self.write_member(profile, record, id, call);
         Ok(())
     }
 
@@ -188,14 +233,15 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or the action is not one of the profile's.
     pub fn modify_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
-        self.check_call(p, call)?;
-        let Some(member) = self.writer.profiles[p].members.get_mut(&id) else {
-            return Err(self.missing(p, "member", id));
+        let profile = self.dp.check_profile(profile)?;
+        self.check_call(profile, call)?;
+        let Some(member) = self.writer.profiles[profile].members.get_mut(&id) else {
+            return Err(self.no_such_member(profile, "member", id));
         };
+
         member.call = call.clone();
         let record = member.record();
-        self.write_member(p, record, id, call);
+        self.write_member(profile, record, id, call);
         Ok(())
     }
 
@@ -204,34 +250,40 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or a group or an entry refers to it.
     pub fn delete_member(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
-        let Some(member) = self.writer.profiles[p].members.get(&id) else {
-            return Err(self.missing(p, "member", id));
+        let profile = self.dp.check_profile(profile)?;
+        let Some(member) = self.writer.profiles[profile].members.get(&id) else {
+            return Err(self.no_such_member(profile, "member", id));
         };
-        if member.in_groups() || member.entries > 0 {
-            let by = if member.in_groups() { "a group" } else { "an entry" };
-            return Err(TableError::InUse { profile: name(self.dp, p), what: "member", id, by });
+        if member.is_in_groups() || member.entries > 0 {
+            let by = if member.is_in_groups() { "a group" } else { "an entry" };
+            return Err(TableError::InUse { profile: self.dp.profile_name(profile), what: "member", id, by });
         }
-        self.writer.profiles[p].remove_member(id);
+
+        self.writer.profiles[profile].remove_member(id);
         Ok(())
     }
 
-    fn check_group(&self, p: usize, spec: &GroupSpec) -> Result<(), TableError> {
-        if !self.dp.program.profiles[p].selector {
-            return Err(self.bad(p, "it has no selector, so it cannot have groups"));
+    /// Checks a group against the program and the existing members. The allocator checks the limits.
+    fn check_group(&self, profile: usize, spec: &GroupSpec) -> Result<(), TableError> {
+        if !self.dp.program.profiles[profile].selector {
+            return Err(self.bad_profile(profile, "it has no selector, so it cannot have groups"));
         }
         if spec.id == 0 {
-            return Err(self.bad(p, "a group's id cannot be 0"));
+            return Err(self.bad_profile(profile, "a group's id cannot be 0"));
         }
+
         let mut seen = BTreeSet::new();
-        for m in &spec.members {
-            if !self.writer.profiles[p].members.contains_key(&m.member) {
-                return Err(self.missing(p, "member", m.member));
+        for listed in &spec.members {
+            if !self.writer.profiles[profile].members.contains_key(&listed.member) {
+                return Err(self.no_such_member(profile, "member", listed.member));
             }
-            if !seen.insert(m.member) {
-                return Err(self.bad(p, format!("member {} is in the group twice: give it a weight", m.member)));
+            if !seen.insert(listed.member) {
+                return Err(self.bad_profile(
+                    profile,
+                    format!("member {} is in the group twice: give it a weight", listed.member),
+                ));
             }
-            self.check_watch(p, m.watch)?;
+            self.check_watch(profile, listed.watch)?;
         }
         Ok(())
     }
@@ -242,15 +294,20 @@ impl Txn<'_> {
     /// The id is 0 or in use, a member does not exist or is listed twice, a weight is 0, a size limit is exceeded, the
     /// profile has no selector, or it is programmed with one-shot action sets.
     pub fn insert_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
-        self.enter(p, false)?;
-        if self.writer.profiles[p].groups.contains_key(&spec.id) {
-            return Err(TableError::MemberExists { profile: name(self.dp, p), what: "group", id: spec.id });
+        let profile = self.dp.check_profile(profile)?;
+        self.set_mode(profile, ProgrammingMode::Manual)?;
+        if self.writer.profiles[profile].groups.contains_key(&spec.id) {
+            return Err(TableError::MemberExists {
+                profile: self.dp.profile_name(profile),
+                what: "group",
+                id: spec.id,
+            });
         }
-        self.check_group(p, spec)?;
-        let added = self.writer.profiles[p].add_group(spec.clone());
-        let number = added.map_err(|m| self.profile_error(p, m))?;
-        self.write_group(p, spec.id, number);
+        self.check_group(profile, spec)?;
+
+        let added = self.writer.profiles[profile].add_group(spec.clone());
+        let number = added.map_err(|error| self.profile_error(profile, error))?;
+        self.write_group(profile, spec.id, number);
         Ok(())
     }
 
@@ -259,14 +316,15 @@ impl Txn<'_> {
     /// # Errors
     /// As [`insert_group`](Self::insert_group), or the group does not exist, or its `max_size` differs.
     pub fn modify_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
-        if !self.writer.profiles[p].groups.contains_key(&spec.id) {
-            return Err(self.missing(p, "group", spec.id));
+        let profile = self.dp.check_profile(profile)?;
+        if !self.writer.profiles[profile].groups.contains_key(&spec.id) {
+            return Err(self.no_such_member(profile, "group", spec.id));
         }
-        self.check_group(p, spec)?;
-        let changed = self.writer.profiles[p].change_group(spec.clone());
-        if let Some(number) = changed.map_err(|m| self.profile_error(p, m))? {
-            self.write_group(p, spec.id, number);
+        self.check_group(profile, spec)?;
+
+        let changed = self.writer.profiles[profile].change_group(spec.clone());
+        if let Some(number) = changed.map_err(|error| self.profile_error(profile, error))? {
+            self.write_group(profile, spec.id, number);
         }
         Ok(())
     }
@@ -276,94 +334,107 @@ impl Txn<'_> {
     /// # Errors
     /// The group does not exist, or an entry refers to it.
     pub fn delete_group(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let p = self.dp.profile(profile)?;
-        let Some(group) = self.writer.profiles[p].groups.get(&id) else {
-            return Err(self.missing(p, "group", id));
+        let profile = self.dp.check_profile(profile)?;
+        let Some(group) = self.writer.profiles[profile].groups.get(&id) else {
+            return Err(self.no_such_member(profile, "group", id));
         };
         if group.entries > 0 {
-            return Err(TableError::InUse { profile: name(self.dp, p), what: "group", id, by: "an entry" });
+            return Err(TableError::InUse {
+                profile: self.dp.profile_name(profile),
+                what: "group",
+                id,
+                by: "an entry",
+            });
         }
-        if let Some(group) = self.writer.profiles[p].remove_group(id) {
-            self.change_profile(p, ProfileChange::Group { group, is: SideGroup::default() });
+
+        if let Some(number) = self.writer.profiles[profile].remove_group(id) {
+            self.erase_group(profile, number);
         }
         Ok(())
     }
 
-    fn profile_of(&self, t: usize) -> Result<usize, TableError> {
-        let info = &self.dp.program.tables[t];
-        info.profile.map(|p| p.0).ok_or_else(|| TableError::BadAction {
+    /// The profile of an indirect table.
+    fn profile_of(&self, table: usize) -> Result<usize, TableError> {
+        let info = &self.dp.program.tables[table];
+        info.profile.map(|profile| profile.0).ok_or_else(|| TableError::BadAction {
             table: info.name.clone(),
             what: "it is a direct table: its entries have actions, not members or groups".to_owned(),
         })
     }
 
     /// Takes a reference to the member or group of an entry, or adds its action set.
-    fn take_reference(&mut self, p: usize, via: &IndirectAction) -> Result<EntryReference, TableError> {
+    fn take_reference(&mut self, profile: usize, via: &IndirectAction) -> Result<EntryReference, TableError> {
         match via {
             IndirectAction::Member(id) => {
-                self.enter(p, false)?;
-                let Some(member) = self.writer.profiles[p].members.get_mut(id) else {
-                    return Err(self.missing(p, "member", *id));
+                self.set_mode(profile, ProgrammingMode::Manual)?;
+                let Some(member) = self.writer.profiles[profile].members.get_mut(id) else {
+                    return Err(self.no_such_member(profile, "member", *id));
                 };
                 member.entries += 1;
                 Ok(EntryReference::Member(member.record()))
             }
             IndirectAction::Group(id) => {
-                self.enter(p, false)?;
-                let Some(group) = self.writer.profiles[p].groups.get_mut(id) else {
-                    return Err(self.missing(p, "group", *id));
+                self.set_mode(profile, ProgrammingMode::Manual)?;
+                let Some(group) = self.writer.profiles[profile].groups.get_mut(id) else {
+                    return Err(self.no_such_member(profile, "group", *id));
                 };
                 group.entries += 1;
                 Ok(EntryReference::Group(group.number))
             }
-            IndirectAction::Set(set) => {
-                if !self.dp.program.profiles[p].selector {
-                    return Err(self.bad(p, "it has no selector: its tables take members, not action sets"));
-                }
-                for a in &set.actions {
-                    self.check_call(p, &a.call)?;
-                    self.check_watch(p, a.watch)?;
-                }
-                self.enter(p, true)?;
-                let added = self.writer.profiles[p].add_set(set);
-                let (number, records) = added.map_err(|m| self.profile_error(p, m))?;
-                for (record, a) in records.into_iter().zip(&set.actions) {
-                    self.write_member(p, record, 0, &a.call);
-                }
-                self.write_set(p, number);
-                Ok(EntryReference::Group(number))
-            }
+            IndirectAction::Set(set) => self.add_set(profile, set).map(EntryReference::Group),
         }
     }
 
+    /// Adds a one-shot action set as a group with members of its own. Returns the group's number.
+    fn add_set(&mut self, profile: usize, set: &ActionSet) -> Result<u32, TableError> {
+        if !self.dp.program.profiles[profile].selector {
+            return Err(self.bad_profile(profile, "it has no selector: its tables take members, not action sets"));
+        }
+        for action in &set.actions {
+            self.check_call(profile, &action.call)?;
+            self.check_watch(profile, action.watch)?;
+        }
+
+        self.set_mode(profile, ProgrammingMode::OneShot)?;
+        let added = self.writer.profiles[profile].add_set(set);
+        let (number, records) = added.map_err(|error| self.profile_error(profile, error))?;
+
+        for (record, action) in records.into_iter().zip(&set.actions) {
+            self.write_member(profile, record, 0, &action.call);
+        }
+        self.write_set(profile, number);
+        Ok(number)
+    }
+
     /// Releases the reference of an entry.
-    fn release_reference(&mut self, p: usize, named: EntryReference) {
-        let via = self.side.profiles[p].describe(named);
-        let ledger = &mut self.writer.profiles[p];
-        match (via, named) {
+    fn release_reference(&mut self, profile: usize, reference: EntryReference) {
+        let via = self.side.profiles[profile].describe(reference);
+        let allocator = &mut self.writer.profiles[profile];
+        match (via, reference) {
             (Some(IndirectAction::Member(id)), _) => {
-                if let Some(m) = ledger.members.get_mut(&id) {
-                    m.entries -= 1;
+                if let Some(member) = allocator.members.get_mut(&id) {
+                    member.entries -= 1;
                 }
             }
             (Some(IndirectAction::Group(id)), _) => {
-                if let Some(g) = ledger.groups.get_mut(&id) {
-                    g.entries -= 1;
+                if let Some(group) = allocator.groups.get_mut(&id) {
+                    group.entries -= 1;
                 }
             }
-            (Some(IndirectAction::Set(_)), EntryReference::Group(group)) => {
-                ledger.remove_set(group);
-                self.change_profile(p, ProfileChange::Group { group, is: SideGroup::default() });
+            (Some(IndirectAction::Set(_)), EntryReference::Group(number)) => {
+                // The set belongs to this entry alone.
+                allocator.remove_set(number);
+                self.erase_group(profile, number);
             }
             _ => {}
         }
     }
 
     /// Releases the reference of an entry, of any table, that is about to be removed or changed.
-    pub(super) fn release(&mut self, t: usize, entry: u32) {
-        if let Some(ProfileIx(p)) = self.dp.program.tables[t].profile {
-            let named = self.dp.named(t, entry);
-            self.release_reference(p, named);
+    pub(super) fn release_entry_reference(&mut self, table: usize, entry: u32) {
+        if let Some(ProfileIx(profile)) = self.dp.program.tables[table].profile {
+            let reference = self.dp.reference_of(table, entry);
+            self.release_reference(profile, reference);
         }
     }
 
@@ -379,11 +450,12 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let t = self.dp.check_table(table.0)?;
-        let p = self.profile_of(t)?;
-        let key = self.encode_new_key(t, key, priority)?;
-        let (action, number) = self.take_reference(p, via)?.words();
-        self.add(t, &key, action, std::iter::once(number));
+        let table = self.dp.check_table(table)?;
+        let profile = self.profile_of(table)?;
+        let key = self.encode_new_key(table, key, priority)?;
+
+        let (action, number) = self.take_reference(profile, via)?.words();
+        self.add_entry(table, &key, action, std::iter::once(number));
         Ok(())
     }
 
@@ -399,15 +471,16 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let t = self.dp.check_table(table.0)?;
-        let p = self.profile_of(t)?;
-        self.writable(t)?;
-        let (key, old) = self.existing(t, key, priority)?;
+        let table = self.dp.check_table(table)?;
+        let profile = self.profile_of(table)?;
+        self.check_writable(table)?;
+        let (key, old) = self.find_entry(table, key, priority)?;
+
         // The new reference is taken before the old one is released, as in PI, because the order determines the
         // handles.
-        let (action, number) = self.take_reference(p, via)?.words();
-        self.release(t, old);
-        self.replace_record(t, &key, old, action, std::iter::once(number));
+        let (action, number) = self.take_reference(profile, via)?.words();
+        self.release_entry_reference(table, old);
+        self.replace_record(table, &key, old, action, std::iter::once(number));
         Ok(())
     }
 
@@ -417,22 +490,23 @@ impl Txn<'_> {
     /// As [`set_default`](Self::set_default), or the member or group does not exist, or the action set does not match
     /// the profile.
     pub fn set_default_via(&mut self, table: TableIx, via: &IndirectAction) -> Result<(), TableError> {
-        let t = self.dp.check_table(table.0)?;
-        let p = self.profile_of(t)?;
-        let info = &self.dp.program.tables[t];
+        let table = self.dp.check_table(table)?;
+        let profile = self.profile_of(table)?;
+        let info = &self.dp.program.tables[table];
         if info.const_default {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });
         }
-        let (action, number) = self.take_reference(p, via)?.words();
-        self.release(t, self.side.tables[t].default);
-        self.replace_default_record(t, Some((action, std::iter::once(number))));
+
+        let (action, number) = self.take_reference(profile, via)?.words();
+        self.release_entry_reference(table, self.side.tables[table].default);
+        self.replace_default_record(table, action, std::iter::once(number));
         Ok(())
     }
 
     /// Removes all members and groups of all profiles. No entry may refer to them.
     pub(super) fn clear_profiles(&mut self) {
-        for p in 0..self.writer.profiles.len() {
-            self.writer.profiles[p].clear();
+        for allocator in &mut self.writer.profiles {
+            allocator.clear();
         }
     }
 }

@@ -1,8 +1,11 @@
-//! A hash map from key to entry number: open addressing over cells of eight bytes, which hold an entry's number and 32
-//! bits of its hash. The key itself is in the entry's record, because a hit reads the record anyway and both sides of
-//! the tables share it. The hash bits avoid most reads of other records.
+//! A hash map from key to entry number: the index of an exact table, and a part of that of a ternary one.
 //!
-//! The position of a cell increases with its hash bits, so the map can grow by any factor without reading the keys.
+//! It uses open addressing with linear probing. A cell has eight bytes: the tag, which is the upper 32 bits of the
+//! key's hash, and then the entry's number. The key itself is in the entry's record, because a hit reads the record
+//! anyway and both sides of the tables share it. So the caller computes hashes and compares keys. The tags avoid most
+//! reads of other records.
+//!
+//! The position of a cell increases with its tag, so the map can grow by any factor without reading the keys.
 
 use std::hash::BuildHasher;
 
@@ -14,15 +17,16 @@ use crate::prefetch::prefetch;
 /// Minimum cells of a non-empty map.
 const MIN_CELLS: usize = 8;
 /// Maximum entries with cells and records that fit the processor's cache.
-const CACHED: usize = 32_768;
+const MAX_CACHED_ENTRIES: usize = 32_768;
 /// A free cell. No entry has this number.
 const FREE: u32 = 0;
 
 /// Entry numbers by hash. At most three quarters of the cells are used, and half of them after the map has grown.
 pub(crate) struct Map {
     cells: Box<[u64]>,
+    /// Number of cells with an entry.
     used: usize,
-    /// Different for each map, so that no set of keys collides in all tables.
+    /// The seed for the callers' hashes. It differs for each map, so that no set of keys collides in all tables.
     pub(crate) seed: u64,
 }
 
@@ -32,59 +36,68 @@ impl Default for Map {
     }
 }
 
+/// The tag of a hash, or of a cell.
 #[inline]
 fn tag(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
+/// The entry of a cell.
 #[inline]
 fn entry(cell: u64) -> u32 {
     cell as u32
 }
 
+fn new_cell(hash: u64, entry: u32) -> u64 {
+    u64::from(tag(hash)) << 32 | u64::from(entry)
+}
+
 impl Map {
+    /// The cell at which the search for a tag begins.
     #[inline]
     fn home(&self, tag: u32) -> usize {
         ((u64::from(tag) * self.cells.len() as u64) >> 32) as usize
     }
 
+    /// The next cell of a search, which wraps around.
     #[inline]
     fn after(&self, at: usize) -> usize {
         if at + 1 == self.cells.len() { 0 } else { at + 1 }
     }
 
-    /// The cell of the entry with this hash for which `is` returns true. There is always a free cell, which ends the
+    /// The cell of the entry with this hash for which `is_wanted` returns true. There is always a free cell, which ends the
     /// search.
     #[inline]
-    fn place(&self, hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<usize> {
+    fn find_cell(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> bool) -> Option<usize> {
         if self.used == 0 {
             return None;
         }
+
         let mut at = self.home(tag(hash));
         loop {
             let cell = self.cells[at];
             if entry(cell) == FREE {
                 return None;
             }
-            if tag(cell) == tag(hash) && is(entry(cell)) {
+            if tag(cell) == tag(hash) && is_wanted(entry(cell)) {
                 return Some(at);
             }
             at = self.after(at);
         }
     }
 
-    /// The entry with this hash for which `is` returns true.
+    /// The entry with this hash for which `is_wanted` returns true.
     #[inline]
-    pub(crate) fn get(&self, hash: u64, is: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.place(hash, is).map(|at| entry(self.cells[at]))
+    pub(crate) fn get(&self, hash: u64, is_wanted: impl FnMut(u32) -> bool) -> Option<u32> {
+        self.find_cell(hash, is_wanted).map(|at| entry(self.cells[at]))
     }
 
-    /// The result of `is` for the first entry with this hash for which it returns `Some`.
+    /// The result of `is_wanted` for the first entry with this hash for which it returns `Some`.
     #[inline]
-    pub(crate) fn get_with<R>(&self, hash: u64, mut is: impl FnMut(u32) -> Option<R>) -> Option<R> {
+    pub(crate) fn get_with<R>(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> Option<R>) -> Option<R> {
         let mut found = None;
-        self.place(hash, |entry| {
-            found = is(entry);
+        self.find_cell(hash, |entry| {
+            found = is_wanted(entry);
             found.is_some()
         });
         found
@@ -99,7 +112,7 @@ impl Map {
     /// Whether the map exceeds the processor's cache.
     #[inline]
     pub(crate) fn is_large(&self) -> bool {
-        self.used > CACHED
+        self.used > MAX_CACHED_ENTRIES
     }
 
     /// Prefetches the first cell of a search.
@@ -112,13 +125,15 @@ impl Map {
 
     /// Adds an entry (not 0).
     pub(crate) fn insert(&mut self, hash: u64, entry: u32) {
-        if (self.used + 1) * 4 > self.cells.len() * 3 {
+        let exceeds_three_quarters = (self.used + 1) * 4 > self.cells.len() * 3;
+        if exceeds_three_quarters {
             self.grow();
         }
         self.used += 1;
-        self.put(u64::from(tag(hash)) << 32 | u64::from(entry));
+        self.put(new_cell(hash, entry));
     }
 
+    /// Writes a cell to the first free position from its home on.
     fn put(&mut self, cell: u64) {
         let mut at = self.home(tag(cell));
         while entry(self.cells[at]) != FREE {
@@ -130,25 +145,24 @@ impl Map {
     fn grow(&mut self) {
         let size = (self.cells.len() * 3 / 2).max(MIN_CELLS);
         let old = std::mem::replace(&mut self.cells, zeroed(size));
-        for cell in old.into_iter().filter(|c| entry(*c) != FREE) {
+        for cell in old.into_iter().filter(|cell| entry(*cell) != FREE) {
             self.put(cell);
         }
     }
 
     /// Replaces an entry with another one of the same key.
     pub(crate) fn replace(&mut self, hash: u64, old: u32, new: u32) {
-        if let Some(at) = self.place(hash, |e| e == old) {
-            self.cells[at] = self.cells[at] >> 32 << 32 | u64::from(new);
+        if let Some(at) = self.find_cell(hash, |other| other == old) {
+            self.cells[at] = new_cell(hash, new);
         }
     }
 
-    pub(crate) fn remove(&mut self, hash: u64, gone: u32) {
-        let Some(mut hole) = self.place(hash, |e| e == gone) else { return };
+    /// Removes an entry, if the map has it.
+    pub(crate) fn remove(&mut self, hash: u64, removed: u32) {
+        let Some(mut hole) = self.find_cell(hash, |other| other == removed) else { return };
         self.used -= 1;
-        // Moves up the cells after the gap, unless they would be before their own position: a search would end at the
-        // gap otherwise.
-        let way = |from: usize, to: usize, size: usize| if to >= from { to - from } else { to + size - from };
-        let size = self.cells.len();
+
+        // A search would end at the hole. So each later cell moves into it, unless that is before the cell's home.
         let mut at = hole;
         loop {
             at = self.after(at);
@@ -156,7 +170,7 @@ impl Map {
             if entry(cell) == FREE {
                 break;
             }
-            if way(self.home(tag(cell)), at, size) >= way(hole, at, size) {
+            if self.distance(self.home(tag(cell)), at) >= self.distance(hole, at) {
                 self.cells[hole] = cell;
                 hole = at;
             }
@@ -164,8 +178,14 @@ impl Map {
         self.cells[hole] = 0;
     }
 
+    /// The steps that a search takes from one cell to another.
+    fn distance(&self, from: usize, to: usize) -> usize {
+        if to >= from { to - from } else { to + self.cells.len() - from }
+    }
+
+    /// All entries, in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
-        self.cells.iter().map(|c| entry(*c)).filter(|e| *e != FREE)
+        self.cells.iter().map(|cell| entry(*cell)).filter(|entry| *entry != FREE)
     }
 }
 

@@ -1,5 +1,6 @@
-//! Allocation of large arrays. They are zeroed by the kernel page by page on first access, and use huge pages:
-//! otherwise, a lookup in a table of a million entries costs a page-table walk in addition to a cache miss.
+//! Allocation of the large arrays of tables and of the flow cache. The kernel zeroes them page by page on first access.
+//! They use huge pages: otherwise, a lookup in a table of a million entries costs a page-table walk in addition to a
+//! cache miss.
 
 use std::sync::atomic::AtomicU64;
 
@@ -7,6 +8,8 @@ use super::state::{Counter, Meter};
 
 /// Minimum size of arrays that use huge pages.
 const LARGE_BYTES: usize = 4 << 20;
+/// The alignment that `madvise` requires.
+const PAGE_BYTES: usize = 4096;
 
 /// Types for which all bytes 0 is a valid value.
 ///
@@ -23,29 +26,32 @@ unsafe impl Zero for Counter {}
 
 /// The element type of a [`Slab`](super::slab::Slab).
 pub(crate) trait Cell: Sized {
-    /// An array of `n` cells in their initial state.
-    fn fresh(n: usize) -> Box<[Self]>;
+    /// An array of `len` cells in their initial state.
+    fn new_array(len: usize) -> Box<[Self]>;
 }
 
 impl<T: Zero> Cell for T {
-    fn fresh(n: usize) -> Box<[Self]> {
-        zeroed(n)
+    fn new_array(len: usize) -> Box<[Self]> {
+        zeroed(len)
     }
 }
 
 impl Cell for Meter {
-    fn fresh(n: usize) -> Box<[Self]> {
-        (0..n).map(|_| Self::default()).collect()
+    fn new_array(len: usize) -> Box<[Self]> {
+        (0..len).map(|_| Self::default()).collect()
     }
 }
 
-pub(crate) fn zeroed<T: Zero>(n: usize) -> Box<[T]> {
+/// An array of `len` zeros, which takes memory only where it is written.
+pub(crate) fn zeroed<T: Zero>(len: usize) -> Box<[T]> {
     // SAFETY: `Zero` guarantees that all bytes 0 is a valid value.
-    let cells = unsafe { Box::<[T]>::new_zeroed_slice(n).assume_init() };
-    if size_of_val(&*cells) >= LARGE_BYTES {
-        let page = 4096;
-        let start = (cells.as_ptr() as usize).next_multiple_of(page);
-        let end = (cells.as_ptr() as usize + size_of_val(&*cells)) / page * page;
+    let cells = unsafe { Box::<[T]>::new_zeroed_slice(len).assume_init() };
+
+    let bytes = size_of_val(&*cells);
+    if bytes >= LARGE_BYTES {
+        let address = cells.as_ptr() as usize;
+        let start = address.next_multiple_of(PAGE_BYTES);
+        let end = (address + bytes) / PAGE_BYTES * PAGE_BYTES;
         // SAFETY: `madvise` gets whole pages within the allocation and does not change their contents. It is a hint, so
         // an error is ignored.
         unsafe {

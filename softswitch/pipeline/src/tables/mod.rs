@@ -1,4 +1,4 @@
-//! The tables of a running program, shared between packet threads and the control plane.
+//! The data plane: the tables of a running program, shared between packet threads and the control plane.
 //!
 //! Every table has two copies, called sides (left-right concurrency control). Packets read the active side. A batch of
 //! writes is applied to the other one, then the sides swap roles, and the batch is applied to the first side as soon as
@@ -11,7 +11,14 @@
 //!                        records (key, action, arguments), counters, meters: one copy
 //! ```
 //! A side has only the numbers of entries, indexed by hash ([`map`]), prefix ([`trie`]) or masks ([`tuple_space`]). The
-//! contents of an entry are in its [`record`].
+//! contents of an entry are in its [`record`], and a modified entry gets a new record with a new number. Its *cell*
+//! stays: that is the index of its counter, its meter and the time of its last hit.
+//!
+//! | caller | module |
+//! | --- | --- |
+//! | packets | [`lookup`], and [`profiles`] for indirect tables |
+//! | a control plane's writes | [`txn`], and [`indirect`] for action profiles |
+//! | a control plane's reads | [`read`] |
 
 mod arena;
 mod bits;
@@ -46,7 +53,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use self::idle::{Idle, LastHit};
+use self::encode::argument_words;
+use self::idle::{IdleTimers, LastHit};
 use self::index::{Index, Search};
 use self::profile_allocator::ProfileAllocator;
 use self::profiles::{MemberRecords, SideProfile};
@@ -54,11 +62,10 @@ use self::record::Records;
 use self::slab::Slab;
 use self::tallies::Tallies;
 use crate::digest::Digests;
-use crate::entry::{ActionCall, CounterValue};
+use crate::entry::CounterValue;
 use crate::hashes::State;
 use crate::info::{MAX_ENTRIES, MeterUnit, ProfileIx, TableIx};
 use crate::link_states::LinkStates;
-use crate::numbers::pieces;
 use crate::ops::KeyPart;
 use crate::prefetch::prefetch;
 use crate::program::Program;
@@ -94,7 +101,7 @@ impl Clock for std::time::Instant {
 }
 
 /// One side of a table.
-pub(crate) struct Table {
+pub(crate) struct SideTable {
     index: Index,
     /// The record of the default action.
     default: u32,
@@ -104,56 +111,72 @@ pub(crate) struct Table {
 pub(crate) struct Side {
     /// The side's number, 0 or 1.
     number: usize,
-    tables: Vec<Table>,
-    /// The [stamp](crate::steps) of each table's contents.
+    tables: Vec<SideTable>,
+    /// The [stamp](crate::steps) of each table: a number that changes with each write, by which the flow cache knows
+    /// that a result is out of date.
     stamps: Box<[u64]>,
     profiles: Vec<SideProfile>,
 }
 
 impl Side {
+    /// A side without entries.
+    fn new(number: usize, program: &Program, shared: &[SharedTable], stamps: &[u64]) -> Self {
+        let mut tables = Vec::with_capacity(shared.len());
+        for table in shared {
+            let index = Index::new(table.search, table.records.key_words(), &table.ranges);
+            tables.push(SideTable { index, default: NO_ENTRY });
+        }
+        let profiles = program.profiles.iter().map(|_| SideProfile::default()).collect();
+        Self { number, tables, stamps: stamps.into(), profiles }
+    }
+
+    /// The stamp of each table.
     pub(crate) fn stamps(&self) -> &[u64] {
         &self.stamps
     }
 
     /// Whether lookups in the table miss the processor's cache, so that prefetching pays.
-    pub(crate) fn exceeds_cache(&self, t: usize) -> bool {
-        self.tables.get(t).is_some_and(|t| t.index.exceeds_cache())
+    pub(crate) fn exceeds_cache(&self, table: usize) -> bool {
+        self.tables.get(table).is_some_and(|side_table| side_table.index.exceeds_cache())
     }
 
     /// Prefetches the index cell of a key of at most two words, and returns the key's hash.
     #[inline]
-    pub(crate) fn prefetch_cell(&self, t: usize, key: [u64; 2]) -> Option<u64> {
-        self.tables.get(t)?.index.prefetch_cell(key)
+    pub(crate) fn prefetch_cell(&self, table: usize, key: [u64; 2]) -> Option<u64> {
+        self.tables.get(table)?.index.prefetch_cell(key)
     }
 
     /// The first entry with the hash of this key (at most two words). The key is not compared.
     #[cfg(test)]
-    pub(crate) fn first_with_hash(&self, t: usize, key: [u64; 2]) -> Option<u32> {
-        let index = &self.tables.get(t)?.index;
+    pub(crate) fn first_with_hash(&self, table: usize, key: [u64; 2]) -> Option<u32> {
+        let index = &self.tables.get(table)?.index;
         index.first_with_hash(index.prefetch_cell(key)?)
     }
 
     /// Prefetches the record and the counter of the first entry with this hash.
     #[inline]
-    pub(crate) fn prefetch_record(&self, dp: &Dataplane, t: usize, hash: u64) {
-        if let (Some(table), Some(shared)) = (self.tables.get(t), dp.shared.get(t))
-            && let Some(record) = table.index.first_with_hash(hash)
-        {
-            shared.records.prefetch(record);
-            if shared.counted {
-                // The cell number equals the record number unless the entry was modified.
-                shared.counters.get(record).iter().for_each(prefetch);
-            }
+    pub(crate) fn prefetch_record(&self, dataplane: &Dataplane, table: usize, hash: u64) {
+        let Some(side_table) = self.tables.get(table) else { return };
+        let Some(shared) = dataplane.shared.get(table) else { return };
+        let Some(record) = side_table.index.first_with_hash(hash) else { return };
+
+        shared.records.prefetch(record);
+        if shared.has_counters {
+            // The cell number equals the record number unless the entry was modified.
+            shared.counters.get(record).iter().for_each(prefetch);
         }
     }
 }
 
 /// The parts of a table that both sides share.
-pub(crate) struct Shared {
+pub(crate) struct SharedTable {
     search: Search,
-    keyless: bool,
-    counted: bool,
-    unit: Option<MeterUnit>,
+    /// Whether the table has no key, and so only ever runs its default action.
+    is_keyless: bool,
+    /// Whether each entry has a direct counter.
+    has_counters: bool,
+    /// The unit of the direct meters, if the entries have any.
+    meter_unit: Option<MeterUnit>,
     /// Last hits and idle timeouts of entries, in tables that support idle timeouts.
     last_hits: Option<Slab<LastHit>>,
     /// Whether a hit updates a counter, a meter or the time of the last hit.
@@ -166,7 +189,9 @@ pub(crate) struct Shared {
     /// Its entries are part of the program and cannot be changed.
     is_const: bool,
     records: Records,
+    /// The direct counters by cell.
     counters: Slab<Counter>,
+    /// The direct meters by cell.
     meters: Slab<Meter>,
     /// All key fields, in order, with their positions in the packed key (if they are packed).
     fields: Vec<KeyPart>,
@@ -176,58 +201,147 @@ pub(crate) struct Shared {
     packed: Vec<KeyPart>,
 }
 
-impl Shared {
+impl SharedTable {
+    /// The empty table with this index in the program.
+    fn new(program: &Program, table: usize) -> Self {
+        let info = &program.tables[table];
+        let key = &program.table_rt[table].key;
+        let Packing { search, words, fields, ranges, packed } = Packing::of(info, key);
+        let is_ternary = search == Search::Ternary;
+
+        let records = Records::new(words as usize, max_argument_words(program, table), is_ternary, ranges.len());
+        records.write(NO_ENTRY, NO_ACTION, 0, None, std::iter::empty());
+
+        let meter_unit = info.direct_meter.as_ref().map(|(_, unit)| *unit);
+        let has_hit_state = info.direct_counter || meter_unit.is_some() || info.support_timeout;
+        Self {
+            search,
+            is_keyless: key.is_empty(),
+            has_counters: info.direct_counter,
+            meter_unit,
+            last_hits: if info.support_timeout { Some(Slab::new(1)) } else { None },
+            has_hit_state,
+            has_cells: is_ternary || has_hit_state,
+            capacity: info.max_size,
+            is_const: info.is_const,
+            records,
+            counters: Slab::new(1),
+            meters: Slab::new(1),
+            fields,
+            ranges,
+            packed,
+        }
+    }
+
+    /// The direct counter of a cell, if the table has direct counters.
+    #[inline]
+    fn counter(&self, cell: u32) -> Option<&Counter> {
+        if self.has_counters { self.counters.get(cell).first() } else { None }
+    }
+
+    /// The direct meter of a cell, if the table has direct meters.
+    fn meter(&self, cell: u32) -> Option<&Meter> {
+        if self.meter_unit.is_some() { self.meters.get(cell).first() } else { None }
+    }
+
+    /// The last hit of a cell, if the table supports idle timeouts.
+    #[inline]
+    fn last_hit(&self, cell: u32) -> Option<&LastHit> {
+        self.last_hits.as_ref()?.get(cell).first()
+    }
+
     /// Resets the counter and the meter of a cell, and restarts the idle time of its entry.
     fn reset(&self, cell: u32, now_us: u64) {
-        if self.counted {
+        if self.has_counters {
             self.counters.reserve(cell);
-            self.counters.get(cell).iter().for_each(|c| c.write(CounterValue::default()));
+            self.counters.get(cell).iter().for_each(|counter| counter.write(CounterValue::default()));
         }
-        if self.unit.is_some() {
+        if self.meter_unit.is_some() {
             self.meters.reserve(cell);
             self.meters.get(cell).iter().for_each(Meter::reset);
         }
-        if let Some(rests) = &self.last_hits {
-            rests.reserve(cell);
-            rests.get(cell).iter().for_each(|r| r.begin(now_us));
+        if let Some(last_hits) = &self.last_hits {
+            last_hits.reserve(cell);
+            last_hits.get(cell).iter().for_each(|last_hit| last_hit.reset(now_us));
         }
     }
+}
+
+/// The words that a table's records need for arguments.
+fn max_argument_words(program: &Program, table: usize) -> usize {
+    if program.tables[table].profile.is_none() {
+        let actions = &program.table_rt[table].actions;
+        return actions.iter().map(|action| usize::from(action.param_words)).max().unwrap_or(0);
+    }
+
+    // An entry of an indirect table has one word, the number of its member or group. Only the program's default action
+    // may need more.
+    let default = program.defaults[table].call.as_ref();
+    default.map_or(0, |call| argument_words(program, call).count()).max(1)
 }
 
 /// State that only the control plane uses.
 pub(crate) struct Writer {
     tables: Vec<EntryAllocator>,
     profiles: Vec<ProfileAllocator>,
+    /// The ports that members of groups may watch.
     ports: LinkStates,
-    idle: Idle,
+    idle: IdleTimers,
 }
 
+impl Writer {
+    fn new(program: &Program) -> Self {
+        Self {
+            tables: program.tables.iter().map(|_| EntryAllocator::new()).collect(),
+            profiles: program.profiles.iter().map(|_| ProfileAllocator::default()).collect(),
+            ports: LinkStates::default(),
+            idle: IdleTimers::default(),
+        }
+    }
+}
+
+/// The numbers of one table's records and cells that are not in use.
 struct EntryAllocator {
+    /// Number of entries in the table.
     entries: usize,
-    free: Vec<u32>,
+    free_records: Vec<u32>,
     /// The first record that was never used.
-    fresh: u32,
-    /// Free cells. The lowest is used first, as BMv2 does with its handles.
+    next_record: u32,
+    /// The lowest is used first, as BMv2 does with its handles.
     free_cells: BinaryHeap<Reverse<u32>>,
-    fresh_cells: u32,
+    /// The first cell that was never used.
+    next_cell: u32,
 }
 
 impl EntryAllocator {
-    fn record(&mut self) -> u32 {
-        self.free.pop().unwrap_or_else(|| {
-            self.fresh += 1;
-            self.fresh - 1
-        })
+    fn new() -> Self {
+        // Cells begin at the same number as records, so that a counter can be prefetched by the record's number.
+        let first = NO_ENTRY + 1;
+        Self {
+            entries: 0,
+            free_records: Vec::new(),
+            next_record: first,
+            free_cells: BinaryHeap::new(),
+            next_cell: first,
+        }
     }
 
-    fn cell(&mut self) -> u32 {
-        self.free_cells.pop().map_or_else(
-            || {
-                self.fresh_cells += 1;
-                self.fresh_cells - 1
-            },
-            |c| c.0,
-        )
+    fn allocate_record(&mut self) -> u32 {
+        if let Some(record) = self.free_records.pop() {
+            return record;
+        }
+        let record = self.next_record;
+        self.next_record += 1;
+        record
+    }
+
+    fn allocate_cell(&mut self) -> u32 {
+        if let Some(Reverse(cell)) = self.free_cells.pop() {
+            return cell;
+        }
+        let cell = self.next_cell;
+        self.next_cell += 1;
+        cell
     }
 }
 
@@ -235,18 +349,26 @@ impl EntryAllocator {
 pub struct Dataplane {
     program: Arc<Program>,
     clock: Arc<dyn Clock>,
+    /// Packets hold a read lock on the active side, and a batch of writes holds a write lock on the other.
     sides: [RwLock<Side>; 2],
+    /// The number of the side that new packets read.
     active: AtomicUsize,
+    /// Locked during a whole batch of writes.
     writer: Mutex<Writer>,
-    pub(crate) shared: Vec<Shared>,
+    /// The parts of each table that both sides share.
+    pub(crate) shared: Vec<SharedTable>,
+    /// The same for each action profile.
     profiles: Vec<MemberRecords>,
+    /// The cells of each indirect counter.
     pub(crate) counters: Vec<Box<[Counter]>>,
+    /// The unit and the cells of each indirect meter.
     pub(crate) meters: Vec<(MeterUnit, Box<[Meter]>)>,
+    /// The registers, which the data plane of the next program may share.
     pub(crate) registers: Vec<Arc<Register>>,
     /// The address of each register's first cell, for machine code.
     pub(crate) register_cells: Box<[usize]>,
     /// Held during a read-modify-write of a register.
-    turn: Arc<Mutex<()>>,
+    register_lock: Arc<Mutex<()>>,
     pub(crate) value_sets: Vec<ValueSet>,
     /// Run-time state by the index of the calculation.
     pub(crate) hash_states: Vec<State>,
@@ -256,43 +378,31 @@ pub struct Dataplane {
     digests: Digests,
 }
 
+fn default_cells<T: Default>(len: usize) -> Box<[T]> {
+    (0..len).map(|_| T::default()).collect()
+}
+
 impl Dataplane {
     /// A data plane with empty tables, except for the program's constant entries.
     pub fn new(program: Arc<Program>, clock: Arc<dyn Clock>) -> Self {
-        let shared: Vec<Shared> = (0..program.tables.len()).map(|t| shared(&program, t)).collect();
-        let stamps: Box<[u64]> = shared.iter().map(|_| new_stamp()).collect();
-        let side = |number| {
-            let table =
-                |s: &Shared| Table { index: Index::new(s.search, s.records.key_words(), &s.ranges), default: NO_ENTRY };
-            let profiles = program.profiles.iter().map(|_| SideProfile::default()).collect();
-            RwLock::new(Side { number, tables: shared.iter().map(table).collect(), stamps: stamps.clone(), profiles })
-        };
-        let accounts = || EntryAllocator {
-            entries: 0,
-            free: Vec::new(),
-            fresh: NO_ENTRY + 1,
-            free_cells: BinaryHeap::new(),
-            fresh_cells: 1,
-        };
-        let cells = |n: usize| -> Box<[Counter]> { (0..n).map(|_| Counter::default()).collect() };
-        let registers: Vec<_> = program.registers.iter().map(|r| Arc::new(Register::new(r.size, r.width))).collect();
-        let dp = Self {
-            sides: [side(0), side(1)],
+        let shared: Vec<_> = (0..program.tables.len()).map(|table| SharedTable::new(&program, table)).collect();
+        let stamps: Vec<u64> = shared.iter().map(|_| new_stamp()).collect();
+        let sides = [0, 1].map(|number| RwLock::new(Side::new(number, &program, &shared, &stamps)));
+        let registers: Vec<_> =
+            program.registers.iter().map(|info| Arc::new(Register::new(info.size, info.width))).collect();
+
+        let dataplane = Self {
+            sides,
             active: AtomicUsize::new(0),
-            writer: Mutex::new(Writer {
-                tables: (0..program.tables.len()).map(|_| accounts()).collect(),
-                profiles: program.profiles.iter().map(|_| ProfileAllocator::default()).collect(),
-                ports: LinkStates::default(),
-                idle: Idle::default(),
-            }),
+            writer: Mutex::new(Writer::new(&program)),
             shared,
-            profiles: (0..program.profiles.len()).map(|p| MemberRecords::new(&program, ProfileIx(p))).collect(),
-            counters: program.counters.iter().map(|c| cells(c.size)).collect(),
-            meters: program.meters.iter().map(|m| (m.unit, (0..m.size).map(|_| Meter::default()).collect())).collect(),
-            turn: Arc::default(),
+            profiles: (0..program.profiles.len()).map(|index| MemberRecords::new(&program, ProfileIx(index))).collect(),
+            counters: program.counters.iter().map(|info| default_cells(info.size)).collect(),
+            meters: program.meters.iter().map(|info| (info.unit, default_cells(info.size))).collect(),
+            register_lock: Arc::default(),
             register_cells: registers.iter().map(|register| register.address()).collect(),
             registers,
-            hash_states: program.calcs.iter().map(|c| State::new(c.algo)).collect(),
+            hash_states: program.calcs.iter().map(|calc| State::new(calc.algo)).collect(),
             value_sets: program.value_sets.iter().map(|_| ValueSet::default()).collect(),
             tallies: Tallies::new(program.tables.len()),
             replication: Replication::new(),
@@ -300,28 +410,32 @@ impl Dataplane {
             program,
             clock,
         };
-        dp.insert_program_entries();
-        dp
+
+        dataplane.insert_program_entries();
+        dataplane
     }
 
     /// Makes the entries of a table with initial entries writable. BMv2 JSON does not distinguish initial from constant
     /// entries, and limits such a table to the size of its initial entries. The P4Info has both facts.
-    pub fn open(&mut self, TableIx(t): TableIx, capacity: usize) {
-        if let Some(table) = self.shared.get_mut(t) {
-            table.is_const = false;
-            table.capacity = table.capacity.max(capacity).min(MAX_ENTRIES);
+    pub fn open(&mut self, TableIx(table): TableIx, capacity: usize) {
+        if let Some(shared) = self.shared.get_mut(table) {
+            shared.is_const = false;
+            shared.capacity = shared.capacity.max(capacity).min(MAX_ENTRIES);
         }
     }
 
     /// Maximum number of entries of a table; 0 if there is no such table.
-    pub fn capacity(&self, TableIx(t): TableIx) -> usize {
-        self.shared.get(t).map_or(0, |table| table.capacity)
+    pub fn capacity(&self, TableIx(table): TableIx) -> usize {
+        self.shared.get(table).map_or(0, |shared| shared.capacity)
     }
 
     /// Hits and misses of a table since the program was loaded; `None` if they are not counted
     /// ([`Marking::None`](crate::Marking::None)).
-    pub fn hits_and_misses(&self, TableIx(t): TableIx) -> Option<(u64, u64)> {
-        self.tallies.read(t).filter(|_| self.program.target.marking != crate::Marking::None)
+    pub fn hits_and_misses(&self, TableIx(table): TableIx) -> Option<(u64, u64)> {
+        if self.program.target.marking == crate::Marking::None {
+            return None;
+        }
+        self.tallies.read(table)
     }
 
     /// The program that the data plane runs.
@@ -340,6 +454,7 @@ impl Dataplane {
         &self.replication
     }
 
+    /// The digests that packets have sent.
     #[inline]
     pub fn digests(&self) -> &Digests {
         &self.digests
@@ -363,9 +478,9 @@ impl Dataplane {
         }
     }
 
-    /// Takes the very cells of `old` for each register of the same name, size and width.
+    /// Shares the cells of `old`, without a copy, for each register of the same name, size and width.
     pub(crate) fn share_registers(&mut self, old: &Self) {
-        self.turn = old.turn.clone();
+        self.register_lock = old.register_lock.clone();
         for (index, info) in self.program.registers.iter().enumerate() {
             if let Some(same) = old.program.registers.iter().position(|before| before == info) {
                 self.registers[index] = old.registers[same].clone();
@@ -376,53 +491,10 @@ impl Dataplane {
 
     /// Locks the registers for a read-modify-write.
     pub(crate) fn lock_registers(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock()
+        self.register_lock.lock()
     }
 
     fn lock_side(&self, side: usize) -> RwLockWriteGuard<'_, Side> {
         self.sides[side].write()
     }
-}
-
-fn shared(program: &Program, t: usize) -> Shared {
-    let (info, rt) = (&program.tables[t], &program.table_rt[t]);
-    let Packing { search, words, fields, ranges, packed } = Packing::of(info, &rt.key);
-    let arg_words = match info.profile {
-        None => rt.actions.iter().map(|a| usize::from(a.param_words)).max().unwrap_or(0),
-        // One word for the number of the member or group, or more for the arguments of the program's default action.
-        Some(_) => program.defaults[t].call.as_ref().map_or(0, |c| words_of(program, c).count()).max(1),
-    };
-    let ternary = search == Search::Ternary;
-    let unit = info.direct_meter.as_ref().map(|(_, u)| *u);
-    let shared = Shared {
-        search,
-        keyless: rt.key.is_empty(),
-        counted: info.direct_counter,
-        unit,
-        last_hits: info.support_timeout.then(|| Slab::new(1)),
-        has_hit_state: info.direct_counter || unit.is_some() || info.support_timeout,
-        has_cells: ternary || info.direct_counter || unit.is_some() || info.support_timeout,
-        capacity: info.max_size,
-        is_const: info.is_const,
-        records: Records::new(words as usize, arg_words, ternary, ranges.len()),
-        counters: Slab::new(1),
-        meters: Slab::new(1),
-        fields,
-        ranges,
-        packed,
-    };
-    shared.records.write(NO_ENTRY, NO_ACTION, 0, None, std::iter::empty());
-    shared
-}
-
-/// The arguments of an action as 64-bit words.
-fn words_of<'a>(program: &'a Program, call: &'a ActionCall) -> impl Iterator<Item = u64> + 'a {
-    let mut args = &call.args[..];
-    program.actions[call.action.0].params.iter().flat_map(move |p| {
-        let (own, rest) = args.split_at(pieces(p.width).count().min(args.len()));
-        args = rest;
-        // Pieces are ordered high to low, words low to high.
-        let words = own.iter().rev().flat_map(|v| [*v as u64, (*v >> 64) as u64]);
-        words.take(p.width.div_ceil(64).max(1) as usize)
-    })
 }

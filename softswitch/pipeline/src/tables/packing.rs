@@ -1,4 +1,11 @@
-//! The positions of a table's key fields in the packed key.
+//! The layout of a table's packed key, in which all key fields except ranges are concatenated into one number. The
+//! tables, the flow cache and the prefetcher all pack keys by it.
+//!
+//! ```text
+//!   exact and ternary tables:   │ unused │ first field │ …          │ last field │     the last field ends at bit 0
+//!   lpm tables:                 │ exact fields         │ lpm field  │ padding    │     the first one begins at the top
+//! ```
+//! So a prefix of the lpm field is a prefix of the whole key.
 
 use super::index::Search;
 use crate::info::{MatchKind, TableInfo};
@@ -6,6 +13,7 @@ use crate::ops::KeyPart;
 
 /// The layout of a table's packed key.
 pub(crate) struct Packing {
+    /// The search structure that the match kinds need.
     pub search: Search,
     /// Length in 64-bit words.
     pub words: u32,
@@ -20,34 +28,39 @@ pub(crate) struct Packing {
 impl Packing {
     /// The layout for this table with the key fields `key`.
     pub(crate) fn of(info: &TableInfo, key: &[KeyPart]) -> Self {
-        let search = if info.needs_priority {
-            Search::Ternary
-        } else if info.key.iter().any(|k| k.kind == MatchKind::Lpm) {
-            Search::Lpm
-        } else {
-            Search::Exact
-        };
-        let mut fields = key.to_vec();
-        let kinds: Vec<MatchKind> = key.iter().map(|p| info.key[usize::from(p.field)].kind).collect();
-        let is_range = |f: usize| kinds[f] == MatchKind::Range;
-        // Keys of lpm tables are packed from the top of the words with the lpm field last, so that a prefix of the
-        // field is a prefix of the whole key.
-        let mut order: Vec<usize> = (0..fields.len()).filter(|f| !is_range(*f)).collect();
-        let bits: u32 = order.iter().map(|f| fields[*f].width).sum();
+        let search = search_for(info);
+        let kind_of = |part: &KeyPart| info.key[usize::from(part.field)].kind;
+        let is_range = |part: &KeyPart| kind_of(part) == MatchKind::Range;
+
+        // The indices of the packed fields, from the highest position to the lowest.
+        let mut order: Vec<usize> = (0..key.len()).filter(|index| !is_range(&key[*index])).collect();
+        let bits: u32 = order.iter().map(|index| key[*index].width).sum();
         let mut words = bits.div_ceil(64);
         let mut pos = bits;
         if search == Search::Lpm {
-            order.sort_by_key(|f| kinds[*f] == MatchKind::Lpm);
-            // Padding after the longest prefix for the last step of the trie.
+            order.sort_by_key(|index| kind_of(&key[*index]) == MatchKind::Lpm);
+            // The trie's last step needs a bit of padding after the longest prefix.
             words = (bits + 1).div_ceil(64);
             pos = words * 64;
         }
-        for f in order {
-            pos -= fields[f].width;
-            fields[f].pos = pos;
+
+        let mut fields = key.to_vec();
+        for index in order {
+            pos -= fields[index].width;
+            fields[index].pos = pos;
         }
-        let (ranges, packed) = fields.iter().enumerate().partition::<Vec<_>, _>(|(f, _)| is_range(*f));
-        let parts = |v: Vec<(usize, &KeyPart)>| v.into_iter().map(|(_, p)| *p).collect();
-        Self { search, words, ranges: parts(ranges), packed: parts(packed), fields }
+
+        let (ranges, packed) = fields.iter().copied().partition(is_range);
+        Self { search, words, fields, ranges, packed }
+    }
+}
+
+fn search_for(info: &TableInfo) -> Search {
+    if info.needs_priority {
+        Search::Ternary
+    } else if info.key.iter().any(|field| field.kind == MatchKind::Lpm) {
+        Search::Lpm
+    } else {
+        Search::Exact
     }
 }

@@ -1,10 +1,13 @@
-//! Action profiles in the packet path: resolution of an entry's member or group to an action with its arguments.
+//! Action profiles in the packet path. An entry of an indirect table has no action, but refers to a member or a group
+//! of the table's profile, and [`Dataplane::resolve`] finds the action with its arguments.
 //!
 //! ```text
-//!   record of an entry ──member──────────────────────────▶ record of the member (action, arguments; one version per side)
-//!                      ╲──group──▶ selectable members ──hash──╱
+//!   record of an entry ─┬─ member ──────────────────────────────────┬─▶ record of the member: action, arguments
+//!                       └─ group ─▶ its selectable members ─ hash ──┘
 //! ```
-//! A group's members are in the order of BMv2's handles, so that the same hash selects the same member.
+//! As tables do, a profile has two [sides](super), of which packets read one while a control plane writes the other. A
+//! member's record has a version for each side. A group's members are in the order of BMv2's handles, so that the same
+//! hash selects the same member. [`indirect`](super::indirect) has the writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,21 +15,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::slab::Slab;
 use super::{Dataplane, LookupResult, NO_ACTION, Side};
 use crate::entry::{ActionSet, IndirectAction, Selection};
-use crate::info::{ParamInfo, ProfileIx};
+use crate::info::ProfileIx;
 use crate::ops::IndirectRuntime;
 use crate::program::Program;
 
-/// Instead of an action, the record of an indirect table's entry has `MEMBER`, with the number of a member's record as
-/// first argument, …
+/// In place of the action in an entry's record: the first argument is the number of a member's record.
 const MEMBER: u64 = NO_ACTION - 1;
-/// … or `GROUP`, with the number of a group. Any other value is an action, as in a direct table: the program's default,
-/// or none.
+/// In place of the action in an entry's record: the first argument is the number of a group.
 const GROUP: u64 = NO_ACTION - 2;
 
 /// The reference in the record of an indirect table's entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryReference {
+    /// The number of a member's record.
     Member(u32),
+    /// The number of a group, which is not its id.
     Group(u32),
     /// The program's default action, or none.
     Plain,
@@ -36,7 +39,7 @@ impl EntryReference {
     #[inline]
     fn of(action: u64, args: &[AtomicU64]) -> Self {
         // Record and group numbers have 32 bits.
-        let number = || args.first().map_or(0, |w| w.load(Ordering::Relaxed) as u32);
+        let number = || args.first().map_or(0, |word| word.load(Ordering::Relaxed) as u32);
         match action {
             MEMBER => Self::Member(number()),
             GROUP => Self::Group(number()),
@@ -47,8 +50,8 @@ impl EntryReference {
     /// The encoding in a record: the value for the action, and the first argument.
     pub(super) fn words(self) -> (u64, u64) {
         match self {
-            Self::Member(m) => (MEMBER, m.into()),
-            Self::Group(g) => (GROUP, g.into()),
+            Self::Member(member) => (MEMBER, member.into()),
+            Self::Group(group) => (GROUP, group.into()),
             Self::Plain => (NO_ACTION, 0),
         }
     }
@@ -62,14 +65,18 @@ pub(crate) struct MemberRecords {
 }
 
 impl MemberRecords {
-    pub(super) fn new(program: &Program, ProfileIx(p): ProfileIx) -> Self {
-        let width = |p: &ParamInfo| p.width.div_ceil(64) as usize;
-        let params = |a: usize| program.actions[a].params.iter().map(width).sum::<usize>();
-        let words = 1 + program.profiles[p].actions.iter().map(|a| params(a.0)).max().unwrap_or(0);
+    /// No members yet, in records with room for the longest arguments among the profile's actions.
+    pub(super) fn new(program: &Program, ProfileIx(profile): ProfileIx) -> Self {
+        let mut argument_words: usize = 0;
+        for action in &program.profiles[profile].actions {
+            let params = &program.actions[action.0].params;
+            argument_words = argument_words.max(params.iter().map(|param| param.width.div_ceil(64) as usize).sum());
+        }
+        let words = 1 + argument_words;
         Self { words, records: Slab::new(2 * words) }
     }
 
-    /// The words of one version of a member.
+    /// The words of a member's version for a side: the action's index in the profile, and the arguments.
     #[inline]
     pub(super) fn version(&self, member: u32, side: usize) -> &[AtomicU64] {
         self.records.get(member).get(side * self.words..(side + 1) * self.words).unwrap_or(&[])
@@ -78,18 +85,18 @@ impl MemberRecords {
     /// Writes one version of a member.
     pub(super) fn store(&self, member: u32, side: usize, action: usize, args: &[u64]) {
         self.records.reserve(member);
-        if let Some((head, rest)) = self.version(member, side).split_first() {
-            for (cell, v) in rest.iter().zip(args) {
-                cell.store(*v, Ordering::Relaxed);
+        if let Some((action_word, arg_words)) = self.version(member, side).split_first() {
+            for (word, value) in arg_words.iter().zip(args) {
+                word.store(*value, Ordering::Relaxed);
             }
-            head.store(action as u64, Ordering::Relaxed);
+            action_word.store(action as u64, Ordering::Relaxed);
         }
     }
 
-    /// Copies a version to the other side.
-    pub(super) fn mirror(&self, member: u32, from: usize) {
-        for (a, b) in self.version(member, from).iter().zip(self.version(member, 1 - from)) {
-            b.store(a.load(Ordering::Relaxed), Ordering::Relaxed);
+    /// Copies the version of the side `from` to the other side.
+    pub(super) fn copy_to_other_side(&self, member: u32, from: usize) {
+        for (source, copy) in self.version(member, from).iter().zip(self.version(member, 1 - from)) {
+            copy.store(source.load(Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 }
@@ -97,16 +104,17 @@ impl MemberRecords {
 /// One side of a profile.
 #[derive(Default)]
 pub(crate) struct SideProfile {
+    /// Groups by number.
     groups: Vec<SideGroup>,
     /// Member ids by record number.
-    ids: Vec<u32>,
+    member_ids: Vec<u32>,
 }
 
 /// One side of a group.
 #[derive(Clone)]
 pub(super) struct SideGroup {
     /// Records of the selectable members, repeated by weight.
-    pub live: Arc<[u32]>,
+    pub selectable: Arc<[u32]>,
     pub origin: Origin,
 }
 
@@ -125,18 +133,31 @@ pub(crate) enum MemberSelection {
     /// By the value of this calculation, modulo the number of members.
     Hash(u16),
     /// At random, by a number from 0 to this one.
-    Chance(u64),
+    Random(u64),
 }
 
 impl SideGroup {
-    fn random(&self) -> bool {
+    fn is_random(&self) -> bool {
         matches!(&self.origin, Origin::Set(set) if set.selection == Selection::Random)
+    }
+
+    /// The record of a packet's member. The group must have selectable members.
+    #[inline]
+    fn select(&self, hash: Option<u16>, draw: impl FnOnce(MemberSelection) -> u64) -> u32 {
+        let count = self.selectable.len();
+        let drawn = if self.is_random() {
+            draw(MemberSelection::Random(count as u64 - 1))
+        } else {
+            hash.map_or(0, |calc| draw(MemberSelection::Hash(calc)))
+        };
+        // BMv2 uses the low 32 bits of the hash.
+        self.selectable[drawn as u32 as usize % count]
     }
 }
 
 impl Default for SideGroup {
     fn default() -> Self {
-        Self { live: Arc::from([]), origin: Origin::Id(0) }
+        Self { selectable: Arc::from([]), origin: Origin::Id(0) }
     }
 }
 
@@ -144,23 +165,26 @@ impl Default for SideGroup {
 pub(super) enum ProfileChange {
     /// A member was added, or its action changed.
     Member { record: u32, id: u32 },
-    /// A group was added, or its members changed.
-    Group { group: u32, is: SideGroup },
+    /// The group with this number was added, changed or emptied.
+    Group { number: u32, group: SideGroup },
 }
 
 impl SideProfile {
+    /// Makes a change on this side. The caller writes the records of members.
     pub(super) fn apply(&mut self, change: &ProfileChange) {
         match change {
-            ProfileChange::Member { record, id } => put(&mut self.ids, *record, *id),
-            ProfileChange::Group { group, is } => put(&mut self.groups, *group, is.clone()),
+            ProfileChange::Member { record, id } => set_growing(&mut self.member_ids, *record, *id),
+            ProfileChange::Group { number, group } => set_growing(&mut self.groups, *number, group.clone()),
         }
     }
 
     /// The control plane's ids for a reference.
-    pub(super) fn describe(&self, named: EntryReference) -> Option<IndirectAction> {
-        match named {
-            EntryReference::Member(m) => self.ids.get(m as usize).map(|id| IndirectAction::Member(*id)),
-            EntryReference::Group(g) => self.groups.get(g as usize).map(|g| match &g.origin {
+    pub(super) fn describe(&self, reference: EntryReference) -> Option<IndirectAction> {
+        match reference {
+            EntryReference::Member(member) => {
+                self.member_ids.get(member as usize).map(|id| IndirectAction::Member(*id))
+            }
+            EntryReference::Group(group) => self.groups.get(group as usize).map(|group| match &group.origin {
                 Origin::Id(id) => IndirectAction::Group(*id),
                 Origin::Set(set) => IndirectAction::Set(ActionSet::clone(set)),
             }),
@@ -169,23 +193,25 @@ impl SideProfile {
     }
 }
 
-fn put<T: Default + Clone>(all: &mut Vec<T>, at: u32, v: T) {
+/// Sets an element, and lengthens the array if it is too short.
+fn set_growing<T: Default + Clone>(all: &mut Vec<T>, at: u32, value: T) {
     let at = at as usize;
     if all.len() <= at {
         all.resize(at + 1, T::default());
     }
-    all[at] = v;
+    all[at] = value;
 }
 
 impl Dataplane {
     /// The reference in the record of an indirect table's entry.
-    pub(super) fn named(&self, t: usize, entry: u32) -> EntryReference {
-        let (action, args, _) = self.shared[t].records.action(entry);
-        EntryReference::of(action, args)
+    pub(super) fn reference_of(&self, table: usize, entry: u32) -> EntryReference {
+        let stored = self.shared[table].records.action(entry);
+        EntryReference::of(stored.action, stored.args)
     }
 
     /// Resolves the result of a lookup in an indirect table to one of the table's actions. A hit on an empty group runs
-    /// no action, and is still a hit (P4Runtime 1.4 §9.2.4; undefined in BMv2).
+    /// no action, and is still a hit (P4Runtime 1.4 §9.2.4; undefined in BMv2). `draw` computes the packet's hash or a
+    /// random number.
     #[inline]
     pub(crate) fn resolve<'a>(
         &'a self,
@@ -194,29 +220,20 @@ impl Dataplane {
         found: LookupResult<'a>,
         draw: impl FnOnce(MemberSelection) -> u64,
     ) -> LookupResult<'a> {
+        let no_action = LookupResult { action: u64::from(via.empty), args: &[], ..found };
         let member = match EntryReference::of(found.action, found.args) {
             EntryReference::Plain => return found,
-            EntryReference::Member(m) => m,
-            EntryReference::Group(g) => {
-                let Some(group) = side.profiles[via.profile].groups.get(g as usize).filter(|g| !g.live.is_empty())
-                else {
-                    return LookupResult { action: u64::from(via.empty), args: &[], ..found };
-                };
-                let live = &group.live;
-                let drawn = match via.hash {
-                    _ if group.random() => draw(MemberSelection::Chance(live.len() as u64 - 1)),
-                    Some(hash) => draw(MemberSelection::Hash(hash)),
-                    None => 0,
-                };
-                // BMv2 uses the low 32 bits of the hash.
-                live[drawn as u32 as usize % live.len()]
-            }
+            EntryReference::Member(member) => member,
+            EntryReference::Group(number) => match side.profiles[via.profile].groups.get(number as usize) {
+                Some(group) if !group.selectable.is_empty() => group.select(via.hash, draw),
+                _ => return no_action,
+            },
         };
+
         let version = self.profiles[via.profile].version(member, side.number);
-        let (action, args) = match version.split_first() {
-            Some((a, rest)) => (via.local.get(a.load(Ordering::Relaxed) as usize), rest),
-            None => (None, version),
-        };
-        LookupResult { action: u64::from(*action.unwrap_or(&via.empty)), args, ..found }
+        let Some((action, args)) = version.split_first() else { return no_action };
+        // The member has the action's index in the profile, and the result needs that in the table.
+        let action = via.local.get(action.load(Ordering::Relaxed) as usize).unwrap_or(&via.empty);
+        LookupResult { action: u64::from(*action), args, ..found }
     }
 }

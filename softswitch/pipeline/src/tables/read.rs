@@ -1,6 +1,12 @@
-//! Reads of tables, and reads and writes of counters, meters and registers.
+//! A control plane's reads of table entries, and its reads and writes of counters, meters and registers.
+//!
+//! Entries are read from the [side](super) of the tables that packets read. Counters, meters and registers exist only
+//! once, so their writes need no batch and take effect at once. A *direct* counter or meter belongs to a table's entry,
+//! and the others are arrays with an index.
+//!
+//! In private functions, `table` is an index among the program's tables, and `entry` is the number of a record.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use num_bigint::BigUint;
 
@@ -8,81 +14,80 @@ use super::encode::{decode, encode};
 use super::{Counter, Dataplane, LastHit, Meter, Register, Side};
 use crate::entry::{ActionCall, ColourCounts, CounterValue, EntryView, MatchValue, MeterConfig, Outcome};
 use crate::error::TableError;
-use crate::info::{ProfileIx, TableIx};
+use crate::info::{ParamInfo, ProfileIx, TableIx};
 use crate::numbers::pieces;
 
 impl Dataplane {
-    pub(super) fn check_table(&self, t: usize) -> Result<usize, TableError> {
-        if t < self.program.tables.len() { Ok(t) } else { Err(TableError::NoSuchObject { kind: "table", index: t }) }
-    }
-
-    /// The action of a record.
-    fn action_of(&self, t: usize, entry: u32) -> Option<ActionCall> {
-        let (local, args, _) = self.shared[t].records.action(entry);
-        let action = *self.program.tables[t].actions.get(local as usize)?;
-        let mut words = args.iter().map(|w| u128::from(w.load(Ordering::Relaxed)));
-        let mut args = Vec::new();
-        for p in &self.program.actions[action.0].params {
-            let from = args.len();
-            // Words are ordered low to high, pieces high to low.
-            for width in pieces(p.width).collect::<Vec<_>>().into_iter().rev() {
-                let low = words.next().unwrap_or(0);
-                args.push(if width > 64 { low | words.next().unwrap_or(0) << 64 } else { low });
-            }
-            args[from..].reverse();
+    /// The index of a table, if the program has it.
+    pub(super) fn check_table(&self, TableIx(table): TableIx) -> Result<usize, TableError> {
+        if table >= self.program.tables.len() {
+            return Err(TableError::NoSuchObject { kind: "table", index: table });
         }
-        Some(ActionCall { action, args })
+        Ok(table)
     }
 
-    fn outcome_of(&self, t: usize, entry: u32, side: &Side) -> Option<Outcome> {
-        if let Some(ProfileIx(p)) = self.program.tables[t].profile
-            && let Some(via) = side.profiles[p].describe(self.named(t, entry))
+    /// The action of a record, if it has one.
+    fn action_of(&self, table: usize, entry: u32) -> Option<ActionCall> {
+        let stored = self.shared[table].records.action(entry);
+        let action = *self.program.tables[table].actions.get(stored.action as usize)?;
+        Some(ActionCall { action, args: arguments_of(&self.program.actions[action.0].params, stored.args) })
+    }
+
+    /// The member, group or action of a record.
+    fn outcome_of(&self, table: usize, entry: u32, side: &Side) -> Option<Outcome> {
+        if let Some(ProfileIx(profile)) = self.program.tables[table].profile
+            && let Some(via) = side.profiles[profile].describe(self.reference_of(table, entry))
         {
             return Some(Outcome::Via(via));
         }
-        self.action_of(t, entry).map(Outcome::Call)
+        self.action_of(table, entry).map(Outcome::Call)
     }
 
-    fn view(&self, t: usize, entry: u32, side: &Side) -> Option<EntryView> {
-        let shared = &self.shared[t];
-        let (key, cell) = (shared.records.full_key(entry), shared.records.cell(entry));
+    fn view(&self, table: usize, entry: u32, side: &Side) -> Option<EntryView> {
+        let shared = &self.shared[table];
+        let key = shared.records.full_key(entry);
+        let cell = shared.records.cell(entry);
         Some(EntryView {
-            key: decode(&self.program, t, &shared.fields, &key),
+            key: decode(&self.program.tables[table], &shared.fields, &key),
             priority: key.priority,
-            action: self.outcome_of(t, entry, side)?,
-            counter: shared.counters.get(cell).first().filter(|_| shared.counted).map(Counter::read),
-            meter: shared.meters.get(cell).first().filter(|_| shared.unit.is_some()).and_then(Meter::config),
-            colours: shared.meters.get(cell).first().filter(|_| shared.unit.is_some()).map(Meter::colour_counts),
-            idle: shared.last_hits.as_ref().and_then(|r| r.get(cell).first()).map(LastHit::state),
+            action: self.outcome_of(table, entry, side)?,
+            counter: shared.counter(cell).map(Counter::read),
+            meter: shared.meter(cell).and_then(Meter::config),
+            colours: shared.meter(cell).map(Meter::colour_counts),
+            idle: shared.last_hit(cell).map(LastHit::state),
             is_const: shared.is_const,
         })
     }
 
     /// The entry that matches a packet's slots, for a trace. Counters do not change.
     #[cold]
-    pub(crate) fn matched(&self, side: &Side, t: usize, s: &[u64]) -> Option<EntryView> {
-        let (shared, table) = (self.shared.get(t)?, side.tables.get(t)?);
-        if shared.keyless {
+    pub(crate) fn matched(&self, side: &Side, table: usize, slots: &[u64]) -> Option<EntryView> {
+        let shared = self.shared.get(table)?;
+        if shared.is_keyless {
             return None;
         }
-        let (entry, _) = table.index.lookup(&shared.records, &shared.packed, &shared.ranges, s)?;
-        self.view(t, entry, side)
+        let index = &side.tables.get(table)?.index;
+        let (entry, _) = index.lookup(&shared.records, &shared.packed, &shared.ranges, slots)?;
+        self.view(table, entry, side)
     }
 
+    /// Calls `access` with the entry of a key. The side stays locked meanwhile, so the record is not reused.
     fn with_entry<R>(
         &self,
-        TableIx(t): TableIx,
+        table: TableIx,
         key: &[MatchValue],
         priority: i32,
-        f: impl FnOnce(usize, u32, &Side) -> R,
+        access: impl FnOnce(u32, &Side) -> R,
     ) -> Result<R, TableError> {
-        self.check_table(t)?;
-        let shared = &self.shared[t];
-        let key = encode(&self.program, t, &shared.fields, key, priority)?;
+        let table = self.check_table(table)?;
+        let info = &self.program.tables[table];
+        let shared = &self.shared[table];
+        let key = encode(info, &shared.fields, key, priority)?;
+
         let side = self.read();
-        match side.tables[t].index.find(&shared.records, &key) {
-            Some(e) => Ok(f(t, e, &side)),
-            None => Err(TableError::NotFound { table: self.program.tables[t].name.clone(), priority }),
+        match side.tables[table].index.find(&shared.records, &key) {
+            Some(entry) => Ok(access(entry, &side)),
+            None => Err(TableError::NotFound { table: info.name.clone(), priority }),
         }
     }
 
@@ -91,7 +96,7 @@ impl Dataplane {
     /// # Errors
     /// The entry does not exist, or the key does not match the table's key fields.
     pub fn get(&self, table: TableIx, key: &[MatchValue], priority: i32) -> Result<EntryView, TableError> {
-        let view = self.with_entry(table, key, priority, |t, e, side| self.view(t, e, side))?;
+        let view = self.with_entry(table, key, priority, |entry, side| self.view(table.0, entry, side))?;
         view.ok_or_else(|| TableError::NotFound { table: self.program.tables[table.0].name.clone(), priority })
     }
 
@@ -100,63 +105,67 @@ impl Dataplane {
     ///
     /// # Errors
     /// There is no such table.
-    pub fn for_each_entry(&self, TableIx(t): TableIx, f: &mut dyn FnMut(EntryView)) -> Result<(), TableError> {
-        self.check_table(t)?;
+    pub fn for_each_entry(&self, table: TableIx, f: &mut dyn FnMut(EntryView)) -> Result<(), TableError> {
+        let table = self.check_table(table)?;
+
         // The lock excludes writers, so the active side cannot change.
         let _writer = self.writer.lock();
         let side = self.read();
-        side.tables[t].index.for_each(&mut |entry| {
-            if let Some(v) = self.view(t, entry, &side) {
-                f(v);
+        side.tables[table].index.for_each(&mut |entry| {
+            if let Some(view) = self.view(table, entry, &side) {
+                f(view);
             }
         });
         Ok(())
     }
 
     /// Number of entries of a table, including constant ones. 0 if there is no such table.
-    pub fn entry_count(&self, TableIx(t): TableIx) -> usize {
+    pub fn entry_count(&self, TableIx(table): TableIx) -> usize {
         let writer = self.writer.lock();
-        writer.tables.get(t).map_or(0, |a| a.entries)
+        writer.tables.get(table).map_or(0, |allocator| allocator.entries)
     }
 
     /// The default action of a table: the result of a miss.
     ///
     /// # Errors
     /// There is no such table.
-    pub fn default_entry(&self, TableIx(t): TableIx) -> Result<Option<Outcome>, TableError> {
-        self.check_table(t)?;
+    pub fn default_entry(&self, table: TableIx) -> Result<Option<Outcome>, TableError> {
+        let table = self.check_table(table)?;
         let side = self.read();
-        Ok(self.outcome_of(t, side.tables[t].default, &side))
+        Ok(self.outcome_of(table, side.tables[table].default, &side))
     }
 
-    pub(super) fn no_direct(&self, t: TableIx, what: &'static str) -> TableError {
-        TableError::NoDirect { table: self.program.tables[t.0].name.clone(), what }
+    /// The error for a table without a direct "counter" or "meter".
+    pub(super) fn missing_direct_resource(&self, table: usize, what: &'static str) -> TableError {
+        TableError::NoDirect { table: self.program.tables[table].name.clone(), what }
     }
 
     fn with_counter<R>(
         &self,
-        t: TableIx,
+        table: TableIx,
         key: &[MatchValue],
         priority: i32,
-        f: impl FnOnce(&Counter) -> R,
+        access: impl FnOnce(&Counter) -> R,
     ) -> Result<R, TableError> {
-        let found = self.with_entry(t, key, priority, |t, e, _| {
-            self.shared[t].counters.get(self.shared[t].records.cell(e)).first().map(f)
+        let found = self.with_entry(table, key, priority, |entry, _| {
+            let shared = &self.shared[table.0];
+            shared.counter(shared.records.cell(entry)).map(access)
         })?;
-        found.ok_or_else(|| self.no_direct(t, "counter"))
+        found.ok_or_else(|| self.missing_direct_resource(table.0, "counter"))
     }
 
     fn with_meter<R>(
         &self,
-        t: TableIx,
+        table: TableIx,
         key: &[MatchValue],
         priority: i32,
-        f: impl FnOnce(&Meter) -> R,
+        access: impl FnOnce(&Meter) -> R,
     ) -> Result<R, TableError> {
-        let found = self.with_entry(t, key, priority, |t, e, _| {
-            self.shared[t].meters.get(self.shared[t].records.cell(e)).first().map(f)
+        let found = self.with_entry(table, key, priority, |entry, _| {
+            let shared = &self.shared[table.0];
+            shared.meter(shared.records.cell(entry)).map(access)
         })?;
-        found.ok_or_else(|| self.no_direct(t, "meter"))
+        found.ok_or_else(|| self.missing_direct_resource(table.0, "meter"))
     }
 
     /// The direct counter of an entry.
@@ -181,9 +190,9 @@ impl Dataplane {
         table: TableIx,
         key: &[MatchValue],
         priority: i32,
-        v: CounterValue,
+        value: CounterValue,
     ) -> Result<(), TableError> {
-        self.with_counter(table, key, priority, |c| c.write(v))
+        self.with_counter(table, key, priority, |cell| cell.write(value))
     }
 
     /// The configuration of an entry's direct meter; `None` if it is not configured, so that all packets are green.
@@ -213,7 +222,7 @@ impl Dataplane {
         if let Some(info) = self.program.tables.get(table.0) {
             check_rates(&info.name, config)?;
         }
-        self.with_meter(table, key, priority, |m| m.configure(config))
+        self.with_meter(table, key, priority, |cell| cell.configure(config))
     }
 
     /// Resets the colour counts of an entry's direct meter.
@@ -235,7 +244,7 @@ impl Dataplane {
         priority: i32,
         counts: ColourCounts,
     ) -> Result<(), TableError> {
-        self.with_meter(table, key, priority, |m| m.set_marked(counts))
+        self.with_meter(table, key, priority, |cell| cell.set_colour_counts(counts))
     }
 
     /// A cell of the counter with this index in [`Program::counters`](crate::Program::counters).
@@ -250,8 +259,8 @@ impl Dataplane {
     ///
     /// # Errors
     /// As [`counter`](Self::counter).
-    pub fn set_counter(&self, counter: usize, index: usize, v: CounterValue) -> Result<(), TableError> {
-        self.counter_cell(counter, index).map(|c| c.write(v))
+    pub fn set_counter(&self, counter: usize, index: usize, value: CounterValue) -> Result<(), TableError> {
+        self.counter_cell(counter, index).map(|cell| cell.write(value))
     }
 
     fn counter_cell(&self, counter: usize, index: usize) -> Result<&Counter, TableError> {
@@ -306,7 +315,7 @@ impl Dataplane {
     /// # Errors
     /// As [`meter`](Self::meter).
     pub fn set_meter_colours(&self, meter: usize, index: usize, counts: ColourCounts) -> Result<(), TableError> {
-        self.meter_cell(meter, index).map(|m| m.set_marked(counts))
+        self.meter_cell(meter, index).map(|cell| cell.set_colour_counts(counts))
     }
 
     fn register_array(&self, register: usize) -> Result<&Register, TableError> {
@@ -316,7 +325,7 @@ impl Dataplane {
             .ok_or(TableError::NoSuchObject { kind: "register", index: register })
     }
 
-    fn no_cell(&self, register: usize, index: usize) -> TableError {
+    fn missing_register_cell(&self, register: usize, index: usize) -> TableError {
         let info = &self.program.registers[register];
         TableError::BadIndex { name: info.name.clone(), size: info.size, index }
     }
@@ -326,26 +335,45 @@ impl Dataplane {
     /// # Errors
     /// There is no such register or cell.
     pub fn register(&self, register: usize, index: usize) -> Result<BigUint, TableError> {
-        self.register_array(register)?.read(index).ok_or_else(|| self.no_cell(register, index))
+        self.register_array(register)?.read(index).ok_or_else(|| self.missing_register_cell(register, index))
     }
 
     /// Sets a cell of a register. The value is truncated to the cell's width.
     ///
     /// # Errors
     /// As [`register`](Self::register).
-    pub fn set_register(&self, register: usize, index: usize, v: &BigUint) -> Result<(), TableError> {
+    pub fn set_register(&self, register: usize, index: usize, value: &BigUint) -> Result<(), TableError> {
         let register_array = self.register_array(register)?;
         let _between_packets = self.lock_registers();
-        if register_array.write(index, v) { Ok(()) } else { Err(self.no_cell(register, index)) }
+        if register_array.write(index, value) { Ok(()) } else { Err(self.missing_register_cell(register, index)) }
     }
 }
 
-pub(super) fn check_rates(name: &str, config: Option<MeterConfig>) -> Result<(), TableError> {
-    match config {
-        Some(MeterConfig::TwoRates { cir, pir, .. }) if pir < cir => Err(TableError::BadMeter {
-            name: name.to_owned(),
-            what: format!("a peak rate of {pir} is below the committed rate of {cir}"),
-        }),
-        _ => Ok(()),
+/// The arguments of an action with these parameters, from the words of a record.
+fn arguments_of(params: &[ParamInfo], words: &[AtomicU64]) -> Vec<u128> {
+    let mut words = words.iter().map(|word| u128::from(word.load(Ordering::Relaxed)));
+    let mut args = Vec::new();
+    for param in params {
+        // Words are ordered low to high, and the 128-bit pieces of a wide argument high to low.
+        let widths: Vec<u32> = pieces(param.width).collect();
+        let first = args.len();
+        for width in widths.into_iter().rev() {
+            let low = words.next().unwrap_or(0);
+            let high = if width > 64 { words.next().unwrap_or(0) } else { 0 };
+            args.push(low | high << 64);
+        }
+        args[first..].reverse();
     }
+    args
+}
+
+/// Refuses a configuration whose peak rate is below its committed rate. `name` is the meter's or its table's.
+pub(super) fn check_rates(name: &str, config: Option<MeterConfig>) -> Result<(), TableError> {
+    if let Some(MeterConfig::TwoRates { cir, pir, .. }) = config
+        && pir < cir
+    {
+        let what = format!("a peak rate of {pir} is below the committed rate of {cir}");
+        return Err(TableError::BadMeter { name: name.to_owned(), what });
+    }
+    Ok(())
 }

@@ -1,5 +1,7 @@
-//! A part of a register, as the switch saves it. It is in this crate because the switch copies all registers several times a
-//! second, and test builds optimise only this crate.
+//! A part of a register, in the form in which the switch saves it to a file, so that it outlasts the process.
+//!
+//! The type is in this crate because the switch copies all registers several times a second, and test builds optimise
+//! only this crate.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,22 +20,25 @@ impl Default for SavedPage {
 }
 
 impl SavedPage {
+    /// Length of a page.
     pub const BYTES: usize = 4096;
+    /// Words of a register in one page.
     pub const WORDS: usize = Self::BYTES / size_of::<u64>() - 1;
     const CHECKSUM_AT: usize = Self::WORDS * size_of::<u64>();
 
-    /// `None` if the checksum is wrong.
+    /// The page with these saved bytes; `None` if the checksum is wrong.
     pub fn verified(bytes: [u8; Self::BYTES]) -> Option<Self> {
         let (content, stored) = bytes.split_at(Self::CHECKSUM_AT);
         let expected = if content.iter().all(|byte| *byte == 0) { 0 } else { checksum(content) };
         if stored == expected.to_le_bytes() { Some(Self(bytes)) } else { None }
     }
 
+    /// The bytes to save.
     pub fn bytes(&self) -> &[u8; Self::BYTES] {
         &self.0
     }
 
-    /// Takes up to [`WORDS`](Self::WORDS) words, and returns their checksum.
+    /// Fills the page with up to [`WORDS`](Self::WORDS) words and then zeros, and returns its checksum.
     pub fn copy_from(&mut self, words: &[AtomicU64]) -> u64 {
         let (content, stored) = self.0.split_at_mut(Self::CHECKSUM_AT);
         let (used, unused) = content.split_at_mut(size_of_val(words));
@@ -50,7 +55,7 @@ impl SavedPage {
         sum
     }
 
-    /// Fills words that are still zero.
+    /// Copies the page to the words of a register, which must still be zero.
     pub fn restore(&self, words: &[AtomicU64]) {
         for (bytes, word) in self.0.as_chunks().0.iter().zip(words) {
             // Words that are never written take no memory.

@@ -1,4 +1,9 @@
-//! A growable array that never moves, so that packets read entries while a control plane adds more.
+//! A growable array that never moves, so that packets read entries while a control plane adds more. It holds the
+//! records, counters and meters of a table's entries.
+//!
+//! ```text
+//!   chunk 0: records 0..64     chunk 1: records 64..192     chunk 2: records 192..448     …
+//! ```
 
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, Ordering};
@@ -8,7 +13,7 @@ use parking_lot::Mutex;
 use super::memory::Cell;
 
 /// Records of the first chunk. Each further chunk has twice the size of the previous one.
-const FIRST: usize = 64;
+const FIRST_CHUNK_RECORDS: usize = 64;
 /// Number of chunks, enough for 2^32 records.
 const CHUNKS: usize = 27;
 
@@ -23,48 +28,56 @@ pub(crate) struct Slab<T> {
 }
 
 impl<T: Cell> Slab<T> {
+    /// An empty slab with records of `stride` cells.
     pub(crate) fn new(stride: usize) -> Self {
         Self { stride, chunks: [const { AtomicPtr::new(null_mut()) }; CHUNKS], growing: Mutex::new(()) }
     }
 
+    /// The chunk of a record, and the record's index in that chunk.
     #[inline]
-    fn locate(ix: u32) -> (usize, usize) {
-        let n = ix as usize + FIRST;
-        let chunk = (n.ilog2() - FIRST.ilog2()) as usize;
-        (chunk, n - (FIRST << chunk))
+    fn locate(record: u32) -> (usize, usize) {
+        // With this offset, each chunk begins at a power of two.
+        let shifted = record as usize + FIRST_CHUNK_RECORDS;
+        let chunk = (shifted.ilog2() - FIRST_CHUNK_RECORDS.ilog2()) as usize;
+        (chunk, shifted - (FIRST_CHUNK_RECORDS << chunk))
     }
 
     /// Number of cells of a chunk.
-    fn size(&self, chunk: usize) -> usize {
-        (FIRST << chunk) * self.stride
+    fn chunk_cells(&self, chunk: usize) -> usize {
+        (FIRST_CHUNK_RECORDS << chunk) * self.stride
     }
 
     /// Allocates the chunk of the record, if it is not yet allocated.
-    pub(crate) fn reserve(&self, ix: u32) {
-        let (chunk, _) = Self::locate(ix);
-        let first = &self.chunks[chunk];
-        if first.load(Ordering::Acquire).is_null() {
-            let _growing = self.growing.lock();
-            if first.load(Ordering::Acquire).is_null() {
-                let cells = Box::into_raw(T::fresh(self.size(chunk)));
-                // `get` and `drop` rely on this length.
-                assert_eq!(cells.len(), self.size(chunk));
-                // Release: a thread that reads the pointer also sees the chunk's contents.
-                first.store(cells.cast(), Ordering::Release);
-            }
+    pub(crate) fn reserve(&self, record: u32) {
+        let (chunk, _) = Self::locate(record);
+        let pointer = &self.chunks[chunk];
+        if !pointer.load(Ordering::Acquire).is_null() {
+            return;
         }
+
+        // Another thread may have allocated the chunk while this one waited for the lock.
+        let _growing = self.growing.lock();
+        if !pointer.load(Ordering::Acquire).is_null() {
+            return;
+        }
+
+        let cells = Box::into_raw(T::new_array(self.chunk_cells(chunk)));
+        // `get` and `drop` rely on this length.
+        assert_eq!(cells.len(), self.chunk_cells(chunk));
+        // Release: a thread that reads the pointer also sees the chunk's contents.
+        pointer.store(cells.cast(), Ordering::Release);
     }
 
     /// The cells of a record; empty if it was never reserved.
     #[inline]
-    pub(crate) fn get(&self, ix: u32) -> &[T] {
-        let (chunk, at) = Self::locate(ix);
+    pub(crate) fn get(&self, record: u32) -> &[T] {
+        let (chunk, at) = Self::locate(record);
         let first = self.chunks[chunk].load(Ordering::Acquire);
         if first.is_null() {
             return &[];
         }
-        // SAFETY: the chunk has `FIRST << chunk` records of `stride` cells, `at` is below that number by construction, and
-        // chunks live as long as the slab.
+        // SAFETY: the chunk has `FIRST_CHUNK_RECORDS << chunk` records of `stride` cells, `at` is below that
+        // number by construction, and chunks live as long as the slab.
         unsafe { std::slice::from_raw_parts(first.add(at * self.stride), self.stride) }
     }
 }
@@ -74,7 +87,7 @@ impl<T> Drop for Slab<T> {
         for (chunk, first) in self.chunks.iter_mut().enumerate() {
             let first = *first.get_mut();
             if !first.is_null() {
-                let cells = std::ptr::slice_from_raw_parts_mut(first, (FIRST << chunk) * self.stride);
+                let cells = std::ptr::slice_from_raw_parts_mut(first, (FIRST_CHUNK_RECORDS << chunk) * self.stride);
                 // SAFETY: `reserve` created it from a box of this length, and no reference to it remains.
                 drop(unsafe { Box::from_raw(cells) });
             }

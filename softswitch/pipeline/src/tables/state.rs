@@ -1,4 +1,5 @@
-//! Counters, meters and registers: state that packets change.
+//! Counters, meters and registers: the state that packets change. All workers and the control plane share it, so
+//! counters and registers are atomics, and each meter has a lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::entry::{ColourCounts, CounterValue, MeterConfig};
 use crate::info::MeterUnit;
 
+/// A counter cell. Machine code adds to its fields directly.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     pub(crate) packets: AtomicU64,
@@ -16,6 +18,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
+    /// Counts one packet.
     #[inline]
     pub(crate) fn count(&self, bytes: u64) {
         self.count_many(1, bytes);
@@ -28,13 +31,15 @@ impl Counter {
         self.bytes.fetch_add(packets * bytes, Ordering::Relaxed);
     }
 
+    /// The counts so far.
     pub(crate) fn read(&self) -> CounterValue {
         CounterValue { packets: self.packets.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
     }
 
-    pub(crate) fn write(&self, v: CounterValue) {
-        self.packets.store(v.packets, Ordering::Relaxed);
-        self.bytes.store(v.bytes, Ordering::Relaxed);
+    /// Replaces the counts.
+    pub(crate) fn write(&self, value: CounterValue) {
+        self.packets.store(value.packets, Ordering::Relaxed);
+        self.bytes.store(value.bytes, Ordering::Relaxed);
     }
 }
 
@@ -98,21 +103,40 @@ impl TokenBucket {
     }
 }
 
+/// A bucket with a source of its own.
+#[derive(Debug, Clone, Copy)]
+struct RateLimit {
+    source: TokenSource,
+    bucket: TokenBucket,
+}
+
+impl RateLimit {
+    fn new(per_second: u64, burst: u64) -> Self {
+        Self { source: TokenSource::new(per_second), bucket: TokenBucket::new(burst) }
+    }
+
+    /// Adds the tokens up to now, and removes `cost` tokens if the bucket then has enough.
+    #[inline]
+    fn take(&mut self, now_us: u64, cost: u64) -> bool {
+        self.bucket.fill(self.source.new_tokens(now_us));
+        self.bucket.take(cost)
+    }
+}
+
 /// The token buckets of a meter.
 #[derive(Debug, Clone, Copy)]
 enum Marker {
     /// RFC 2698, as in BMv2: a red packet takes no tokens from the committed bucket.
-    TwoRates { peak: (TokenSource, TokenBucket), committed: (TokenSource, TokenBucket) },
+    TwoRates { peak: RateLimit, committed: RateLimit },
     /// RFC 2697: the surplus of the committed bucket goes into the excess bucket.
     OneRate { source: TokenSource, committed: TokenBucket, excess: TokenBucket },
 }
 
 impl Marker {
     fn new(config: MeterConfig) -> Self {
-        let pair = |rate, burst| (TokenSource::new(rate), TokenBucket::new(burst));
         match config {
             MeterConfig::TwoRates { cir, cburst, pir, pburst } => {
-                Self::TwoRates { peak: pair(pir, pburst), committed: pair(cir, cburst) }
+                Self::TwoRates { peak: RateLimit::new(pir, pburst), committed: RateLimit::new(cir, cburst) }
             }
             MeterConfig::OneRate { cir, cburst, eburst } => Self::OneRate {
                 source: TokenSource::new(cir),
@@ -122,24 +146,28 @@ impl Marker {
         }
     }
 
+    /// Takes tokens for a packet if there are enough, and returns its colour.
     fn mark(&mut self, now_us: u64, cost: u64) -> u64 {
-        let take = |(source, bucket): &mut (TokenSource, TokenBucket)| {
-            bucket.fill(source.new_tokens(now_us));
-            bucket.take(cost)
-        };
         match self {
-            Self::TwoRates { peak, committed } => match take(peak) {
-                false => RED,
-                true if take(committed) => GREEN,
-                true => YELLOW,
-            },
+            Self::TwoRates { peak, committed } => {
+                if !peak.take(now_us, cost) {
+                    RED
+                } else if committed.take(now_us, cost) {
+                    GREEN
+                } else {
+                    YELLOW
+                }
+            }
             Self::OneRate { source, committed, excess } => {
-                let over = committed.fill(source.new_tokens(now_us));
-                excess.fill(over);
-                match committed.take(cost) {
-                    true => GREEN,
-                    false if excess.take(cost) => YELLOW,
-                    false => RED,
+                let surplus = committed.fill(source.new_tokens(now_us));
+                excess.fill(surplus);
+
+                if committed.take(cost) {
+                    GREEN
+                } else if excess.take(cost) {
+                    YELLOW
+                } else {
+                    RED
                 }
             }
         }
@@ -148,10 +176,11 @@ impl Marker {
 
 /// The state of a meter cell.
 #[derive(Debug, Default)]
-struct Cell {
+struct MeterState {
+    /// The configuration, and the buckets that follow from it.
     rates: Option<(MeterConfig, Marker)>,
     /// Frames and bytes marked green, yellow, red.
-    marked: [CounterValue; 3],
+    by_colour: [CounterValue; 3],
 }
 
 /// A colour-blind meter cell. Without a configuration, all packets are green.
@@ -160,13 +189,14 @@ struct Cell {
 /// times T plus the burst, to the byte. The burst must be at least what the rate produces between two clock readings (a
 /// worker reads the clock once per batch of frames), because surplus tokens are lost.
 #[derive(Debug, Default)]
-pub(crate) struct Meter(Mutex<Cell>);
+pub(crate) struct Meter(Mutex<MeterState>);
 
 impl Meter {
-    fn cell(&self) -> MutexGuard<'_, Cell> {
+    fn cell(&self) -> MutexGuard<'_, MeterState> {
         self.0.lock()
     }
 
+    /// Meters a frame of `bytes` bytes, and returns its colour.
     pub(crate) fn execute(&self, unit: MeterUnit, bytes: u64, now_us: u64) -> u64 {
         let mut cell = self.cell();
         let cost = match unit {
@@ -174,35 +204,37 @@ impl Meter {
             MeterUnit::Packets => 1,
         };
         let colour = cell.rates.as_mut().map_or(GREEN, |(_, marker)| marker.mark(now_us, cost));
-        let marked = &mut cell.marked[colour as usize];
-        marked.packets = marked.packets.wrapping_add(1);
-        marked.bytes = marked.bytes.wrapping_add(bytes);
+
+        let counts = &mut cell.by_colour[colour as usize];
+        counts.packets = counts.packets.wrapping_add(1);
+        counts.bytes = counts.bytes.wrapping_add(bytes);
         colour
     }
 
+    /// The configuration, if one is set.
     pub(crate) fn config(&self) -> Option<MeterConfig> {
         self.cell().rates.map(|(config, _)| config)
     }
 
     /// Sets the rates, with full buckets. The colour counts stay.
     pub(crate) fn configure(&self, config: Option<MeterConfig>) {
-        self.cell().rates = config.map(|c| (c, Marker::new(c)));
+        self.cell().rates = config.map(|config| (config, Marker::new(config)));
     }
 
     /// Counts by colour.
     pub(crate) fn colour_counts(&self) -> ColourCounts {
-        let [green, yellow, red] = self.cell().marked;
+        let [green, yellow, red] = self.cell().by_colour;
         ColourCounts { green, yellow, red }
     }
 
     /// Sets the counts by colour.
-    pub(crate) fn set_marked(&self, counts: ColourCounts) {
-        self.cell().marked = [counts.green, counts.yellow, counts.red];
+    pub(crate) fn set_colour_counts(&self, counts: ColourCounts) {
+        self.cell().by_colour = [counts.green, counts.yellow, counts.red];
     }
 
     /// Removes configuration, tokens and counts.
     pub(crate) fn reset(&self) {
-        *self.cell() = Cell::default();
+        *self.cell() = MeterState::default();
     }
 }
 
@@ -210,11 +242,13 @@ impl Meter {
 #[derive(Debug)]
 pub(crate) struct Register {
     width: u32,
+    /// The words of all cells, low word first. The kernel path can read them in place.
     cells: Words,
     lock: Mutex<()>,
 }
 
 impl Register {
+    /// A register of `size` cells of `width` bits, all 0.
     pub(crate) fn new(size: usize, width: u32) -> Self {
         let cells = Words::new(size * width.div_ceil(64) as usize);
         Self { width, cells, lock: Mutex::new(()) }
@@ -227,8 +261,8 @@ impl Register {
 
     /// A cell of a register of at most 64 bits.
     #[inline]
-    pub(crate) fn get(&self, i: usize) -> Option<&AtomicU64> {
-        self.cells.get(i)
+    pub(crate) fn get(&self, index: usize) -> Option<&AtomicU64> {
+        self.cells.get(index)
     }
 
     /// The address of the first cell. It stays valid if the register is moved.
@@ -244,23 +278,28 @@ impl Register {
     /// Sets all cells to 0.
     pub(crate) fn clear(&self) {
         // Cells that are 0 are not written, because they may have no memory yet.
-        self.cells.iter().filter(|c| c.load(Ordering::Relaxed) != 0).for_each(|c| c.store(0, Ordering::Relaxed));
+        for word in self.cells.iter() {
+            if word.load(Ordering::Relaxed) != 0 {
+                word.store(0, Ordering::Relaxed);
+            }
+        }
     }
 
-    fn words(&self, i: usize) -> Option<&[AtomicU64]> {
-        let n = self.width.div_ceil(64) as usize;
-        let at = i.checked_mul(n)?;
-        self.cells.get(at..at + n)
+    /// The words of a cell, if there is such a cell.
+    fn words(&self, index: usize) -> Option<&[AtomicU64]> {
+        let cell_words = self.width.div_ceil(64) as usize;
+        let at = index.checked_mul(cell_words)?;
+        self.cells.get(at..at + cell_words)
     }
 
     /// The value of a cell, if there is such a cell.
-    pub(crate) fn read(&self, i: usize) -> Option<BigUint> {
-        let words = self.words(i)?;
+    pub(crate) fn read(&self, index: usize) -> Option<BigUint> {
+        let words = self.words(index)?;
         if let [word] = words {
             return Some(word.load(Ordering::Relaxed).into());
         }
         let _one_at_a_time = self.lock.lock();
-        let bytes: Vec<u8> = words.iter().flat_map(|w| w.load(Ordering::Relaxed).to_le_bytes()).collect();
+        let bytes: Vec<u8> = words.iter().flat_map(|word| word.load(Ordering::Relaxed).to_le_bytes()).collect();
         Some(BigUint::from_bytes_le(&bytes))
     }
 
@@ -275,12 +314,15 @@ impl Register {
     }
 
     /// Sets a cell, truncating the value to its width. False if there is no such cell.
-    pub(crate) fn write(&self, i: usize, v: &BigUint) -> bool {
-        let Some(words) = self.words(i) else { return false };
-        let cut = v % (BigUint::from(1u8) << self.width);
-        let mut digits = cut.iter_u64_digits();
+    pub(crate) fn write(&self, index: usize, value: &BigUint) -> bool {
+        let Some(words) = self.words(index) else { return false };
+        let truncated = value % (BigUint::from(1u8) << self.width);
+
+        let mut digits = truncated.iter_u64_digits();
         let _one_at_a_time = self.lock.lock();
-        words.iter().for_each(|w| w.store(digits.next().unwrap_or(0), Ordering::Relaxed));
+        for word in words {
+            word.store(digits.next().unwrap_or(0), Ordering::Relaxed);
+        }
         true
     }
 }

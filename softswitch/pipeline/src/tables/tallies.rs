@@ -1,18 +1,26 @@
-//! Hits and misses of tables, for programs with marks. Each worker has counts of its own, because an atomic addition
-//! to shared ones would cost more than a lookup in the flow cache.
+//! Tallies: the numbers of hits and misses of each table. Only a program with marks counts them (see
+//! [`Marking`](crate::Marking)).
+//!
+//! Each worker has counts of its own, because an atomic addition to shared ones would cost more than a lookup in the
+//! flow cache. A read sums the counts of all workers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+/// The places of the two counts of a table. Writers index them by whether the lookup has hit.
+const MISSES: usize = 0;
+const HITS: usize = 1;
+
 /// Misses and hits of each table.
 type Counts = Arc<[[AtomicU64; 2]]>;
 
 /// The counts of all workers of a data plane.
 pub(crate) struct Tallies {
+    /// Number of tables.
     tables: usize,
-    /// Counts that no worker has are kept, and given to the next one.
+    /// The counts of each worker. They outlast it, and are given to a later one.
     all: Mutex<Vec<Counts>>,
 }
 
@@ -23,28 +31,36 @@ pub(crate) struct WorkerTallies {
 }
 
 impl Tallies {
+    /// No counts yet, for a program with this many tables.
     pub(super) fn new(tables: usize) -> Arc<Self> {
         Arc::new(Self { tables, all: Mutex::default() })
     }
 
+    /// Counts that no other worker has.
     pub(crate) fn for_worker(self: &Arc<Self>) -> WorkerTallies {
         let mut all = self.all.lock();
-        let unused = all.iter_mut().position(|counts| Arc::get_mut(counts).is_some()).unwrap_or_else(|| {
+        // `get_mut` succeeds if the list has the only reference.
+        let unused = all.iter_mut().position(|counts| Arc::get_mut(counts).is_some());
+        let index = unused.unwrap_or(all.len());
+        if unused.is_none() {
             all.push((0..self.tables).map(|_| Default::default()).collect());
-            all.len() - 1
-        });
-        WorkerTallies { owner: Arc::clone(self), counts: Arc::clone(&all[unused]) }
+        }
+        WorkerTallies { owner: Arc::clone(self), counts: Arc::clone(&all[index]) }
     }
 
     /// Hits and misses of a table; `None` if there is no such table.
-    pub(super) fn read(&self, t: usize) -> Option<(u64, u64)> {
+    pub(super) fn read(&self, table: usize) -> Option<(u64, u64)> {
+        if table >= self.tables {
+            return None;
+        }
         let all = self.all.lock();
-        let sum = |hit: usize| all.iter().map(|counts| counts[t][hit].load(Ordering::Relaxed)).sum();
-        (t < self.tables).then(|| (sum(1), sum(0)))
+        let sum = |kind: usize| all.iter().map(|counts| counts[table][kind].load(Ordering::Relaxed)).sum();
+        Some((sum(HITS), sum(MISSES)))
     }
 }
 
 impl WorkerTallies {
+    /// Whether these are counts of that data plane.
     #[inline]
     pub(crate) fn belongs_to(&self, tallies: &Arc<Tallies>) -> bool {
         Arc::ptr_eq(&self.owner, tallies)

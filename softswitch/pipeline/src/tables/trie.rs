@@ -1,13 +1,22 @@
-//! Longest prefix match: a trie with steps of six bits, as in "Tree Bitmap" (Eatherton, Varghese, Dittia 2004), with
-//! path compression as in a Patricia trie.
+//! The index of an lpm table: longest prefix match by a trie with steps of six bits, as in "Tree Bitmap" (Eatherton,
+//! Varghese, Dittia 2004), with path compression as in a Patricia trie.
 //!
 //! The key is one bit string: the exact fields first, then the lpm field. So an entry is a prefix of the string, and
-//! exact fields cost no more than longer prefixes. A node at depth `d` (a multiple of 6) has three bitmaps: prefixes of
-//! `d` to `d + 5` bits, children, and steps that lead to a single entry. The number of lower bits set gives the index
-//! in an array. A search descends by the key alone and remembers the last prefix on the path. The skipped bits are
-//! compared at the end, with the key in that entry's record. If they first differ at bit `n`, the result is the last
-//! entry on the same path with a prefix of at most `n` bits. So a search reads one node of 40 bytes for each branching
-//! step, for any key width, and then the record. An update changes one or two nodes.
+//! exact fields cost no more than longer prefixes. The trie holds only the numbers of entries. Their keys and prefix
+//! lengths are in the table's [`Records`].
+//!
+//! ```text
+//!   node at depth d (a multiple of 6); a step is the key's bits d..d+6
+//!     prefixes: a bit for each prefix of d to d+5 bits   ─▶ the entries with these prefixes
+//!     leaves:   a bit for each step with one entry below ─▶ these entries
+//!     children: a bit for each step with more below      ─▶ nodes at any greater depth
+//! ```
+//! Each bitmap has a dense array, in which the index of a bit's element is the number of lower bits that are set.
+//!
+//! A search descends by the key alone and remembers the last prefix on the path. The bits that path compression has
+//! skipped are compared at the end, with the key in that entry's record. If they first differ at bit `n`, the result is
+//! the last entry on the same path with a prefix of at most `n` bits. So a search reads one node of 40 bytes for each
+//! branching step, for any key width, and then the record. An update changes one or two nodes.
 //!
 //! Every node except the root has at least two children or entries.
 
@@ -16,410 +25,511 @@ use super::bits::Key;
 use super::record::Records;
 
 /// Bits per step.
-const STEP: u32 = 6;
+const STEP_BITS: u32 = 6;
 
-/// For the upper five bits of a step: bitmap of the (up to) six prefixes of the step that a node can hold. A prefix of
-/// `n` bits with the value `v` is bit `1 << n | v`.
-static PASSED: [u64; 32] = passed();
+/// For the upper five bits of a step: the bits in [`Node::prefixes`] of the six prefixes that match the step.
+static MATCHING_PREFIXES: [u64; 32] = matching_prefixes();
 
-const fn passed() -> [u64; 32] {
-    let mut all = [0; 32];
-    let mut bits = 0;
-    while bits < 32 {
-        let mut n = 0;
-        while n < STEP {
-            all[bits] |= 1 << (1 << n | bits >> (STEP - 1 - n));
-            n += 1;
+const fn matching_prefixes() -> [u64; 32] {
+    let mut bitmaps = [0; 32];
+    let mut upper_bits = 0;
+    while upper_bits < 32 {
+        let mut length = 0;
+        while length < STEP_BITS {
+            let value = upper_bits >> (STEP_BITS - 1 - length);
+            bitmaps[upper_bits] |= 1 << (1 << length | value);
+            length += 1;
         }
-        bits += 1;
+        upper_bits += 1;
     }
-    all
+    bitmaps
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Node {
     /// Bitmap of the 64 next steps that lead to a child.
     children: u64,
-    /// Bitmap of the prefixes that end at this node.
+    /// Bitmap of the prefixes that end at this node. One that has `n` bits after `depth`, with the value `v`, is bit
+    /// `1 << n | v`. So a longer prefix has a higher bit.
     prefixes: u64,
     /// Bitmap of the 64 next steps that lead to a single entry.
     leaves: u64,
-    kids: u32,
-    /// Position of the array of entries for `prefixes`, or the entry itself if there is only one.
-    entries: u32,
-    /// Position of the array of entries for `leaves`, or the entry itself if there is only one.
-    singles: u32,
-    /// Depth of the node: number of key bits above it.
+    /// Position of the array of children in [`Trie::nodes`].
+    children_at: u32,
+    /// Position of the array for `prefixes` in [`Trie::entries`], or the entry itself if there is only one.
+    prefixes_at: u32,
+    /// The same for `leaves`.
+    leaves_at: u32,
+    /// Number of key bits above the node.
     depth: u32,
 }
 
-/// Longest prefix match: entries by their prefixes.
+impl Node {
+    /// A node with one entry, at the depth where its prefix ends.
+    fn with_entry<K: Key>(entry: u32, records: &Records) -> Self {
+        let prefix_len = records.prefix_len(entry);
+        let bit = prefix_bit(&records.packed::<K>(entry), records.key_words(), prefix_len);
+        Self { prefixes: 1 << bit, prefixes_at: entry, depth: node_depth(prefix_len), ..Self::default() }
+    }
+
+    /// The position in [`Trie::nodes`] of the child that a step leads to.
+    #[inline(always)]
+    fn child(&self, step: u32) -> Option<u32> {
+        if has_bit(self.children, step) { Some(self.children_at + bits_below(self.children, step)) } else { None }
+    }
+}
+
+/// The position of a node in [`Trie::nodes`]; `None` for the root.
+type NodePosition = Option<u32>;
+
+/// The way from a node to one of its children.
+#[derive(Clone, Copy)]
+struct Edge {
+    parent: NodePosition,
+    step: u32,
+}
+
+/// The entries on a key's path. They match the key unless a skipped bit differs.
+struct Candidates {
+    /// The leaf at the end of the path.
+    leaf: Option<u32>,
+    /// The longest prefix in the nodes of the path.
+    longest: Option<Prefix>,
+}
+
+#[derive(Clone, Copy)]
+struct Prefix {
+    entry: u32,
+    length: u32,
+}
+
+/// The entries of an lpm table by their prefixes.
 #[derive(Default)]
 pub(crate) struct Trie {
     root: Node,
     nodes: Arena<Node>,
     entries: Arena<u32>,
     /// Whether the processor has a population-count instruction, which portable code must not assume.
-    popcnt: bool,
+    has_popcnt: bool,
+    /// Number of entries.
     len: usize,
 }
 
-/// The six bits of the key at a depth, counted from the top of the key's words. Bits after its end are 0.
+/// The six bits at a depth of a key of `words` words, counted from the top. Bits after the key's end are 0.
 #[inline(always)]
-fn step<K: Key>(k: &K, words: usize, depth: u32) -> u32 {
-    let top = words - 1 - (depth / 64) as usize;
-    let bit = depth % 64;
-    let mut v = k.word(top) << bit >> (64 - STEP);
-    if bit > 64 - STEP && top > 0 {
-        v |= k.word(top - 1) >> (128 - STEP - bit);
+fn step_at<K: Key>(key: &K, words: usize, depth: u32) -> u32 {
+    let word = words - 1 - (depth / 64) as usize;
+    let offset = depth % 64;
+    let mut step = key.word(word) << offset >> (64 - STEP_BITS);
+    let continues_in_next_word = offset > 64 - STEP_BITS && word > 0;
+    if continues_in_next_word {
+        step |= key.word(word - 1) >> (128 - STEP_BITS - offset);
     }
-    v as u32
+    step as u32
 }
 
 #[inline(always)]
-fn below(map: u64, at: u32) -> u32 {
-    (map & ((1 << at) - 1)).count_ones()
+fn has_bit(bitmap: u64, bit: u32) -> bool {
+    bitmap >> bit & 1 != 0
 }
 
-/// The bit of a prefix in its node's bitmap.
-fn place<K: Key>(k: &K, words: usize, prefix: u32) -> u32 {
-    let n = prefix % STEP;
-    1 << n | step(k, words, prefix - n) >> (STEP - n)
+/// The index of a bit's element in the bitmap's array.
+#[inline(always)]
+fn bits_below(bitmap: u64, bit: u32) -> u32 {
+    (bitmap & ((1 << bit) - 1)).count_ones()
+}
+
+/// The depth of the node at which a prefix ends.
+fn node_depth(prefix_len: u32) -> u32 {
+    prefix_len / STEP_BITS * STEP_BITS
+}
+
+/// The bit of a prefix in [`Node::prefixes`].
+fn prefix_bit<K: Key>(key: &K, words: usize, prefix_len: u32) -> u32 {
+    let length = prefix_len % STEP_BITS;
+    let value = step_at(key, words, node_depth(prefix_len)) >> (STEP_BITS - length);
+    1 << length | value
 }
 
 impl Trie {
+    /// An empty trie.
     pub(crate) fn new() -> Self {
         #[cfg(target_arch = "x86_64")]
-        let popcnt = std::is_x86_feature_detected!("popcnt");
+        let has_popcnt = std::is_x86_feature_detected!("popcnt");
         #[cfg(not(target_arch = "x86_64"))]
-        let popcnt = false;
-        Self { popcnt, ..Self::default() }
+        let has_popcnt = false;
+        Self { has_popcnt, ..Self::default() }
     }
 
+    /// The entry with the longest prefix that matches a packet's key.
     #[inline]
-    pub(crate) fn lookup<K: Key>(&self, k: &K, records: &Records) -> Option<u32> {
+    pub(crate) fn lookup<K: Key>(&self, key: &K, records: &Records) -> Option<u32> {
         #[cfg(target_arch = "x86_64")]
-        if self.popcnt {
+        if self.has_popcnt {
             // SAFETY: the processor has the instruction.
-            return unsafe { self.lookup_popcnt(k, records) };
+            return unsafe { self.lookup_popcnt(key, records) };
         }
-        self.search(k, records)
+        self.search(key, records)
     }
 
+    /// A second copy of the search, which the compiler may give the instruction.
     #[cfg(target_arch = "x86_64")]
     #[target_feature(enable = "popcnt")]
-    fn lookup_popcnt<K: Key>(&self, k: &K, records: &Records) -> Option<u32> {
-        self.search(k, records)
+    fn lookup_popcnt<K: Key>(&self, key: &K, records: &Records) -> Option<u32> {
+        self.search(key, records)
     }
 
     #[inline(always)]
-    fn search<K: Key>(&self, k: &K, records: &Records) -> Option<u32> {
+    fn search<K: Key>(&self, key: &K, records: &Records) -> Option<u32> {
         let words = records.key_words();
-        let (leaf, passed) = self.walk(k, words, u32::MAX);
-        let common = match (leaf, passed) {
-            (Some(leaf), _) => {
-                let common = records.common_prefix_len(leaf, k);
-                if common >= records.prefix(leaf) {
-                    return Some(leaf);
-                }
-                common
+        let Candidates { leaf, longest } = self.walk(key, words, u32::MAX);
+
+        // The deepest candidate has the skipped bits of the whole path, so one comparison suffices.
+        let common_len = if let Some(leaf) = leaf {
+            let common_len = records.common_prefix_len(leaf, key);
+            if common_len >= records.prefix_len(leaf) {
+                return Some(leaf);
             }
-            (None, Some((entry, _))) => records.common_prefix_len(entry, k),
-            (None, None) => return None,
+            common_len
+        } else {
+            records.common_prefix_len(longest?.entry, key)
         };
-        match passed? {
-            (entry, len) if len <= common => Some(entry),
-            _ => self.walk(k, words, common).1.map(|(e, _)| e),
+
+        let longest = longest?;
+        if longest.length <= common_len {
+            return Some(longest.entry);
         }
+        let shorter = self.walk(key, words, common_len).longest?;
+        Some(shorter.entry)
     }
 
-    /// The leaf on the key's path, and the longest prefix of at most `limit` bits on it, with its length.
+    /// Descends by a key, and ignores the prefixes of more than `max_len` bits in the nodes.
     #[inline(always)]
-    fn walk<K: Key>(&self, k: &K, words: usize, limit: u32) -> (Option<u32>, Option<(u32, u32)>) {
+    fn walk<K: Key>(&self, key: &K, words: usize, max_len: u32) -> Candidates {
         let mut node = &self.root;
-        let (mut best, mut found, mut leaf) = (node, 0, None);
-        while node.depth <= limit {
-            let bits = step(k, words, node.depth);
-            let mut passed = node.prefixes & PASSED[(bits >> 1) as usize & 31];
-            let left = limit - node.depth;
-            if left < STEP - 1 {
+        let mut leaf = None;
+        // The last node with matching prefixes, and their bits.
+        let mut best_node = node;
+        let mut best_prefixes = 0;
+
+        while node.depth <= max_len {
+            let step = step_at(key, words, node.depth);
+            let mut matching = node.prefixes & MATCHING_PREFIXES[(step >> 1) as usize & 31];
+            let bits_left = max_len - node.depth;
+            if bits_left < STEP_BITS - 1 {
                 // Prefixes of up to n bits are the bits below 2 << n.
-                passed &= (1 << (2 << left)) - 1;
+                matching &= (1 << (2 << bits_left)) - 1;
             }
-            if passed != 0 {
-                (best, found) = (node, passed);
+            if matching != 0 {
+                best_node = node;
+                best_prefixes = matching;
             }
-            if node.children >> bits & 1 == 0 {
-                if node.leaves >> bits & 1 != 0 {
-                    leaf = Some(self.one_of(node.leaves, node.singles, bits));
-                }
+
+            let Some(child) = node.child(step) else {
+                leaf = self.leaf(node, step);
                 break;
-            }
-            node = self.nodes.get(node.kids + below(node.children, bits));
+            };
+            node = self.nodes.get(child);
         }
-        if found == 0 {
-            return (leaf, None);
+
+        if best_prefixes == 0 {
+            return Candidates { leaf, longest: None };
         }
-        let place = found.ilog2();
-        (leaf, Some((self.one_of(best.prefixes, best.entries, place), best.depth + place.ilog2())))
-    }
-
-    /// The entry of one bit of a bitmap.
-    #[inline(always)]
-    fn one_of(&self, map: u64, at: u32, bit: u32) -> u32 {
-        if map.is_power_of_two() { at } else { *self.entries.get(at + below(map, bit)) }
-    }
-
-    /// All entries of a bitmap.
-    fn all_of<'a>(&'a self, map: u64, at: &'a u32) -> &'a [u32] {
-        match map.count_ones() {
-            0 => &[],
-            1 => std::slice::from_ref(at),
-            n => self.entries.slice(*at, n),
-        }
-    }
-
-    fn add(&mut self, map: &mut u64, at: &mut u32, bit: u32, entry: u32) {
-        *at = match map.count_ones() {
-            0 => entry,
-            1 => {
-                let first = self.entries.one(*at);
-                self.entries.insert(first, 1, below(*map, bit), entry)
-            }
-            n => self.entries.insert(*at, n, below(*map, bit), entry),
-        };
-        *map |= 1 << bit;
-    }
-
-    /// Removes an entry from a bitmap.
-    fn take(&mut self, map: &mut u64, at: &mut u32, bit: u32) {
-        let n = map.count_ones();
-        if n > 1 {
-            *at = self.entries.remove(*at, n, below(*map, bit));
-        }
-        if n == 2 {
-            let last = *at;
-            *at = *self.entries.get(last);
-            self.entries.remove(last, 1, 0);
-        }
-        *map &= !(1 << bit);
-    }
-
-    /// A node with one entry.
-    fn single<K: Key>(entry: u32, records: &Records) -> Node {
-        let prefix = records.prefix(entry);
-        let place = place(&records.packed::<K>(entry), records.key_words(), prefix);
-        Node { prefixes: 1 << place, entries: entry, depth: prefix / STEP * STEP, ..Node::default() }
-    }
-
-    /// The key's next step at a node, and the child for it.
-    fn next<K: Key>(&self, at: Option<u32>, k: &K, words: usize) -> (u32, Option<u32>) {
-        let node = self.node(at);
-        let bits = step(k, words, node.depth);
-        let child = node.children >> bits & 1 != 0;
-        (bits, child.then(|| node.kids + below(node.children, bits)))
+        let bit = best_prefixes.ilog2();
+        let entry = self.entry_of(best_node.prefixes, best_node.prefixes_at, bit);
+        Candidates { leaf, longest: Some(Prefix { entry, length: best_node.depth + bit.ilog2() }) }
     }
 
     /// The entry with exactly this prefix.
-    pub(crate) fn find<K: Key>(&self, k: &K, prefix: u32, records: &Records) -> Option<u32> {
-        let (words, depth) = (records.key_words(), prefix / STEP * STEP);
-        let mut at = None;
-        while self.node(at).depth < depth {
-            let (bits, child) = self.next(at, k, words);
-            let node = self.node(at);
-            if node.leaves >> bits & 1 != 0 {
-                let leaf = self.one_of(node.leaves, node.singles, bits);
-                return Some(leaf).filter(|e| records.prefix(*e) == prefix && records.has_key(*e, k));
+    pub(crate) fn find<K: Key>(&self, key: &K, prefix_len: u32, records: &Records) -> Option<u32> {
+        let words = records.key_words();
+        let depth = node_depth(prefix_len);
+
+        let mut node = &self.root;
+        while node.depth < depth {
+            let step = step_at(key, words, node.depth);
+            if let Some(leaf) = self.leaf(node, step) {
+                let is_same = records.prefix_len(leaf) == prefix_len && records.has_key(leaf, key);
+                return is_same.then_some(leaf);
             }
-            at = Some(child?);
+            node = self.nodes.get(node.child(step)?);
         }
-        let (node, place) = (self.node(at), place(k, words, prefix));
-        if node.depth != depth || node.prefixes >> place & 1 == 0 {
+
+        let bit = prefix_bit(key, words, prefix_len);
+        if node.depth != depth || !has_bit(node.prefixes, bit) {
             return None;
         }
-        Some(self.one_of(node.prefixes, node.entries, place)).filter(|e| records.has_key(*e, k))
+        let entry = self.entry_of(node.prefixes, node.prefixes_at, bit);
+        records.has_key(entry, key).then_some(entry)
     }
 
     /// Adds an entry. Its prefix must not exist yet.
     pub(crate) fn insert<K: Key>(&mut self, entry: u32, records: &Records) {
-        let (k, prefix, words) = (records.packed::<K>(entry), records.prefix(entry), records.key_words());
-        let depth = prefix / STEP * STEP;
         self.len += 1;
         if self.len == 1 {
-            self.root = Self::single::<K>(entry, records);
+            self.root = Node::with_entry::<K>(entry, records);
             return;
         }
-        // Descends to the first node below the common prefix of the key and the existing entries there.
-        let common = self.common(&k, depth, records).min(prefix);
-        let mut at = None;
+
+        let key = records.packed::<K>(entry);
+        let words = records.key_words();
+        let prefix_len = records.prefix_len(entry);
+        let depth = node_depth(prefix_len);
+        let common_len = self.common_len_on_path(&key, depth, records).min(prefix_len);
+
+        let mut position = None;
         loop {
-            let mut node = *self.node(at);
-            if node.depth > common {
-                break;
+            // The node is a copy, because the arrays are borrowed while it changes.
+            let mut node = *self.node(position);
+            if node.depth > common_len {
+                // The new prefix ends or branches off among the bits that the path skips.
+                *self.node_mut(position) = self.new_parent::<K>(node, node_depth(common_len), entry, records);
+                return;
             }
             if node.depth == depth {
-                self.add(&mut node.prefixes, &mut node.entries, place(&k, words, prefix), entry);
-                *self.node_mut(at) = node;
+                self.add_entry(&mut node.prefixes, &mut node.prefixes_at, prefix_bit(&key, words, prefix_len), entry);
+                *self.node_mut(position) = node;
                 return;
             }
-            let (bits, child) = self.next(at, &k, words);
-            if child.is_some() {
-                at = child;
-            } else if node.leaves >> bits & 1 != 0 {
-                // The step leads to a single entry: replace the leaf with a node for both.
-                let other = self.one_of(node.leaves, node.singles, bits);
-                self.take(&mut node.leaves, &mut node.singles, bits);
-                self.add_child(&mut node, bits, Self::single::<K>(other, records));
-                *self.node_mut(at) = node;
-                at = Some(node.kids + below(node.children, bits));
-            } else {
-                self.add(&mut node.leaves, &mut node.singles, bits, entry);
-                *self.node_mut(at) = node;
-                return;
+
+            let step = step_at(&key, words, node.depth);
+            if let Some(other) = self.leaf(&node, step) {
+                // The step will lead to two entries, so its leaf becomes a child.
+                self.remove_entry(&mut node.leaves, &mut node.leaves_at, step);
+                self.add_child(&mut node, step, Node::with_entry::<K>(other, records));
+                *self.node_mut(position) = node;
             }
+            let Some(child) = node.child(step) else {
+                self.add_entry(&mut node.leaves, &mut node.leaves_at, step, entry);
+                *self.node_mut(position) = node;
+                return;
+            };
+            position = Some(child);
         }
-        // Inserts a node above the existing one.
-        let lower = *self.node(at);
-        let mut between = Node { depth: common / STEP * STEP, ..Node::default() };
-        let some = self.any(&lower);
-        let bits = step(&records.packed::<K>(some), words, between.depth);
-        if lower.prefixes.is_power_of_two() && lower.children | lower.leaves == 0 {
-            self.add(&mut between.leaves, &mut between.singles, bits, some);
-        } else {
-            self.add_child(&mut between, bits, lower);
-        }
-        if between.depth == depth {
-            self.add(&mut between.prefixes, &mut between.entries, place(&k, words, prefix), entry);
-        } else {
-            self.add(&mut between.leaves, &mut between.singles, step(&k, words, between.depth), entry);
-        }
-        *self.node_mut(at) = between;
     }
 
-    /// A node by its index; `None` is the root.
-    fn node(&self, at: Option<u32>) -> &Node {
-        at.map_or(&self.root, |at| self.nodes.get(at))
+    /// A node at `depth` that leads to the existing node `lower` and to a new entry.
+    fn new_parent<K: Key>(&mut self, lower: Node, depth: u32, entry: u32, records: &Records) -> Node {
+        let words = records.key_words();
+        let mut parent = Node { depth, ..Node::default() };
+
+        // All entries of the lower node have the same step here.
+        let lower_entry = self.any_entry(&lower);
+        let step = step_at(&records.packed::<K>(lower_entry), words, depth);
+        let has_one_entry = lower.prefixes.is_power_of_two() && lower.children | lower.leaves == 0;
+        if has_one_entry {
+            self.add_entry(&mut parent.leaves, &mut parent.leaves_at, step, lower_entry);
+        } else {
+            self.add_child(&mut parent, step, lower);
+        }
+
+        let key = records.packed::<K>(entry);
+        let prefix_len = records.prefix_len(entry);
+        if depth == node_depth(prefix_len) {
+            self.add_entry(&mut parent.prefixes, &mut parent.prefixes_at, prefix_bit(&key, words, prefix_len), entry);
+        } else {
+            self.add_entry(&mut parent.leaves, &mut parent.leaves_at, step_at(&key, words, depth), entry);
+        }
+        parent
     }
 
-    fn node_mut(&mut self, at: Option<u32>) -> &mut Node {
-        match at {
+    /// Length in bits of the common prefix of the key and an entry at the end of its path, followed down to `depth`.
+    fn common_len_on_path<K: Key>(&self, key: &K, depth: u32, records: &Records) -> u32 {
+        let mut node = &self.root;
+        while node.depth < depth {
+            let step = step_at(key, records.key_words(), node.depth);
+            if let Some(leaf) = self.leaf(node, step) {
+                return records.common_prefix_len(leaf, key);
+            }
+            let Some(child) = node.child(step) else { break };
+            node = self.nodes.get(child);
+        }
+        records.common_prefix_len(self.any_entry(node), key)
+    }
+
+    /// Removes an entry, which must exist.
+    pub(crate) fn remove<K: Key>(&mut self, entry: u32, records: &Records) {
+        let key = records.packed::<K>(entry);
+        let words = records.key_words();
+        let prefix_len = records.prefix_len(entry);
+        self.len -= 1;
+
+        let mut position = None;
+        let mut edge = None;
+        let changed = loop {
+            let mut node = *self.node(position);
+            if node.depth >= node_depth(prefix_len) {
+                self.remove_entry(&mut node.prefixes, &mut node.prefixes_at, prefix_bit(&key, words, prefix_len));
+                break node;
+            }
+            let step = step_at(&key, words, node.depth);
+            let Some(child) = node.child(step) else {
+                self.remove_entry(&mut node.leaves, &mut node.leaves_at, step);
+                break node;
+            };
+            edge = Some(Edge { parent: position, step });
+            position = Some(child);
+        };
+
+        *self.node_mut(position) = changed;
+        self.compress::<K>(position, edge, records);
+    }
+
+    /// Replaces a node by its only child or entry, if it has only one. `edge` leads to the node, unless it is the root.
+    fn compress<K: Key>(&mut self, position: NodePosition, edge: Option<Edge>, records: &Records) {
+        let node = *self.node(position);
+        if node.prefixes.count_ones() + node.children.count_ones() + node.leaves.count_ones() != 1 {
+            return;
+        }
+        if node.children != 0 {
+            *self.node_mut(position) = *self.nodes.get(node.children_at);
+            self.nodes.remove(node.children_at, 1, 0);
+            return;
+        }
+
+        let only_entry = self.any_entry(&node);
+        let Some(edge) = edge else {
+            self.root = Node::with_entry::<K>(only_entry, records);
+            return;
+        };
+
+        // The entry becomes a leaf of the parent.
+        let mut parent = *self.node(edge.parent);
+        self.remove_child(&mut parent, edge.step);
+        self.add_entry(&mut parent.leaves, &mut parent.leaves_at, edge.step, only_entry);
+        *self.node_mut(edge.parent) = parent;
+    }
+
+    /// Replaces an existing entry with another one of the same prefix.
+    pub(crate) fn replace<K: Key>(&mut self, old: u32, new: u32, records: &Records) {
+        let key = records.packed::<K>(old);
+        let words = records.key_words();
+        let prefix_len = records.prefix_len(old);
+
+        let mut position = None;
+        let changed = loop {
+            let mut node = *self.node(position);
+            if node.depth >= node_depth(prefix_len) {
+                self.replace_entry(node.prefixes, &mut node.prefixes_at, prefix_bit(&key, words, prefix_len), new);
+                break node;
+            }
+            let step = step_at(&key, words, node.depth);
+            let Some(child) = node.child(step) else {
+                self.replace_entry(node.leaves, &mut node.leaves_at, step, new);
+                break node;
+            };
+            position = Some(child);
+        };
+        *self.node_mut(position) = changed;
+    }
+
+    /// Calls `visit` with each entry.
+    pub(crate) fn for_each(&self, visit: &mut dyn FnMut(u32)) {
+        let mut unvisited = vec![&self.root];
+        while let Some(node) = unvisited.pop() {
+            let prefixes = self.entries_of(node.prefixes, &node.prefixes_at);
+            let leaves = self.entries_of(node.leaves, &node.leaves_at);
+            for entry in prefixes.iter().chain(leaves) {
+                visit(*entry);
+            }
+            unvisited.extend(self.nodes.slice(node.children_at, node.children.count_ones()));
+        }
+    }
+}
+
+/// The nodes and their arrays. A parameter `bitmap` is a node's `prefixes` or `leaves`, and `at` is then its
+/// `prefixes_at` or `leaves_at`.
+impl Trie {
+    fn node(&self, position: NodePosition) -> &Node {
+        position.map_or(&self.root, |at| self.nodes.get(at))
+    }
+
+    fn node_mut(&mut self, position: NodePosition) -> &mut Node {
+        match position {
             None => &mut self.root,
             Some(at) => self.nodes.get_mut(at),
         }
     }
 
-    /// Length in bits of the common prefix of the key and the entries on its path at `depth`.
-    fn common<K: Key>(&self, k: &K, depth: u32, records: &Records) -> u32 {
-        let mut at = None;
-        while self.node(at).depth < depth {
-            let (bits, child) = self.next(at, k, records.key_words());
-            let node = self.node(at);
-            if node.leaves >> bits & 1 != 0 {
-                return records.common_prefix_len(self.one_of(node.leaves, node.singles, bits), k);
-            }
-            if child.is_none() {
-                break;
-            }
-            at = child;
+    /// The single entry that a step leads to.
+    #[inline(always)]
+    fn leaf(&self, node: &Node, step: u32) -> Option<u32> {
+        if has_bit(node.leaves, step) { Some(self.entry_of(node.leaves, node.leaves_at, step)) } else { None }
+    }
+
+    /// The entry of a bit that is set.
+    #[inline(always)]
+    fn entry_of(&self, bitmap: u64, at: u32, bit: u32) -> u32 {
+        if bitmap.is_power_of_two() { at } else { *self.entries.get(at + bits_below(bitmap, bit)) }
+    }
+
+    fn entries_of<'a>(&'a self, bitmap: u64, at: &'a u32) -> &'a [u32] {
+        match bitmap.count_ones() {
+            0 => &[],
+            1 => std::slice::from_ref(at),
+            len => self.entries.slice(*at, len),
         }
-        records.common_prefix_len(self.any(self.node(at)), k)
     }
 
     /// An arbitrary entry at or below a node.
-    fn any<'a>(&'a self, mut node: &'a Node) -> u32 {
+    fn any_entry<'a>(&'a self, mut node: &'a Node) -> u32 {
         while node.prefixes | node.leaves == 0 {
-            node = self.nodes.get(node.kids);
+            node = self.nodes.get(node.children_at);
         }
         if node.prefixes != 0 {
-            self.one_of(node.prefixes, node.entries, node.prefixes.trailing_zeros())
+            self.entry_of(node.prefixes, node.prefixes_at, node.prefixes.trailing_zeros())
         } else {
-            self.one_of(node.leaves, node.singles, node.leaves.trailing_zeros())
+            self.entry_of(node.leaves, node.leaves_at, node.leaves.trailing_zeros())
         }
     }
 
-    fn add_child(&mut self, node: &mut Node, bits: u32, child: Node) {
-        node.kids = if node.children == 0 {
-            self.nodes.one(child)
+    fn add_entry(&mut self, bitmap: &mut u64, at: &mut u32, bit: u32, entry: u32) {
+        let index = bits_below(*bitmap, bit);
+        *at = match bitmap.count_ones() {
+            0 => entry,
+            1 => {
+                let array = self.entries.new_array(*at);
+                self.entries.insert(array, 1, index, entry)
+            }
+            len => self.entries.insert(*at, len, index, entry),
+        };
+        *bitmap |= 1 << bit;
+    }
+
+    fn replace_entry(&mut self, bitmap: u64, at: &mut u32, bit: u32, entry: u32) {
+        if bitmap.is_power_of_two() {
+            *at = entry;
         } else {
-            self.nodes.insert(node.kids, node.children.count_ones(), below(node.children, bits), child)
-        };
-        node.children |= 1 << bits;
-    }
-
-    pub(crate) fn remove<K: Key>(&mut self, entry: u32, records: &Records) {
-        let (k, prefix, words) = (records.packed::<K>(entry), records.prefix(entry), records.key_words());
-        let (mut at, mut parent) = (None, None);
-        self.len -= 1;
-        let node = loop {
-            let mut node = *self.node(at);
-            if node.depth >= prefix / STEP * STEP {
-                self.take(&mut node.prefixes, &mut node.entries, place(&k, words, prefix));
-                break node;
-            }
-            let (bits, child) = self.next(at, &k, words);
-            if child.is_none() {
-                self.take(&mut node.leaves, &mut node.singles, bits);
-                break node;
-            }
-            parent = Some((at, bits));
-            at = child;
-        };
-        *self.node_mut(at) = node;
-        self.shorten::<K>(at, parent, records);
-    }
-
-    /// Replaces a node by its only child or entry, if it has only one.
-    fn shorten<K: Key>(&mut self, at: Option<u32>, parent: Option<(Option<u32>, u32)>, records: &Records) {
-        let node = *self.node(at);
-        if node.prefixes.count_ones() + node.children.count_ones() + node.leaves.count_ones() != 1 {
-            return;
-        }
-        if node.children != 0 {
-            *self.node_mut(at) = *self.nodes.get(node.kids);
-            self.nodes.remove(node.kids, 1, 0);
-            return;
-        }
-        let last = self.any(&node);
-        let Some((above, bits)) = parent else {
-            self.root = Self::single::<K>(last, records);
-            return;
-        };
-        let mut node = *self.node(above);
-        node.kids = self.nodes.remove(node.kids, node.children.count_ones(), below(node.children, bits));
-        node.children &= !(1 << bits);
-        self.add(&mut node.leaves, &mut node.singles, bits, last);
-        *self.node_mut(above) = node;
-    }
-
-    /// Replaces an entry with another one of the same prefix.
-    pub(crate) fn replace<K: Key>(&mut self, old: u32, new: u32, records: &Records) {
-        let (k, prefix, words) = (records.packed::<K>(old), records.prefix(old), records.key_words());
-        let mut at = None;
-        let (leaf, bit) = loop {
-            if self.node(at).depth >= prefix / STEP * STEP {
-                break (false, place(&k, words, prefix));
-            }
-            let (bits, child) = self.next(at, &k, words);
-            if child.is_none() {
-                break (true, bits);
-            }
-            at = child;
-        };
-        let node = *self.node(at);
-        let (map, first) = if leaf { (node.leaves, node.singles) } else { (node.prefixes, node.entries) };
-        match (map.is_power_of_two(), leaf) {
-            (false, _) => *self.entries.get_mut(first + below(map, bit)) = new,
-            (true, true) => self.node_mut(at).singles = new,
-            (true, false) => self.node_mut(at).entries = new,
+            *self.entries.get_mut(*at + bits_below(bitmap, bit)) = entry;
         }
     }
 
-    pub(crate) fn for_each(&self, f: &mut dyn FnMut(u32)) {
-        let mut open = vec![&self.root];
-        while let Some(node) = open.pop() {
-            self.all_of(node.prefixes, &node.entries).iter().for_each(|e| f(*e));
-            self.all_of(node.leaves, &node.singles).iter().for_each(|e| f(*e));
-            open.extend(self.nodes.slice(node.kids, node.children.count_ones()));
+    fn remove_entry(&mut self, bitmap: &mut u64, at: &mut u32, bit: u32) {
+        let len = bitmap.count_ones();
+        if len > 1 {
+            *at = self.entries.remove(*at, len, bits_below(*bitmap, bit));
         }
+        if len == 2 {
+            // The remaining entry moves from its array into the node.
+            let array = *at;
+            *at = *self.entries.get(array);
+            self.entries.remove(array, 1, 0);
+        }
+        *bitmap &= !(1 << bit);
+    }
+
+    fn add_child(&mut self, node: &mut Node, step: u32, child: Node) {
+        node.children_at = if node.children == 0 {
+            self.nodes.new_array(child)
+        } else {
+            self.nodes.insert(node.children_at, node.children.count_ones(), bits_below(node.children, step), child)
+        };
+        node.children |= 1 << step;
+    }
+
+    fn remove_child(&mut self, node: &mut Node, step: u32) {
+        let index = bits_below(node.children, step);
+        node.children_at = self.nodes.remove(node.children_at, node.children.count_ones(), index);
+        node.children &= !(1 << step);
     }
 }

@@ -1,146 +1,204 @@
-//! Table writes: batches that become visible to packets atomically.
+//! A control plane's writes of table entries, in batches that become visible to packets atomically.
+//!
+//! The tables have two [sides](super), which index the same records. A batch goes through four steps:
+//!
+//! 1. Each write changes the inactive side, and is logged. It never changes a record, but writes a new one.
+//! 2. That side becomes the active one, so new packets see the whole batch.
+//! 3. Once no packet reads the other side, the log is repeated there.
+//! 4. The records that the batch has replaced or deleted are freed, because no side refers to them any more.
+//!
+//! In private functions, `table` is an index among the program's tables, and an entry is the number of its record.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use super::encode::{check_action, encode};
+use super::encode::{argument_words, check_action, encode};
+use super::idle::EntryId;
 use super::profiles::ProfileChange;
 use super::read::check_rates;
 use super::record::FullKey;
-use super::{Dataplane, Meter, NO_ENTRY, Side, Writer, words_of};
+use super::{Dataplane, Meter, NO_ENTRY, Side, ValueSet, Writer};
 use crate::LOG_TARGET;
 use crate::entry::{ActionCall, CounterValue, EntrySpec, MatchValue, MeterConfig};
 use crate::error::TableError;
 use crate::info::TableIx;
 use crate::steps::new_stamp;
 
-/// A change made on one side, to be repeated on the other: record `old` is replaced by `new`. Either may be
-/// [`NO_ENTRY`], for an insertion or a deletion.
-struct Change {
+/// A change of one side of a table. The numbers are those of records.
+#[derive(Clone, Copy)]
+enum Change {
+    Insert(u32),
+    Delete(u32),
+    Modify {
+        old: u32,
+        new: u32,
+    },
+    /// Either may be [`NO_ENTRY`], for no default action.
+    SetDefault {
+        old: u32,
+        new: u32,
+    },
+}
+
+/// A change made on one side, to be repeated on the other.
+struct LoggedChange {
     table: u32,
-    old: u32,
-    new: u32,
-    /// Whether the change is of the default action.
-    default: bool,
-    /// The table's stamp after the change.
+    change: Change,
+    /// The table's stamp after the change. A new one makes the results in flow caches out of date.
     stamp: u64,
+}
+
+/// The changes of a batch, in order.
+#[derive(Default)]
+pub(super) struct Log {
+    tables: Vec<LoggedChange>,
+    /// Changes of action profiles, each with the index of its profile.
+    pub profiles: Vec<(usize, ProfileChange)>,
+}
+
+/// The origin of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Author {
+    ControlPlane,
+    /// The program's own entries and default actions, which may be written to constant tables.
+    Program,
 }
 
 /// A batch of writes; see [`Dataplane::write`].
 pub struct Txn<'a> {
     pub(super) dp: &'a Dataplane,
     pub(super) writer: &'a mut Writer,
+    /// The inactive side.
     pub(super) side: &'a mut Side,
-    log: Vec<Change>,
-    /// Changes of action profiles, by profile index.
-    pub(super) profile_log: Vec<(usize, ProfileChange)>,
-    /// Whether constant tables may be written, for the program's own entries.
-    initial: bool,
+    pub(super) log: Log,
+    author: Author,
 }
 
 impl Dataplane {
     /// Runs a batch of writes. Packets continue meanwhile with the previous state, and see the whole batch once the
     /// closure returns. A failed update changes nothing and does not stop the other ones.
     pub fn write<R>(&self, f: impl FnOnce(&mut Txn<'_>) -> R) -> R {
-        self.batch(false, f)
+        self.batch(Author::ControlPlane, f)
     }
 
-    fn batch<R>(&self, initial: bool, f: impl FnOnce(&mut Txn<'_>) -> R) -> R {
+    fn batch<R>(&self, author: Author, write: impl FnOnce(&mut Txn<'_>) -> R) -> R {
         let mut writer = self.writer.lock();
-        let old = self.active.load(Ordering::Acquire);
-        let (log, profile_log, result) = {
-            let mut side = self.lock_side(1 - old);
-            let (log, profile_log) = (Vec::new(), Vec::new());
-            let mut txn = Txn { dp: self, writer: &mut writer, side: &mut side, log, profile_log, initial };
-            let result = f(&mut txn);
-            (txn.log, txn.profile_log, result)
-        };
-        if log.is_empty() && profile_log.is_empty() {
+        let previous = self.active.load(Ordering::Acquire);
+        let next = 1 - previous;
+
+        let mut side = self.lock_side(next);
+        let mut txn = Txn { dp: self, writer: &mut writer, side: &mut side, log: Log::default(), author };
+        let result = write(&mut txn);
+        let log = txn.log;
+        drop(side);
+        if log.tables.is_empty() && log.profiles.is_empty() {
             return result;
         }
-        self.active.store(1 - old, Ordering::Release);
-        // Waits for the packets that still read the old side. This takes microseconds, because packets start on the
-        // active side only.
-        let mut side = self.lock_side(old);
-        for change in &log {
-            self.apply_change(&mut side, change);
-        }
-        for (profile, change) in &profile_log {
-            if let ProfileChange::Member { record, .. } = change {
-                self.profiles[*profile].mirror(*record, 1 - old);
-            }
-            side.profiles[*profile].apply(change);
-        }
-        for Change { table, old, new, default, .. } in log {
-            if old == NO_ENTRY {
-                continue;
-            }
-            // No side refers to the old record any more.
-            let (accounts, shared) = (&mut writer.tables[table as usize], &self.shared[table as usize]);
-            accounts.free.push(old);
-            if new == NO_ENTRY && !default && shared.has_cells {
-                accounts.free_cells.push(Reverse(shared.records.cell(old)));
-            }
-        }
+
+        self.active.store(next, Ordering::Release);
+
+        // Waits for the packets that still read the previous side. This takes microseconds, because packets start on
+        // the active side only.
+        let mut side = self.lock_side(previous);
+        self.repeat_log(&mut side, &log);
+        self.free_old_records(&mut writer, &log);
         result
     }
 
+    /// Brings a side up to date with the changes of the other.
+    fn repeat_log(&self, side: &mut Side, log: &Log) {
+        for change in &log.tables {
+            self.apply_change(side, change);
+        }
+
+        let other_side = 1 - side.number;
+        for (profile, change) in &log.profiles {
+            if let ProfileChange::Member { record, .. } = change {
+                self.profiles[*profile].copy_to_other_side(*record, other_side);
+            }
+            side.profiles[*profile].apply(change);
+        }
+    }
+
+    /// Frees the records and cells that no side refers to after a batch.
+    fn free_old_records(&self, writer: &mut Writer, log: &Log) {
+        for logged in &log.tables {
+            let allocator = &mut writer.tables[logged.table as usize];
+            let shared = &self.shared[logged.table as usize];
+            match logged.change {
+                Change::Insert(_) | Change::SetDefault { old: NO_ENTRY, .. } => {}
+                Change::Modify { old, .. } | Change::SetDefault { old, .. } => allocator.free_records.push(old),
+                Change::Delete(old) => {
+                    allocator.free_records.push(old);
+                    if shared.has_cells {
+                        allocator.free_cells.push(Reverse(shared.records.cell(old)));
+                    }
+                }
+            }
+        }
+    }
+
     /// Applies a change to one side.
-    fn apply_change(&self, side: &mut Side, change: &Change) {
-        let Change { table, old, new, default, stamp } = *change;
-        side.stamps[table as usize] = stamp;
-        let (records, table) = (&self.shared[table as usize].records, &mut side.tables[table as usize]);
-        match (default, old, new) {
-            (true, ..) => table.default = new,
-            (_, NO_ENTRY, new) => table.index.insert(records, new),
-            (_, old, NO_ENTRY) => table.index.remove(records, old),
-            (_, old, new) => table.index.replace(records, old, new),
+    fn apply_change(&self, side: &mut Side, logged: &LoggedChange) {
+        let table = logged.table as usize;
+        side.stamps[table] = logged.stamp;
+
+        let records = &self.shared[table].records;
+        let side_table = &mut side.tables[table];
+        match logged.change {
+            Change::Insert(new) => side_table.index.insert(records, new),
+            Change::Delete(old) => side_table.index.remove(records, old),
+            Change::Modify { old, new } => side_table.index.replace(records, old, new),
+            Change::SetDefault { new, .. } => side_table.default = new,
         }
     }
 
     /// Inserts the program's constant entries and default actions into an empty data plane.
     pub(super) fn insert_program_entries(&self) {
-        self.batch(true, |txn| {
-            for t in 0..self.program.tables.len() {
+        self.batch(Author::Program, |txn| {
+            for table in 0..self.program.tables.len() {
                 // The compiler has validated both.
-                let _ = txn.set_default(TableIx(t), None);
-                txn.insert_initial_entries(t);
+                let _ = txn.set_default(TableIx(table), None);
+                txn.insert_initial_entries(table);
             }
         });
     }
 
     /// Deletes all entries written by a control plane, and resets default actions, counters, meters and registers.
     pub fn clear(&self) {
-        let removable = |t: usize| !self.shared[t].is_const;
-        for t in (0..self.program.tables.len()).filter(|t| removable(*t)) {
-            self.write(|txn| {
-                let mut all = Vec::new();
-                txn.side.tables[t].index.for_each(&mut |e| all.push(e));
-                all.into_iter().for_each(|e| txn.take(t, e));
-            });
+        let tables = 0..self.program.tables.len();
+        let (constant, writable): (Vec<_>, Vec<_>) = tables.clone().partition(|table| self.shared[*table].is_const);
+        for table in &writable {
+            self.write(|txn| txn.delete_all(*table));
         }
-        self.batch(true, |txn| {
-            for t in 0..self.program.tables.len() {
-                let _ = txn.set_default(TableIx(t), None);
+
+        self.batch(Author::Program, |txn| {
+            for table in tables {
+                // The compiler has validated the default actions.
+                let _ = txn.set_default(TableIx(table), None);
             }
             txn.clear_profiles();
-            for t in (0..self.program.tables.len()).filter(|t| removable(*t)) {
-                txn.insert_initial_entries(t);
+            for table in writable {
+                txn.insert_initial_entries(table);
             }
         });
+
+        // Constant entries stay, but their counters, meters and idle times start again.
         let now_us = self.clock.now_us();
-        for t in (0..self.program.tables.len()).filter(|t| !removable(*t)) {
-            self.read().tables[t].index.for_each(&mut |e| self.shared[t].reset(self.shared[t].records.cell(e), now_us));
+        for table in constant {
+            let shared = &self.shared[table];
+            self.read().tables[table].index.for_each(&mut |entry| shared.reset(shared.records.cell(entry), now_us));
         }
-        self.counters.iter().flatten().for_each(|c| c.write(CounterValue::default()));
-        self.meters.iter().flat_map(|(_, m)| m).for_each(Meter::reset);
+
+        self.counters.iter().flatten().for_each(|counter| counter.write(CounterValue::default()));
+        self.meters.iter().flat_map(|(_, cells)| cells).for_each(Meter::reset);
         self.registers.iter().for_each(|register| register.clear());
-        self.value_sets.iter().for_each(super::ValueSet::clear);
+        self.value_sets.iter().for_each(ValueSet::clear);
     }
 
     /// Adds one entry; see [`Txn::insert`].
     pub fn insert(&self, table: TableIx, spec: &EntrySpec) -> Result<(), TableError> {
-        self.write(|t| t.insert(table, spec))
+        self.write(|txn| txn.insert(table, spec))
     }
 
     /// Changes one entry; see [`Txn::modify`].
@@ -151,39 +209,36 @@ impl Dataplane {
         priority: i32,
         action: &ActionCall,
     ) -> Result<(), TableError> {
-        self.write(|t| t.modify(table, key, priority, action))
+        self.write(|txn| txn.modify(table, key, priority, action))
     }
 
     /// Removes one entry; see [`Txn::delete`].
     pub fn delete(&self, table: TableIx, key: &[MatchValue], priority: i32) -> Result<(), TableError> {
-        self.write(|t| t.delete(table, key, priority))
+        self.write(|txn| txn.delete(table, key, priority))
     }
 
     /// Sets a default action; see [`Txn::set_default`].
     pub fn set_default(&self, table: TableIx, action: Option<&ActionCall>) -> Result<(), TableError> {
-        self.write(|t| t.set_default(table, action))
+        self.write(|txn| txn.set_default(table, action))
     }
 }
 
 impl Txn<'_> {
-    fn table(&self, TableIx(t): TableIx) -> Result<usize, TableError> {
-        self.dp.check_table(t)
-    }
-
-    pub(super) fn writable(&self, t: usize) -> Result<(), TableError> {
-        if self.dp.shared[t].is_const && !self.initial {
-            let table = self.dp.program.tables[t].name.clone();
+    /// Refuses a control plane's write to a constant table.
+    pub(super) fn check_writable(&self, table: usize) -> Result<(), TableError> {
+        if self.dp.shared[table].is_const && self.author == Author::ControlPlane {
+            let table = self.dp.program.tables[table].name.clone();
             return Err(TableError::Constant { table, what: "the table" });
         }
         Ok(())
     }
 
     /// Inserts the program's entries of a table.
-    fn insert_initial_entries(&mut self, t: usize) {
+    fn insert_initial_entries(&mut self, table: usize) {
         let dp = self.dp;
-        for e in &dp.program.const_entries[t] {
-            if let Err(e) = self.insert(TableIx(t), e) {
-                tracing::warn!(target: LOG_TARGET, "a constant entry of the program is ignored: {e}");
+        for entry in &dp.program.const_entries[table] {
+            if let Err(error) = self.insert(TableIx(table), entry) {
+                tracing::warn!(target: LOG_TARGET, "a constant entry of the program is ignored: {error}");
             }
         }
     }
@@ -194,23 +249,32 @@ impl Txn<'_> {
     /// The entry exists, the table is full or constant, or the key, the priority or the action does not match the
     /// table.
     pub fn insert(&mut self, table: TableIx, spec: &EntrySpec) -> Result<(), TableError> {
-        let (dp, t) = (self.dp, self.table(table)?);
-        let key = self.encode_new_key(t, &spec.key, spec.priority)?;
-        let action = check_action(&dp.program, &dp.program.tables[t], &spec.action)?;
-        self.add(t, &key, action as u64, words_of(&dp.program, &spec.action));
+        let program = &self.dp.program;
+        let table = self.dp.check_table(table)?;
+        let key = self.encode_new_key(table, &spec.key, spec.priority)?;
+        let action = check_action(program, &program.tables[table], &spec.action)?;
+
+        self.add_entry(table, &key, action as u64, argument_words(program, &spec.action));
         Ok(())
     }
 
     /// Validates a key that is to be added, and packs it.
     #[inline]
-    pub(super) fn encode_new_key(&self, t: usize, key: &[MatchValue], priority: i32) -> Result<FullKey, TableError> {
-        self.writable(t)?;
-        let (info, shared) = (&self.dp.program.tables[t], &self.dp.shared[t]);
-        let key = encode(&self.dp.program, t, &shared.fields, key, priority)?;
-        if self.side.tables[t].index.find(&shared.records, &key).is_some() {
+    pub(super) fn encode_new_key(
+        &self,
+        table: usize,
+        key: &[MatchValue],
+        priority: i32,
+    ) -> Result<FullKey, TableError> {
+        self.check_writable(table)?;
+        let info = &self.dp.program.tables[table];
+        let shared = &self.dp.shared[table];
+
+        let key = encode(info, &shared.fields, key, priority)?;
+        if self.side.tables[table].index.find(&shared.records, &key).is_some() {
             return Err(TableError::Exists { table: info.name.clone(), priority });
         }
-        if self.writer.tables[t].entries >= shared.capacity {
+        if self.writer.tables[table].entries >= shared.capacity {
             return Err(TableError::Full { table: info.name.clone(), capacity: shared.capacity });
         }
         Ok(key)
@@ -218,62 +282,63 @@ impl Txn<'_> {
 
     /// Adds an entry; its key must not exist.
     #[inline]
-    pub(super) fn add(&mut self, t: usize, key: &FullKey, action: u64, args: impl Iterator<Item = u64>) {
-        let shared = &self.dp.shared[t];
-        let accounts = &mut self.writer.tables[t];
-        accounts.entries += 1;
-        let new = accounts.record();
-        let cell = if shared.has_cells { accounts.cell() } else { 0 };
+    pub(super) fn add_entry(&mut self, table: usize, key: &FullKey, action: u64, args: impl Iterator<Item = u64>) {
+        let shared = &self.dp.shared[table];
+        let allocator = &mut self.writer.tables[table];
+        allocator.entries += 1;
+        let record = allocator.allocate_record();
+        let cell = if shared.has_cells { allocator.allocate_cell() } else { 0 };
+
         if shared.has_hit_state {
             shared.reset(cell, self.dp.clock.now_us());
         }
-        shared.records.write(new, action, cell, Some(key), args);
-        self.change(t, NO_ENTRY, new, false);
+        shared.records.write(record, action, cell, Some(key), args);
+        self.change(table, Change::Insert(record));
     }
 
     /// Replaces the record of an entry. Its counter and meter stay.
     #[inline]
     pub(super) fn replace_record(
         &mut self,
-        t: usize,
+        table: usize,
         key: &FullKey,
         old: u32,
         action: u64,
         args: impl Iterator<Item = u64>,
     ) {
-        let (records, new) = (&self.dp.shared[t].records, self.writer.tables[t].record());
+        let records = &self.dp.shared[table].records;
+        let new = self.writer.tables[table].allocate_record();
         records.write(new, action, records.cell(old), Some(key), args);
-        self.change(t, old, new, false);
+        self.change(table, Change::Modify { old, new });
     }
 
-    /// Replaces the record of the default action; `None` removes it.
-    pub(super) fn replace_default_record(&mut self, t: usize, to: Option<(u64, impl Iterator<Item = u64>)>) {
-        let new = match to {
-            Some((action, args)) => {
-                let new = self.writer.tables[t].record();
-                self.dp.shared[t].records.write(new, action, 0, None, args);
-                new
-            }
-            None => NO_ENTRY,
-        };
-        let old = self.side.tables[t].default;
-        self.change(t, old, new, true);
+    /// Gives the table a new record for its default action.
+    pub(super) fn replace_default_record(&mut self, table: usize, action: u64, args: impl Iterator<Item = u64>) {
+        let new = self.writer.tables[table].allocate_record();
+        self.dp.shared[table].records.write(new, action, 0, None, args);
+        self.change(table, Change::SetDefault { old: self.side.tables[table].default, new });
     }
 
     /// Applies a change to this side, and logs it for the other.
-    fn change(&mut self, table: usize, old: u32, new: u32, default: bool) {
+    fn change(&mut self, table: usize, change: Change) {
         // A program has fewer than 2³² tables.
-        let change = Change { table: table as u32, old, new, default, stamp: new_stamp() };
-        self.dp.apply_change(self.side, &change);
-        self.log.push(change);
+        let logged = LoggedChange { table: table as u32, change, stamp: new_stamp() };
+        self.dp.apply_change(self.side, &logged);
+        self.log.tables.push(logged);
     }
 
-    pub(super) fn existing(&self, t: usize, key: &[MatchValue], priority: i32) -> Result<(FullKey, u32), TableError> {
-        let shared = &self.dp.shared[t];
-        let key = encode(&self.dp.program, t, &shared.fields, key, priority)?;
-        match self.side.tables[t].index.find(&shared.records, &key) {
-            Some(e) => Ok((key, e)),
-            None => Err(TableError::NotFound { table: self.dp.program.tables[t].name.clone(), priority }),
+    /// The packed key and the record of an existing entry, with the earlier writes of this batch.
+    pub(super) fn find_entry(
+        &self,
+        table: usize,
+        key: &[MatchValue],
+        priority: i32,
+    ) -> Result<(FullKey, u32), TableError> {
+        let shared = &self.dp.shared[table];
+        let key = encode(&self.dp.program.tables[table], &shared.fields, key, priority)?;
+        match self.side.tables[table].index.find(&shared.records, &key) {
+            Some(record) => Ok((key, record)),
+            None => Err(TableError::NotFound { table: self.dp.program.tables[table].name.clone(), priority }),
         }
     }
 
@@ -290,17 +355,18 @@ impl Txn<'_> {
         counter: Option<CounterValue>,
         meter: Option<MeterConfig>,
     ) -> Result<(), TableError> {
-        let t = self.table(table)?;
-        let (_, entry) = self.existing(t, key, priority)?;
-        let shared = &self.dp.shared[t];
+        let table = self.dp.check_table(table)?;
+        let (_, entry) = self.find_entry(table, key, priority)?;
+        let shared = &self.dp.shared[table];
         let cell = shared.records.cell(entry);
+
         if let Some(value) = counter {
-            let counter = shared.counters.get(cell).first().ok_or_else(|| self.dp.no_direct(table, "counter"))?;
+            let counter = shared.counter(cell).ok_or_else(|| self.dp.missing_direct_resource(table, "counter"))?;
             counter.write(value);
         }
         if let Some(config) = meter {
-            check_rates(&self.dp.program.tables[t].name, Some(config))?;
-            let meter = shared.meters.get(cell).first().ok_or_else(|| self.dp.no_direct(table, "meter"))?;
+            check_rates(&self.dp.program.tables[table].name, Some(config))?;
+            let meter = shared.meter(cell).ok_or_else(|| self.dp.missing_direct_resource(table, "meter"))?;
             meter.configure(Some(config));
         }
         Ok(())
@@ -317,11 +383,12 @@ impl Txn<'_> {
         priority: i32,
         action: &ActionCall,
     ) -> Result<(), TableError> {
-        let t = self.table(table)?;
-        self.writable(t)?;
-        let local = check_action(&self.dp.program, &self.dp.program.tables[t], action)?;
-        let (key, old) = self.existing(t, key, priority)?;
-        self.replace_record(t, &key, old, local as u64, words_of(&self.dp.program, action));
+        let table = self.dp.check_table(table)?;
+        self.check_writable(table)?;
+        let action_index = check_action(&self.dp.program, &self.dp.program.tables[table], action)?;
+        let (key, old) = self.find_entry(table, key, priority)?;
+
+        self.replace_record(table, &key, old, action_index as u64, argument_words(&self.dp.program, action));
         Ok(())
     }
 
@@ -330,20 +397,30 @@ impl Txn<'_> {
     /// # Errors
     /// The entry does not exist, the table is constant, or the key does not match the table's key fields.
     pub fn delete(&mut self, table: TableIx, key: &[MatchValue], priority: i32) -> Result<(), TableError> {
-        let t = self.table(table)?;
-        self.writable(t)?;
-        let (_, entry) = self.existing(t, key, priority)?;
-        self.take(t, entry);
+        let table = self.dp.check_table(table)?;
+        self.check_writable(table)?;
+        let (_, entry) = self.find_entry(table, key, priority)?;
+        self.delete_entry(table, entry);
         Ok(())
     }
 
-    fn take(&mut self, t: usize, entry: u32) {
-        self.release(t, entry);
-        if self.dp.shared[t].last_hits.is_some() {
-            self.writer.idle.forget(t, self.dp.shared[t].records.cell(entry));
+    fn delete_entry(&mut self, table: usize, entry: u32) {
+        self.release_entry_reference(table, entry);
+        let shared = &self.dp.shared[table];
+        if shared.last_hits.is_some() {
+            self.writer.idle.stop(EntryId { table, cell: shared.records.cell(entry) });
         }
-        self.writer.tables[t].entries -= 1;
-        self.change(t, entry, NO_ENTRY, false);
+
+        self.writer.tables[table].entries -= 1;
+        self.change(table, Change::Delete(entry));
+    }
+
+    fn delete_all(&mut self, table: usize) {
+        let mut entries = Vec::new();
+        self.side.tables[table].index.for_each(&mut |entry| entries.push(entry));
+        for entry in entries {
+            self.delete_entry(table, entry);
+        }
     }
 
     /// Sets the default action; `None` restores the program's.
@@ -351,20 +428,29 @@ impl Txn<'_> {
     /// # Errors
     /// The program declares the default action constant, or the action does not match the table.
     pub fn set_default(&mut self, table: TableIx, action: Option<&ActionCall>) -> Result<(), TableError> {
-        let t = self.table(table)?;
-        let info = &self.dp.program.tables[t];
-        if info.const_default && !self.initial {
+        let program = &self.dp.program;
+        let table = self.dp.check_table(table)?;
+        let info = &program.tables[table];
+        if info.const_default && self.author == Author::ControlPlane {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });
         }
-        let own = self.dp.program.defaults[t].call.as_ref();
-        let to = match (action, own) {
-            (Some(c), _) => Some((check_action(&self.dp.program, info, c)?, c)),
-            // An indirect table may have a default action in the program, although no control plane can set it.
-            (None, Some(c)) => info.actions.iter().position(|a| *a == c.action).map(|local| (local, c)),
-            (None, None) => None,
+
+        let programs_default = program.defaults[table].call.as_ref();
+        let action_index = match action {
+            Some(call) => Some(check_action(program, info, call)?),
+            // An indirect table may have a default action in the program, although `check_action` would refuse it.
+            None => programs_default.and_then(|call| info.actions.iter().position(|own| *own == call.action)),
         };
-        self.release(t, self.side.tables[t].default);
-        self.replace_default_record(t, to.map(|(local, c)| (local as u64, words_of(&self.dp.program, c))));
+
+        let old = self.side.tables[table].default;
+        self.release_entry_reference(table, old);
+        if let Some(index) = action_index
+            && let Some(call) = action.or(programs_default)
+        {
+            self.replace_default_record(table, index as u64, argument_words(program, call));
+        } else {
+            self.change(table, Change::SetDefault { old, new: NO_ENTRY });
+        }
         Ok(())
     }
 }

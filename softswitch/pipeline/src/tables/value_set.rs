@@ -1,4 +1,7 @@
-//! The members of parser value sets.
+//! The members of parser value sets. A control plane replaces all members of a set at once, and a parser's `select`
+//! asks whether any member matches its key.
+//!
+//! Members and keys have one value for each of the [`pieces`] of each field: a field of more than 128 bits has several.
 
 use std::sync::Arc;
 
@@ -7,7 +10,8 @@ use parking_lot::RwLock;
 use super::Dataplane;
 use crate::entry::MatchValue;
 use crate::error::TableError;
-use crate::numbers::{ones, pieces};
+use crate::info::ValueSetInfo;
+use crate::numbers::{RangeComparison, ones, pieces};
 
 /// The members of a value set. Each has one value for each field.
 type Members = Arc<[Vec<MatchValue>]>;
@@ -27,6 +31,7 @@ impl ValueSet {
         Arc::clone(&self.0.read())
     }
 
+    /// Removes all members.
     pub(crate) fn clear(&self) {
         *self.0.write() = Members::from([]);
     }
@@ -34,30 +39,63 @@ impl ValueSet {
     /// Whether a member matches this key, which has the [`pieces`] of fields of those widths.
     pub(crate) fn contains(&self, widths: &[u32], key: &[u128]) -> bool {
         let members = self.0.read();
-        members.iter().any(|m| m.len() == key.len() && matches(m, widths, key))
+        members.iter().any(|member| member.len() == key.len() && matches(member, widths, key))
     }
 }
 
+/// Whether a member matches a key with fields of these widths.
 fn matches(member: &[MatchValue], widths: &[u32], key: &[u128]) -> bool {
-    let mut both = member.iter().zip(key);
-    widths.iter().all(|w| {
-        // Ranges are compared by the first piece in which the value differs from a bound.
-        let (mut above, mut below) = (false, false);
-        both.by_ref().take(pieces(*w).count()).fold(true, |all, (m, k)| {
-            all & match *m {
-                MatchValue::Exact(v) => *k == v,
-                MatchValue::Ternary { value, mask } => k & mask == value,
-                MatchValue::Range { low, high } => {
-                    let inside = (above || *k >= low) && (below || *k <= high);
-                    (above, below) = (above || *k > low, below || *k < high);
-                    inside
-                }
-                MatchValue::Optional(v) => v.is_none_or(|v| *k == v),
+    let mut pairs = member.iter().zip(key);
+    for width in widths {
+        let mut range = RangeComparison::default();
+        for (expected, &piece) in pairs.by_ref().take(pieces(*width).count()) {
+            let is_match = match *expected {
+                MatchValue::Exact(value) => piece == value,
+                MatchValue::Ternary { value, mask } => piece & mask == value,
+                MatchValue::Range { low, high } => range.accepts_piece(piece, low, high),
+                MatchValue::Optional(value) => value.is_none_or(|value| piece == value),
                 // Prefixes are stored as masks.
                 MatchValue::Lpm { .. } => false,
+            };
+            if !is_match {
+                return false;
             }
-        })
-    })
+        }
+    }
+    true
+}
+
+/// Refuses a member unless it has a valid value for each piece of each field.
+fn check_member(info: &ValueSetInfo, member: &[MatchValue]) -> Result<(), TableError> {
+    let bad_key = |what: String| TableError::BadKey { table: info.name.clone(), what };
+    let expected: usize = info.widths.iter().map(|width| pieces(*width).count()).sum();
+    if member.len() != expected {
+        return Err(bad_key(format!("{} values where a member has {expected}", member.len())));
+    }
+
+    let mut values = member.iter();
+    for field_width in &info.widths {
+        // The bounds of a range are ordered by the first piece in which they differ.
+        let mut bounds_differ = false;
+        for (width, piece) in pieces(*field_width).zip(&mut values) {
+            let max = ones(width);
+            let is_valid = match *piece {
+                MatchValue::Exact(value) | MatchValue::Optional(Some(value)) => value <= max,
+                MatchValue::Ternary { value, mask } => mask <= max && value & !mask == 0,
+                MatchValue::Range { low, high } => {
+                    let is_ordered = low <= high || bounds_differ;
+                    bounds_differ |= low != high;
+                    is_ordered && low <= max && high <= max
+                }
+                MatchValue::Optional(None) => true,
+                MatchValue::Lpm { .. } => false,
+            };
+            if !is_valid {
+                return Err(bad_key(format!("{piece:?} is not a value of {width} bits")));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Dataplane {
@@ -82,32 +120,10 @@ impl Dataplane {
         if members.len() > info.max_size {
             return Err(TableError::Full { table: info.name.clone(), capacity: info.max_size });
         }
-        let bad = |what: String| TableError::BadKey { table: info.name.clone(), what };
-        let widths: Vec<(usize, u32)> = info.widths.iter().flat_map(|w| pieces(*w).enumerate()).collect();
-        for m in &members {
-            if m.len() != widths.len() {
-                return Err(bad(format!("{} values where a member has {}", m.len(), widths.len())));
-            }
-            let mut differ = false;
-            for (v, &(piece, w)) in m.iter().zip(&widths) {
-                let most = ones(w);
-                differ &= piece > 0;
-                let fits = match *v {
-                    MatchValue::Exact(v) | MatchValue::Optional(Some(v)) => v <= most,
-                    MatchValue::Ternary { value, mask } => mask <= most && value & !mask == 0,
-                    MatchValue::Range { low, high } => {
-                        let ordered = low <= high || differ;
-                        differ |= low != high;
-                        ordered && low <= most && high <= most
-                    }
-                    MatchValue::Optional(None) => true,
-                    MatchValue::Lpm { .. } => false,
-                };
-                if !fits {
-                    return Err(bad(format!("{v:?} is not a value of {w} bits")));
-                }
-            }
+        for member in &members {
+            check_member(info, member)?;
         }
+
         *found.0.write() = members.into();
         Ok(())
     }
