@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
+use crate::layout::{Field, Slot};
 use crate::program::Program;
 use crate::queue::{Dequeued, PortQueues, QueueConfig, QueueStatistics};
 use crate::replication::CloneSession;
@@ -18,22 +19,62 @@ use crate::replication::CloneSession;
 /// Maximum packets of one port that are run before the next port is served.
 const SERVE_BUDGET: usize = 64;
 
+/// In place of a time: no packet is queued.
 const NEVER: u64 = u64::MAX;
 
-/// The preserved values of a field list.
+/// The values of a field list: the metadata that a cloned, resubmitted or recirculated packet keeps.
 pub(crate) struct PreservedFields {
-    pub list: usize,
-    pub words: Vec<u64>,
+    /// Index of the list in the program. The packet keeps nothing if there is no such list.
+    list: usize,
+    /// The value of each slot of the list's fields.
+    words: Vec<u64>,
+}
+
+impl PreservedFields {
+    /// Takes the values of a field list from a packet's slots.
+    pub(crate) fn new(program: &Program, list: usize, slots: &[u64]) -> Self {
+        Self { list, words: Self::slots(program, list).map(|slot| slots[usize::from(slot)]).collect() }
+    }
+
+    /// Each slot of the list with its value.
+    pub(crate) fn values(&self, program: &Program) -> impl Iterator<Item = (Slot, u64)> {
+        Self::slots(program, self.list).zip(self.words.iter().copied())
+    }
+
+    fn slots(program: &Program, list: usize) -> impl Iterator<Item = Slot> {
+        program.field_lists.get(list).into_iter().flatten().flat_map(Field::slots)
+    }
+}
+
+/// A program's request for clones.
+pub(crate) struct CloneRequest {
+    pub session: Arc<CloneSession>,
+    pub preserved: PreservedFields,
 }
 
 /// Position at which a packet is resumed, with its state.
 pub(crate) enum Start {
-    /// At the parser, as a resubmitted or recirculated packet with preserved fields.
-    Again { instance: u64, kept: PreservedFields },
+    /// At the parser, as a resubmitted or recirculated packet. `instance` is its `instance_type`.
+    Again {
+        instance: u64,
+        preserved: PreservedFields,
+    },
     /// At the parser, as a copy for a clone session.
-    Copy { session: Arc<CloneSession>, kept: PreservedFields },
-    /// In egress, at an instruction, with all slots. A class of service other than 0 sets its priority.
-    Egress { at: u32, slots: Arc<[u64]>, port: u16, rid: Option<u16>, class: u16 },
+    Copy(CloneRequest),
+    Egress(EgressStart),
+}
+
+/// The state of a packet that enters egress.
+pub(crate) struct EgressStart {
+    /// The first instruction.
+    pub at: u32,
+    /// All slots. The replicas of a packet share them.
+    pub slots: Arc<[u64]>,
+    pub port: u16,
+    /// The `egress_rid` of a replica; `None` for the packet itself.
+    pub rid: Option<u16>,
+    /// A clone session's class of service. Unless it is 0, it replaces the packet's priority.
+    pub class: u16,
 }
 
 /// A packet that is resumed later.
@@ -42,8 +83,11 @@ pub(crate) struct DeferredPacket {
     pub frame: Arc<[u8]>,
     /// The port that received the frame, even if the program has changed the field.
     pub ingress_port: u16,
+    /// Number of the frame's bytes that the parser has consumed.
     pub parsed: usize,
+    /// Maximum length of the sent frame.
     pub truncate: usize,
+    /// The value for `packet_length`.
     pub length: u64,
     /// Number of times that the packet was cloned, resubmitted or recirculated.
     pub passes: u32,
@@ -52,7 +96,8 @@ pub(crate) struct DeferredPacket {
 /// A packet in a queue between ingress and egress, with the program that its slots belong to.
 pub(crate) struct QueuedPacket {
     pub program: Arc<Program>,
-    pub later: DeferredPacket,
+    pub packet: DeferredPacket,
+    /// Whether the packet's trace continues after the queue.
     pub traced: bool,
 }
 
@@ -68,11 +113,6 @@ pub struct EgressQueues {
     any: AtomicBool,
     /// The time at which the next packet is due, or an earlier one.
     due: AtomicU64,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The state is consistent after a panic, because each change enqueues or dequeues one packet.
-    mutex.lock()
 }
 
 impl EgressQueues {
@@ -91,12 +131,14 @@ impl EgressQueues {
     /// Creates the queues of a port, or changes their depth and rate, as BMv2's `set_queue_depth` and `set_queue_rate`
     /// do for all priorities of a port.
     pub fn configure(&self, port: u16, config: QueueConfig) {
-        let _one = lock(&self.changing);
+        let _changing = self.changing.lock();
         let ports = self.ports.load_full();
         if let Some(queues) = ports.get(&port) {
-            lock(queues).configure(config);
+            queues.lock().configure(config);
             return;
         }
+
+        // Workers read the map without a lock, so a new port needs a new map.
         let mut ports = BTreeMap::clone(&ports);
         ports.insert(port, Arc::new(Mutex::new(PortQueues::new(config, self.priorities))));
         self.ports.store(Arc::new(ports));
@@ -106,7 +148,7 @@ impl EgressQueues {
     /// Queue statistics by port and priority.
     #[must_use]
     pub fn statistics(&self) -> BTreeMap<u16, Vec<QueueStatistics>> {
-        self.ports.load().iter().map(|(port, queues)| (*port, lock(queues).statistics())).collect()
+        self.ports.load().iter().map(|(port, queues)| (*port, queues.lock().statistics())).collect()
     }
 
     /// The time at which the next packet is due, or an earlier one, in nanoseconds of the packet clock.
@@ -127,14 +169,14 @@ impl EgressQueues {
     }
 
     /// Enqueues a packet for its port. False if the queue was full.
-    pub(crate) fn push(&self, port: u16, priority: u8, parked: QueuedPacket, now: u64) -> bool {
+    pub(crate) fn push(&self, port: u16, priority: u8, packet: QueuedPacket, now: u64) -> bool {
         let ports = self.ports.load();
         let Some(queues) = ports.get(&port) else { return false };
-        let mut queues = lock(queues);
-        let taken = queues.push(parked, priority, now);
+        let mut queues = queues.lock();
+        let is_accepted = queues.push(packet, priority, now);
         // Update `due` under the lock, so that a concurrent `serve` sees the deadline in the queue or in `due`.
         self.due.fetch_min(queues.deadline().unwrap_or(NEVER), Ordering::AcqRel);
-        taken
+        is_accepted
     }
 
     /// Dequeues packets that are due, a limited number for each port, and passes them to `out`, which may enqueue more.
@@ -145,11 +187,12 @@ impl EgressQueues {
         for (port, queues) in ports.iter() {
             for _ in 0..SERVE_BUDGET {
                 // The lock is not held while the packet runs, because the packet may be enqueued here again.
-                let Some(dequeued) = lock(queues).pop(now) else { break };
+                let Some(dequeued) = queues.lock().pop(now) else { break };
                 let sent = out(*port, dequeued);
-                lock(queues).sent(sent);
+                queues.lock().sent(sent);
             }
-            let queues = lock(queues);
+
+            let queues = queues.lock();
             self.due.fetch_min(queues.deadline().unwrap_or(NEVER), Ordering::AcqRel);
         }
     }

@@ -1,242 +1,294 @@
-//! Conversion between fields and the bytes of a frame.
+//! Conversion between the bytes of a frame and the fields in a packet's [slots](super::slots): the interpreter's parser
+//! *extracts* headers, and its deparser *emits* them.
+//!
+//! A field has a slot for each 64 bits, low word first, and a signed one is kept sign-extended. A varbit (a field of
+//! variable length) stays in the received frame: its slots have only its position and its length. Positions in slots
+//! are stored plus 1, so that 0 can mean "not from the frame".
+//!
+//! If the program uses only some fields of a header ([`Header::wire`]), only these are extracted. Such a header is
+//! emitted as a copy of the received bytes, with the written fields patched in.
 
 use num_bigint::BigUint;
 
 use super::mask;
 use super::slots::Slots;
-use crate::layout::{Field, Header, Varbit};
+use crate::layout::{Field, Header, PartialHeader, Varbit};
 
 /// Eight bytes at `at`, big-endian. Bytes after the end read 0.
 #[inline]
-fn load8(buf: &[u8], at: usize) -> u64 {
-    if let Some(b) = buf.get(at..at + 8)
-        && let Ok(b) = b.try_into()
+fn load_padded(buf: &[u8], at: usize) -> u64 {
+    if let Some(bytes) = buf.get(at..at + 8)
+        && let Ok(bytes) = bytes.try_into()
     {
-        return u64::from_be_bytes(b);
+        return u64::from_be_bytes(bytes);
     }
-    let mut b = [0; 8];
+
+    let mut padded = [0; 8];
     let rest = buf.get(at..).unwrap_or(&[]);
-    b[..rest.len()].copy_from_slice(rest);
-    u64::from_be_bytes(b)
+    padded[..rest.len()].copy_from_slice(rest);
+    u64::from_be_bytes(padded)
+}
+
+/// Eight bytes at `at` of a header, big-endian. The compiler has made sure that the header contains them.
+#[inline]
+fn load_word(header: &[u8], at: u16) -> u64 {
+    let at = usize::from(at);
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&header[at..at + 8]);
+    u64::from_be_bytes(bytes)
 }
 
 /// `width` (1..=64) bits at a bit offset.
 #[inline]
 fn bits64(buf: &[u8], bit: usize, width: u32) -> u64 {
-    let (at, skip) = (bit / 8, (bit % 8) as u32);
-    let v = load8(buf, at);
-    if skip + width <= 64 {
-        return v << skip >> (64 - width);
+    let at = bit / 8;
+    let skipped = (bit % 8) as u32;
+    let value = load_padded(buf, at) << skipped >> (64 - width);
+    if skipped + width <= 64 {
+        return value;
     }
+
     // The field ends in a ninth byte.
-    let over = skip + width - 64;
-    let last = u64::from(buf.get(at + 8).copied().unwrap_or(0));
-    (v << skip >> (64 - width)) | last >> (8 - over)
+    let last_bits = skipped + width - 64;
+    let last_byte = u64::from(buf.get(at + 8).copied().unwrap_or(0));
+    value | last_byte >> (8 - last_bits)
 }
 
-/// `width` (1..=128) bits at a bit offset.
+/// `width` (1..=128) bits at a bit offset. Bits after the end read 0.
 pub(super) fn bits(buf: &[u8], bit: usize, width: u32) -> u128 {
     if width <= 64 {
         return u128::from(bits64(buf, bit, width));
     }
-    let high = width - 64;
-    u128::from(bits64(buf, bit, high)) << 64 | u128::from(bits64(buf, bit + high as usize, 64))
+    let high_bits = width - 64;
+    u128::from(bits64(buf, bit, high_bits)) << 64 | u128::from(bits64(buf, bit + high_bits as usize, 64))
+}
+
+/// As [`bits`], for any width.
+pub(super) fn big(buf: &[u8], bit: usize, width: u32) -> BigUint {
+    let mut bytes = Vec::with_capacity(width as usize / 8 + 1);
+    let odd_bits = width % 8;
+    if odd_bits > 0 {
+        bytes.push(bits64(buf, bit, odd_bits) as u8);
+    }
+    let start = bit + odd_bits as usize;
+    bytes.extend((0..width as usize / 8).map(|index| bits64(buf, start + index * 8, 8) as u8));
+    BigUint::from_bytes_be(&bytes)
+}
+
+/// The low `width` bits, sign-extended.
+#[inline]
+pub(super) fn sign64(value: u64, width: u32) -> u64 {
+    let unused = 64 - width;
+    ((value << unused) as i64 >> unused) as u64
+}
+
+/// As [`sign64`], for two slots.
+#[inline]
+pub(super) fn sign128(value: u128, width: u32) -> u128 {
+    let unused = 128 - width;
+    ((value << unused) as i128 >> unused) as u128
 }
 
 /// Reads a header's fields; `buf` is the whole header.
 #[inline]
-pub(super) fn extract(h: &Header, buf: &[u8], s: Slots<'_>) {
-    match &h.wire {
-        Some(wire) => {
-            for w in &wire.read {
-                s.set(w.slot, load(buf, w.at) >> w.shift & mask(w.width));
+pub(super) fn extract(header: &Header, buf: &[u8], slots: Slots<'_>) {
+    match &header.wire {
+        Some(partial) => {
+            for window in &partial.read {
+                slots.set(window.slot, load_word(buf, window.at) >> window.shift & mask(window.width));
             }
         }
-        None => extract_all(h, buf, s),
+        None => extract_all(header, buf, slots),
     }
 }
 
 #[inline(never)]
-fn extract_all(h: &Header, buf: &[u8], s: Slots<'_>) {
-    for f in &h.fields {
-        extract_field(*f, buf, f.bit_offset as usize, f.width, s);
+fn extract_all(header: &Header, buf: &[u8], slots: Slots<'_>) {
+    for field in &header.fields {
+        extract_field(*field, buf, field.bit_offset as usize, field.width, slots);
     }
 }
 
-/// Reads `width` bits into a field, which may be wider or narrower.
-pub(super) fn extract_field(f: Field, buf: &[u8], bit: usize, width: u32, s: Slots<'_>) {
-    if f.width <= 128 && width <= 128 {
-        s.store(f, bits(buf, bit, width));
+/// Reads `width` bits at a bit offset into a field, which may be wider or narrower.
+pub(super) fn extract_field(field: Field, buf: &[u8], bit: usize, width: u32, slots: Slots<'_>) {
+    if field.width <= 128 && width <= 128 {
+        slots.store(field, bits(buf, bit, width));
         return;
     }
-    let mut left = width.min(f.width);
-    let end = bit + width as usize;
-    let mut taken = 0;
-    for slot in f.slots() {
-        let n = left.min(64);
-        let v = if n == 0 { 0 } else { bits64(buf, end - taken - n as usize, n) };
-        // The word with the sign bit.
-        let last = left > 0 && left <= 64 && width >= f.width;
-        s.set(slot, if f.signed && last { sign64(v, n) } else { v });
-        taken += n as usize;
-        left -= n;
+
+    // The low word comes first, so the bits are read from their end.
+    let mut end = bit + width as usize;
+    let mut bits_left = width.min(field.width);
+    for slot in field.slots() {
+        let word_bits = bits_left.min(64);
+        end -= word_bits as usize;
+        let word = if word_bits == 0 { 0 } else { bits64(buf, end, word_bits) };
+
+        let has_sign_bit = field.signed && width >= field.width && (1..=64).contains(&bits_left);
+        slots.set(slot, if has_sign_bit { sign64(word, word_bits) } else { word });
+        bits_left -= word_bits;
     }
 }
 
-/// Bits as a number of any size. Bits after the end read 0.
-pub(super) fn big(buf: &[u8], bit: usize, width: u32) -> BigUint {
-    let head = width % 8;
-    let mut bytes = Vec::with_capacity(width as usize / 8 + 1);
-    if head > 0 {
-        bytes.push(bits64(buf, bit, head) as u8);
+/// Reads the fields around a header's varbit of this length. Returns the bit offset of the varbit in the header.
+pub(super) fn extract_with_varbit(
+    header: &Header,
+    varbit: Varbit,
+    buf: &[u8],
+    varbit_bits: usize,
+    slots: Slots<'_>,
+) -> usize {
+    let (before, after) = header.fields.split_at(varbit.before.min(header.fields.len()));
+    for field in before {
+        extract_field(*field, buf, field.bit_offset as usize, field.width, slots);
     }
-    bytes_at(buf, bit + head as usize, width as usize / 8, &mut bytes);
-    BigUint::from_bytes_be(&bytes)
+    for field in after {
+        extract_field(*field, buf, field.bit_offset as usize + varbit_bits, field.width, slots);
+    }
+    before.last().map_or(0, |field| (field.bit_offset + field.width) as usize)
 }
 
-/// Appends `n` bytes that start at a bit offset.
-pub(super) fn bytes_at(buf: &[u8], bit: usize, n: usize, out: &mut Vec<u8>) {
-    out.extend((0..n).map(|i| bits64(buf, bit + i * 8, 8) as u8));
-}
-
-/// Reads the fields of a header with a varbit of this length. Returns the offset of the varbit.
-pub(super) fn extract_around(h: &Header, v: Varbit, buf: &[u8], varbit_bits: usize, s: Slots<'_>) -> usize {
-    let (before, after) = h.fields.split_at(v.before.min(h.fields.len()));
-    for f in before {
-        extract_field(*f, buf, f.bit_offset as usize, f.width, s);
-    }
-    for f in after {
-        extract_field(*f, buf, f.bit_offset as usize + varbit_bits, f.width, s);
-    }
-    before.last().map_or(0, |f| (f.bit_offset + f.width) as usize)
-}
-
-/// Writes a header with a varbit. Returns its length.
-pub(super) fn emit_around(out: &mut [u8], h: &Header, v: Varbit, s: Slots<'_>, frame: &[u8]) -> usize {
-    let varbit_bytes = (s.get(v.bits) / 8) as usize;
-    let len = h.bytes as usize + varbit_bytes;
-    let (before, after) = h.fields.split_at(v.before.min(h.fields.len()));
-    let mut b = Bits { out: &mut out[..len], word: 0, used: 0 };
-    before.iter().for_each(|f| put(&mut b, f, s));
-    let at = s.get(v.at) as usize;
-    for i in 0..varbit_bytes {
-        b.put(if at == 0 { 0 } else { bits64(frame, at - 1 + i * 8, 8) }, 8);
-    }
-    after.iter().for_each(|f| put(&mut b, f, s));
-    let bytes = (b.used / 8) as usize;
-    b.write(bytes);
-    len
-}
-
-/// The eight bytes of a window.
+/// Writes a header into `out`, which has the header's length. `frame` is the received frame.
 #[inline]
-fn load(buf: &[u8], at: u16) -> u64 {
-    let at = usize::from(at);
-    let mut b = [0; 8];
-    b.copy_from_slice(&buf[at..at + 8]);
-    u64::from_be_bytes(b)
-}
-
-#[inline]
-pub(super) fn sign64(v: u64, width: u32) -> u64 {
-    let up = 64 - width;
-    ((v << up) as i64 >> up) as u64
-}
-
-#[inline]
-pub(super) fn sign128(v: u128, width: u32) -> u128 {
-    let up = 128 - width;
-    ((v << up) as i128 >> up) as u128
-}
-
-/// Writes a header into `out`, which has the header's length.
-#[inline]
-pub(super) fn emit(out: &mut [u8], h: &Header, s: Slots<'_>, frame: &[u8]) {
-    let origin = s.get(h.origin) as usize;
+pub(super) fn emit(out: &mut [u8], header: &Header, slots: Slots<'_>, frame: &[u8]) {
+    let origin = slots.get(header.origin) as usize;
     if origin != 0
-        && let Some(wire) = &h.wire
-        && let Some(came) = frame.get(origin - 1..origin - 1 + out.len())
+        && let Some(partial) = &header.wire
+        && let Some(received) = frame.get(origin - 1..origin - 1 + out.len())
     {
-        copy(out, came);
-        for p in &wire.patches {
-            let mut word = load(out, p.at) & p.keep;
-            for (slot, mask, shift) in &p.fields {
-                word |= (s.get(*slot) & mask) << shift;
-            }
-            let at = usize::from(p.at);
-            out[at..at + 8].copy_from_slice(&word.to_be_bytes());
-        }
+        copy_words(out, received);
+        patch(out, partial, slots);
         return;
     }
-    emit_all(out, h, s);
+    emit_all(out, header, slots);
 }
 
 /// Copies at least eight bytes, eight at a time. For lengths of headers this is faster than `copy_from_slice`.
 #[inline]
-fn copy(out: &mut [u8], from: &[u8]) {
-    let (words, _) = out.as_chunks_mut::<8>();
-    let (source, _) = from.as_chunks::<8>();
-    for (o, f) in words.iter_mut().zip(source) {
-        *o = *f;
+fn copy_words(out: &mut [u8], source: &[u8]) {
+    let (out_words, _) = out.as_chunks_mut::<8>();
+    let (source_words, _) = source.as_chunks::<8>();
+    for (to, from) in out_words.iter_mut().zip(source_words) {
+        *to = *from;
     }
-    if let (Some(o), Some(f)) = (out.last_chunk_mut::<8>(), from.last_chunk::<8>()) {
-        *o = *f;
+
+    // The last eight bytes cover the rest, and may overlap the last word.
+    if let (Some(to), Some(from)) = (out.last_chunk_mut::<8>(), source.last_chunk::<8>()) {
+        *to = *from;
     }
 }
 
+/// Writes the fields that the program may have changed into a copy of the received header.
+#[inline]
+fn patch(out: &mut [u8], partial: &PartialHeader, slots: Slots<'_>) {
+    for patch in &partial.patches {
+        let mut word = load_word(out, patch.at) & patch.keep;
+        for (slot, mask, shift) in &patch.fields {
+            word |= (slots.get(*slot) & mask) << shift;
+        }
+        let at = usize::from(patch.at);
+        out[at..at + 8].copy_from_slice(&word.to_be_bytes());
+    }
+}
+
+fn emit_all(out: &mut [u8], header: &Header, slots: Slots<'_>) {
+    let mut writer = BitWriter::new(out);
+    for field in &header.fields {
+        writer.put_field(field, slots);
+    }
+    writer.finish();
+}
+
+/// Writes a header with a varbit. Returns its length.
+pub(super) fn emit_with_varbit(
+    out: &mut [u8],
+    header: &Header,
+    varbit: Varbit,
+    slots: Slots<'_>,
+    frame: &[u8],
+) -> usize {
+    let varbit_bytes = (slots.get(varbit.bits) / 8) as usize;
+    let len = header.bytes as usize + varbit_bytes;
+    let mut writer = BitWriter::new(&mut out[..len]);
+
+    let (before, after) = header.fields.split_at(varbit.before.min(header.fields.len()));
+    for field in before {
+        writer.put_field(field, slots);
+    }
+
+    // A varbit that is not from the frame is all zeros.
+    let start = (slots.get(varbit.at) as usize).checked_sub(1);
+    for index in 0..varbit_bytes {
+        let byte = start.map_or(0, |start| bits64(frame, start + index * 8, 8));
+        writer.put(byte, 8);
+    }
+
+    for field in after {
+        writer.put_field(field, slots);
+    }
+    writer.finish();
+    len
+}
+
 /// Collects fields into 64-bit words, so that a field costs a shift and an or.
-struct Bits<'a> {
+struct BitWriter<'a> {
+    /// The bytes that are not written yet.
     out: &'a mut [u8],
     word: u64,
     /// Number of bits written to `word`, from the top.
     used: u32,
 }
 
-impl Bits<'_> {
+impl<'a> BitWriter<'a> {
     #[inline]
-    fn put(&mut self, v: u64, width: u32) {
+    fn new(out: &'a mut [u8]) -> Self {
+        Self { out, word: 0, used: 0 }
+    }
+
+    /// Appends a value that fits `width` (1..=64) bits.
+    #[inline]
+    fn put(&mut self, value: u64, width: u32) {
         let free = 64 - self.used;
         if width < free {
-            self.word |= v << (free - width);
+            self.word |= value << (free - width);
             self.used += width;
             return;
         }
-        let over = width - free;
-        self.word |= v >> over;
-        self.write(8);
-        self.word = if over == 0 { 0 } else { v << (64 - over) };
-        self.used = over;
+
+        // The value completes the word, and its other bits begin the next one.
+        let excess = width - free;
+        self.word |= value >> excess;
+        self.flush(8);
+        self.word = if excess == 0 { 0 } else { value << (64 - excess) };
+        self.used = excess;
     }
 
-    fn write(&mut self, bytes: usize) {
-        let (now, rest) = std::mem::take(&mut self.out).split_at_mut(bytes);
-        now.copy_from_slice(&self.word.to_be_bytes()[..bytes]);
+    #[inline]
+    fn put_field(&mut self, field: &Field, slots: Slots<'_>) {
+        if field.width <= 64 {
+            self.put(slots.get(field.slot) & mask(field.width as u8), field.width);
+            return;
+        }
+
+        // The highest word comes first, and is the only one that may have fewer than 64 bits.
+        let mut width = (field.width - 1) % 64 + 1;
+        for slot in field.slots().rev() {
+            self.put(slots.get(slot) & mask(width as u8), width);
+            width = 64;
+        }
+    }
+
+    /// Writes the first bytes of the word.
+    fn flush(&mut self, bytes: usize) {
+        let (written, rest) = std::mem::take(&mut self.out).split_at_mut(bytes);
+        written.copy_from_slice(&self.word.to_be_bytes()[..bytes]);
         self.out = rest;
     }
-}
 
-fn emit_all(out: &mut [u8], h: &Header, s: Slots<'_>) {
-    let mut b = Bits { out, word: 0, used: 0 };
-    for f in &h.fields {
-        put(&mut b, f, s);
-    }
-    let bytes = (b.used / 8) as usize;
-    b.write(bytes);
-}
-
-#[inline]
-fn put(b: &mut Bits<'_>, f: &Field, s: Slots<'_>) {
-    if f.width <= 64 {
-        b.put(s.get(f.slot) & mask(f.width as u8), f.width);
-    } else {
-        let top = (f.width - 1) % 64 + 1;
-        for (n, slot) in f.slots().rev().enumerate() {
-            if n == 0 {
-                b.put(s.get(slot) & mask(top as u8), top);
-            } else {
-                b.put(s.get(slot), 64);
-            }
-        }
+    /// Writes the last, incomplete word. A header ends at a whole byte.
+    #[inline]
+    fn finish(mut self) {
+        self.flush((self.used / 8) as usize);
     }
 }
 

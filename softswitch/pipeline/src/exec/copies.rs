@@ -1,35 +1,43 @@
-//! Deferred packets: clones, replicas, and resubmitted or recirculated packets.
+//! The instructions that make deferred packets: clones, replicas of multicast groups, and resubmitted or recirculated
+//! packets. They only fill the worker's [`DeferredQueue`], and [`deferred`](super::deferred) runs its packets.
 //!
-//! ```text
-//!            CloneIngress ─▶ Start::Copy ─▶ parser ─▶ Cloned ─┐
-//!  packet ─▶ Resubmit, Recirculate ─▶ Start::Again ─▶ parser … │
-//!            Multicast, CloneEgress, ToEgress ─▶ Start::Egress ◀┘ ─▶ (egress queue) ─▶ egress …
-//! ```
-//! They are processed in order, right after the packet that they come from. So frames leave a port in the order in
-//! which BMv2 queues them.
+//! | instruction | the deferred packet starts |
+//! | --- | --- |
+//! | `Resubmit`, `Recirculate` | at the parser ([`Start::Again`]) |
+//! | `CloneIngress` | at the parser ([`Start::Copy`]), and gets as far as `Cloned` |
+//! | `Cloned`, `CloneEgress`, `Multicast` | in egress ([`Start::Egress`]), once for each replica |
+//! | `ToEgress`, after a clone or for a port with queues | in egress, as the packet itself |
+//!
+//! Deferred packets are processed in order, right after the packet that they come from. So frames leave a port in the
+//! order in which BMv2 queues them.
+//!
+//! The program passes the arguments of these instructions in its request slots, `Program::asked`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::interpreter::Machine;
-use super::{ASSERT_FAILED, DEFERRED, KEPT, MAX_COPIES, MAX_PASSES, QUEUES, RECIRCULATE, Verdict};
+use super::{ASSERT_FAILED, DEFERRED, FRAME_SHARED, MAX_COPIES, MAX_PASSES, QUEUES, RECIRCULATE, Verdict};
 use crate::layout::{Field, Slot};
 use crate::program::instance;
-use crate::queues::{DeferredPacket, EgressQueues, PreservedFields, Start};
-use crate::replication::{CloneSession, MAX_SESSION, Replica};
+use crate::queues::{CloneRequest, DeferredPacket, EgressQueues, EgressStart, PreservedFields, Start};
+use crate::replication::{MAX_SESSION, Replica};
+
+/// The position of the field list's index in a request for a clone. The session is in the lowest bits.
+const FIELD_LIST_SHIFT: u32 = 16;
 
 /// Deferred packets of the current frame.
 #[derive(Default)]
 pub(crate) struct DeferredQueue {
     pub queue: VecDeque<DeferredPacket>,
     /// Number of packets made from the frame so far.
-    pub made: usize,
+    pub packets_made: usize,
     /// A shared copy of the current packet's frame, once a deferred packet refers to it.
     pub frame: Option<Arc<[u8]>>,
-    /// The clone session, and preserved fields, of the copy that is being parsed.
-    pub cloning: Option<(Arc<CloneSession>, PreservedFields)>,
-    /// Preserved fields of a recirculated packet.
-    pub kept: Option<PreservedFields>,
+    /// The request behind the copy that is being parsed.
+    pub cloning: Option<CloneRequest>,
+    /// The fields that the current packet preserves, if it is to be recirculated.
+    pub recirculated_fields: Option<PreservedFields>,
     /// This and the next two are counters of [`WorkerStats`](super::WorkerStats).
     pub cut_off: u64,
     pub no_session: u64,
@@ -39,198 +47,121 @@ pub(crate) struct DeferredQueue {
 }
 
 impl DeferredQueue {
-    /// Defers a packet, unless the frame has exceeded its limits.
-    fn push(&mut self, later: DeferredPacket) {
-        if self.count_packet(later.passes) {
-            self.queue.push_back(later);
+    /// Recirculates the deparsed frame of a packet that has made this many `passes`.
+    pub fn recirculate(&mut self, frame: &[u8], ingress_port: u16, preserved: PreservedFields, passes: u32) {
+        let start = Start::Again { instance: instance::RECIRCULATED, preserved };
+        self.parse_again(start, Arc::from(frame), ingress_port, passes + 1);
+    }
+
+    /// Defers a frame to start at the parser, unless that exceeds the limits.
+    fn parse_again(&mut self, start: Start, frame: Arc<[u8]>, ingress_port: u16, passes: u32) {
+        if self.admit_packet(passes) {
+            let length = frame.len() as u64;
+            let packet = DeferredPacket { start, frame, ingress_port, parsed: 0, truncate: usize::MAX, length, passes };
+            self.queue.push_back(packet);
         }
     }
 
-    /// Recirculates a deparsed frame.
-    pub fn recirculate(&mut self, frame: &[u8], ingress_port: u16, kept: PreservedFields, passes: u32) {
-        let start = Start::Again { instance: instance::RECIRCULATED, kept };
-        let (length, passes) = (frame.len() as u64, passes + 1);
-        self.push(DeferredPacket {
-            start,
-            frame: Arc::from(frame),
-            ingress_port,
-            parsed: 0,
-            truncate: usize::MAX,
-            length,
-            passes,
-        });
-    }
-
-    /// Counts a further packet, and checks it against the frame's limits.
-    fn count_packet(&mut self, passes: u32) -> bool {
-        self.made += 1;
-        let may = passes <= MAX_PASSES && self.made <= MAX_COPIES;
-        self.cut_off += u64::from(!may);
-        may
+    /// Counts a further packet, and returns whether the limits of the received frame allow it.
+    fn admit_packet(&mut self, passes: u32) -> bool {
+        self.packets_made += 1;
+        let is_allowed = passes <= MAX_PASSES && self.packets_made <= MAX_COPIES;
+        if !is_allowed {
+            self.cut_off += 1;
+        }
+        is_allowed
     }
 }
 
+/// What all replicas of a packet have in common.
+struct Template {
+    /// The instruction at which they continue.
+    at: u32,
+    slots: Vec<u64>,
+    /// The class of service, or 0.
+    class: u16,
+    /// Maximum length of the sent frames.
+    truncate: usize,
+    passes: u32,
+}
+
+/// A parameter `at` is the instruction at which the deferred packets continue.
 impl Machine<'_, '_> {
-    /// The frame with shared ownership, so that it outlives this run.
-    fn frame(&mut self) -> Arc<[u8]> {
-        self.pkt.flags |= KEPT;
-        let frame = self.pkt.frame;
-        Arc::clone(self.work.frame.get_or_insert_with(|| Arc::from(frame)))
-    }
-
-    /// The values of a field list.
-    fn keep(&self, list: usize) -> PreservedFields {
-        let fields = self.p.field_lists.get(list).map_or(&[][..], Vec::as_slice);
-        PreservedFields { list, words: fields.iter().flat_map(Field::slots).map(|s| self.s.get(s)).collect() }
-    }
-
-    /// The clone session that the program has requested, and the values that its copies preserve.
-    fn session(&mut self) -> Option<(Arc<CloneSession>, PreservedFields)> {
-        let asked = self.p.asked.clone.map_or(0, |s| self.s.get(s));
-        let session = self.dp.replication().session(asked as u16 & MAX_SESSION);
-        let Some(session) = session.filter(|s| !s.replicas.is_empty()) else {
-            self.work.no_session += 1;
-            self.trace.line("not cloned: the session has no replicas, or does not exist");
-            return None;
-        };
-        Some((session, self.keep((asked >> 16) as usize)))
-    }
-
     /// Clones the received frame. The packet itself is deferred at `ToEgress`, so that its copies leave first.
     pub(super) fn clone_ingress(&mut self) {
         if self.pkt.flags & ASSERT_FAILED != 0 {
             return;
         }
-        let Some((session, kept)) = self.session() else { return };
-        self.restart_later(Start::Copy { session, kept });
+        let Some(request) = self.clone_request() else { return };
+        self.restart_later(Start::Copy(request));
         self.pkt.flags |= DEFERRED;
     }
 
-    /// Defers the frame, as received, to start again at the parser.
-    fn restart_later(&mut self, start: Start) {
-        let (frame, ingress_port, passes) = (self.frame(), self.pkt.ingress_port, self.pkt.passes + 1);
-        let length = self.pkt.frame.len() as u64;
-        self.work.push(DeferredPacket { start, frame, ingress_port, parsed: 0, truncate: usize::MAX, length, passes });
-    }
-
-    pub(super) fn resubmit(&mut self) {
-        if self.assert_failed() {
-            return;
+    /// Replicates a copy of [`clone_ingress`](Self::clone_ingress), which has just been parsed.
+    pub(super) fn cloned(&mut self, at: u32) {
+        let Some(request) = self.deferred.cloning.take() else { return };
+        let copies = self.clones(at, &request, instance::INGRESS_CLONE, self.pkt.passes);
+        // They go before the original packet, which is in the queue already.
+        for copy in copies.into_iter().rev() {
+            self.deferred.queue.push_front(copy);
         }
-        let list = self.p.asked.resubmit.map_or(0, |s| self.s.get(s));
-        let start = Start::Again { instance: instance::RESUBMITTED, kept: self.keep((list as usize).wrapping_sub(1)) };
-        self.restart_later(start);
         self.pkt.verdict = Verdict::Deferred;
     }
 
+    /// Clones the packet as it is at the end of egress. The packet itself continues.
+    pub(super) fn clone_egress(&mut self, at: u32) {
+        if self.pkt.flags & ASSERT_FAILED != 0 {
+            return;
+        }
+        let Some(request) = self.clone_request() else { return };
+        let copies = self.clones(at, &request, instance::EGRESS_CLONE, self.pkt.passes + 1);
+        self.deferred.queue.extend(copies);
+    }
+
+    /// Ends this run, and has the frame parsed again as it was received.
+    pub(super) fn resubmit(&mut self) {
+        if self.drop_after_failed_assert() {
+            return;
+        }
+        let preserved = self.requested_fields(self.p.asked.resubmit);
+        self.restart_later(Start::Again { instance: instance::RESUBMITTED, preserved });
+        self.pkt.verdict = Verdict::Deferred;
+    }
+
+    /// Has the frame parsed again after the deparser, instead of being sent.
     pub(super) fn recirculate(&mut self) {
-        let list = self.p.asked.recirculate.map_or(0, |s| self.s.get(s));
-        self.work.kept = Some(self.keep((list as usize).wrapping_sub(1)));
+        self.deferred.recirculated_fields = Some(self.requested_fields(self.p.asked.recirculate));
         // BMv2 recirculates the whole frame, even if it was truncated.
         self.pkt.truncate = usize::MAX;
         self.pkt.flags |= RECIRCULATE;
     }
 
+    /// Ends this run, and defers a copy for each replica of the packet's multicast group.
     pub(super) fn multicast(&mut self, at: u32) {
-        if self.assert_failed() {
+        if self.drop_after_failed_assert() {
             return;
         }
-        let group = self.dp.replication().group(self.s.field(self.p.std.mcast_grp) as u16);
-        let Some(group) = group.filter(|g| !g.is_empty()) else {
+        let group = self.dp.replication().group(self.slots.field(self.p.std.mcast_grp) as u16);
+        let Some(replicas) = group.filter(|replicas| !replicas.is_empty()) else {
             self.pkt.verdict = Verdict::NoGroup;
             return;
         };
-        let mut slots = self.s.all().to_vec();
-        self.p.asked.slots().for_each(|s| slots[usize::from(s)] = 0);
+
         // The packet's truncation does not apply to its copies, as in BMv2.
-        let copies = self.copies(at, Arc::from(slots), &group, 0, usize::MAX, self.pkt.passes);
-        self.work.queue.extend(copies);
+        let slots = self.slots.all().to_vec();
+        let template = Template { at, slots, class: 0, truncate: usize::MAX, passes: self.pkt.passes };
+        let copies = self.replicate(template, &replicas);
+        self.deferred.queue.extend(copies);
         self.pkt.verdict = Verdict::Deferred;
-    }
-
-    /// Replicates a parsed copy to the replicas of its clone session.
-    pub(super) fn cloned(&mut self, at: u32) {
-        let Some((session, kept)) = self.work.cloning.take() else { return };
-        let copies = self.clones(at, &session, &kept, instance::INGRESS_CLONE, self.pkt.passes);
-        // Before the original packet, which is in the queue already.
-        copies.into_iter().rev().for_each(|c| self.work.queue.push_front(c));
-        self.pkt.verdict = Verdict::Deferred;
-    }
-
-    pub(super) fn clone_egress(&mut self, at: u32) {
-        if self.pkt.flags & ASSERT_FAILED != 0 {
-            return;
-        }
-        let Some((session, kept)) = self.session() else { return };
-        let copies = self.clones(at, &session, &kept, instance::EGRESS_CLONE, self.pkt.passes + 1);
-        self.work.queue.extend(copies);
-    }
-
-    /// Copies with the instance type and the preserved fields. All other metadata is 0.
-    fn clones(
-        &mut self,
-        at: u32,
-        session: &CloneSession,
-        kept: &PreservedFields,
-        instance: u64,
-        passes: u32,
-    ) -> Vec<DeferredPacket> {
-        let p = self.p;
-        let mut slots = self.s.all().to_vec();
-        let mut set = |slot: Slot, v: u64| slots[usize::from(slot)] = v;
-        let metadata = p.headers.iter().filter(|h| h.metadata).flat_map(|h| &h.fields);
-        metadata.flat_map(Field::slots).for_each(|s| set(s, 0));
-        let fields = p.field_lists.get(kept.list).map_or(&[][..], Vec::as_slice);
-        fields.iter().flat_map(Field::slots).zip(&kept.words).for_each(|(s, v)| set(s, *v));
-        if let Some(f) = &p.std.instance_type {
-            set(f.slot, instance);
-        }
-        p.asked.slots().for_each(|s| slots[usize::from(s)] = 0);
-        let max = session.max_bytes.unwrap_or(usize::MAX);
-        self.copies(at, Arc::from(slots), &session.replicas, session.class_of_service, max, passes)
-    }
-
-    fn copies(
-        &mut self,
-        at: u32,
-        slots: Arc<[u64]>,
-        replicas: &[Replica],
-        class: u16,
-        truncate: usize,
-        passes: u32,
-    ) -> Vec<DeferredPacket> {
-        let frame = self.frame();
-        let (ingress_port, parsed, length) = (self.pkt.ingress_port, self.pkt.parsed, self.pkt.length);
-        let work = &mut *self.work;
-        let made: Vec<DeferredPacket> = replicas
-            .iter()
-            .filter(|_| work.count_packet(passes))
-            .map(|r| DeferredPacket {
-                start: Start::Egress { at, slots: Arc::clone(&slots), port: r.port, rid: Some(r.instance), class },
-                frame: Arc::clone(&frame),
-                ingress_port,
-                parsed,
-                truncate,
-                length,
-                passes,
-            })
-            .collect();
-        work.copies += made.len() as u64;
-        made
-    }
-
-    fn assert_failed(&mut self) -> bool {
-        let failed = self.pkt.flags & ASSERT_FAILED != 0;
-        if failed {
-            self.pkt.verdict = Verdict::AssertFailed;
-        }
-        failed
     }
 
     /// Drops a packet instead of letting it enter egress, because its priority has no queue.
     pub(super) fn no_queue(&mut self) {
-        let dropped = self.s.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port);
-        if !self.assert_failed() && !dropped {
+        if self.drop_after_failed_assert() {
+            return;
+        }
+        let is_dropped_by_program = self.slots.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port);
+        if !is_dropped_by_program {
             self.pkt.verdict = Verdict::NoQueue;
         }
     }
@@ -238,25 +169,133 @@ impl Machine<'_, '_> {
     /// `ToEgress` of a packet with flags. True if it enters egress at once.
     #[inline(never)]
     pub(super) fn enter_egress_slow(&mut self, at: u32) -> bool {
-        if self.assert_failed() {
+        if self.drop_after_failed_assert() {
             return false;
         }
-        let port = self.s.field(self.p.std.egress_spec);
+        let port = self.slots.field(self.p.std.egress_spec);
         if port == u64::from(self.p.target.drop_port) {
             return false;
         }
-        let waits = || self.work.queues.as_ref().is_some_and(|q| q.has(port as u16));
-        if self.pkt.flags & DEFERRED == 0 && !(self.pkt.flags & QUEUES != 0 && waits()) {
+
+        let must_wait = self.pkt.flags & DEFERRED != 0 || self.has_egress_queues(port as u16);
+        if !must_wait {
             self.start_egress(port);
             return true;
         }
-        let slots = Arc::from(self.s.all());
-        let start = Start::Egress { at, slots, port: port as u16, rid: None, class: 0 };
-        let (frame, parsed, length) = (self.frame(), self.pkt.parsed, self.pkt.length);
-        let (ingress_port, truncate, passes) = (self.pkt.ingress_port, self.pkt.truncate, self.pkt.passes);
-        // Not `push`, which counts copies: this is the packet itself.
-        self.work.queue.push_back(DeferredPacket { start, frame, ingress_port, parsed, truncate, length, passes });
+
+        // This is the packet itself, so it does not count towards the limit of copies.
+        let start = EgressStart { at, slots: Arc::from(self.slots.all()), port: port as u16, rid: None, class: 0 };
+        let frame = self.shared_frame();
+        let packet = self.egress_packet(start, frame, self.pkt.truncate, self.pkt.passes);
+        self.deferred.queue.push_back(packet);
         self.pkt.verdict = Verdict::Deferred;
         false
+    }
+
+    fn has_egress_queues(&self, port: u16) -> bool {
+        self.pkt.flags & QUEUES != 0 && self.deferred.queues.as_ref().is_some_and(|queues| queues.has(port))
+    }
+
+    /// Gives the packet its verdict if an `assert` has failed, and returns whether one has.
+    fn drop_after_failed_assert(&mut self) -> bool {
+        let has_failed = self.pkt.flags & ASSERT_FAILED != 0;
+        if has_failed {
+            self.pkt.verdict = Verdict::AssertFailed;
+        }
+        has_failed
+    }
+
+    /// The frame with shared ownership, so that it outlives this run.
+    fn shared_frame(&mut self) -> Arc<[u8]> {
+        self.pkt.flags |= FRAME_SHARED;
+        let frame = self.pkt.frame;
+        Arc::clone(self.deferred.frame.get_or_insert_with(|| Arc::from(frame)))
+    }
+
+    /// The values of the field list whose index, plus 1, is in a request slot.
+    fn requested_fields(&self, request_slot: Option<Slot>) -> PreservedFields {
+        let request = request_slot.map_or(0, |slot| self.slots.get(slot));
+        PreservedFields::new(self.p, (request as usize).wrapping_sub(1), self.slots.all())
+    }
+
+    /// The program's request for a clone; `None` if its session has no replicas, which is counted.
+    fn clone_request(&mut self) -> Option<CloneRequest> {
+        let request = self.p.asked.clone.map_or(0, |slot| self.slots.get(slot));
+        let session = self.dp.replication().session(request as u16 & MAX_SESSION);
+        let Some(session) = session.filter(|session| !session.replicas.is_empty()) else {
+            self.deferred.no_session += 1;
+            self.trace.line("not cloned: the session has no replicas, or does not exist");
+            return None;
+        };
+
+        let field_list = (request >> FIELD_LIST_SHIFT) as usize;
+        Some(CloneRequest { session, preserved: PreservedFields::new(self.p, field_list, self.slots.all()) })
+    }
+
+    /// Defers the frame, as received, to start again at the parser.
+    fn restart_later(&mut self, start: Start) {
+        let frame = self.shared_frame();
+        self.deferred.parse_again(start, frame, self.pkt.ingress_port, self.pkt.passes + 1);
+    }
+
+    /// The copies for a clone session. Their metadata is 0, except for the instance type and the preserved fields.
+    fn clones(&mut self, at: u32, request: &CloneRequest, instance_type: u64, passes: u32) -> Vec<DeferredPacket> {
+        let program = self.p;
+        let mut slots = self.slots.all().to_vec();
+        let metadata = program.headers.iter().filter(|header| header.metadata).flat_map(|header| &header.fields);
+        for slot in metadata.flat_map(Field::slots) {
+            slots[usize::from(slot)] = 0;
+        }
+        for (slot, value) in request.preserved.values(program) {
+            slots[usize::from(slot)] = value;
+        }
+        if let Some(field) = &program.std.instance_type {
+            slots[usize::from(field.slot)] = instance_type;
+        }
+
+        let session = &request.session;
+        let truncate = session.max_bytes.unwrap_or(usize::MAX);
+        self.replicate(Template { at, slots, class: session.class_of_service, truncate, passes }, &session.replicas)
+    }
+
+    /// A packet for each replica, as far as the limits allow.
+    fn replicate(&mut self, template: Template, replicas: &[Replica]) -> Vec<DeferredPacket> {
+        let Template { at, mut slots, class, truncate, passes } = template;
+        // The copies do not repeat the packet's requests.
+        for slot in self.p.asked.slots() {
+            slots[usize::from(slot)] = 0;
+        }
+        let slots: Arc<[u64]> = Arc::from(slots);
+        let frame = self.shared_frame();
+
+        let mut copies = Vec::new();
+        for replica in replicas {
+            if self.deferred.admit_packet(passes) {
+                let start = EgressStart {
+                    at,
+                    slots: Arc::clone(&slots),
+                    port: replica.port,
+                    rid: Some(replica.instance),
+                    class,
+                };
+                copies.push(self.egress_packet(start, Arc::clone(&frame), truncate, passes));
+            }
+        }
+        self.deferred.copies += copies.len() as u64;
+        copies
+    }
+
+    /// The current packet, or a copy of it, to be resumed in egress.
+    #[inline]
+    fn egress_packet(&self, start: EgressStart, frame: Arc<[u8]>, truncate: usize, passes: u32) -> DeferredPacket {
+        DeferredPacket {
+            start: Start::Egress(start),
+            frame,
+            ingress_port: self.pkt.ingress_port,
+            parsed: self.pkt.parsed,
+            truncate,
+            length: self.pkt.length,
+            passes,
+        }
     }
 }

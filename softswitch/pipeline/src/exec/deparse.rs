@@ -1,4 +1,5 @@
-//! The deparser: emits the headers and the unparsed rest of the received frame.
+//! The deparser, the last step of a packet's [run](super::run): it emits the valid headers from the packet's slots, and
+//! then the unparsed rest of the received frame.
 
 use super::slots::Slots;
 use super::{Packet, bytes};
@@ -8,41 +9,43 @@ use crate::program::Program;
 /// Writes the deparsed frame into `out`, which has room for all headers and the longest payload. Returns its length.
 ///
 /// # Safety
-/// `native` is the machine code of `p`, and `s` are the slots of the run of `pkt` through `p`.
+/// `native` is the machine code of `program`, and `slots` are the slots of the run of `packet` through `program`.
 pub(super) unsafe fn deparse(
-    p: &Program,
+    program: &Program,
     native: Option<&MachineCode>,
-    s: Slots<'_>,
-    pkt: &Packet<'_>,
+    slots: Slots<'_>,
+    packet: &Packet<'_>,
     out: &mut [u8],
 ) -> usize {
     // SAFETY: guaranteed by the caller.
-    let emitted = native.and_then(|native| unsafe { native.emit(s.address(), pkt.frame, out) });
-    let at = emitted.unwrap_or_else(|| emit(p, s, pkt.frame, out));
-    append_payload(pkt, out, at)
+    let emitted = native.and_then(|native| unsafe { native.emit(slots.address(), packet.frame, out) });
+    let header_len = emitted.unwrap_or_else(|| emit(program, slots, packet.frame, out));
+    append_payload(packet, out, header_len)
 }
 
-/// Appends the unparsed bytes to the headers in `out`, which end at `at`. Returns the frame's length.
+/// Appends the unparsed bytes to the headers in `out`, which end at `header_len`. Returns the frame's length.
 #[inline]
-pub(super) fn append_payload(pkt: &Packet<'_>, out: &mut [u8], at: usize) -> usize {
-    let payload = &pkt.frame[pkt.parsed..];
-    let end = at + payload.len();
-    out[at..end].copy_from_slice(payload);
-    end.min(pkt.truncate)
+pub(super) fn append_payload(packet: &Packet<'_>, out: &mut [u8], header_len: usize) -> usize {
+    let payload = &packet.frame[packet.parsed..];
+    let end = header_len + payload.len();
+    out[header_len..end].copy_from_slice(payload);
+    end.min(packet.truncate)
 }
 
-/// Writes all emitted headers. Returns their length in bytes.
-fn emit(p: &Program, s: Slots<'_>, frame: &[u8], out: &mut [u8]) -> usize {
+/// Writes all valid headers, where machine code has not. Returns their length in bytes.
+fn emit(program: &Program, slots: Slots<'_>, frame: &[u8], out: &mut [u8]) -> usize {
     let mut at = 0;
-    for h in &p.deparse {
-        let h = &p.headers[*h];
-        if s.get(h.valid) != 0 {
-            if let Some(v) = h.varbit {
-                at += bytes::emit_around(&mut out[at..], h, v, s, frame);
-                continue;
-            }
-            let end = at + h.bytes as usize;
-            bytes::emit(&mut out[at..end], h, s, frame);
+    for index in &program.deparse {
+        let header = &program.headers[*index];
+        if slots.get(header.valid) == 0 {
+            continue;
+        }
+
+        if let Some(varbit) = header.varbit {
+            at += bytes::emit_with_varbit(&mut out[at..], header, varbit, slots, frame);
+        } else {
+            let end = at + header.bytes as usize;
+            bytes::emit(&mut out[at..end], header, slots, frame);
             at = end;
         }
     }

@@ -1,4 +1,11 @@
-//! Samples of digests.
+//! The `Learn` instruction: a packet's sample for a digest. A learn list is BMv2's name for the values that one call of
+//! `digest` sends. [`Digests`](crate::digest::Digests) collects the samples for the controller.
+//!
+//! ```text
+//!   sample:  first value ─ second value ─ … ─ a validity bit for each value
+//! ```
+//! Each value is big-endian and padded to whole bytes. The first value's validity is the lowest bit of the first byte
+//! after the values.
 
 use super::interpreter::Machine;
 use crate::info::Member;
@@ -7,34 +14,54 @@ impl Machine<'_, '_> {
     /// Sends the sample of the requested digest to the control plane.
     #[inline(never)]
     pub(super) fn learn(&mut self) {
-        let asked = self.p.asked.learn.map_or(0, |s| self.s.get(s)) as usize;
-        let Some((ix, list)) = asked.checked_sub(1).and_then(|ix| Some((ix, self.p.learn_lists.get(ix)?))) else {
-            return;
-        };
+        // The slot has the index of the learn list plus 1, or 0 if the program has requested no digest.
+        let request = self.p.asked.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
+        let Some(index) = request.checked_sub(1) else { return };
+        let Some(list) = self.p.learn_lists.get(index) else { return };
+
         let mut sample = Vec::with_capacity(list.sample_bytes());
         for (member, width) in list.members.iter().zip(&list.widths) {
-            let bytes = width.div_ceil(8) as usize;
-            // Low word first. Signed fields are stored sign-extended, and the sample has as many bits as the field.
-            let words: Vec<u64> = match member {
-                Member::Field(f) => f.slots().map(|s| self.s.get(s)).collect(),
-                Member::Constant(v) => vec![*v as u64, (*v >> 64) as u64],
-            };
-            let byte = |at: usize| words.get(at / 8).map_or(0, |w| (w >> (at % 8 * 8)) as u8);
-            let start = sample.len();
-            sample.extend((0..bytes).rev().map(byte));
-            if width % 8 != 0
-                && let Some(first) = sample.get_mut(start)
-            {
-                *first &= 0xff >> (8 - width % 8);
-            }
+            self.append_value(&mut sample, member, *width);
         }
         for members in list.members.chunks(8) {
-            let valid = |(at, m): (usize, &Member)| {
-                let header = if let Member::Field(f) = m { f.valid } else { None };
-                u8::from(header.is_none_or(|v| self.s.get(v) != 0)) << at
-            };
-            sample.push(members.iter().enumerate().map(valid).sum());
+            sample.push(self.validity_bits(members));
         }
-        self.dp.digests().learn(ix, &sample, self.pkt.now_us * 1000);
+
+        self.dp.digests().learn(index, &sample, self.pkt.now_us * 1000);
+    }
+
+    fn append_value(&self, sample: &mut Vec<u8>, member: &Member, width: u32) {
+        // The low word comes first.
+        let words: Vec<u64> = match member {
+            Member::Field(field) => field.slots().map(|slot| self.slots.get(slot)).collect(),
+            Member::Constant(value) => vec![*value as u64, (*value >> 64) as u64],
+        };
+
+        let start = sample.len();
+        for byte in (0..width.div_ceil(8) as usize).rev() {
+            let word = words.get(byte / 8).copied().unwrap_or(0);
+            sample.push((word >> (byte % 8 * 8)) as u8);
+        }
+
+        // Signed fields are stored sign-extended, but the padding must be 0.
+        let odd_bits = width % 8;
+        if odd_bits != 0 {
+            sample[start] &= 0xff >> (8 - odd_bits);
+        }
+    }
+
+    /// A bit for each of up to eight values, which is 0 if the value is a field of an invalid header.
+    fn validity_bits(&self, members: &[Member]) -> u8 {
+        let mut bits = 0;
+        for (position, member) in members.iter().enumerate() {
+            let is_valid = match member {
+                Member::Field(field) => field.valid.is_none_or(|valid| self.slots.get(valid) != 0),
+                Member::Constant(_) => true,
+            };
+            if is_valid {
+                bits |= 1 << position;
+            }
+        }
+        bits
     }
 }

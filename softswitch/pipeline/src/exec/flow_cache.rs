@@ -9,11 +9,15 @@
 //! Each lookup compares its own key, so any record gives correct results for any packet: the hash of the flow only
 //! selects a likely one. The rest of the program runs for each packet, with its counters, meters and registers.
 //!
+//! The records are found through a set-associative table. Each way of a set is one word, which has a tag from the
+//! flow's hash and the number of its record. Only machine code reads records, and it moves the cursor from step to
+//! step.
+//!
 //! Flows without a record share one, in which lookups with a common key still hit. A full cache admits few new flows,
 //! so packets that all differ do not move records through the processor's caches.
 
 use super::flow_hash::flow_hash;
-use crate::prefetch::prefetch;
+use crate::prefetch::{CACHE_LINE, prefetch};
 use crate::steps::{LINE_WORDS, MAX_STEP_WORDS, STAMP_UNIT, Step};
 use crate::tables::zeroed;
 
@@ -24,7 +28,7 @@ const RECORD_BITS: u32 = 15;
 const WAYS: usize = 4;
 const SETS: usize = MAX_CACHED_FLOWS / WAYS;
 /// Records at first: few enough for the processor's cache, so they need no prefetch.
-const FIRST_RECORDS: usize = 128;
+const INITIAL_RECORDS: usize = 128;
 /// Factor by which the number of records grows.
 const GROWTH: usize = 16;
 /// One of this many packets of flows with a full set replaces another flow.
@@ -63,6 +67,7 @@ pub enum FlowCaching {
 #[repr(align(16))]
 struct Set([u32; WAYS]);
 
+/// The flow cache of one worker.
 pub(crate) struct FlowCache {
     /// The key of the step that has missed. Machine code writes it.
     pub(crate) key: [u64; MAX_STEP_WORDS],
@@ -72,13 +77,14 @@ pub(crate) struct FlowCache {
     words: Box<[u64]>,
     /// Index of the first word that begins a cache line.
     first: usize,
+    /// Length of each record; 0 if the cache is off.
     record_words: usize,
     /// Number of records for flows that `words` has room for.
     capacity: usize,
     /// The end of the current packet's record.
     end: usize,
-    /// Packets of flows with a full set.
-    refused: u32,
+    /// Number of packets whose flow had no record and found its set full.
+    overflows: u32,
     stats: FlowCacheStats,
 }
 
@@ -93,13 +99,14 @@ impl FlowCache {
             record_words,
             capacity: 0,
             end: 0,
-            refused: 0,
+            overflows: 0,
             stats: FlowCacheStats::default(),
         };
         cache.allocate(0);
         cache
     }
 
+    /// The counts since the cache was created.
     pub(super) fn stats(&self) -> FlowCacheStats {
         self.stats
     }
@@ -108,13 +115,15 @@ impl FlowCache {
     #[cold]
     fn allocate(&mut self, capacity: usize) {
         self.words = zeroed(LINE_WORDS + OVERFLOW_WORDS + (1 + capacity) * self.record_words + MAX_STEP_WORDS);
-        self.first = self.words.as_ptr().addr().wrapping_neg() / size_of::<u64>() % LINE_WORDS;
+        let bytes_to_next_line = self.words.as_ptr().addr().wrapping_neg() % CACHE_LINE;
+        self.first = bytes_to_next_line / size_of::<u64>();
         self.capacity = capacity;
         if capacity > 0 && self.sets.is_empty() {
             self.sets = vec![Set([0; WAYS]); SETS].into();
         }
     }
 
+    /// The start of the record for flows that have none of their own.
     #[inline]
     fn shared_record(&self) -> usize {
         self.first + OVERFLOW_WORDS
@@ -128,9 +137,11 @@ impl FlowCache {
 
     /// The set of a frame's flow, and its tag, which is never 0.
     #[inline]
-    fn place(frame: &[u8]) -> (usize, u32) {
+    fn set_and_tag(frame: &[u8]) -> (usize, u32) {
         let hash = flow_hash(frame);
-        ((hash >> 32) as usize % SETS, (hash as u32 | 1) << RECORD_BITS)
+        let set = (hash >> 32) as usize % SETS;
+        let tag = (hash as u32 | 1) << RECORD_BITS;
+        (set, tag)
     }
 
     /// The way with this tag; 0 if there is none.
@@ -138,18 +149,25 @@ impl FlowCache {
     fn find(&self, set: usize, tag: u32) -> u32 {
         let Some(Set(ways)) = self.sets.get(set) else { return 0 };
         // No early exit, because the processor cannot predict the way. At most one has the tag.
-        ways.iter().fold(0, |found, way| found | if (way ^ tag) >> RECORD_BITS == 0 { *way } else { 0 })
+        let mut found = 0;
+        for way in ways {
+            let has_tag = (way ^ tag) >> RECORD_BITS == 0;
+            found |= if has_tag { *way } else { 0 };
+        }
+        found
     }
 
     /// Prefetches the record of a frame's flow.
     #[inline]
     pub(super) fn prefetch(&self, frame: &[u8]) {
-        if self.capacity > FIRST_RECORDS {
-            let (set, tag) = Self::place(frame);
-            let way = self.find(set, tag);
-            if way != 0 {
-                self.words[self.record(way)..][..self.record_words].iter().step_by(LINE_WORDS).for_each(prefetch);
-            }
+        if self.capacity <= INITIAL_RECORDS {
+            return;
+        }
+        let (set, tag) = Self::set_and_tag(frame);
+        let way = self.find(set, tag);
+        if way != 0 {
+            let record = &self.words[self.record(way)..][..self.record_words];
+            record.iter().step_by(LINE_WORDS).for_each(prefetch);
         }
     }
 
@@ -159,7 +177,7 @@ impl FlowCache {
         if self.record_words == 0 {
             return self.begin_shared();
         }
-        let (set, tag) = Self::place(frame);
+        let (set, tag) = Self::set_and_tag(frame);
         let start = match self.find(set, tag) {
             0 => self.admit(set, tag),
             way => self.record(way),
@@ -183,46 +201,57 @@ impl FlowCache {
     fn admit(&mut self, set: usize, tag: u32) -> usize {
         let flows = self.stats.flows as usize;
         if flows == self.capacity && flows < MAX_CACHED_FLOWS {
-            self.allocate((flows * GROWTH).clamp(FIRST_RECORDS, MAX_CACHED_FLOWS));
+            self.allocate((flows * GROWTH).clamp(INITIAL_RECORDS, MAX_CACHED_FLOWS));
         }
+
+        // Records are numbered in the order in which flows got them.
         let Set(ways) = &mut self.sets[set];
-        let way = if let Some(free) = ways.iter_mut().find(|way| **way == 0) {
+        if let Some(free) = ways.iter_mut().find(|way| **way == 0) {
+            let way = tag | flows as u32;
+            *free = way;
             self.stats.flows += 1;
-            *free = tag | flows as u32;
-            *free
-        } else {
-            self.refused = self.refused.wrapping_add(1);
-            if !self.refused.is_multiple_of(ADMISSION_INTERVAL) {
-                return self.shared_record();
-            }
-            let replaced = &mut ways[(self.refused / ADMISSION_INTERVAL) as usize % WAYS];
-            *replaced = tag | (*replaced % MAX_CACHED_FLOWS as u32);
-            *replaced
-        };
+            return self.record(way);
+        }
+
+        self.overflows = self.overflows.wrapping_add(1);
+        if !self.overflows.is_multiple_of(ADMISSION_INTERVAL) {
+            return self.shared_record();
+        }
+
+        // The ways are evicted in turn, and the new flow takes over the record.
+        let evicted = &mut ways[(self.overflows / ADMISSION_INTERVAL) as usize % WAYS];
+        let way = tag | (*evicted % MAX_CACHED_FLOWS as u32);
+        *evicted = way;
         self.record(way)
     }
 
-    /// Writes the head and the key of a step that has missed at the address `cursor`. Returns the step, for its other words.
+    /// Writes the head and the key of a step that has missed at the address `cursor`. Returns the step, for its other
+    /// words. The head has the stamp, which tells the table and the version of its contents.
     ///
     /// The word after a step is always a head or 0, so that no key or argument is ever taken for a head.
     #[inline]
     pub(crate) fn record_step(&mut self, cursor: usize, step: &Step, head: u64) -> &mut [u64] {
         self.stats.misses += 1;
         let words = step.words();
+
         let mut at = (cursor - self.words.as_ptr().addr()) / size_of::<u64>();
         // After a step in the overflow area, the rest of the packet stays there.
         let fits = at >= self.shared_record() && at + words < self.end;
         if !fits {
             at = self.first;
         }
-        let place = &mut self.words[at..=at + words];
+
+        let written = &mut self.words[at..=at + words];
         // With the same stamp, the step has the same length as before, so the following ones may still hit.
-        if place[0] ^ head >= STAMP_UNIT {
-            place[words] = 0;
+        let has_other_stamp = written[0] ^ head >= STAMP_UNIT;
+        if has_other_stamp {
+            written[words] = 0;
         }
-        place[0] = head;
-        place[1..].iter_mut().zip(&self.key[..step.key_words]).for_each(|(to, from)| *to = *from);
-        &mut place[..words]
+        written[0] = head;
+        for (to, from) in written[1..].iter_mut().zip(&self.key[..step.key_words]) {
+            *to = *from;
+        }
+        &mut written[..words]
     }
 }
 
@@ -239,7 +268,7 @@ mod tests {
     }
 
     fn has_record(cache: &FlowCache, flow: usize) -> bool {
-        let (set, tag) = FlowCache::place(&frame(flow));
+        let (set, tag) = FlowCache::set_and_tag(&frame(flow));
         cache.find(set, tag) != 0
     }
 

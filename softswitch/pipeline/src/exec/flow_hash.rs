@@ -1,39 +1,71 @@
 //! The hash that assigns a frame to a record of the flow cache: of IP addresses, protocol and ports, as in receive-side
 //! scaling, or else of the Ethernet header. It affects speed only, so it need not agree with the program's parser.
 
-use dmux_wire::ipv4::TCP;
+use dmux_wire::ipv4::{IPV4_LEN, TCP};
+use dmux_wire::ipv6::IPV6_LEN;
 use dmux_wire::{ethernet, ipv4};
+
+use crate::tables::Key;
 
 /// Offset of the EtherType in an untagged frame.
 const ETHER_TYPE_AT: usize = 12;
+const ETHER_TYPE_LEN: usize = 2;
 const VLAN_TAG_LEN: usize = 4;
+
+// Offsets in an IPv4 header.
+const IPV4_FRAGMENT_AT: usize = 6;
+const IPV4_PROTOCOL_AT: usize = 9;
+const IPV4_ADDRESSES_AT: usize = 12;
+/// The first byte of an IPv4 header without options: version 4, five words.
+const IPV4_WITHOUT_OPTIONS: u8 = 0x45;
+const FRAGMENT_OFFSET_MASK: u16 = 0x1fff;
+/// An IPv4 header and two ports.
+const IPV4_AND_PORTS_LEN: usize = IPV4_LEN + 4;
+
+// Offsets in an IPv6 header.
+const IPV6_NEXT_HEADER_AT: usize = 6;
+const IPV6_SOURCE_AT: usize = 8;
+const IPV6_DESTINATION_AT: usize = 24;
+
+/// A number without a pattern (from the digits of pi).
+const SEED: u64 = 0x1319_8a2e_0370_7344;
 
 /// The flow's hash, with all bits well mixed.
 #[inline]
 pub(super) fn flow_hash(frame: &[u8]) -> u64 {
-    let mut at = ETHER_TYPE_AT;
-    if be16(frame, at) == ethernet::VLAN {
-        at += VLAN_TAG_LEN;
+    let mut ether_type_at = ETHER_TYPE_AT;
+    if be16(frame, ether_type_at) == ethernet::VLAN {
+        ether_type_at += VLAN_TAG_LEN;
     }
-    let packet = frame.get(at + 2..).unwrap_or(&[]);
-    match (be16(frame, at), packet.first_chunk::<24>()) {
-        (ethernet::IPV4, Some(ip)) => {
+
+    let packet = frame.get(ether_type_at + ETHER_TYPE_LEN..).unwrap_or(&[]);
+    match (be16(frame, ether_type_at), packet.first_chunk::<IPV4_AND_PORTS_LEN>()) {
+        (ethernet::IPV4, Some(start)) => {
             // Headers with options and later fragments have other bytes in the place of ports.
-            let has_ports = ip[0] == 0x45 && be16(ip, 6) & 0x1fff == 0;
-            mix(word(ip, 12), protocol_and_ports(ip[9], if has_ports { &ip[20..] } else { &[] }))
+            let is_later_fragment = be16(start, IPV4_FRAGMENT_AT) & FRAGMENT_OFFSET_MASK != 0;
+            let has_ports = start[0] == IPV4_WITHOUT_OPTIONS && !is_later_fragment;
+            let transport = if has_ports { &start[IPV4_LEN..] } else { &[] };
+            mix(word(start, IPV4_ADDRESSES_AT), protocol_and_ports(start[IPV4_PROTOCOL_AT], transport))
         }
-        (ethernet::IPV6, Some(ip)) => {
-            let addresses = mix(mix(word(ip, 8), word(ip, 16)), mix(word(packet, 24), word(packet, 32)));
-            mix(addresses, protocol_and_ports(ip[6], packet.get(40..).unwrap_or(&[])))
+        (ethernet::IPV6, Some(start)) => {
+            let source = mix(word(start, IPV6_SOURCE_AT), word(start, IPV6_SOURCE_AT + 8));
+            let destination = mix(word(packet, IPV6_DESTINATION_AT), word(packet, IPV6_DESTINATION_AT + 8));
+            let transport = packet.get(IPV6_LEN..).unwrap_or(&[]);
+            mix(mix(source, destination), protocol_and_ports(start[IPV6_NEXT_HEADER_AT], transport))
         }
+        // Two overlapping words cover the 14 bytes of the Ethernet header.
         _ => mix(word(frame, 0), word(frame, 6)),
     }
 }
 
+/// The protocol number above both ports, which are 0 unless the packet has a TCP or UDP header.
 #[inline]
 fn protocol_and_ports(protocol: u8, transport: &[u8]) -> u64 {
-    let ports = transport.first_chunk().filter(|_| matches!(protocol, TCP | ipv4::UDP));
-    u64::from(protocol) << 32 | u64::from(ports.map_or(0, |ports| u32::from_ne_bytes(*ports)))
+    let ports = match (protocol, transport.first_chunk()) {
+        (TCP | ipv4::UDP, Some(ports)) => u32::from_ne_bytes(*ports),
+        _ => 0,
+    };
+    u64::from(protocol) << 32 | u64::from(ports)
 }
 
 /// Two big-endian bytes; 0 beyond the end.
@@ -49,9 +81,8 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 }
 
 #[inline]
-fn mix(a: u64, b: u64) -> u64 {
-    use crate::tables::Key;
-    (u128::from(a) | u128::from(b) << 64).mix(0x1319_8a2e_0370_7344)
+fn mix(low: u64, high: u64) -> u64 {
+    (u128::from(low) | u128::from(high) << 64).mix(SEED)
 }
 
 #[cfg(test)]

@@ -1,4 +1,20 @@
-//! The interpreter.
+//! The interpreter, and the [`Machine`] that holds the state of a packet's run. The interpreter runs a program until
+//! its machine code is compiled. After that, it still runs the single instructions that machine code leaves to it, and
+//! the dry runs that find hot paths.
+//!
+//! The operands of [instructions](Op) are [slots](super::slots), the 64-bit words of the packet:
+//!
+//! | operand | meaning |
+//! | --- | --- |
+//! | `d` | the slot for the result |
+//! | `a`, `b` | the slots with the inputs |
+//! | `w` | the width in bits to which the result is truncated |
+//! | `k` | a constant shift |
+//! | `t` | the target of a jump, or the table of `Apply` |
+//! | `h`, `ix` | an index into the program's headers, or into another of its lists |
+//!
+//! This file has the frequent instructions. The others are in [`rare`](super::rare), [`slow`](super::slow) and
+//! [`copies`](super::copies).
 
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,27 +34,32 @@ use crate::ops::{Op, Select, SelectFrom};
 use crate::program::Program;
 use crate::tables::{Dataplane, LookupResult, Side};
 
+/// The state of one run of a packet, and all that its instructions may use.
 pub(crate) struct Machine<'a, 'f> {
+    /// The program.
     pub p: &'a Program,
+    /// The tables, counters, meters and registers.
     pub dp: &'a Dataplane,
+    /// The copy of the tables that this batch of packets reads.
     pub side: &'a Side,
-    pub s: Slots<'a>,
+    pub slots: Slots<'a>,
     pub pkt: Packet<'f>,
     pub scratch: &'a mut Scratch,
     pub trace: &'a mut Trace,
-    pub work: &'a mut DeferredQueue,
+    /// Gets the copies that the packet makes.
+    pub deferred: &'a mut DeferredQueue,
     /// Locked from the first access to a register of [`Program::shared_registers`] until this run of the packet ends.
-    pub turn: Option<MutexGuard<'a, ()>>,
+    pub register_lock: Option<MutexGuard<'a, ()>>,
     pub cache: &'a mut FlowCache,
-    /// Whether `turn` is locked. This and the following fields have the forms that machine code can read.
+    /// Whether `register_lock` is locked. This and the following fields have the forms that machine code can read.
     pub has_turn: bool,
-    /// The stamp of each table.
+    /// The stamp of each table, with which the flow cache's results are compared.
     pub stamps: *const u64,
     /// The address of each register's cells.
     pub registers: *const usize,
     /// This worker's misses and hits of each table.
     pub tallies: *const [AtomicU64; 2],
-    /// Null, unless the packet is the first segment of a train.
+    /// Null, unless the packet is the first segment of a [train](super::train).
     pub train: *mut TrainReport,
 }
 
@@ -54,13 +75,19 @@ impl Machine<'_, '_> {
     /// the packet.
     #[inline]
     pub(super) unsafe fn run(&mut self, native: Option<&MachineCode>, from: u32, record: *mut u64) {
-        let slots = self.s.address();
+        let slots = self.slots.address();
         let frame = self.pkt.frame;
-        match native {
+        if let Some(native) = native {
             // SAFETY: the slots and the frame are this machine's, and the caller guarantees the rest.
-            Some(native) if unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, record, from) } => {}
-            _ => drop(self.interpret::<false>(if from == RECEIVED { self.p.start } else { from })),
+            let has_run = unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, record, from) };
+            if has_run {
+                return;
+            }
         }
+
+        // There is no machine code, or it has no entry point at this instruction.
+        let first = if from == RECEIVED { self.p.start } else { from };
+        self.interpret::<false>(first);
     }
 
     /// Runs a received packet if it takes one of the hot paths; see [`HotCode::run`].
@@ -69,7 +96,7 @@ impl Machine<'_, '_> {
     /// As for [`run`](Self::run).
     #[inline]
     pub(super) unsafe fn run_hot(&mut self, code: Option<&HotCode>, record: *mut u64, out: &mut [u8]) -> Option<usize> {
-        let slots = self.s.address();
+        let slots = self.slots.address();
         let frame = self.pkt.frame;
         // SAFETY: as in `run`.
         unsafe { code?.run(ptr::from_mut(self).cast(), slots, frame, record, out) }
@@ -77,110 +104,111 @@ impl Machine<'_, '_> {
 
     /// Interprets the code from an instruction until the packet ends, or one instruction only. Returns the next one, or
     /// [`STOP`].
-    pub(crate) fn interpret<const ONE: bool>(&mut self, from: u32) -> u32 {
+    pub(crate) fn interpret<const SINGLE_STEP: bool>(&mut self, from: u32) -> u32 {
         let code = self.p.code.as_slice();
-        let s = self.s;
+        let slots = self.slots;
         assert!((from as usize) < code.len(), "the program has no instruction {from}");
-        let go = |t: u32| {
-            debug_assert!((t as usize) < code.len());
+
+        let instruction_at = |position: u32| {
+            debug_assert!((position as usize) < code.len());
             // SAFETY: `from` is an instruction, and `compile::check` has verified that every jump target is one.
-            unsafe { code.as_ptr().add(t as usize) }
+            unsafe { code.as_ptr().add(position as usize) }
         };
-        let mut ip = go(from);
+        let mut next = instruction_at(from);
+
         // Writes the result of a narrow instruction, truncated to its width.
-        macro_rules! alu {
+        macro_rules! set_result {
             ($d:expr, $w:expr, $v:expr) => {
-                s.set($d, $v & mask($w))
+                slots.set($d, $v & mask($w))
             };
         }
-        macro_rules! branch {
+        macro_rules! jump_if {
             ($cond:expr, $t:expr) => {
                 if $cond {
-                    ip = go($t);
+                    next = instruction_at($t);
                 }
             };
         }
         // Jumps to `$t` if a parser instruction fails.
-        macro_rules! attempt {
+        macro_rules! jump_on_failure {
             ($done:expr, $t:expr) => {
                 if !$done {
-                    ip = go($t);
+                    next = instruction_at($t);
                 }
             };
         }
+
         loop {
-            // SAFETY: `ip` is from `go`, or from the increment below after an instruction that is not the last one,
-            // because the last one never continues with the next (see `compile::check`). The increment after the last
-            // one is not dereferenced.
-            let op = unsafe { &*ip };
-            ip = ip.wrapping_add(1);
+            // SAFETY: `next` is from `instruction_at`, or from the increment below after an instruction that is not the
+            // last one, because the last one never continues with the next (see `compile::check`). The increment after
+            // the last one is not dereferenced.
+            let op = unsafe { &*next };
+            next = next.wrapping_add(1);
+
             match *op {
-                Op::Copy { d, a } => s.set(d, s.get(a)),
-                Op::Mov { d, a, w } => alu!(d, w, s.get(a)),
-                Op::Add { d, a, b, w } => alu!(d, w, s.get(a).wrapping_add(s.get(b))),
-                Op::Sub { d, a, b, w } => alu!(d, w, s.get(a).wrapping_sub(s.get(b))),
-                Op::Mul { d, a, b, w } => alu!(d, w, s.get(a).wrapping_mul(s.get(b))),
-                Op::And { d, a, b, w } => alu!(d, w, s.get(a) & s.get(b)),
-                Op::Or { d, a, b, w } => alu!(d, w, s.get(a) | s.get(b)),
-                Op::Xor { d, a, b, w } => alu!(d, w, s.get(a) ^ s.get(b)),
-                Op::Not { d, a, w } => alu!(d, w, !s.get(a)),
+                // Arithmetic.
+                Op::Copy { d, a } => slots.set(d, slots.get(a)),
+                Op::Mov { d, a, w } => set_result!(d, w, slots.get(a)),
+                Op::Add { d, a, b, w } => set_result!(d, w, slots.get(a).wrapping_add(slots.get(b))),
+                Op::Sub { d, a, b, w } => set_result!(d, w, slots.get(a).wrapping_sub(slots.get(b))),
+                Op::Mul { d, a, b, w } => set_result!(d, w, slots.get(a).wrapping_mul(slots.get(b))),
+                Op::And { d, a, b, w } => set_result!(d, w, slots.get(a) & slots.get(b)),
+                Op::Or { d, a, b, w } => set_result!(d, w, slots.get(a) | slots.get(b)),
+                Op::Xor { d, a, b, w } => set_result!(d, w, slots.get(a) ^ slots.get(b)),
+                Op::Not { d, a, w } => set_result!(d, w, !slots.get(a)),
                 Op::Shl { d, a, b, w } => {
-                    let k = s.get(b);
-                    alu!(d, w, if k < 64 { s.get(a) << k } else { 0 });
+                    let k = slots.get(b);
+                    set_result!(d, w, if k < 64 { slots.get(a) << k } else { 0 });
                 }
                 Op::Shr { d, a, b, w } => {
-                    let k = s.get(b);
-                    alu!(d, w, if k < 64 { s.get(a) >> k } else { 0 });
+                    let k = slots.get(b);
+                    set_result!(d, w, if k < 64 { slots.get(a) >> k } else { 0 });
                 }
                 Op::Sar { d, a, b, w } => {
-                    let k = s.get(b).min(63);
-                    alu!(d, w, (s.get(a) as i64 >> k) as u64);
+                    let k = slots.get(b).min(63);
+                    set_result!(d, w, (slots.get(a) as i64 >> k) as u64);
                 }
-                Op::ShlI { d, a, k, w } => alu!(d, w, s.get(a).checked_shl(u32::from(k)).unwrap_or(0)),
-                Op::ShrI { d, a, k, w } => alu!(d, w, s.get(a).checked_shr(u32::from(k)).unwrap_or(0)),
-                Op::SarI { d, a, k, w } => alu!(d, w, (s.get(a) as i64 >> k.min(63)) as u64),
-                Op::Div { d, a, b } => s.set(d, s.get(a).checked_div(s.get(b)).unwrap_or(0)),
-                Op::Rem { d, a, b } => s.set(d, s.get(a).checked_rem(s.get(b)).unwrap_or(0)),
-                Op::Sext { d, a, w } => s.set(d, sign64(s.get(a), u32::from(w))),
-                Op::Set { d, a, b, cc } => s.set(d, u64::from(cc.holds(s.get(a), s.get(b)))),
+                Op::ShlI { d, a, k, w } => set_result!(d, w, slots.get(a).checked_shl(u32::from(k)).unwrap_or(0)),
+                Op::ShrI { d, a, k, w } => set_result!(d, w, slots.get(a).checked_shr(u32::from(k)).unwrap_or(0)),
+                Op::SarI { d, a, k, w } => set_result!(d, w, (slots.get(a) as i64 >> k.min(63)) as u64),
+                Op::Div { d, a, b } => slots.set(d, slots.get(a).checked_div(slots.get(b)).unwrap_or(0)),
+                Op::Rem { d, a, b } => slots.set(d, slots.get(a).checked_rem(slots.get(b)).unwrap_or(0)),
+                Op::Sext { d, a, w } => slots.set(d, sign64(slots.get(a), u32::from(w))),
+                Op::Set { d, a, b, cc } => slots.set(d, u64::from(cc.holds(slots.get(a), slots.get(b)))),
 
-                Op::Jmp { t } => ip = go(t),
-                Op::BrZ { a, t } => branch!(s.get(a) == 0, t),
-                Op::BrNz { a, t } => branch!(s.get(a) != 0, t),
-                Op::BrEq { a, b, t } => branch!(s.get(a) == s.get(b), t),
-                Op::BrNe { a, b, t } => branch!(s.get(a) != s.get(b), t),
-                Op::BrLtU { a, b, t } => branch!(s.get(a) < s.get(b), t),
-                Op::BrLeU { a, b, t } => branch!(s.get(a) <= s.get(b), t),
-                Op::BrLtS { a, b, t } => branch!((s.get(a) as i64) < s.get(b) as i64, t),
-                Op::BrLeS { a, b, t } => branch!(s.get(a) as i64 <= s.get(b) as i64, t),
+                // Branches.
+                Op::Jmp { t } => next = instruction_at(t),
+                Op::BrZ { a, t } => jump_if!(slots.get(a) == 0, t),
+                Op::BrNz { a, t } => jump_if!(slots.get(a) != 0, t),
+                Op::BrEq { a, b, t } => jump_if!(slots.get(a) == slots.get(b), t),
+                Op::BrNe { a, b, t } => jump_if!(slots.get(a) != slots.get(b), t),
+                Op::BrLtU { a, b, t } => jump_if!(slots.get(a) < slots.get(b), t),
+                Op::BrLeU { a, b, t } => jump_if!(slots.get(a) <= slots.get(b), t),
+                Op::BrLtS { a, b, t } => jump_if!((slots.get(a) as i64) < slots.get(b) as i64, t),
+                Op::BrLeS { a, b, t } => jump_if!(slots.get(a) as i64 <= slots.get(b) as i64, t),
 
-                Op::Apply { t, ways } => ip = go(self.apply(usize::from(t), ways as usize)),
-                Op::ApplyVia { t, ways } => ip = go(self.apply_via(usize::from(t), ways as usize)),
-                Op::Extract { h, t } => attempt!(self.extract(usize::from(h)), t),
-                Op::Select { ix } => ip = go(self.select(ix as usize)),
-                Op::Lookahead { ix, t } => attempt!(self.lookahead(ix), t),
-                Op::Advance { a, t } => attempt!(self.advance(s.get(a)), t),
+                // Tables.
+                Op::Apply { t, ways } => next = instruction_at(self.apply(usize::from(t), ways as usize)),
+                Op::ApplyVia { t, ways } => next = instruction_at(self.apply_via(usize::from(t), ways as usize)),
+
+                // The parser.
+                Op::Extract { h, t } => jump_on_failure!(self.extract(usize::from(h)), t),
+                Op::Select { ix } => next = instruction_at(self.select(ix as usize)),
+                Op::Lookahead { ix, t } => jump_on_failure!(self.lookahead(ix), t),
+                Op::Advance { a, t } => jump_on_failure!(self.advance(slots.get(a)), t),
                 Op::ParseFail { a, t } => {
-                    s.set(self.p.error_slot, s.get(a));
-                    ip = go(t);
+                    slots.set(self.p.error_slot, slots.get(a));
+                    next = instruction_at(t);
                 }
-                Op::SlowExtract { ix, t } => attempt!(self.slow_extract(ix), t),
-                Op::State { t } => {
-                    self.pkt.states += 1;
-                    if self.pkt.states > MAX_PARSER_STATES {
-                        s.set(self.p.error_slot, self.p.errors.timeout);
-                        ip = go(t);
-                    }
-                }
-                Op::ToIngress => {
-                    s.set_field(self.p.std.parser_error, s.get(self.p.error_slot));
-                    s.set_field(self.p.std.checksum_error, s.get(self.p.checksum_slot));
-                    s.set(self.p.exit_slot, 0);
-                }
+                Op::SlowExtract { ix, t } => jump_on_failure!(self.slow_extract(ix), t),
+                Op::State { t } => jump_on_failure!(self.enter_parser_state(), t),
+
+                // The stages of the pipeline, and the ways in which a run ends.
+                Op::ToIngress => self.enter_ingress(),
                 Op::ToEgress => {
                     if self.pkt.flags != 0 {
                         // SAFETY: both are within the code.
-                        let at = unsafe { ip.offset_from(code.as_ptr()) };
+                        let at = unsafe { next.offset_from(code.as_ptr()) };
                         if !self.enter_egress_slow(at as u32) {
                             return STOP;
                         }
@@ -210,6 +238,7 @@ impl Machine<'_, '_> {
                     self.cloned(t);
                     return STOP;
                 }
+
                 // All variants are listed, because a match without a default arm needs no bounds check for its jump
                 // table.
                 Op::AddHeader { .. }
@@ -242,16 +271,37 @@ impl Machine<'_, '_> {
                 | Op::WSatU { .. }
                 | Op::Slow { .. } => self.rare(op),
             }
-            if ONE {
+
+            if SINGLE_STEP {
                 // SAFETY: both are within `code`, or one past its end.
-                return unsafe { ip.offset_from(code.as_ptr()) } as u32;
+                return unsafe { next.offset_from(code.as_ptr()) } as u32;
             }
         }
     }
 
+    /// Counts a parser state. False if there have been too many.
+    #[inline(always)]
+    fn enter_parser_state(&mut self) -> bool {
+        self.pkt.states += 1;
+        if self.pkt.states > MAX_PARSER_STATES {
+            return self.parse_error(self.p.errors.timeout);
+        }
+        true
+    }
+
+    /// Shows the results of the parser and of the checksums to the program.
+    #[inline(always)]
+    fn enter_ingress(&mut self) {
+        let slots = self.slots;
+        slots.set_field(self.p.std.parser_error, slots.get(self.p.error_slot));
+        slots.set_field(self.p.std.checksum_error, slots.get(self.p.checksum_slot));
+        slots.set(self.p.exit_slot, 0);
+    }
+
+    /// Ends ingress. False if the program has dropped the packet.
     #[inline(always)]
     fn enter_egress(&mut self) -> bool {
-        let port = self.s.field(self.p.std.egress_spec);
+        let port = self.slots.field(self.p.std.egress_spec);
         if port == u64::from(self.p.target.drop_port) {
             return false;
         }
@@ -262,24 +312,26 @@ impl Machine<'_, '_> {
     /// Sets the egress metadata of a packet that was not queued.
     #[inline(always)]
     pub(super) fn start_egress(&mut self, port: u64) {
-        let (s, std) = (self.s, &self.p.std);
+        let slots = self.slots;
+        let std = &self.p.std;
         self.pkt.port = port as u16;
-        self.pkt.priority = s.field(std.priority) as u8;
-        s.set_field(std.egress_port, port);
+        self.pkt.priority = slots.field(std.priority) as u8;
+        slots.set_field(std.egress_port, port);
         // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
-        s.set_field(std.egress_spec, u64::from(self.p.target.drop_port) + 1);
-        s.set_field(std.packet_length, self.pkt.length);
-        s.set_field(std.enq_timestamp, self.pkt.now_us);
-        s.set(self.p.exit_slot, 0);
+        slots.set_field(std.egress_spec, u64::from(self.p.target.drop_port) + 1);
+        slots.set_field(std.packet_length, self.pkt.length);
+        slots.set_field(std.enq_timestamp, self.pkt.now_us);
+        slots.set(self.p.exit_slot, 0);
     }
 
+    /// Ends egress, and gives the packet its verdict. False if it is dropped.
     #[inline(always)]
     fn leave(&mut self) -> bool {
         if self.pkt.flags & ASSERT_FAILED != 0 {
             self.pkt.verdict = Verdict::AssertFailed;
             return false;
         }
-        if self.s.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port) {
+        if self.slots.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port) {
             return false;
         }
         self.pkt.verdict = Verdict::Sent;
@@ -287,100 +339,113 @@ impl Machine<'_, '_> {
     }
 
     /// Looks up a table, writes the arguments of the action to its parameter slots, and returns the position of its
-    /// code.
+    /// code. `targets` is the index of these positions in the program.
     #[inline(always)]
-    fn apply(&mut self, t: usize, ways: usize) -> u32 {
-        let found = self.find(t);
-        self.enter_action(t, ways, found)
+    fn apply(&mut self, table: usize, targets: usize) -> u32 {
+        let found = self.find(table);
+        self.enter_action(table, targets, found)
     }
 
     /// As `apply`, for an indirect table.
     #[inline(never)]
-    fn apply_via(&mut self, t: usize, ways: usize) -> u32 {
-        let found = self.find_via(t);
-        self.enter_action(t, ways, found)
+    fn apply_via(&mut self, table: usize, targets: usize) -> u32 {
+        let found = self.find_via(table);
+        self.enter_action(table, targets, found)
     }
 
     /// Writes the arguments of an action to its parameter slots, and returns the position of its code.
     #[inline(always)]
-    pub(super) fn enter_action(&self, t: usize, ways: usize, found: LookupResult<'_>) -> u32 {
-        let (rt, ways) = (&self.p.table_rt[t], &self.p.ways[ways]);
-        let (action, args) = (found.action, found.args);
-        let action = action as usize;
-        match (rt.actions.get(action), ways.actions.get(action)) {
-            (Some(a), Some((hit, miss))) => {
-                for (slot, w) in (a.param_base..a.param_base + a.param_words).zip(args) {
-                    self.s.set(slot, w.load(Ordering::Relaxed));
-                }
-                if found.hit { *hit } else { *miss }
-            }
-            _ => ways.none,
+    pub(super) fn enter_action(&self, table: usize, targets: usize, found: LookupResult<'_>) -> u32 {
+        let actions = &self.p.table_rt[table].actions;
+        let targets = &self.p.ways[targets];
+        let index = found.action as usize;
+        let (Some(action), Some((after_hit, after_miss))) = (actions.get(index), targets.actions.get(index)) else {
+            return targets.none;
+        };
+
+        for (slot, word) in (action.param_base..action.param_base + action.param_words).zip(found.args) {
+            self.slots.set(slot, word.load(Ordering::Relaxed));
         }
+        if found.hit { *after_hit } else { *after_miss }
     }
 
+    /// Extracts a header of fixed length. False if the frame is too short.
     #[inline(always)]
-    fn extract(&mut self, h: usize) -> bool {
-        let h = &self.p.headers[h];
-        let Some(rest) = self.pkt.frame.get(self.pkt.parsed..self.pkt.parsed + h.bytes as usize) else {
-            self.s.set(self.p.error_slot, self.p.errors.packet_too_short);
-            return false;
+    fn extract(&mut self, index: usize) -> bool {
+        let header = &self.p.headers[index];
+        let Some(bytes) = self.pkt.frame.get(self.pkt.parsed..self.pkt.parsed + header.bytes as usize) else {
+            return self.parse_error(self.p.errors.packet_too_short);
         };
-        extract(h, rest, self.s);
-        self.s.set(h.valid, 1);
-        self.s.set(h.origin, self.pkt.parsed as u64 + 1);
-        self.pkt.parsed += h.bytes as usize;
+
+        extract(header, bytes, self.slots);
+        self.slots.set(header.valid, 1);
+        self.slots.set(header.origin, self.pkt.parsed as u64 + 1);
+        self.pkt.parsed += header.bytes as usize;
         true
     }
 
+    /// The position of the next parser state.
     #[inline(always)]
-    fn select(&mut self, ix: usize) -> u32 {
-        let select = &self.p.selects[ix];
+    fn select(&mut self, index: usize) -> u32 {
+        let select = &self.p.selects[index];
         let Some(narrow) = &select.narrow else { return self.wide_select(select) };
         let mut key = 0;
         for (slot, mask, shift) in &narrow.parts {
-            key |= (self.s.get(*slot) & mask) << shift;
+            key |= (self.slots.get(*slot) & mask) << shift;
         }
-        narrow.cases.iter().find(|(value, m, _)| key & m == *value).map_or(select.default, |(_, _, t)| *t)
+        narrow
+            .cases
+            .iter()
+            .find(|(value, mask, _)| key & mask == *value)
+            .map_or(select.default, |(_, _, target)| *target)
     }
 
+    /// As [`select`](Self::select), for a key of more than 64 bits or with a lookahead.
     #[inline(never)]
     fn wide_select(&self, select: &Select) -> u32 {
         let mut key = 0u128;
         for part in &select.parts {
-            let v = match part.from {
-                SelectFrom::Slot { slot, width } if width <= 64 => u128::from(self.s.get(slot) & mask(width as u8)),
-                SelectFrom::Slot { slot, width } => self.s.wide(slot) & wide_mask(width as u8),
+            let value = match part.from {
+                SelectFrom::Slot { slot, width } if width <= 64 => u128::from(self.slots.get(slot) & mask(width as u8)),
+                SelectFrom::Slot { slot, width } => self.slots.wide(slot) & wide_mask(width as u8),
                 // Bits after the end of the packet read 0 (BMv2 reads out of bounds).
                 SelectFrom::Lookahead { bit_offset, width } => {
                     bits(self.pkt.frame, self.pkt.parsed * 8 + bit_offset as usize, width)
                 }
             };
-            key = key.checked_shl(part.bits).unwrap_or(0) | v;
+            key = key.checked_shl(part.bits).unwrap_or(0) | value;
         }
-        select.cases.iter().find(|(value, m, _)| key & m == *value).map_or(select.default, |(_, _, t)| *t)
+        select
+            .cases
+            .iter()
+            .find(|(value, mask, _)| key & mask == *value)
+            .map_or(select.default, |(_, _, target)| *target)
     }
 
-    fn lookahead(&mut self, ix: u16) -> bool {
-        let l = &self.p.lookaheads[usize::from(ix)];
-        let rest = self.pkt.frame.len() - self.pkt.parsed;
-        if rest * 8 < (l.bit_offset + l.width) as usize {
-            self.s.set(self.p.error_slot, self.p.errors.packet_too_short);
-            return false;
+    /// Reads unparsed bits into a field. False if the frame is too short.
+    fn lookahead(&mut self, index: u16) -> bool {
+        let lookahead = &self.p.lookaheads[usize::from(index)];
+        let unparsed = self.pkt.frame.len() - self.pkt.parsed;
+        if unparsed * 8 < (lookahead.bit_offset + lookahead.width) as usize {
+            return self.parse_error(self.p.errors.packet_too_short);
         }
-        extract_field(l.dst, self.pkt.frame, self.pkt.parsed * 8 + l.bit_offset as usize, l.width, self.s);
+
+        let start = self.pkt.parsed * 8 + lookahead.bit_offset as usize;
+        extract_field(lookahead.dst, self.pkt.frame, start, lookahead.width, self.slots);
         true
     }
 
+    /// Skips bits. False unless they are whole bytes within the frame.
     fn advance(&mut self, bits: u64) -> bool {
-        let rest = (self.pkt.frame.len() - self.pkt.parsed) as u64;
         if !bits.is_multiple_of(8) {
-            self.s.set(self.p.error_slot, self.p.errors.invalid_argument);
-        } else if bits / 8 > rest {
-            self.s.set(self.p.error_slot, self.p.errors.packet_too_short);
-        } else {
-            self.pkt.parsed += (bits / 8) as usize;
-            return true;
+            return self.parse_error(self.p.errors.invalid_argument);
         }
-        false
+        let unparsed = (self.pkt.frame.len() - self.pkt.parsed) as u64;
+        if bits / 8 > unparsed {
+            return self.parse_error(self.p.errors.packet_too_short);
+        }
+
+        self.pkt.parsed += (bits / 8) as usize;
+        true
     }
 }

@@ -1,4 +1,11 @@
-//! Table lookups and hashes of a packet: for the interpreter, and for machine code after a miss in the flow cache.
+//! Table lookups and hashes of a packet. The interpreter calls the `find` methods. Machine code first tries the
+//! [flow cache](super::flow_cache), and after a miss calls the `record` methods, which write the result there as a
+//! [step](crate::steps).
+//!
+//! ```text
+//!   step:  head (the table's stamp, action, hit) ─ key ─ the entry's state, if any ─ arguments, or the hash
+//! ```
+//! A parameter `table` is an index among the program's tables.
 
 use std::sync::atomic::Ordering;
 
@@ -11,57 +18,66 @@ use crate::tables::{LookupResult, MemberSelection};
 impl<'a> Machine<'a, '_> {
     /// Looks up a table, and updates the state of the entry that is hit.
     #[inline(always)]
-    pub(crate) fn find(&mut self, t: usize) -> LookupResult<'a> {
-        self.scratch.applied |= table_bit(t);
-        let found = self.dp.lookup(self.side, t, self.s.all());
+    pub(crate) fn find(&mut self, table: usize) -> LookupResult<'a> {
+        self.scratch.applied_tables |= table_bit(table);
+        let found = self.dp.lookup(self.side, table, self.slots.all());
         if found.hit {
-            self.count_hit(t, found.cell);
+            self.count_hit(table, found.cell);
         }
         found
     }
 
     /// Updates counter, meter and idle time of an entry, and writes the meter's colour.
     #[inline(always)]
-    pub(crate) fn count_hit(&mut self, t: usize, cell: u32) {
-        let colour = self.dp.count_hit(t, cell, self.pkt.frame.len() as u64, self.pkt.now_us);
-        if let (Some(colour), Some((d, w))) = (colour, self.p.table_rt[t].meter) {
-            self.s.set(d, colour & mask(w));
+    pub(crate) fn count_hit(&mut self, table: usize, cell: u32) {
+        let colour = self.dp.count_hit(table, cell, self.pkt.frame.len() as u64, self.pkt.now_us);
+        if let Some(colour) = colour
+            && let Some((slot, width)) = self.p.table_rt[table].meter
+        {
+            self.slots.set(slot, colour & mask(width));
         }
     }
 
     /// As [`find`](Self::find), and resolves the member or group of an indirect table's entry.
-    pub(crate) fn find_via(&mut self, t: usize) -> LookupResult<'a> {
-        let found = self.find(t);
-        let (dp, side) = (self.dp, self.side);
-        match &self.p.table_rt[t].via {
-            Some(via) => dp.resolve(side, via, found, |draw| match draw {
-                MemberSelection::Hash(calc) => self.calculate(calc),
-                MemberSelection::Random(most) => self.scratch.random(0, most),
-            }),
-            None => found,
-        }
+    pub(crate) fn find_via(&mut self, table: usize) -> LookupResult<'a> {
+        let found = self.find(table);
+        let Some(via) = &self.p.table_rt[table].via else { return found };
+        self.dp.resolve(self.side, via, found, |selection| match selection {
+            MemberSelection::Hash(calc) => self.calculate(calc),
+            MemberSelection::Random(max) => self.scratch.random(0, max),
+        })
     }
 
     /// Looks up a table for a step that has missed at `cursor`, and records it. Returns the step; `None` if the table
     /// has none.
     #[inline(always)]
-    pub(crate) fn record_lookup(&mut self, t: usize, cursor: usize) -> Option<&mut [u64]> {
-        let step = self.p.steps.table(t)?;
-        self.scratch.applied |= table_bit(t);
+    pub(crate) fn record_lookup(&mut self, table: usize, cursor: usize) -> Option<&mut [u64]> {
+        let step = self.p.steps.table(table)?;
+        self.scratch.applied_tables |= table_bit(table);
+
+        // Machine code has left the step's key in the cache. If that is the table's packed key, it need not be packed
+        // again.
         let found = if step.is_packed {
-            self.dp.lookup_packed(self.side, t, [self.cache.key[0], self.cache.key[1]])
+            self.dp.lookup_packed(self.side, table, [self.cache.key[0], self.cache.key[1]])
         } else {
-            self.dp.lookup(self.side, t, self.s.all())
+            self.dp.lookup(self.side, table, self.slots.all())
         };
-        let head = self.side.stamps()[t] | found.action.min(NO_STEP_ACTION) << 1 | u64::from(found.hit);
+
+        let head = self.side.stamps()[table] | found.action.min(NO_STEP_ACTION) << 1 | u64::from(found.hit);
         let words = self.cache.record_step(cursor, step, head);
+
+        // Later packets count their hits by this word, without a lookup.
         match step.state {
             EntryState::None => {}
-            EntryState::Counter if found.hit => words[step.state_at()] = self.dp.counter_address(t, found.cell) as u64,
+            EntryState::Counter if found.hit => {
+                words[step.state_at()] = self.dp.counter_address(table, found.cell) as u64
+            }
             EntryState::Counter => words[step.state_at()] = 0,
             EntryState::Cell => words[step.state_at()] = found.cell.into(),
         }
-        words[step.result_at()..].iter_mut().zip(found.args).for_each(|(to, arg)| *to = arg.load(Ordering::Relaxed));
+        for (word, arg) in words[step.result_at()..].iter_mut().zip(found.args) {
+            *word = arg.load(Ordering::Relaxed);
+        }
         Some(words)
     }
 

@@ -1,4 +1,7 @@
-//! Formats a table entry for traces.
+//! The text of a table entry in a [trace](super::trace), for example `dst=0xa000000/8 -> forward(port=0x1)`.
+//!
+//! An entry has one value for each of the [`pieces`] of a key field or an argument. One of more than 128 bits has
+//! several pieces, and is printed as one number.
 
 use num_bigint::BigUint;
 
@@ -12,7 +15,7 @@ const NAMED_ACTIONS: usize = 8;
 
 /// `key=value, …; priority N -> action(…)`: each field in the notation of its match kind, the priority if the table has
 /// priorities.
-pub(super) fn describe(p: &Program, table: &TableInfo, entry: &EntryView) -> String {
+pub(super) fn describe(program: &Program, table: &TableInfo, entry: &EntryView) -> String {
     let mut rest = entry.key.as_slice();
     let mut fields = Vec::new();
     for field in &table.key {
@@ -20,61 +23,75 @@ pub(super) fn describe(p: &Program, table: &TableInfo, entry: &EntryView) -> Str
         fields.push(format!("{}={}", field.name, value(own, field.width)));
         rest = after;
     }
+
     let priority = if table.needs_priority { format!("; priority {}", entry.priority) } else { String::new() };
-    format!("{}{priority} -> {}", fields.join(", "), outcome(p, &entry.action))
+    format!("{}{priority} -> {}", fields.join(", "), outcome(program, &entry.action))
 }
 
 /// The number with these [`pieces`].
-fn number(all: impl Iterator<Item = u128>) -> BigUint {
-    all.fold(BigUint::ZERO, |n, piece| (n << PIECE) | BigUint::from(piece))
+fn number(pieces: impl Iterator<Item = u128>) -> BigUint {
+    pieces.fold(BigUint::ZERO, |higher, piece| (higher << PIECE) | BigUint::from(piece))
 }
 
-/// The match value of a field; `all` has its pieces, which are of one kind.
-fn value(all: &[MatchValue], width: u32) -> String {
-    let part = |f: fn(&MatchValue) -> u128| number(all.iter().map(f));
-    let values = part(|v| match *v {
-        MatchValue::Exact(v) | MatchValue::Optional(Some(v)) => v,
-        MatchValue::Lpm { value, .. } | MatchValue::Ternary { value, .. } => value,
-        MatchValue::Range { low, .. } => low,
-        MatchValue::Optional(None) => 0,
-    });
-    let ends = part(|v| match *v {
-        MatchValue::Ternary { mask, .. } => mask,
-        MatchValue::Range { high, .. } => high,
-        _ => 0,
-    });
-    let ones = (BigUint::from(1u8) << width) - 1u8;
-    let prefix = |v: &MatchValue| if let MatchValue::Lpm { prefix_len, .. } = v { *prefix_len } else { 0 };
-    match all.first() {
+/// The match value of a field of `width` bits, from its pieces, which are of one kind.
+fn value(pieces: &[MatchValue], width: u32) -> String {
+    let value = number(pieces.iter().map(value_or_low_bound));
+    let mask_or_high = number(pieces.iter().map(mask_or_high_bound));
+    let is_all_ones = mask_or_high == (BigUint::from(1u8) << width) - 1u8;
+
+    match pieces.first() {
         None | Some(MatchValue::Optional(None)) => "any".to_owned(),
-        Some(MatchValue::Exact(_) | MatchValue::Optional(Some(_))) => format!("{values:#x}"),
-        Some(MatchValue::Lpm { .. }) => format!("{values:#x}/{}", all.iter().map(prefix).sum::<u32>()),
-        Some(MatchValue::Ternary { .. }) if ends == BigUint::ZERO => "any".to_owned(),
-        Some(MatchValue::Ternary { .. }) if ends == ones => format!("{values:#x}"),
-        Some(MatchValue::Ternary { .. }) => format!("{values:#x} &&& {ends:#x}"),
-        Some(MatchValue::Range { .. }) if values == BigUint::ZERO && ends == ones => "any".to_owned(),
-        Some(MatchValue::Range { .. }) => format!("{values:#x}..{ends:#x}"),
+        Some(MatchValue::Exact(_) | MatchValue::Optional(Some(_))) => format!("{value:#x}"),
+        Some(MatchValue::Lpm { .. }) => format!("{value:#x}/{}", pieces.iter().map(prefix_len).sum::<u32>()),
+        Some(MatchValue::Ternary { .. }) if mask_or_high == BigUint::ZERO => "any".to_owned(),
+        Some(MatchValue::Ternary { .. }) if is_all_ones => format!("{value:#x}"),
+        Some(MatchValue::Ternary { .. }) => format!("{value:#x} &&& {mask_or_high:#x}"),
+        Some(MatchValue::Range { .. }) if value == BigUint::ZERO && is_all_ones => "any".to_owned(),
+        Some(MatchValue::Range { .. }) => format!("{value:#x}..{mask_or_high:#x}"),
     }
 }
 
-fn outcome(p: &Program, outcome: &Outcome) -> String {
+fn value_or_low_bound(piece: &MatchValue) -> u128 {
+    match *piece {
+        MatchValue::Exact(value) | MatchValue::Optional(Some(value)) => value,
+        MatchValue::Lpm { value, .. } | MatchValue::Ternary { value, .. } => value,
+        MatchValue::Range { low, .. } => low,
+        MatchValue::Optional(None) => 0,
+    }
+}
+
+fn mask_or_high_bound(piece: &MatchValue) -> u128 {
+    match *piece {
+        MatchValue::Ternary { mask, .. } => mask,
+        MatchValue::Range { high, .. } => high,
+        _ => 0,
+    }
+}
+
+fn prefix_len(piece: &MatchValue) -> u32 {
+    if let MatchValue::Lpm { prefix_len, .. } = piece { *prefix_len } else { 0 }
+}
+
+fn outcome(program: &Program, outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Call(c) => call(p, c),
+        Outcome::Call(action_call) => call(program, action_call),
         Outcome::Via(IndirectAction::Member(id)) => format!("member {id}"),
         Outcome::Via(IndirectAction::Group(id)) => format!("group {id}"),
         Outcome::Via(IndirectAction::Set(set)) => {
-            let one = |a: &crate::entry::WeightedCall| format!("{} x {}", a.weight, call(p, &a.call));
-            let mut all: Vec<_> = set.actions.iter().take(NAMED_ACTIONS).map(one).collect();
-            if set.actions.len() > NAMED_ACTIONS {
-                all.push("…".to_owned());
+            let mut actions = Vec::new();
+            for action in set.actions.iter().take(NAMED_ACTIONS) {
+                actions.push(format!("{} x {}", action.weight, call(program, &action.call)));
             }
-            format!("one of {}", all.join(", "))
+            if set.actions.len() > NAMED_ACTIONS {
+                actions.push("…".to_owned());
+            }
+            format!("one of {}", actions.join(", "))
         }
     }
 }
 
-fn call(p: &Program, call: &ActionCall) -> String {
-    let Some(action) = p.actions.get(call.action.0) else { return "?".to_owned() };
+fn call(program: &Program, call: &ActionCall) -> String {
+    let Some(action) = program.actions.get(call.action.0) else { return "?".to_owned() };
     let mut rest = call.args.as_slice();
     let mut args = Vec::new();
     for param in &action.params {

@@ -5,6 +5,14 @@
 //! ```
 //! A packet runs to completion, except for clones, replicas, resubmitted, recirculated and queued packets (see
 //! [`copies`]). Without an egress queue, the queueing metadata is 0.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | [slots] | the 64-bit words that hold a packet's fields and the program's temporary values |
+//! | [run] | one pass of a packet through the program, or through the rest of it |
+//! | tier | what runs the program: the [interpreter] at first, and machine code once that is compiled |
+//! | hot path | machine code for one way through the program that many packets take; see [`sampling`] |
+//! | [train] | the segments of one large packet, processed in a single run |
 
 mod bytes;
 mod copies;
@@ -64,26 +72,31 @@ pub const MAX_COPIES: usize = 16_384;
 pub struct Worker {
     program: Arc<Program>,
     tier: Tier,
+    /// The slots of the current packet.
     slots: Vec<u64>,
     /// Buffer for the deparsed frame: [`MAX_FRAME`] bytes of payload after all headers.
     out: Box<[u8]>,
     scratch: Scratch,
     /// The text of the traced packet, if there is one.
     trace: Trace,
-    work: DeferredQueue,
-    ahead: Prefetcher,
+    deferred: DeferredQueue,
+    prefetcher: Prefetcher,
     cache: FlowCache,
     caching: FlowCaching,
     sampler: Sampler,
+    /// Only in tests of the kernel path.
     forced: Option<Box<kernel::forced::Forced>>,
     trains: Box<Trains>,
     /// The slots to clear before each packet. Machine code clears the others if it needs them.
-    cleared: Range<usize>,
+    cleared_slots: Range<usize>,
+    /// This worker's counts of each table's hits and misses.
     tallies: WorkerTallies,
     stats: WorkerStats,
     /// See [`crate::internal::sent_priority`].
     pub(crate) sent_priority: Arc<AtomicU8>,
 }
+
+// The bits of `Packet::flags`.
 
 /// An `assert` or `assume` failed.
 const ASSERT_FAILED: u8 = 1;
@@ -92,7 +105,7 @@ const DEFERRED: u8 = 1 << 1;
 /// The deparsed frame is parsed again instead of being sent.
 const RECIRCULATE: u8 = 1 << 2;
 /// The frame has a shared copy in [`DeferredQueue`].
-const KEPT: u8 = 1 << 3;
+const FRAME_SHARED: u8 = 1 << 3;
 /// Some ports have egress queues.
 const QUEUES: u8 = 1 << 4;
 /// The packet is traced.
@@ -100,20 +113,25 @@ const TRACED: u8 = 1 << 5;
 
 /// A packet during processing.
 pub(crate) struct Packet<'a> {
+    /// The frame as it was received. It never changes.
     pub(crate) frame: &'a [u8],
     /// Number of parsed bytes.
     pub(crate) parsed: usize,
+    /// Maximum length of the sent frame.
     pub(crate) truncate: usize,
     /// BMv2's packet length register: the frame's length, adjusted by headers added and removed.
     pub(crate) length: u64,
     pub(crate) now_us: u64,
+    /// Whether the egress timestamp has been written. The clock is read at its first use.
     pub(crate) egress_stamped: bool,
     /// Slow-path flags; 0 for an ordinary packet.
     pub(crate) flags: u8,
+    /// Number of parser states entered so far.
     pub(crate) states: u32,
     /// Number of times that the packet was cloned, resubmitted or recirculated.
     pub(crate) passes: u32,
     pub(crate) verdict: Verdict,
+    /// The egress port, once the packet has entered egress.
     pub(crate) port: u16,
     pub(crate) priority: u8,
     pub(crate) ingress_port: u16,
@@ -123,8 +141,11 @@ pub(crate) struct Packet<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Verdict {
+    /// The program has dropped the packet.
     Dropped,
+    /// Its multicast group has no replicas.
     NoGroup,
+    /// Its priority has no egress queue.
     NoQueue,
     AssertFailed,
     Sent,
@@ -145,28 +166,31 @@ impl Worker {
     /// A worker for this data plane's program.
     pub fn new(dp: &Dataplane) -> Self {
         let program = Arc::clone(dp.program());
-        let headers = program.max_header_bytes();
+        let header_bytes = program.max_header_bytes();
         let tier = Tier::new(&program);
+
+        // Constants are in slots, too, which no instruction writes.
         let mut slots = vec![0; program.slots.max(1)];
-        for (slot, v) in &program.consts {
-            slots[usize::from(*slot)] = *v;
+        for (slot, value) in &program.consts {
+            slots[usize::from(*slot)] = *value;
         }
+
         Self {
-            ahead: Prefetcher::new(&program),
+            prefetcher: Prefetcher::new(&program),
             cache: FlowCache::new(program.steps.record_words),
             caching: FlowCaching::On,
             sampler: Sampler::new(&program, tier.code(), FlowCaching::On),
             forced: None,
             trains: Trains::new(),
-            cleared: cleared_slots(&program, &tier),
+            cleared_slots: slots_to_clear(&program, &tier),
             tallies: dp.tallies.for_worker(),
             program,
             tier,
             slots,
-            out: vec![0; MAX_FRAME + headers].into_boxed_slice(),
+            out: vec![0; MAX_FRAME + header_bytes].into_boxed_slice(),
             scratch: Scratch::new(),
             trace: Trace::default(),
-            work: DeferredQueue::default(),
+            deferred: DeferredQueue::default(),
             stats: WorkerStats::default(),
             sent_priority: Arc::default(),
         }
@@ -180,14 +204,15 @@ impl Worker {
     /// Enables egress queues for the ports that have any. [`Batch::serve_queues`] runs the queued packets.
     #[must_use]
     pub fn with_queues(mut self, queues: Arc<EgressQueues>) -> Self {
-        self.work.queues = Some(queues);
+        self.deferred.queues = Some(queues);
         self
     }
 
     /// Sets the use of the flow cache, and empties it.
     #[must_use]
     pub fn with_flow_cache(mut self, caching: FlowCaching) -> Self {
-        self.cache = FlowCache::new(if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words });
+        let record_words = if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words };
+        self.cache = FlowCache::new(record_words);
         self.forced = if caching == FlowCaching::Kernel { kernel::forced::Forced::new() } else { None };
         self.caching = caching;
         self.sampler = Sampler::new(&self.program, self.tier.code(), caching);
@@ -202,7 +227,7 @@ impl Worker {
     /// Counters since the worker was created.
     #[inline]
     pub fn stats(&self) -> WorkerStats {
-        let DeferredQueue { cut_off, no_session, copies, .. } = self.work;
+        let DeferredQueue { cut_off, no_session, copies, .. } = self.deferred;
         WorkerStats { cut_off, no_session, copies, ..self.stats }
     }
 
@@ -230,11 +255,14 @@ impl Worker {
         if self.tier.is_pending() {
             self.follow_tier();
         }
-        let flags = if self.work.queues.as_ref().is_some_and(|q| q.any()) { QUEUES } else { 0 };
-        self.sampler.follow(&self.program);
+
+        let has_queues = self.deferred.queues.as_ref().is_some_and(|queues| queues.any());
+        let flags = if has_queues { QUEUES } else { 0 };
+        self.sampler.refresh_code(&self.program);
+
         let side = dp.read();
-        self.ahead.begin(&side);
-        self.scratch.applied = 0;
+        self.prefetcher.begin(&side);
+        self.scratch.applied_tables = 0;
         Batch { side, worker: self, dp, flags }
     }
 
@@ -244,10 +272,10 @@ impl Worker {
         let next = Self::new(dp).with_flow_cache(self.caching);
         let previous = std::mem::replace(self, next);
         self.stats = previous.stats;
-        self.work = previous.work;
+        self.deferred = previous.deferred;
         self.sent_priority = previous.sent_priority;
         // Deferred packets remain only after a panic of the caller's `out`. Their slots are the previous program's.
-        self.work.queue.clear();
+        self.deferred.queue.clear();
         self.tier.skip_to(self.stats.received);
     }
 
@@ -255,14 +283,14 @@ impl Worker {
     #[cold]
     fn follow_tier(&mut self) {
         if self.tier.poll(&self.program, self.stats.received) {
-            self.cleared = cleared_slots(&self.program, &self.tier);
+            self.cleared_slots = slots_to_clear(&self.program, &self.tier);
             self.sampler = Sampler::new(&self.program, self.tier.code(), self.caching);
         }
     }
 }
 
-/// See [`Worker::cleared`].
-fn cleared_slots(program: &Program, tier: &Tier) -> Range<usize> {
+/// See [`Worker::cleared_slots`].
+fn slots_to_clear(program: &Program, tier: &Tier) -> Range<usize> {
     tier.code().map_or(0, |native| native.lazy_slots)..program.field_slots
 }
 
@@ -273,32 +301,37 @@ impl Batch<'_, '_> {
     #[inline]
     pub fn prefetch(&mut self, frame: &[u8]) {
         self.worker.cache.prefetch(frame);
-        self.worker.ahead.prefetch(&self.side, frame);
+        self.worker.prefetcher.prefetch(&self.side, frame);
     }
 
     /// As [`Worker::process`].
     pub fn process(&mut self, ingress_port: u16, frame: &[u8], now_us: u64, out: &mut impl FnMut(u16, &[u8])) {
-        let w = &mut *self.worker;
-        w.ahead.next(self.dp, &self.side);
-        w.stats.received += 1;
+        let worker = &mut *self.worker;
+        worker.prefetcher.advance(self.dp, &self.side);
+        worker.stats.received += 1;
         if frame.len() > MAX_FRAME {
-            w.stats.oversize += 1;
+            worker.stats.oversize += 1;
             return;
         }
-        let done = self.run_received(frame, ingress_port, now_us);
-        let w = &mut *self.worker;
-        if w.ahead.should_update() {
+
+        let result = self.run_received(frame, ingress_port, now_us);
+        let worker = &mut *self.worker;
+        if worker.prefetcher.should_update() {
             // SAFETY: as in `Batch::machine`.
-            w.ahead.update_predictions(&self.side, w.scratch.applied, unsafe { Slots::new(&mut w.slots) });
+            let slots = unsafe { Slots::new(&mut worker.slots) };
+            worker.prefetcher.update_predictions(&self.side, worker.scratch.applied_tables, slots);
         }
-        w.count_and_send(&done, out);
-        if done.flags & !QUEUES != 0 || done.verdict == Verdict::Deferred {
-            self.finish_first_run(&done, now_us, out);
+        worker.count_and_send(&result, out);
+
+        // A trace, a recirculation and deferred packets are rare, so they are handled out of line.
+        let has_more_work = result.flags & !QUEUES != 0 || result.verdict == Verdict::Deferred;
+        if has_more_work {
+            self.finish_first_run(&result, now_us, out);
         }
     }
 }
 
-/// The result of a run.
+/// What remains of a [`Packet`] after its run.
 struct RunResult {
     verdict: Verdict,
     flags: u8,
@@ -313,14 +346,14 @@ struct RunResult {
 impl RunResult {
     /// The result of a packet that sends no frame.
     #[inline]
-    fn without_frame(pkt: &Packet<'_>) -> Self {
+    fn without_frame(packet: &Packet<'_>) -> Self {
         Self {
-            verdict: pkt.verdict,
-            flags: pkt.flags,
-            port: pkt.port,
-            priority: pkt.priority,
-            passes: pkt.passes,
-            ingress_port: pkt.ingress_port,
+            verdict: packet.verdict,
+            flags: packet.flags,
+            port: packet.port,
+            priority: packet.priority,
+            passes: packet.passes,
+            ingress_port: packet.ingress_port,
             sent: 0..0,
         }
     }
@@ -329,13 +362,13 @@ impl RunResult {
 impl Worker {
     /// Counts the result of a packet, and passes its frame to `out`.
     #[inline]
-    fn count_and_send(&mut self, done: &RunResult, out: &mut impl FnMut(u16, &[u8])) {
-        match done.verdict {
-            Verdict::Sent if done.flags & RECIRCULATE != 0 => {}
-            Verdict::Sent if done.sent.len() <= MAX_FRAME => {
+    fn count_and_send(&mut self, result: &RunResult, out: &mut impl FnMut(u16, &[u8])) {
+        match result.verdict {
+            Verdict::Sent if result.flags & RECIRCULATE != 0 => {}
+            Verdict::Sent if result.sent.len() <= MAX_FRAME => {
                 self.stats.sent += 1;
-                self.sent_priority.store(done.priority, Ordering::Relaxed);
-                out(done.port, &self.out[done.sent.clone()]);
+                self.sent_priority.store(result.priority, Ordering::Relaxed);
+                out(result.port, &self.out[result.sent.clone()]);
             }
             Verdict::Sent => self.stats.oversize += 1,
             Verdict::Dropped => self.stats.dropped += 1,
@@ -368,14 +401,14 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// A mask of `w` ones (1..=64).
+/// A mask of `width` ones (1..=64).
 #[inline]
-fn mask(w: u8) -> u64 {
-    u64::MAX >> (64 - u32::from(w))
+fn mask(width: u8) -> u64 {
+    u64::MAX >> (64 - u32::from(width))
 }
 
-/// A mask of `w` ones (1..=128).
+/// A mask of `width` ones (1..=128).
 #[inline]
-fn wide_mask(w: u8) -> u128 {
-    u128::MAX >> (128 - u32::from(w))
+fn wide_mask(width: u8) -> u128 {
+    u128::MAX >> (128 - u32::from(width))
 }

@@ -6,6 +6,7 @@
 //!   frame  n            n+4                  n+8
 //!       processed   record prefetched    cell prefetched
 //! ```
+//! This needs a frame's key before the frame is parsed, so it works for keys that consist of header fields only.
 //! The position of a key in a frame is predicted from the first frame of the batch, or before that one is processed
 //! from the first frame of the previous batch. A wrong prediction costs a few nanoseconds and affects the processor's
 //! cache only.
@@ -27,7 +28,7 @@ const RECORD_DISTANCE: usize = 4;
 /// Maximum tables for which keys are prefetched.
 const MAX_TABLES: usize = 4;
 /// Maximum bits of a piece of a key, so that any piece lies within eight bytes.
-const PIECE: u32 = 56;
+const MAX_PIECE_BITS: u32 = 56;
 
 /// A piece of a key, as a position in a header.
 struct Piece {
@@ -42,6 +43,16 @@ struct Piece {
     pos: u32,
 }
 
+impl Piece {
+    /// The piece's position in the frame of a processed packet; `None` if its header was not in the frame.
+    fn in_frame(&self, slots: Slots<'_>) -> Option<FramePiece> {
+        let header_at = (slots.get(self.origin) as usize).checked_sub(1)?;
+        let bit = header_at * 8 + self.bit as usize;
+        let shift = 64 - (bit % 8) as u32 - self.width;
+        Some(FramePiece { byte: bit / 8, shift, mask: self.mask, pos: self.pos })
+    }
+}
+
 /// A table with its whole key in packet headers.
 struct HeaderKey {
     table: usize,
@@ -50,73 +61,79 @@ struct HeaderKey {
 
 /// A piece of a key, as a predicted position in the frame.
 struct FramePiece {
+    /// The first of eight bytes that contain the piece.
     byte: usize,
+    /// The piece's distance from the lowest bit of these bytes.
     shift: u32,
     mask: u64,
     pos: u32,
 }
 
+/// The predicted position of a table's key in the frames of a batch.
 struct PredictedKey {
     table: usize,
-    spots: Vec<FramePiece>,
+    pieces: Vec<FramePiece>,
 }
 
 /// The prefetch state of one worker.
 #[derive(Default)]
 pub(super) struct Prefetcher {
-    known: Vec<HeaderKey>,
+    /// The tables for which keys can be predicted.
+    header_keys: Vec<HeaderKey>,
+    /// Those that are large and in use.
     predictions: Vec<PredictedKey>,
     /// Hashes of the next frames' keys, by frame number in the batch.
     hashes: [[u64; MAX_TABLES]; RING_SIZE],
-    /// Number of frames of this batch with prefetched cells, with prefetched records, and processed ones.
+    /// Number of frames of this batch that were announced, and have their cells prefetched.
     cells_prefetched: usize,
+    /// Number of frames of this batch that have their records prefetched.
     records_prefetched: usize,
+    /// Number of announced frames that have been processed.
     processed: usize,
-    /// Whether the predictions are from this batch.
-    learnt: bool,
+    /// Whether the predictions are from this batch, or none are needed.
+    is_up_to_date: bool,
 }
 
 impl Prefetcher {
-    /// The state for a program: its exact-match tables with keys in headers.
-    pub(super) fn new(p: &Program) -> Self {
-        let tables = p.tables.iter().zip(&p.table_rt).enumerate();
-        let known = tables.filter_map(|(table, (info, rt))| {
-            let packing = Packing::of(info, &rt.key);
-            let fits = (1..=2).contains(&packing.words) && packing.ranges.is_empty();
-            let pieces = fits.then(|| pieces(p, &packing.packed)).flatten()?;
-            Some(HeaderKey { table, pieces })
-        });
-        Self { known: known.collect(), ..Self::default() }
+    /// The state for a program, without predictions.
+    pub(super) fn new(program: &Program) -> Self {
+        let mut header_keys = Vec::new();
+        for (table, (info, runtime)) in program.tables.iter().zip(&program.table_rt).enumerate() {
+            let packing = Packing::of(info, &runtime.key);
+            let is_short_key = (1..=2).contains(&packing.words) && packing.ranges.is_empty();
+            if is_short_key && let Some(pieces) = pieces_in_headers(program, &packing.packed) {
+                header_keys.push(HeaderKey { table, pieces });
+            }
+        }
+        Self { header_keys, ..Self::default() }
     }
 
     /// Begins a batch. The predictions of the previous batch are used until the first packet is processed.
     #[inline]
     pub(super) fn begin(&mut self, side: &Side) {
-        (self.cells_prefetched, self.records_prefetched, self.processed) = (0, 0, 0);
-        self.learnt = self.predictions.is_empty() && !self.known.iter().any(|key| side.exceeds_cache(key.table));
+        self.cells_prefetched = 0;
+        self.records_prefetched = 0;
+        self.processed = 0;
+        self.is_up_to_date =
+            self.predictions.is_empty() && !self.header_keys.iter().any(|key| side.exceeds_cache(key.table));
     }
 
     /// Whether to update the predictions from the packet just processed: the first of a batch with several frames.
     #[inline]
     pub(super) fn should_update(&self) -> bool {
-        !self.learnt && self.cells_prefetched > 1
+        !self.is_up_to_date && self.cells_prefetched > 1
     }
 
-    /// Updates the predictions from the first packet of a batch: `s` has its slots after processing, `applied` the bits
-    /// of the tables that it was looked up in.
-    pub(super) fn update_predictions(&mut self, side: &Side, applied: u64, s: Slots<'_>) {
-        self.learnt = true;
+    /// Updates the predictions from the first packet of a batch: `slots` has its slots after processing, `applied` the
+    /// bits of the tables that it was looked up in.
+    pub(super) fn update_predictions(&mut self, side: &Side, applied: u64, slots: Slots<'_>) {
+        self.is_up_to_date = true;
         self.predictions.clear();
-        let worth = |k: &&HeaderKey| applied & table_bit(k.table) != 0 && side.exceeds_cache(k.table);
-        for known in self.known.iter().filter(worth).take(MAX_TABLES) {
-            let spot = |piece: &Piece| {
-                let header = (s.get(piece.origin) as usize).checked_sub(1)?;
-                let bit = header * 8 + piece.bit as usize;
-                let shift = 64 - (bit % 8) as u32 - piece.width;
-                Some(FramePiece { byte: bit / 8, shift, mask: piece.mask, pos: piece.pos })
-            };
-            if let Some(spots) = known.pieces.iter().map(spot).collect() {
-                self.predictions.push(PredictedKey { table: known.table, spots });
+
+        let is_worthwhile = |key: &&HeaderKey| applied & table_bit(key.table) != 0 && side.exceeds_cache(key.table);
+        for key in self.header_keys.iter().filter(is_worthwhile).take(MAX_TABLES) {
+            if let Some(pieces) = key.pieces.iter().map(|piece| piece.in_frame(slots)).collect() {
+                self.predictions.push(PredictedKey { table: key.table, pieces });
             }
         }
     }
@@ -132,14 +149,14 @@ impl Prefetcher {
 
     fn prefetch_cells(&mut self, side: &Side, frame: &[u8]) {
         let hashes = &mut self.hashes[self.cells_prefetched % RING_SIZE];
-        for (guess, hash) in self.predictions.iter().zip(hashes) {
-            *hash = guess.key(frame).and_then(|key| side.prefetch_cell(guess.table, key)).unwrap_or(0);
+        for (prediction, hash) in self.predictions.iter().zip(hashes) {
+            *hash = prediction.key(frame).and_then(|key| side.prefetch_cell(prediction.table, key)).unwrap_or(0);
         }
     }
 
     /// Prefetches the records of the next frames. Called once for each processed frame.
     #[inline]
-    pub(super) fn next(&mut self, dp: &Dataplane, side: &Side) {
+    pub(super) fn advance(&mut self, dp: &Dataplane, side: &Side) {
         if self.cells_prefetched > self.processed {
             if !self.predictions.is_empty() {
                 self.prefetch_records(dp, side);
@@ -153,8 +170,8 @@ impl Prefetcher {
         let until = self.cells_prefetched.min(self.processed + RECORD_DISTANCE + 1);
         while self.records_prefetched < until {
             let hashes = &self.hashes[self.records_prefetched % RING_SIZE];
-            for (guess, hash) in self.predictions.iter().zip(hashes) {
-                side.prefetch_record(dp, guess.table, *hash);
+            for (prediction, hash) in self.predictions.iter().zip(hashes) {
+                side.prefetch_record(dp, prediction.table, *hash);
             }
             self.records_prefetched += 1;
         }
@@ -166,8 +183,8 @@ impl PredictedKey {
     #[inline]
     fn key(&self, frame: &[u8]) -> Option<[u64; 2]> {
         let mut key = 0u128;
-        for spot in &self.spots {
-            let rest = frame.get(spot.byte..)?;
+        for piece in &self.pieces {
+            let rest = frame.get(piece.byte..)?;
             let bytes = match rest.first_chunk::<8>() {
                 Some(bytes) => *bytes,
                 None => {
@@ -176,34 +193,41 @@ impl PredictedKey {
                     bytes
                 }
             };
-            key |= u128::from(u64::from_be_bytes(bytes) >> spot.shift & spot.mask) << spot.pos;
+            let value = u64::from_be_bytes(bytes) >> piece.shift & piece.mask;
+            key |= u128::from(value) << piece.pos;
         }
         Some([key as u64, (key >> 64) as u64])
     }
 }
 
 /// The pieces of a key; `None` if a part of it is not in headers.
-fn pieces(p: &Program, parts: &[KeyPart]) -> Option<Vec<Piece>> {
+fn pieces_in_headers(program: &Program, parts: &[KeyPart]) -> Option<Vec<Piece>> {
     let mut pieces = Vec::new();
     for part in parts {
-        let (header, bit) = p.headers.iter().find_map(|h| Some((h, place(h, part)?)))?;
-        let mut low = 0;
-        while low < part.width {
-            let width = PIECE.min(part.width - low);
-            let mask = (part.mask >> low) as u64 & (u64::MAX >> (64 - width));
-            let bit = bit + part.width - low - width;
-            pieces.push(Piece { origin: header.origin, bit, width, mask, pos: part.pos + low });
-            low += width;
+        let (header, offset) = program.headers.iter().find_map(|header| Some((header, offset_in(header, part)?)))?;
+
+        // The field is divided from its lowest bits on, which are its last in the header.
+        let mut lower_bits = 0;
+        while lower_bits < part.width {
+            let width = MAX_PIECE_BITS.min(part.width - lower_bits);
+            let mask = (part.mask >> lower_bits) as u64 & (u64::MAX >> (64 - width));
+            let bit = offset + part.width - lower_bits - width;
+            pieces.push(Piece { origin: header.origin, bit, width, mask, pos: part.pos + lower_bits });
+            lower_bits += width;
         }
     }
     Some(pieces)
 }
 
-/// The bit offset of a key field in the header.
-fn place(h: &Header, part: &KeyPart) -> Option<u32> {
-    let before = h.varbit.map_or(h.fields.len(), |v| v.before);
-    let fields = if h.metadata { &[] } else { h.fields.get(..before)? };
-    fields.iter().find(|f| f.slot == part.slot && f.width == part.width).map(|f| f.bit_offset)
+/// The bit offset of a key field in a header; `None` unless the header has it at a fixed offset.
+fn offset_in(header: &Header, part: &KeyPart) -> Option<u32> {
+    if header.metadata {
+        return None;
+    }
+    let before_varbit = header.varbit.map_or(header.fields.len(), |varbit| varbit.before);
+    let mut fields = header.fields.get(..before_varbit)?.iter();
+    let field = fields.find(|field| field.slot == part.slot && field.width == part.width)?;
+    Some(field.bit_offset)
 }
 
 #[cfg(test)]
@@ -261,7 +285,7 @@ mod tests {
 
     /// The predicted entry of a frame in each table.
     fn guessed(batch: &Batch<'_, '_>, frame: &[u8]) -> Vec<Option<u32>> {
-        let guesses = &batch.worker.ahead.predictions;
+        let guesses = &batch.worker.prefetcher.predictions;
         let entry = |g: &PredictedKey| batch.side.first_with_hash(g.table, g.key(frame)?);
         guesses.iter().map(entry).collect()
     }
@@ -315,7 +339,7 @@ mod tests {
                 assert_eq!(out, expected);
             }
             // There are predictions if the first frame of the chunk is looked up in a large table.
-            let looking = !batch.worker.ahead.predictions.is_empty();
+            let looking = !batch.worker.prefetcher.predictions.is_empty();
             assert_eq!(looking, number > 0 && matches!(chunk[0][0], 1 | 2), "chunk {number}");
         }
         assert_eq!(looking.stats(), plain.stats());

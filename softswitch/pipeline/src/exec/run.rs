@@ -1,4 +1,12 @@
-//! One run of a packet, to its deparsed frame in `Worker::out`.
+//! One run of a packet: its pass through the program, up to the deparsed frame in `Worker::out`. [`Batch::process`]
+//! calls it for a received frame, and [`deferred`](super::deferred) for each copy or restart of that frame.
+//!
+//! ```text
+//!   received ─▶ hot path ─ the packet takes another way ─▶ general code ─▶ deparser ─▶ RunResult
+//!                  └─────────────── it has emitted the headers itself ─────────────────────▲
+//! ```
+//! A hot path is machine code for one way through the program, and has no effect on a packet that leaves it. The
+//! general code is the machine code of the whole program, or the interpreter while there is none.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
@@ -12,13 +20,15 @@ use super::{Batch, Packet, RunResult, Verdict};
 use crate::machine_code::{MachineCode, RECEIVED};
 use crate::program::Program;
 
-/// The parts of a worker that its [`Machine`] does not borrow.
+/// The parts of a worker that its [`Machine`] does not borrow, so that a caller can use them beside it.
 pub(super) struct WorkerParts<'a> {
     program: &'a Arc<Program>,
+    /// The machine code of the whole program.
     native: Option<&'a MachineCode>,
     pub(super) sampler: &'a mut Sampler,
     pub(super) trains: &'a mut Trains,
     pub(super) sent_priority: &'a AtomicU8,
+    /// The buffer for the deparsed frame.
     pub(super) out: &'a mut [u8],
 }
 
@@ -33,76 +43,83 @@ impl Batch<'_, '_> {
             return result;
         }
 
-        let w = &mut *self.worker;
+        let worker = &mut *self.worker;
         let flags = self.flags;
-        let record = w.cache.begin(frame);
+        let record = worker.cache.begin(frame);
         // Only programs without hot paths have such slots.
-        if !w.cleared.is_empty() {
-            w.slots[w.cleared.clone()].fill(0);
+        if !worker.cleared_slots.is_empty() {
+            worker.slots[worker.cleared_slots.clone()].fill(0);
         }
-        let predicts = w.ahead.should_update();
-        let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
-        let (mut m, WorkerParts { program, native, sampler, out, .. }) = self.machine(pkt);
+
         // The prefetcher reads the positions of headers from the slots, which hot paths do not write.
-        if flags == 0 && !predicts {
+        let may_take_hot_path = flags == 0 && !worker.prefetcher.should_update();
+        let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
+        let (mut machine, WorkerParts { program, native, sampler, out, .. }) = self.machine(pkt);
+
+        if may_take_hot_path {
             // SAFETY: the code is that of the worker's program, and the record is this packet's.
-            let mut headers = unsafe { m.run_hot(sampler.code.as_deref(), record, out) };
-            if headers.is_none() && sampler.missed(program, &mut m) {
-                m.restart();
+            let mut header_len = unsafe { machine.run_hot(sampler.code.as_deref(), record, out) };
+            if header_len.is_none() && sampler.note_miss(program, &mut machine) {
+                // The sample has brought new code, which only happens in tests.
+                machine.restart();
                 // SAFETY: as above.
-                headers = unsafe { m.run_hot(sampler.code.as_deref(), record, out) };
+                header_len = unsafe { machine.run_hot(sampler.code.as_deref(), record, out) };
             }
-            if let Some(headers) = headers {
+            if let Some(header_len) = header_len {
                 sampler.hits += 1;
-                let length = if m.pkt.verdict == Verdict::Sent { append_payload(&m.pkt, out, headers) } else { 0 };
-                return RunResult { sent: 0..length, ..RunResult::without_frame(&m.pkt) };
+                let is_sent = machine.pkt.verdict == Verdict::Sent;
+                let length = if is_sent { append_payload(&machine.pkt, out, header_len) } else { 0 };
+                return RunResult { sent: 0..length, ..RunResult::without_frame(&machine.pkt) };
             }
         }
-        m.restart();
+
+        machine.restart();
         // SAFETY: as above.
-        unsafe { m.finish(native, RECEIVED, record, out) }
+        unsafe { machine.finish(native, RECEIVED, record, out) }
     }
 
     /// Runs a deferred packet from an instruction.
     pub(super) fn run_resumed(&mut self, pkt: Packet<'_>, from: u32) -> RunResult {
-        // It takes other steps than the next packet of its flow.
+        // Its lookups differ from those of the next packet of its flow, so they stay out of that flow's cache record.
         let record = self.worker.cache.begin_shared();
-        let (mut m, parts) = self.machine(pkt);
+        let (mut machine, parts) = self.machine(pkt);
         // SAFETY: the code is that of the worker's program, and the record is this packet's.
-        unsafe { m.finish(parts.native, from, record, parts.out) }
+        unsafe { machine.finish(parts.native, from, record, parts.out) }
     }
 
+    /// Divides the worker into a machine for one run of a packet, and the rest.
     #[inline(always)]
     pub(super) fn machine<'f>(&mut self, pkt: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
-        let w = &mut *self.worker;
-        let m = Machine {
-            p: &w.program,
+        let worker = &mut *self.worker;
+        let machine = Machine {
+            p: &worker.program,
             dp: self.dp,
             side: &self.side,
             // SAFETY: `slots` has `p.slots` elements, and `compile::check` has verified that no instruction uses a
             // higher one.
-            s: unsafe { Slots::new(&mut w.slots) },
+            slots: unsafe { Slots::new(&mut worker.slots) },
             pkt,
-            scratch: &mut w.scratch,
-            trace: &mut w.trace,
-            work: &mut w.work,
-            turn: None,
-            cache: &mut w.cache,
+            scratch: &mut worker.scratch,
+            trace: &mut worker.trace,
+            deferred: &mut worker.deferred,
+            register_lock: None,
+            cache: &mut worker.cache,
             has_turn: false,
             stamps: self.side.stamps().as_ptr(),
             registers: self.dp.register_cells.as_ptr(),
-            tallies: w.tallies.counts().as_ptr(),
+            tallies: worker.tallies.counts().as_ptr(),
             train: std::ptr::null_mut(),
         };
+
         let parts = WorkerParts {
-            program: &w.program,
-            native: w.tier.code(),
-            sampler: &mut w.sampler,
-            trains: &mut w.trains,
-            sent_priority: &w.sent_priority,
-            out: &mut w.out,
+            program: &worker.program,
+            native: worker.tier.code(),
+            sampler: &mut worker.sampler,
+            trains: &mut worker.trains,
+            sent_priority: &worker.sent_priority,
+            out: &mut worker.out,
         };
-        (m, parts)
+        (machine, parts)
     }
 }
 
@@ -121,12 +138,13 @@ impl Machine<'_, '_> {
     ) -> RunResult {
         // SAFETY: guaranteed by the caller.
         unsafe { self.run(native, from, record) };
-        self.turn = None;
+        self.register_lock = None;
         if self.pkt.verdict != Verdict::Sent {
             return RunResult::without_frame(&self.pkt);
         }
+
         // SAFETY: the packet has just run in these slots.
-        let length = unsafe { deparse(self.p, native, self.s, &self.pkt, out) };
+        let length = unsafe { deparse(self.p, native, self.slots, &self.pkt, out) };
         RunResult { sent: 0..length, ..RunResult::without_frame(&self.pkt) }
     }
 }

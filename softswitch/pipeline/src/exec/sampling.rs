@@ -1,4 +1,13 @@
 //! A worker's use of [hot paths](crate::hot_paths), and its samples of the packets that take other paths.
+//!
+//! A path is the list of the instructions that a packet runs. One that many packets take is hot, and gets machine code
+//! of its own. The workers find such paths by sampling:
+//!
+//! ```text
+//!   packet outside the hot paths ─ one of `interval` ─▶ dry run ─▶ its path ─▶ the program's list ─▶ new code
+//! ```
+//! A dry run interprets a packet without its effects on counters, registers and traces. The analyses of trains and of
+//! the kernel path use it, too.
 
 use std::sync::Arc;
 
@@ -17,14 +26,18 @@ const MAX_INTERVAL: u32 = 1 << 20;
 /// Maximum hot paths with [`FlowCaching::Forced`], which compiles them for almost every packet.
 const MAX_FORCED_PATHS: usize = 3;
 
+/// A worker's code for hot paths, and the state of its sampling.
 pub(super) struct Sampler {
     caching: FlowCaching,
-    /// The code of the hot paths, and its version.
+    /// The machine code of the hot paths.
     pub(super) code: Option<Arc<HotCode>>,
+    /// The version of `code`. The program counts it up when it has new code.
     version: u64,
+    /// Packets outside of hot paths for each sample.
     interval: u32,
     /// Packets outside of hot paths since the last sample.
     skipped: u32,
+    /// The path of the last sample.
     path: Vec<u32>,
     /// The paths of [`FlowCaching::Forced`]. They are not shared, so a test depends on no other worker of its program.
     forced: Vec<Path>,
@@ -33,9 +46,10 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    pub(super) fn new(p: &Program, native: Option<&MachineCode>, caching: FlowCaching) -> Self {
+    /// A sampler without code. It stays idle unless the program has machine code (`native`).
+    pub(super) fn new(program: &Program, native: Option<&MachineCode>, caching: FlowCaching) -> Self {
         // Hot paths assume that no field has to be cleared.
-        let is_possible = native.is_some_and(|native| native.lazy_slots == p.field_slots);
+        let is_possible = native.is_some_and(|native| native.lazy_slots == program.field_slots);
         let caching = if is_possible && caching != FlowCaching::Kernel { caching } else { FlowCaching::Off };
         Self {
             caching,
@@ -51,11 +65,12 @@ impl Sampler {
 
     /// Takes the program's latest code.
     #[inline]
-    pub(super) fn follow(&mut self, p: &Program) {
-        let version = p.hot_paths.version();
+    pub(super) fn refresh_code(&mut self, program: &Program) {
+        let version = program.hot_paths.version();
         if version != self.version && self.caching == FlowCaching::On {
-            let (code, has_room) = p.hot_paths.code();
-            (self.code, self.version) = (code, version);
+            let (code, has_room) = program.hot_paths.code();
+            self.code = code;
+            self.version = version;
             if has_room {
                 self.interval = MIN_INTERVAL;
             }
@@ -64,20 +79,24 @@ impl Sampler {
 
     /// Counts a packet outside of hot paths, and samples it if that is due. Returns whether there is new code for it.
     #[inline]
-    pub(super) fn missed(&mut self, program: &Arc<Program>, m: &mut Machine<'_, '_>) -> bool {
+    pub(super) fn note_miss(&mut self, program: &Arc<Program>, machine: &mut Machine<'_, '_>) -> bool {
         self.skipped += 1;
-        (self.skipped >= self.interval || self.caching == FlowCaching::Forced) && self.sample(program, m)
+        let is_due = self.skipped >= self.interval || self.caching == FlowCaching::Forced;
+        is_due && self.sample(program, machine)
     }
 
+    /// Samples a packet. Returns whether there is new code for it.
     #[cold]
-    fn sample(&mut self, program: &Arc<Program>, m: &mut Machine<'_, '_>) -> bool {
+    fn sample(&mut self, program: &Arc<Program>, machine: &mut Machine<'_, '_>) -> bool {
         self.skipped = 0;
-        let may_be_hot = self.caching != FlowCaching::Off && m.dry_run(&mut self.path, |_, _| true);
+        let may_be_hot = self.caching != FlowCaching::Off && machine.dry_run(&mut self.path, |_, _| true);
         if may_be_hot && self.caching == FlowCaching::Forced {
             self.force_path(program);
             return true;
         }
-        if !(may_be_hot && program.note_path(&self.path)) {
+
+        let is_promising = may_be_hot && program.note_path(&self.path);
+        if !is_promising {
             self.interval = (2 * self.interval).min(MAX_INTERVAL);
         }
         false
@@ -99,34 +118,42 @@ impl Machine<'_, '_> {
     pub(super) fn restart(&mut self) {
         self.pkt =
             Packet { flags: self.pkt.flags, ..Packet::new(self.pkt.frame, self.pkt.ingress_port, self.pkt.now_us) };
-        let (s, std) = (self.s, &self.p.std);
-        s.set_field(std.ingress_port, self.pkt.ingress_port.into());
-        s.set_field(std.packet_length, self.pkt.length);
-        s.set_field(std.ingress_ts, self.pkt.now_us);
+
+        let slots = self.slots;
+        let std = &self.p.std;
+        slots.set_field(std.ingress_port, self.pkt.ingress_port.into());
+        slots.set_field(std.packet_length, self.pkt.length);
+        slots.set_field(std.ingress_ts, self.pkt.now_us);
     }
 
     /// Finds the path of a received packet, without its effects. False if it cannot be a hot path, or if `accept`
     /// refuses the next instruction.
     pub(super) fn dry_run(&mut self, path: &mut Vec<u32>, mut accept: impl FnMut(&Op, &Self) -> bool) -> bool {
-        let p = self.p;
-        (0..p.field_slots).for_each(|slot| self.s.set(slot as u16, 0));
+        let program = self.p;
+        for slot in 0..program.field_slots {
+            self.slots.set(slot as u16, 0);
+        }
         self.restart();
         path.clear();
-        let mut pc = p.start;
-        while pc != STOP {
-            let op = &p.code[pc as usize];
-            let may_be_hot = p.may_be_hot(op) && path.len() < MAX_PATH_LENGTH;
+
+        let mut position = program.start;
+        while position != STOP {
+            let op = &program.code[position as usize];
+            let may_be_hot = program.may_be_hot(op) && path.len() < MAX_PATH_LENGTH;
             if !may_be_hot || !accept(op, self) {
                 return false;
             }
-            path.push(pc);
-            pc = match *op {
-                Op::Count { .. } | Op::RegWrite { .. } | Op::Mark { .. } => pc + 1,
-                Op::Apply { t, ways } => {
-                    let found = self.dp.lookup(self.side, t.into(), self.s.all());
-                    self.enter_action(t.into(), ways as usize, found)
+
+            path.push(position);
+            position = match *op {
+                // These have effects outside the packet, so they are skipped.
+                Op::Count { .. } | Op::RegWrite { .. } | Op::Mark { .. } => position + 1,
+                // The hit of an entry is not counted.
+                Op::Apply { t: table, ways } => {
+                    let found = self.dp.lookup(self.side, table.into(), self.slots.all());
+                    self.enter_action(table.into(), ways as usize, found)
                 }
-                _ => self.interpret::<true>(pc),
+                _ => self.interpret::<true>(position),
             };
         }
         true

@@ -1,4 +1,6 @@
-//! The slots of one packet, without bounds checks.
+//! The slots of one packet, without bounds checks. A slot is a 64-bit word that holds a field, a header's validity, a
+//! constant or a temporary value. A wider field has consecutive slots, low word first. Signed fields are kept
+//! sign-extended.
 //!
 //! The interpreter mostly accesses slots. A bounds check for each access, and reloading the slice's address after each
 //! store, would cost more than the instructions themselves. `compile::check` verifies all slot numbers once, when a
@@ -10,7 +12,7 @@ use super::bytes::{sign64, sign128};
 use super::{mask, wide_mask};
 use crate::layout::{Field, Slot};
 
-/// The slots of a packet.
+/// The slots of a packet. It is a pointer, so all copies read and write the same slots.
 #[derive(Clone, Copy)]
 pub(crate) struct Slots<'a> {
     at: *mut u64,
@@ -20,11 +22,11 @@ pub(crate) struct Slots<'a> {
 
 impl<'a> Slots<'a> {
     /// # Safety
-    /// Every slot that is read or written through the result must be less than the length of `s`, and so must the next
-    /// one for wide values. `compile::check` verifies this for the slots of a program. No slot may be written while
-    /// the result of [`all`](Self::all) is in use.
-    pub(super) unsafe fn new(s: &'a mut [u64]) -> Self {
-        Self { at: s.as_mut_ptr(), len: s.len(), owner: PhantomData }
+    /// Every slot that is read or written through the result must be less than the length of `words`, and so must the
+    /// next one for wide values. `compile::check` verifies this for the slots of a program. No slot may be written
+    /// while the result of [`all`](Self::all) is in use.
+    pub(super) unsafe fn new(words: &'a mut [u64]) -> Self {
+        Self { at: words.as_mut_ptr(), len: words.len(), owner: PhantomData }
     }
 
     /// The address of the first slot, for machine code.
@@ -32,18 +34,20 @@ impl<'a> Slots<'a> {
         self.at
     }
 
+    /// Reads a slot.
     #[inline(always)]
-    pub(super) fn get(self, i: Slot) -> u64 {
-        debug_assert!(usize::from(i) < self.len, "slot {i} of {}", self.len);
+    pub(super) fn get(self, slot: Slot) -> u64 {
+        debug_assert!(usize::from(slot) < self.len, "slot {slot} of {}", self.len);
         // SAFETY: the caller of `new` guarantees that the slot exists.
-        unsafe { *self.at.add(usize::from(i)) }
+        unsafe { *self.at.add(usize::from(slot)) }
     }
 
+    /// Writes a slot.
     #[inline(always)]
-    pub(super) fn set(self, i: Slot, v: u64) {
-        debug_assert!(usize::from(i) < self.len, "slot {i} of {}", self.len);
+    pub(super) fn set(self, slot: Slot, value: u64) {
+        debug_assert!(usize::from(slot) < self.len, "slot {slot} of {}", self.len);
         // SAFETY: the caller of `new` guarantees that the slot exists.
-        unsafe { *self.at.add(usize::from(i)) = v }
+        unsafe { *self.at.add(usize::from(slot)) = value }
     }
 
     /// All slots, for code that indexes them itself. The result must not outlive the next write.
@@ -54,43 +58,46 @@ impl<'a> Slots<'a> {
         unsafe { std::slice::from_raw_parts(self.at, self.len) }
     }
 
-    /// The two slots of a wide value.
+    /// The value of two slots.
     #[inline]
-    pub(super) fn wide(self, at: Slot) -> u128 {
-        u128::from(self.get(at)) | u128::from(self.get(at + 1)) << 64
+    pub(super) fn wide(self, first: Slot) -> u128 {
+        u128::from(self.get(first)) | u128::from(self.get(first + 1)) << 64
     }
 
+    /// Writes a value to two slots.
     #[inline]
-    pub(super) fn set_wide(self, at: Slot, v: u128) {
-        self.set(at, v as u64);
-        self.set(at + 1, (v >> 64) as u64);
+    pub(super) fn set_wide(self, first: Slot, value: u128) {
+        self.set(first, value as u64);
+        self.set(first + 1, (value >> 64) as u64);
     }
 
-    /// Writes a field of any kind.
-    pub(super) fn store(self, f: Field, v: u128) {
-        if f.width > 128 {
-            self.set_wide(f.slot, v);
-            f.slots().skip(2).for_each(|s| self.set(s, 0));
+    /// Writes a field of any kind, truncated to its width.
+    pub(super) fn store(self, field: Field, value: u128) {
+        if field.width > 128 {
+            self.set_wide(field.slot, value);
+            field.slots().skip(2).for_each(|slot| self.set(slot, 0));
             return;
         }
-        match (f.wide(), f.signed) {
-            (false, false) => self.set(f.slot, v as u64 & mask(f.width as u8)),
-            (false, true) => self.set(f.slot, sign64(v as u64, f.width)),
-            (true, false) => self.set_wide(f.slot, v & wide_mask(f.width as u8)),
-            (true, true) => self.set_wide(f.slot, sign128(v, f.width)),
+
+        match (field.wide(), field.signed) {
+            (false, false) => self.set(field.slot, value as u64 & mask(field.width as u8)),
+            (false, true) => self.set(field.slot, sign64(value as u64, field.width)),
+            (true, false) => self.set_wide(field.slot, value & wide_mask(field.width as u8)),
+            (true, true) => self.set_wide(field.slot, sign128(value, field.width)),
         }
     }
 
     /// Writes a standard metadata field, truncated to its width, if the program has it.
     #[inline]
-    pub(super) fn set_field(self, f: Option<Field>, v: u64) {
-        if let Some(f) = f {
-            self.set(f.slot, v & mask(f.width as u8));
+    pub(super) fn set_field(self, field: Option<Field>, value: u64) {
+        if let Some(field) = field {
+            self.set(field.slot, value & mask(field.width as u8));
         }
     }
 
+    /// Reads a standard metadata field; 0 if the program does not have it.
     #[inline]
-    pub(super) fn field(self, f: Option<Field>) -> u64 {
-        f.map_or(0, |f| self.get(f.slot))
+    pub(super) fn field(self, field: Option<Field>) -> u64 {
+        field.map_or(0, |field| self.get(field.slot))
     }
 }

@@ -1,11 +1,19 @@
-//! Instructions that evaluate a tree: stacks and unions by a run-time index, varbits, values of any width.
+//! The `Slow` and `SlowExtract` instructions of the [interpreter](super::interpreter), and the operations on whole
+//! headers.
+//!
+//! Most instructions work on [slots](super::slots) that the compiler knows. These are for the rest: an element of a
+//! stack that is selected at run time, a varbit (a field of variable length), a value of any width. Their operands are
+//! expression trees, which [`tree`](super::tree) evaluates.
+//!
+//! Beside its fields, a header has a slot for its validity, and one for its `origin`: its position in the received
+//! frame plus 1, or 0 if the deparser must build it from the fields alone.
 
 use num_bigint::BigInt;
 
 use super::bytes;
 use super::interpreter::Machine;
-use crate::layout::Header;
-use crate::tree::{ExtractTo, HeaderAt, LValue, Slow};
+use crate::layout::{Header, Stack};
+use crate::tree::{Expr, ExtractTo, HeaderAt, LValue, Slow, SlowExtract};
 
 /// The `tracing` target of `log_msg` events.
 const LOG: &str = "dmux_softswitch::log_msg";
@@ -13,213 +21,266 @@ const LOG: &str = "dmux_softswitch::log_msg";
 const MAX_MESSAGE: usize = 1024;
 
 impl Machine<'_, '_> {
-    /// Locks the shared registers before the first access, until the run ends: no other worker's packet can come
-    /// between a read and a write. BMv2 JSON has no `@atomic` annotations, so every such access is atomic; BMv2 runs
-    /// ingress in one thread.
-    pub(crate) fn lock_shared_registers(&mut self, reg: u16) {
-        if self.turn.is_none() && self.p.shared_registers[usize::from(reg)] {
-            self.turn = Some(self.dp.lock_registers());
+    /// Locks the shared registers (those that packets both read and write) before the first access, until the run ends:
+    /// no other worker's packet can come between a read and a write. BMv2 JSON has no `@atomic` annotations, so every
+    /// such access is atomic; BMv2 runs ingress in one thread.
+    pub(crate) fn lock_shared_registers(&mut self, register: u16) {
+        if self.register_lock.is_none() && self.p.shared_registers[usize::from(register)] {
+            self.register_lock = Some(self.dp.lock_registers());
             self.has_turn = true;
         }
     }
 
+    /// Runs the operation with this index in `Program::slow`.
     #[inline(never)]
-    pub(super) fn slow(&mut self, ix: u32) {
-        let p = self.p;
-        match &p.slow[ix as usize] {
-            Slow::Assign { to, value } => {
-                if let LValue::Register { reg, .. } = to {
-                    self.lock_shared_registers(*reg);
-                }
-                let v = if value.is_bool() { u8::from(self.eval_condition(value)).into() } else { self.number(value) };
-                self.put(to, &v);
-            }
+    pub(super) fn slow(&mut self, index: u32) {
+        let program = self.p;
+        match &program.slow[index as usize] {
+            Slow::Assign { to, value } => self.assign_expression(to, value),
             Slow::RegRead { to, reg, index, .. } => {
                 self.lock_shared_registers(*reg);
-                let cell = self.index(index).and_then(|i| self.dp.registers[usize::from(*reg)].read(i));
-                self.put(to, &cell.map_or(BigInt::ZERO, Into::into));
+                self.assign(to, &self.register_cell(*reg, index));
             }
-            Slow::Random { to, low, high } => {
-                // BMv2 generates random numbers in 64 bits.
-                let word = |e| u64::try_from(self.number(e)).unwrap_or(u64::MAX);
-                let (low, high) = (word(low), word(high));
-                if low <= high {
-                    let v = self.scratch.random(low, high);
-                    self.put(to, &v.into());
+            Slow::Random { to, low, high } => self.assign_random(to, low, high),
+            Slow::Log { texts, args } => self.log(texts, args),
+
+            Slow::Add(header) => {
+                if let Some(header) = self.header(header) {
+                    self.add_header(header);
                 }
             }
-            Slow::Log { texts, args } => {
-                if tracing::enabled!(target: LOG, tracing::Level::INFO) && self.scratch.may_log(self.pkt.now_us) {
-                    let mut line = String::new();
-                    let mut args = args.iter();
-                    for text in texts {
-                        line.push_str(text);
-                        if let Some(e) = args.next() {
-                            line.push_str(&self.number(e).to_string());
-                        }
-                    }
-                    let end = line.char_indices().nth(MAX_MESSAGE).map_or(line.len(), |(i, _)| i);
-                    tracing::info!(target: LOG, "{}", &line[..end]);
+            Slow::Remove(header) => {
+                if let Some(header) = self.header(header) {
+                    self.remove_header(header);
                 }
             }
-            Slow::Copy { to, from } => self.both(to, from, &mut |m, to, from| m.copy_header(to, from)),
-            Slow::Add(h) => {
-                if let Some(h) = self.header(h) {
-                    self.add_header(&p.headers[h]);
-                }
-            }
-            Slow::Remove(h) => {
-                if let Some(h) = self.header(h) {
-                    self.remove_header(&p.headers[h]);
-                }
-            }
-            Slow::CopyVarbit { to, from } => self.both(to, from, &mut |m, to, from| m.copy_varbit(to, from)),
+            Slow::Copy { to, from } => self.copy_selected(to, from, Self::copy_header),
+            Slow::CopyVarbit { to, from } => self.copy_selected(to, from, Self::copy_varbit),
+
             Slow::Shift { stack, by, push } => {
-                let stack = &p.stacks[*stack];
-                let (len, by) = (stack.elements.len(), self.index(by).unwrap_or(usize::MAX));
-                let by = by.min(len);
-                let next = self.s.get(stack.next.slot) as usize;
-                let next = if *push { (next + by).min(len) } else { next.saturating_sub(by) };
-                self.s.set(stack.next.slot, next as u64);
-                let mut element = |to: usize, from: Option<usize>| {
-                    for (m, to) in stack.elements[to].iter().enumerate() {
-                        match from.map(|f| stack.elements[f][m]) {
-                            Some(from) => self.copy_header(&p.headers[*to], &p.headers[from]),
-                            None => self.s.set(p.headers[*to].valid, 0),
-                        }
-                    }
-                };
-                if *push {
-                    (by..len).rev().for_each(|i| element(i, Some(i - by)));
-                    (0..by).for_each(|i| element(i, None));
-                } else {
-                    (0..len - by).for_each(|i| element(i, Some(i + by)));
-                    (len - by..len).for_each(|i| element(i, None));
-                }
+                let stack = &program.stacks[*stack];
+                let by = self.index(by).unwrap_or(usize::MAX).min(stack.elements.len());
+                if *push { self.push_front(stack, by) } else { self.pop_front(stack, by) }
             }
         }
     }
 
-    fn both(&mut self, to: &HeaderAt, from: &HeaderAt, f: &mut dyn FnMut(&mut Self, &Header, &Header)) {
-        let p = self.p;
+    fn assign_expression(&mut self, to: &LValue, expression: &Expr) {
+        if let LValue::Register { reg, .. } = to {
+            self.lock_shared_registers(*reg);
+        }
+        let value =
+            if expression.is_bool() { BigInt::from(self.eval_condition(expression)) } else { self.number(expression) };
+        self.assign(to, &value);
+    }
+
+    /// Assigns a random number from `low` to `high`, unless that range is empty.
+    fn assign_random(&mut self, to: &LValue, low: &Expr, high: &Expr) {
+        // BMv2 generates random numbers in 64 bits.
+        let low = u64::try_from(self.number(low)).unwrap_or(u64::MAX);
+        let high = u64::try_from(self.number(high)).unwrap_or(u64::MAX);
+        if low <= high {
+            let value = self.scratch.random(low, high);
+            self.assign(to, &value.into());
+        }
+    }
+
+    /// Logs a `log_msg` message, which has an argument after each text but the last.
+    fn log(&mut self, texts: &[String], args: &[Expr]) {
+        if !tracing::enabled!(target: LOG, tracing::Level::INFO) || !self.scratch.may_log(self.pkt.now_us) {
+            return;
+        }
+
+        let mut line = String::new();
+        let mut args = args.iter();
+        for text in texts {
+            line.push_str(text);
+            if let Some(arg) = args.next() {
+                line.push_str(&self.number(arg).to_string());
+            }
+        }
+
+        let end = line.char_indices().nth(MAX_MESSAGE).map_or(line.len(), |(at, _)| at);
+        tracing::info!(target: LOG, "{}", &line[..end]);
+    }
+
+    /// Moves the elements of a stack towards its end, and makes the first `by` invalid.
+    fn push_front(&mut self, stack: &Stack, by: usize) {
+        let len = stack.elements.len();
+        let next = self.slots.get(stack.next.slot) as usize;
+        self.slots.set(stack.next.slot, (next + by).min(len) as u64);
+
+        for to in (by..len).rev() {
+            self.copy_element(stack, to, to - by);
+        }
+        for element in 0..by {
+            self.invalidate_element(stack, element);
+        }
+    }
+
+    /// Moves the elements of a stack towards its start, and makes the last `by` invalid.
+    fn pop_front(&mut self, stack: &Stack, by: usize) {
+        let len = stack.elements.len();
+        let next = self.slots.get(stack.next.slot) as usize;
+        self.slots.set(stack.next.slot, next.saturating_sub(by) as u64);
+
+        for to in 0..len - by {
+            self.copy_element(stack, to, to + by);
+        }
+        for element in len - by..len {
+            self.invalidate_element(stack, element);
+        }
+    }
+
+    /// An element is one header, or all members of a union.
+    fn copy_element(&mut self, stack: &Stack, to: usize, from: usize) {
+        let headers = &self.p.headers;
+        for (to, from) in stack.elements[to].iter().zip(&stack.elements[from]) {
+            self.copy_header(&headers[*to], &headers[*from]);
+        }
+    }
+
+    fn invalidate_element(&mut self, stack: &Stack, element: usize) {
+        for header in &stack.elements[element] {
+            self.slots.set(self.p.headers[*header].valid, 0);
+        }
+    }
+
+    /// Copies between two headers, either of which may be beyond its stack.
+    fn copy_selected(&mut self, to: &HeaderAt, from: &HeaderAt, copy: fn(&mut Self, &Header, &Header)) {
         match (self.header(to), self.header(from)) {
-            (Some(to), Some(from)) => f(self, &p.headers[to], &p.headers[from]),
+            (Some(to), Some(from)) => copy(self, to, from),
             // A missing header is treated as an invalid one.
-            (Some(to), None) => self.s.set(p.headers[to].valid, 0),
+            (Some(to), None) => self.slots.set(to.valid, 0),
             (None, _) => {}
         }
     }
 
     /// Makes a header valid, with all fields 0, unless it is valid already.
-    pub(super) fn add_header(&mut self, h: &Header) {
-        if self.s.get(h.valid) != 0 {
+    pub(super) fn add_header(&mut self, header: &Header) {
+        if self.slots.get(header.valid) != 0 {
             return;
         }
-        for f in &h.fields {
-            self.s.store(*f, 0);
+
+        for field in &header.fields {
+            self.slots.store(*field, 0);
         }
-        if let Some(v) = h.varbit {
-            self.s.set(v.at, 0);
-            self.s.set(v.bits, 0);
+        if let Some(varbit) = header.varbit {
+            self.slots.set(varbit.at, 0);
+            self.slots.set(varbit.bits, 0);
         }
-        self.s.set(h.origin, 0);
-        self.make_valid(h);
-        self.pkt.length = self.pkt.length.wrapping_add(u64::from(h.bytes));
+
+        self.slots.set(header.origin, 0);
+        self.make_valid(header);
+        self.pkt.length = self.pkt.length.wrapping_add(u64::from(header.bytes));
     }
 
-    pub(super) fn remove_header(&mut self, h: &Header) {
-        if self.s.get(h.valid) != 0 {
-            self.s.set(h.valid, 0);
-            let varbit = h.varbit.map_or(0, |v| self.s.get(v.bits) / 8);
-            self.pkt.length = self.pkt.length.wrapping_sub(u64::from(h.bytes) + varbit);
+    /// Makes a header invalid.
+    pub(super) fn remove_header(&mut self, header: &Header) {
+        if self.slots.get(header.valid) != 0 {
+            self.slots.set(header.valid, 0);
+            let varbit_bytes = header.varbit.map_or(0, |varbit| self.slots.get(varbit.bits) / 8);
+            self.pkt.length = self.pkt.length.wrapping_sub(u64::from(header.bytes) + varbit_bytes);
         }
     }
 
     /// Copies a header with its validity.
-    pub(super) fn copy_header(&mut self, d: &Header, s: &Header) {
-        if self.s.get(s.valid) == 0 {
-            self.s.set(d.valid, 0);
+    pub(super) fn copy_header(&mut self, to: &Header, from: &Header) {
+        if self.slots.get(from.valid) == 0 {
+            self.slots.set(to.valid, 0);
             return;
         }
-        if d.valid == s.valid {
+        let is_same_header = to.valid == from.valid;
+        if is_same_header {
             return;
         }
-        for (d, s) in d.fields.iter().zip(&s.fields) {
-            for (d, s) in d.slots().zip(s.slots()) {
-                self.s.set(d, self.s.get(s));
+
+        for (to_field, from_field) in to.fields.iter().zip(&from.fields) {
+            for (to_slot, from_slot) in to_field.slots().zip(from_field.slots()) {
+                self.slots.set(to_slot, self.slots.get(from_slot));
             }
         }
-        self.copy_varbit(d, s);
-        self.make_valid(d);
+        self.copy_varbit(to, from);
+        self.make_valid(to);
     }
 
-    fn copy_varbit(&mut self, d: &Header, s: &Header) {
-        self.s.set(d.origin, 0);
-        if let (Some(d), Some(s)) = (d.varbit, s.varbit) {
-            self.s.set(d.at, self.s.get(s.at));
-            self.s.set(d.bits, self.s.get(s.bits));
+    /// Copies the varbit, if the headers have one. In any case, `to` no longer counts as a part of the received frame.
+    fn copy_varbit(&mut self, to: &Header, from: &Header) {
+        self.slots.set(to.origin, 0);
+        if let (Some(to), Some(from)) = (to.varbit, from.varbit) {
+            self.slots.set(to.at, self.slots.get(from.at));
+            self.slots.set(to.bits, self.slots.get(from.bits));
         }
     }
 
     /// Makes a header valid, and the other members of its union invalid.
-    fn make_valid(&mut self, h: &Header) {
-        for other in &h.others {
-            self.s.set(*other, 0);
+    fn make_valid(&mut self, header: &Header) {
+        for other in &header.others {
+            self.slots.set(*other, 0);
         }
-        self.s.set(h.valid, 1);
+        self.slots.set(header.valid, 1);
     }
 
     /// Extracts into a stack, or a header with a varbit. False if the packet cannot be parsed.
     #[inline(never)]
-    pub(super) fn slow_extract(&mut self, ix: u32) -> bool {
-        let p = self.p;
-        let e = &p.slow_extracts[ix as usize];
-        let h = match e.to {
-            ExtractTo::One(h) => h,
+    pub(super) fn slow_extract(&mut self, index: u32) -> bool {
+        let program = self.p;
+        let SlowExtract { to, length } = &program.slow_extracts[index as usize];
+        match *to {
+            ExtractTo::One(header) => self.extract_variable(&program.headers[header], length.as_ref()),
             ExtractTo::Next { stack, member } => {
-                let stack = &p.stacks[stack];
-                match stack.elements.get(self.s.get(stack.next.slot) as usize) {
-                    Some(element) => element[member],
-                    None => return self.parse_error(p.errors.stack_out_of_bounds),
+                let stack = &program.stacks[stack];
+                let next = self.slots.get(stack.next.slot);
+                let Some(element) = stack.elements.get(next as usize) else {
+                    return self.parse_error(program.errors.stack_out_of_bounds);
+                };
+
+                let is_extracted = self.extract_variable(&program.headers[element[member]], length.as_ref());
+                if is_extracted {
+                    self.slots.set(stack.next.slot, next + 1);
                 }
+                is_extracted
             }
-        };
-        let h = &p.headers[h];
-        let bits = match &e.length {
-            Some(length) => self.number(length).try_into().unwrap_or(u64::MAX),
-            None => 0,
-        };
-        if !bits.is_multiple_of(8) && bits != u64::MAX {
-            return self.parse_error(p.errors.invalid_argument);
         }
-        let bytes = usize::try_from(bits / 8).unwrap_or(usize::MAX).saturating_add(h.bytes as usize);
-        let Some(buf) = self.pkt.frame[self.pkt.parsed..].get(..bytes) else {
-            return self.parse_error(p.errors.packet_too_short);
+    }
+
+    /// Extracts a header whose varbit, if it has one, is `length` bits long. False after a parser error.
+    #[inline]
+    fn extract_variable(&mut self, header: &Header, length: Option<&Expr>) -> bool {
+        let errors = &self.p.errors;
+        // A negative or huge length counts as one that no packet has.
+        let varbit_bits = length.map_or(0, |length| self.number(length).try_into().unwrap_or(u64::MAX));
+        if !varbit_bits.is_multiple_of(8) && varbit_bits != u64::MAX {
+            return self.parse_error(errors.invalid_argument);
+        }
+
+        let len = usize::try_from(varbit_bits / 8).unwrap_or(usize::MAX).saturating_add(header.bytes as usize);
+        let Some(buf) = self.pkt.frame[self.pkt.parsed..].get(..len) else {
+            return self.parse_error(errors.packet_too_short);
         };
-        match h.varbit {
-            Some(v) => {
-                if v.max_bytes != 0 && bytes > v.max_bytes as usize {
-                    return self.parse_error(p.errors.header_too_short);
-                }
-                let start = bytes::extract_around(h, v, buf, bits as usize, self.s);
-                self.s.set(v.at, (self.pkt.parsed * 8 + start) as u64 + 1);
-                self.s.set(v.bits, bits);
+
+        if let Some(varbit) = header.varbit {
+            if varbit.max_bytes != 0 && len > varbit.max_bytes as usize {
+                return self.parse_error(errors.header_too_short);
             }
-            None => bytes::extract(h, buf, self.s),
+            let offset = bytes::extract_with_varbit(header, varbit, buf, varbit_bits as usize, self.slots);
+            // The contents stay in the frame, and the slot has their bit position plus 1.
+            self.slots.set(varbit.at, (self.pkt.parsed * 8 + offset) as u64 + 1);
+            self.slots.set(varbit.bits, varbit_bits);
+        } else {
+            bytes::extract(header, buf, self.slots);
         }
-        self.s.set(h.origin, self.pkt.parsed as u64 + 1);
-        self.make_valid(h);
-        self.pkt.parsed += bytes;
-        if let ExtractTo::Next { stack, .. } = e.to {
-            let next = p.stacks[stack].next.slot;
-            self.s.set(next, self.s.get(next) + 1);
-        }
+
+        self.slots.set(header.origin, self.pkt.parsed as u64 + 1);
+        self.make_valid(header);
+        self.pkt.parsed += len;
         true
     }
 
-    /// Records the parser error.
+    /// Records a parser error, and returns false, as a parser instruction does that has failed.
+    #[inline]
     pub(super) fn parse_error(&mut self, error: u64) -> bool {
-        self.s.set(self.p.error_slot, error);
+        self.slots.set(self.p.error_slot, error);
         false
     }
 }

@@ -1,4 +1,4 @@
-//! A worker's counters.
+//! A worker's counters of packets. The switch sums those of all workers for its metrics.
 
 use std::ops::AddAssign;
 

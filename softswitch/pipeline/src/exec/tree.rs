@@ -1,258 +1,303 @@
-//! Evaluation of expression trees in integers of any size, as BMv2 does for all expressions.
+//! Evaluation of [expression trees](crate::tree) in integers of any size, as BMv2 does for all expressions.
 //!
-//! It is used only where instructions do not suffice: for values of more than 128 bits, and for headers selected at run
-//! time.
+//! The [slow instructions](super::slow) call it where the others do not suffice: for values of more than 128 bits, and
+//! for headers selected at run time. A field is in the packet's slots, 64 bits in each and the low word first. A signed
+//! field is kept sign-extended.
 
 use num_bigint::{BigInt, Sign};
 
 use super::bytes::{big, sign64};
 use super::interpreter::Machine;
 use super::mask;
-use crate::layout::{Field, Part, Slot, Varbit, words};
+use crate::layout::{Field, Header, Part, Slot, Varbit, words};
 use crate::numbers::cut_number;
 use crate::tree::{Bin, Expr, HeaderAt, LValue, Rel};
 
 /// A left shift by more gives 0: no field is that wide, and the result of a shift is truncated.
 const MAX_SHIFT: u64 = 1 << 16;
 
-impl Machine<'_, '_> {
-    /// The value of a numeric expression.
-    pub(super) fn number(&self, e: &Expr) -> BigInt {
-        if let Some(v) = self.eval_small(e) {
-            return v.into();
+impl<'a> Machine<'a, '_> {
+    /// The value of an expression. That of a condition is 0 or 1.
+    pub(super) fn number(&self, expression: &Expr) -> BigInt {
+        if let Some(value) = self.eval_small(expression) {
+            return value.into();
         }
-        match e {
-            Expr::Field(f) => self.field(*f),
-            Expr::Param(slot, width) => self.words(*slot, *width, false),
-            Expr::Const(neg, mag) => {
-                if *neg {
-                    -BigInt::from(*mag)
-                } else {
-                    BigInt::from(*mag)
-                }
-            }
-            Expr::Big(v) => v.clone(),
-            Expr::At { header, field, .. } => {
-                match self.header(header).and_then(|h| self.p.headers[h].part_by_number(*field)) {
-                    Some(Part::Field(f)) => self.field(f),
-                    _ => BigInt::ZERO,
-                }
-            }
-            Expr::Varbit(header, _) => match self.header(header).and_then(|h| self.p.headers[h].varbit) {
-                Some(v) => self.contents(v),
+
+        match expression {
+            Expr::Const(false, magnitude) => BigInt::from(*magnitude),
+            Expr::Const(true, magnitude) => -BigInt::from(*magnitude),
+            Expr::Big(value) => value.clone(),
+
+            // Values of the packet. Those of a header beyond its stack are 0.
+            Expr::Field(field) => self.field_value(*field),
+            Expr::Param(slot, width) => self.slots_value(*slot, *width, false),
+            Expr::At { header, field, .. } => match self.part(header, *field) {
+                Some(Part::Field(field)) => self.field_value(field),
+                _ => BigInt::ZERO,
+            },
+            Expr::Varbit(header, _) => match self.header(header).and_then(|header| header.varbit) {
+                Some(varbit) => self.varbit_value(varbit),
                 None => BigInt::ZERO,
             },
             Expr::Lookahead { bit_offset, width } => {
                 big(self.pkt.frame, self.pkt.parsed * 8 + *bit_offset as usize, *width).into()
             }
-            Expr::Register { reg, index, .. } => {
-                let cell = self.index(index).and_then(|i| self.dp.registers[usize::from(*reg)].read(i));
-                cell.map_or(BigInt::ZERO, |v| v.into())
-            }
-            Expr::Bin(op, a, b) => binary(*op, self.number(a), self.number(b)),
-            Expr::Not(a) => -self.number(a) - 1,
-            Expr::TwoComp(a, w) => signed(self.number(a), *w),
-            Expr::Sat(a, w, signed) => {
-                let one = BigInt::from(1);
-                let (low, high) = if *signed {
-                    (-(&one << (w - 1)), (&one << (w - 1)) - 1)
-                } else {
-                    (BigInt::ZERO, (&one << *w) - 1)
-                };
-                self.number(a).clamp(low, high)
-            }
-            Expr::Choose(c, a, b) => self.number(if self.eval_condition(c) { a } else { b }),
-            Expr::FromBool(b) => BigInt::from(u8::from(self.eval_condition(b))),
-            _ => BigInt::from(u8::from(self.eval_condition(e))),
+            Expr::Register { reg, index, .. } => self.register_cell(*reg, index),
+
+            // Operators.
+            Expr::Bin(op, left, right) => binary(*op, self.number(left), self.number(right)),
+            Expr::Not(operand) => -self.number(operand) - 1,
+            Expr::TwoComp(operand, width) => as_signed(&self.number(operand), *width),
+            Expr::Sat(operand, width, is_signed) => saturate(self.number(operand), *width, *is_signed),
+            Expr::Choose(condition, then, otherwise) => self.number(self.choose(condition, then, otherwise)),
+            Expr::FromBool(condition) => BigInt::from(self.eval_condition(condition)),
+            condition => BigInt::from(self.eval_condition(condition)),
         }
     }
 
-    /// The value, if it and all intermediate values fit an `i128`. Most indices do.
-    fn eval_small(&self, e: &Expr) -> Option<i128> {
-        match e {
-            Expr::Field(f) if f.width <= 64 => Some(self.narrow(*f)),
-            Expr::Param(slot, width) if *width <= 64 => Some(i128::from(self.s.get(*slot))),
-            Expr::Const(neg, mag) => {
-                let v = i128::try_from(*mag).ok()?;
-                Some(if *neg { -v } else { v })
+    /// The value of a simple expression, if it and all intermediate values fit an `i128`. Most indices are such, and so
+    /// need no allocation.
+    fn eval_small(&self, expression: &Expr) -> Option<i128> {
+        match expression {
+            Expr::Field(field) if field.width <= 64 => Some(self.narrow_value(*field)),
+            Expr::Param(slot, width) if *width <= 64 => Some(i128::from(self.slots.get(*slot))),
+            Expr::Const(is_negative, magnitude) => {
+                let magnitude = i128::try_from(*magnitude).ok()?;
+                Some(if *is_negative { -magnitude } else { magnitude })
             }
-            Expr::At { header, field, .. } => {
-                match self.header(header).and_then(|h| self.p.headers[h].part_by_number(*field)) {
-                    Some(Part::Field(f)) if f.width <= 64 => Some(self.narrow(f)),
-                    None => Some(0),
-                    _ => None,
-                }
-            }
-            Expr::Bin(op, a, b) => {
-                let (a, b) = (self.eval_small(a)?, self.eval_small(b)?);
-                match op {
-                    Bin::Add => a.checked_add(b),
-                    Bin::Sub => a.checked_sub(b),
-                    Bin::Mul => a.checked_mul(b),
-                    Bin::And => Some(a & b),
-                    Bin::Or => Some(a | b),
-                    Bin::Xor => Some(a ^ b),
-                    _ => None,
-                }
-            }
+            Expr::At { header, field, .. } => match self.part(header, *field) {
+                Some(Part::Field(field)) if field.width <= 64 => Some(self.narrow_value(field)),
+                Some(_) => None,
+                None => Some(0),
+            },
+            Expr::Bin(op, left, right) => small_binary(*op, self.eval_small(left)?, self.eval_small(right)?),
             _ => None,
         }
     }
 
-    fn narrow(&self, f: Field) -> i128 {
-        let v = self.s.get(f.slot);
-        if f.signed { i128::from(v as i64) } else { i128::from(v) }
-    }
-
-    /// The value as an index, if it is in range.
-    pub(super) fn index(&self, e: &Expr) -> Option<usize> {
-        match self.eval_small(e) {
-            Some(v) => usize::try_from(v).ok(),
-            None => usize::try_from(self.number(e)).ok(),
+    /// The value as an index; `None` if it is negative or too large for any array.
+    pub(super) fn index(&self, expression: &Expr) -> Option<usize> {
+        match self.eval_small(expression) {
+            Some(value) => usize::try_from(value).ok(),
+            None => usize::try_from(self.number(expression)).ok(),
         }
     }
 
-    /// The value of a condition.
-    pub(super) fn eval_condition(&self, e: &Expr) -> bool {
-        match e {
-            Expr::Bool(b) => *b,
-            Expr::Valid(s) => self.s.get(*s) != 0,
-            Expr::ValidAt(h) => self.header(h).is_some_and(|h| self.s.get(self.p.headers[h].valid) != 0),
-            Expr::Same(a, b) => match (self.header(a), self.header(b)) {
-                (Some(a), Some(b)) => self.same(a, b),
+    /// The value of a condition. A number is true unless it is 0.
+    pub(super) fn eval_condition(&self, expression: &Expr) -> bool {
+        match expression {
+            Expr::Bool(value) => *value,
+            Expr::Valid(slot) => self.slots.get(*slot) != 0,
+            Expr::ValidAt(header) => self.header(header).is_some_and(|header| self.is_valid(header)),
+            Expr::Same(left, right) => match (self.header(left), self.header(right)) {
+                (Some(left), Some(right)) => self.are_valid_and_equal(left, right),
                 _ => false,
             },
-            Expr::Member(set, key) => {
-                let widths = &self.p.value_sets[*set].widths;
-                let mut values = Vec::with_capacity(key.len());
-                for (e, w) in key.iter().zip(widths) {
-                    let v = self.number(e);
-                    // A signed field is compared by its bits.
-                    let v = if v.sign() == Sign::Minus { v + (BigInt::from(1) << *w) } else { v };
-                    values.extend(cut_number(v.magnitude(), *w));
-                }
-                self.dp.value_sets[*set].contains(widths, &values)
+            Expr::Member(set, key) => self.is_in_value_set(*set, key),
+            Expr::Rel(relation, left, right) => compare(*relation, &self.number(left), &self.number(right)),
+
+            // Operators on conditions.
+            Expr::BoolEq(left, right, wants_equal) => {
+                let are_equal = self.eval_condition(left) == self.eval_condition(right);
+                are_equal == *wants_equal
             }
-            Expr::Rel(rel, a, b) => {
-                let (a, b) = (self.number(a), self.number(b));
-                match rel {
-                    Rel::Eq => a == b,
-                    Rel::Ne => a != b,
-                    Rel::Lt => a < b,
-                    Rel::Le => a <= b,
-                    Rel::Gt => a > b,
-                    Rel::Ge => a >= b,
-                }
+            Expr::AndAlso(left, right) => self.eval_condition(left) && self.eval_condition(right),
+            Expr::OrElse(left, right) => self.eval_condition(left) || self.eval_condition(right),
+            Expr::Negate(operand) => !self.eval_condition(operand),
+            Expr::Choose(condition, then, otherwise) if expression.is_bool() => {
+                self.eval_condition(self.choose(condition, then, otherwise))
             }
-            Expr::BoolEq(a, b, equal) => (self.eval_condition(a) == self.eval_condition(b)) == *equal,
-            Expr::AndAlso(a, b) => self.eval_condition(a) && self.eval_condition(b),
-            Expr::OrElse(a, b) => self.eval_condition(a) || self.eval_condition(b),
-            Expr::Negate(a) => !self.eval_condition(a),
-            Expr::Choose(c, a, b) if e.is_bool() => self.eval_condition(if self.eval_condition(c) { a } else { b }),
-            Expr::NonZero(a) => self.number(a) != BigInt::ZERO,
+
+            Expr::NonZero(number) => self.number(number) != BigInt::ZERO,
             number => self.number(number) != BigInt::ZERO,
         }
     }
 
-    /// The selected header, if it exists.
-    pub(super) fn header(&self, at: &HeaderAt) -> Option<usize> {
-        match at {
-            HeaderAt::One(h) => Some(*h),
+    fn choose<'e>(&self, condition: &Expr, then: &'e Expr, otherwise: &'e Expr) -> &'e Expr {
+        if self.eval_condition(condition) { then } else { otherwise }
+    }
+
+    /// Whether a member of a parser value set matches the values of a `select`'s key.
+    fn is_in_value_set(&self, set: usize, key: &[Expr]) -> bool {
+        let widths = &self.p.value_sets[set].widths;
+        let mut pieces = Vec::with_capacity(key.len());
+        for (expression, width) in key.iter().zip(widths) {
+            // A signed field is compared by its bits.
+            let mut value = self.number(expression);
+            if value.sign() == Sign::Minus {
+                value += power_of_two(*width);
+            }
+            pieces.extend(cut_number(value.magnitude(), *width));
+        }
+        self.dp.value_sets[set].contains(widths, &pieces)
+    }
+
+    /// The selected header; `None` if its index is beyond its stack.
+    pub(super) fn header(&self, selected: &HeaderAt) -> Option<&'a Header> {
+        let number = match selected {
+            HeaderAt::One(number) => *number,
             HeaderAt::Elem { stack, member, index } => {
-                self.p.stacks[*stack].elements.get(self.index(index)?).and_then(|e| e.get(*member)).copied()
+                let element = self.p.stacks[*stack].elements.get(self.index(index)?)?;
+                *element.get(*member)?
+            }
+        };
+        Some(&self.p.headers[number])
+    }
+
+    /// The field or varbit with this number in the selected header.
+    fn part(&self, selected: &HeaderAt, number: usize) -> Option<Part> {
+        self.header(selected)?.part_by_number(number)
+    }
+
+    fn is_valid(&self, header: &Header) -> bool {
+        self.slots.get(header.valid) != 0
+    }
+
+    fn are_valid_and_equal(&self, left: &Header, right: &Header) -> bool {
+        if !self.is_valid(left) || !self.is_valid(right) {
+            return false;
+        }
+
+        for (left_field, right_field) in left.fields.iter().zip(&right.fields) {
+            let mut pairs = left_field.slots().zip(right_field.slots());
+            if pairs.any(|(left_slot, right_slot)| self.slots.get(left_slot) != self.slots.get(right_slot)) {
+                return false;
             }
         }
+
+        let (Some(left), Some(right)) = (left.varbit, right.varbit) else { return true };
+        self.slots.get(left.bits) == self.slots.get(right.bits) && self.varbit_value(left) == self.varbit_value(right)
     }
 
-    fn same(&self, a: usize, b: usize) -> bool {
-        let (a, b) = (&self.p.headers[a], &self.p.headers[b]);
-        let valid = |slot: Slot| self.s.get(slot) != 0;
-        let slots = |f: &Field| f.slots();
-        let equal = |(f, g): (&Field, &Field)| slots(f).zip(slots(g)).all(|(x, y)| self.s.get(x) == self.s.get(y));
-        let varbits = match (a.varbit, b.varbit) {
-            (Some(x), Some(y)) => self.s.get(x.bits) == self.s.get(y.bits) && self.contents(x) == self.contents(y),
-            _ => true,
-        };
-        valid(a.valid) && valid(b.valid) && a.fields.iter().zip(&b.fields).all(equal) && varbits
-    }
-
-    fn contents(&self, v: Varbit) -> BigInt {
-        match self.s.get(v.at) {
+    /// The contents of a varbit. They are in the frame, and its slot has their bit position plus 1, or 0 for zeros.
+    fn varbit_value(&self, varbit: Varbit) -> BigInt {
+        match self.slots.get(varbit.at) {
             0 => BigInt::ZERO,
-            at => big(self.pkt.frame, at as usize - 1, self.s.get(v.bits) as u32).into(),
+            at => big(self.pkt.frame, at as usize - 1, self.slots.get(varbit.bits) as u32).into(),
         }
     }
 
-    fn field(&self, f: Field) -> BigInt {
-        self.words(f.slot, f.width, f.signed)
+    /// The value of a field of at most 64 bits.
+    fn narrow_value(&self, field: Field) -> i128 {
+        let word = self.slots.get(field.slot);
+        if field.signed { i128::from(word as i64) } else { i128::from(word) }
     }
 
-    fn words(&self, slot: Slot, width: u32, signed: bool) -> BigInt {
-        let bytes: Vec<u8> = (slot..slot + words(width)).flat_map(|s| self.s.get(s).to_le_bytes()).collect();
-        if signed { BigInt::from_signed_bytes_le(&bytes) } else { BigInt::from_bytes_le(Sign::Plus, &bytes) }
+    fn field_value(&self, field: Field) -> BigInt {
+        self.slots_value(field.slot, field.width, field.signed)
     }
 
-    /// Assigns a value, truncated to the width of the destination.
-    pub(super) fn put(&self, to: &LValue, value: &BigInt) {
+    /// The value of `width` bits in the slots from `first` on.
+    fn slots_value(&self, first: Slot, width: u32, is_signed: bool) -> BigInt {
+        let bytes: Vec<u8> =
+            (first..first + words(width)).flat_map(|slot| self.slots.get(slot).to_le_bytes()).collect();
+        if is_signed { BigInt::from_signed_bytes_le(&bytes) } else { BigInt::from_bytes_le(Sign::Plus, &bytes) }
+    }
+
+    /// The value of a register's cell; 0 beyond the array.
+    pub(super) fn register_cell(&self, register: u16, index: &Expr) -> BigInt {
+        let value = self.index(index).and_then(|index| self.dp.registers[usize::from(register)].read(index));
+        value.map_or(BigInt::ZERO, BigInt::from)
+    }
+
+    /// Assigns a value, truncated to the width of the destination. A destination beyond its stack or register discards
+    /// the value.
+    pub(super) fn assign(&self, to: &LValue, value: &BigInt) {
         match to {
-            LValue::Field(f) => self.put_field(*f, value),
+            LValue::Field(field) => self.assign_field(*field, value),
             LValue::At { header, field } => {
-                if let Some(Part::Field(f)) = self.header(header).and_then(|h| self.p.headers[h].part_by_number(*field))
-                {
-                    self.put_field(f, value);
+                if let Some(Part::Field(field)) = self.part(header, *field) {
+                    self.assign_field(field, value);
                 }
             }
-            LValue::Slots { slot, words } => {
-                for (s, v) in (*slot..slot + words).zip(low_words(value)) {
-                    self.s.set(s, v);
+            LValue::Slots { slot: first, words } => {
+                for (slot, word) in (*first..first + words).zip(low_words(value)) {
+                    self.slots.set(slot, word);
                 }
             }
             LValue::Register { reg, index } => {
-                if let Some(i) = self.index(index) {
-                    let reg = &self.dp.registers[usize::from(*reg)];
-                    reg.write(i, &signed_to_unsigned(value, reg.width()));
+                if let Some(index) = self.index(index) {
+                    let register = &self.dp.registers[usize::from(*reg)];
+                    register.write(index, low_bits(value, register.width()).magnitude());
                 }
             }
         }
     }
 
-    fn put_field(&self, f: Field, value: &BigInt) {
-        let top = ((f.width - 1) % 64 + 1) as u8;
-        let last = f.slot + words(f.width) - 1;
-        for (s, v) in f.slots().zip(low_words(value)) {
-            self.s.set(
-                s,
-                match (s == last, f.signed) {
-                    (false, _) => v,
-                    (true, false) => v & mask(top),
-                    (true, true) => sign64(v, u32::from(top)),
-                },
-            );
+    fn assign_field(&self, field: Field, value: &BigInt) {
+        // Only the last slot may have fewer than 64 bits of the field.
+        let last_slot = field.slot + words(field.width) - 1;
+        let last_width = (field.width - 1) % 64 + 1;
+        for (slot, word) in field.slots().zip(low_words(value)) {
+            let stored = if slot != last_slot {
+                word
+            } else if field.signed {
+                sign64(word, last_width)
+            } else {
+                word & mask(last_width as u8)
+            };
+            self.slots.set(slot, stored);
         }
     }
 }
 
 /// The words of a value in two's complement, low word first, as an infinite iterator.
-fn low_words(v: &BigInt) -> impl Iterator<Item = u64> {
-    let bytes = v.to_signed_bytes_le();
-    let fill = if v.sign() == Sign::Minus { 0xff } else { 0 };
-    (0..).map(move |w| {
-        let byte = |i: usize| bytes.get(w * 8 + i).copied().unwrap_or(fill);
+fn low_words(value: &BigInt) -> impl Iterator<Item = u64> {
+    let bytes = value.to_signed_bytes_le();
+    let sign_byte = if value.sign() == Sign::Minus { 0xff } else { 0 };
+    (0..).map(move |word| {
+        let byte = |index: usize| bytes.get(word * 8 + index).copied().unwrap_or(sign_byte);
         u64::from_le_bytes(std::array::from_fn(byte))
     })
 }
 
-/// The low `width` bits as a signed number.
-fn signed(v: BigInt, width: u32) -> BigInt {
-    let one = BigInt::from(1);
-    let low: BigInt = v & ((&one << width) - 1u8);
-    if low.bit(u64::from(width) - 1) { low - (one << width) } else { low }
+fn power_of_two(exponent: u32) -> BigInt {
+    BigInt::from(1) << exponent
 }
 
-/// The low `width` bits.
-fn signed_to_unsigned(v: &BigInt, width: u32) -> num_bigint::BigUint {
-    let low: BigInt = v & ((BigInt::from(1) << width) - 1u8);
-    low.magnitude().clone()
+/// The low `width` bits as an unsigned number.
+fn low_bits(value: &BigInt, width: u32) -> BigInt {
+    value & (power_of_two(width) - 1u8)
+}
+
+/// The low `width` bits as a signed number.
+fn as_signed(value: &BigInt, width: u32) -> BigInt {
+    let unsigned = low_bits(value, width);
+    let is_negative = unsigned.bit(u64::from(width) - 1);
+    if is_negative { unsigned - power_of_two(width) } else { unsigned }
+}
+
+/// The nearest value that a signed or unsigned number of `width` bits can have.
+fn saturate(value: BigInt, width: u32, is_signed: bool) -> BigInt {
+    if is_signed {
+        value.clamp(-power_of_two(width - 1), power_of_two(width - 1) - 1)
+    } else {
+        value.clamp(BigInt::ZERO, power_of_two(width) - 1)
+    }
+}
+
+fn compare(relation: Rel, a: &BigInt, b: &BigInt) -> bool {
+    match relation {
+        Rel::Eq => a == b,
+        Rel::Ne => a != b,
+        Rel::Lt => a < b,
+        Rel::Le => a <= b,
+        Rel::Gt => a > b,
+        Rel::Ge => a >= b,
+    }
+}
+
+/// As [`binary`]; `None` after an overflow, and for the less common operators.
+fn small_binary(op: Bin, a: i128, b: i128) -> Option<i128> {
+    match op {
+        Bin::Add => a.checked_add(b),
+        Bin::Sub => a.checked_sub(b),
+        Bin::Mul => a.checked_mul(b),
+        Bin::And => Some(a & b),
+        Bin::Or => Some(a | b),
+        Bin::Xor => Some(a ^ b),
+        _ => None,
+    }
 }
 
 fn binary(op: Bin, a: BigInt, b: BigInt) -> BigInt {
@@ -268,13 +313,14 @@ fn binary(op: Bin, a: BigInt, b: BigInt) -> BigInt {
         Bin::Or => a | b,
         Bin::Xor => a ^ b,
         Bin::Shl => match u64::try_from(b) {
-            Ok(k) if k <= MAX_SHIFT => a << k,
+            Ok(by) if by <= MAX_SHIFT => a << by,
             _ => BigInt::ZERO,
         },
         Bin::Shr => match u64::try_from(&b) {
-            Ok(k) => a >> k,
+            Ok(by) => a >> by,
             // The language leaves a shift by a negative amount undefined.
             Err(_) if b.sign() == Sign::Minus => BigInt::ZERO,
+            // A huge shift leaves only the sign.
             Err(_) if a.sign() == Sign::Minus => BigInt::from(-1),
             Err(_) => BigInt::ZERO,
         },

@@ -1,5 +1,8 @@
-//! [`FlowCaching::Kernel`](crate::FlowCaching::Kernel): a worker has the kernel run each frame by a system call, so tests
-//! need no interfaces and no busy flows. A frame tries the record of an earlier one before it gets its own.
+//! [`FlowCaching::Kernel`](crate::FlowCaching::Kernel), for tests of the [kernel path](super): a worker has the kernel
+//! run each frame by a system call (`BPF_PROG_TEST_RUN`), so tests need no interfaces and no busy flows.
+//!
+//! A frame first tries the record that an earlier frame has left, which tests the guards. If the kernel refuses it, the
+//! frame gets a record of its own and tries again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -8,8 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use dmux_kernel::bpf::program::Program;
 use dmux_kernel::bpf::uapi::TCX_REDIRECT;
 
-use super::maps::{MAX_SHAPES, port, switch};
-use super::{Flow, KernelFlows, Mode};
+use super::maps::{MAX_SHAPES, Maps, port, switch};
+use super::{Afterwards, Flow, KernelFlows, Mode};
 use crate::LOG_TARGET;
 use crate::exec::{Batch, Packet, RunResult, Verdict};
 
@@ -20,47 +23,55 @@ pub fn forced_packets() -> u64 {
     PACKETS.load(Relaxed)
 }
 
+/// The kernel path of one worker.
 pub(in crate::exec) struct Forced {
     flows: KernelFlows,
+    /// The filter of each ingress port; `None` if the kernel has refused it.
     filters: BTreeMap<u16, Option<Program>>,
-    /// Those of the tables that the records are from.
+    /// The stamps of the tables that the records are from. Each write changes a table's stamp.
     stamps: Vec<u64>,
 }
 
 impl Forced {
+    /// `None`, after a warning, if the process may not use eBPF.
     pub(in crate::exec) fn new() -> Option<Box<Self>> {
-        let flows = KernelFlows::with(Mode::Forced)
-            .inspect_err(|error| tracing::warn!(target: LOG_TARGET, %error, "the kernel path cannot be forced"))
-            .ok()?;
-        flows.maps.ports.chunks(port::WORDS).for_each(|words| words[port::LONGEST].store(u64::MAX, Relaxed));
+        let flows = match KernelFlows::with_mode(Mode::Forced) {
+            Ok(flows) => flows,
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, %error, "the kernel path cannot be forced");
+                return None;
+            }
+        };
+
+        // Every port takes frames of any length.
+        for words in flows.maps.ports.chunks(port::WORDS) {
+            words[port::LONGEST].store(u64::MAX, Relaxed);
+        }
         Some(Box::new(Self { flows, filters: BTreeMap::new(), stamps: Vec::new() }))
     }
 
     fn run(&mut self, batch: &mut Batch<'_, '_>, frame: &[u8], port: u16, now_us: u64) -> Option<RunResult> {
-        let flow = Flow::of(port, frame).filter(|_| batch.flags == 0)?;
-        let Self { flows, filters, stamps } = self;
-        let is_own = flows.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&batch.dp.tallies));
-        if stamps != batch.side.stamps() || !is_own || flows.shapes.len() == MAX_SHAPES {
-            flows.revoke_all(batch.dp);
-            flows.forget_shapes();
-            *stamps = batch.side.stamps().to_vec();
+        // The kernel has neither traces nor egress queues.
+        if batch.flags != 0 {
+            return None;
         }
+        let flow = Flow::of(port, frame)?;
+        self.forget_stale_records(batch);
 
-        let maps = flows.maps.clone();
-        maps.switch[switch::CLOCK_OFFSET].store(now_us.checked_mul(1000)?, Relaxed);
-        let filter = filters.entry(port).or_insert_with(|| flows.filter(port, &[]).ok()).as_ref()?;
-        let attempt = |out: &mut [u8]| {
-            let (result, sent) = filter.run(frame, out).ok()?;
-            maps.release(flow, 1);
-            (result == TCX_REDIRECT).then_some(sent.len())
+        let flows = &mut self.flows;
+        flows.maps.switch[switch::CLOCK_OFFSET].store(now_us.checked_mul(1000)?, Relaxed);
+        let filter = self.filters.entry(port).or_insert_with(|| flows.filter(port, &[]).ok()).as_ref()?;
+
+        let length = match forward(filter, &flows.maps, flow, frame, &mut batch.worker.out) {
+            Some(length) => length,
+            None => {
+                flows.offer(batch, port, frame, now_us, |_| true);
+                forward(filter, &flows.maps, flow, frame, &mut batch.worker.out)?
+            }
         };
-        let length = attempt(&mut batch.worker.out).or_else(|| {
-            flows.offer(batch, port, frame, now_us, |_| true);
-            attempt(&mut batch.worker.out)
-        })?;
 
         PACKETS.fetch_add(1, Relaxed);
-        flows.collect_record(batch.dp, flow.record(), 0);
+        flows.collect_record(batch.dp, flow.record(), Afterwards::Keep);
         let installed = &flows.installed[&flow.record()];
         let packet = Packet {
             verdict: Verdict::Sent,
@@ -70,10 +81,28 @@ impl Forced {
         };
         Some(RunResult { sent: 0..length, ..RunResult::without_frame(&packet) })
     }
+
+    /// Starts afresh after a write of the tables, for another data plane, and when there is no room for more shapes.
+    fn forget_stale_records(&mut self, batch: &Batch<'_, '_>) {
+        let has_changed = self.stamps != batch.side.stamps() || !self.flows.is_for(batch.dp);
+        if has_changed || self.flows.shapes.len() == MAX_SHAPES {
+            self.flows.revoke_all(batch.dp);
+            self.flows.forget_shapes();
+            self.stamps = batch.side.stamps().to_vec();
+        }
+    }
+}
+
+/// Runs a frame through a filter. Returns the length of the frame in `out`, if the kernel would have sent it.
+fn forward(filter: &Program, maps: &Maps, flow: Flow, frame: &[u8], out: &mut [u8]) -> Option<usize> {
+    let (result, sent) = filter.run(frame, out).ok()?;
+    // A refused frame counts as pending, which would keep the next one from the record.
+    maps.release(flow, 1);
+    (result == TCX_REDIRECT).then_some(sent.len())
 }
 
 impl Batch<'_, '_> {
-    /// `None` if the kernel leaves the frame to the worker.
+    /// The result of a frame that the kernel has forwarded; `None` if it leaves the frame to the worker.
     #[cold]
     pub(in crate::exec) fn run_in_kernel(&mut self, frame: &[u8], port: u16, now_us: u64) -> Option<RunResult> {
         let mut forced = self.worker.forced.take()?;

@@ -1,4 +1,8 @@
-//! Expressions over the parts of a packet that vary within its flow.
+//! Expressions over the parts of a packet that vary within its flow, such as lengths, checksums and sequence numbers.
+//!
+//! A [recording](super::recording) builds them from the instructions of a packet's path, and the
+//! [emitter](super::emitter) turns them into eBPF. They form a graph, in which a node refers to its operands by their
+//! indices. The value of each node has 64 bits.
 
 use std::ops::Range;
 
@@ -10,14 +14,19 @@ use crate::ops::Cc;
 /// The index of a node.
 pub(super) type Id = usize;
 
+/// A value, or an operation on earlier nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Node {
+    /// A value that is the same for all flows on the path.
     Constant(u64),
-    /// A value of one flow. In a shape, a word of the record replaces it.
+    /// A value that is the same for all packets of one flow. In a [shape](super::shape), a word of the flow's record
+    /// replaces it.
     Fixed(u64),
-    /// Words of the [maps](super::maps).
+    /// A word of the flow's record; see [`maps`](super::maps).
     Record(usize),
+    /// A word of the processor's scratch map.
     Scratch(usize),
+    /// A word of the egress port.
     Port(usize),
     /// A field of `struct __sk_buff`.
     Context(i16),
@@ -25,6 +34,7 @@ pub(super) enum Node {
     Bits(Range<usize>),
     /// An operation of eBPF on 64 bits.
     Binary(u8, Id, Id),
+    /// 1 if the guard is satisfied, else 0.
     Compare(Guard),
     /// The Internet checksum of terms of up to 32 bits, each shifted left by up to 15.
     Checksum(Vec<(Id, u32)>),
@@ -32,9 +42,11 @@ pub(super) enum Node {
     Cell(u16, Id),
 }
 
+/// The length of the frame or segment that is examined.
 pub(super) const LENGTH: Node = Node::Scratch(scratch::LENGTH);
 
-/// A comparison, and the result that it must have.
+/// A comparison, and the result that it must have. A packet that does not satisfy all guards of its flow goes to the
+/// workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Guard {
     pub cc: Cc,
@@ -43,22 +55,25 @@ pub(super) struct Guard {
 }
 
 impl Node {
+    /// Up to eight bytes of the received frame, as a big-endian number.
     pub fn bytes(bytes: Range<usize>) -> Self {
         Self::Bits(8 * bytes.start..8 * bytes.end)
     }
 
-    /// The node with other operands.
-    pub fn map(&self, mut f: impl FnMut(Id) -> Id) -> Self {
+    /// The node with each operand replaced.
+    pub fn map_operands(&self, mut replace: impl FnMut(Id) -> Id) -> Self {
         match self {
-            Self::Binary(operation, a, b) => Self::Binary(*operation, f(*a), f(*b)),
-            Self::Compare(guard) => Self::Compare(Guard { operands: guard.operands.map(f), ..*guard }),
-            Self::Checksum(terms) => Self::Checksum(terms.iter().map(|(term, shift)| (f(*term), *shift)).collect()),
-            Self::Cell(register, index) => Self::Cell(*register, f(*index)),
+            Self::Binary(operation, a, b) => Self::Binary(*operation, replace(*a), replace(*b)),
+            Self::Compare(guard) => Self::Compare(Guard { operands: guard.operands.map(replace), ..*guard }),
+            Self::Checksum(terms) => {
+                Self::Checksum(terms.iter().map(|(term, shift)| (replace(*term), *shift)).collect())
+            }
+            Self::Cell(register, index) => Self::Cell(*register, replace(*index)),
             leaf => leaf.clone(),
         }
     }
 
-    /// Whether these are bits of any of these bytes.
+    /// Whether the node reads any of these bytes of the frame.
     pub fn overlaps(&self, bytes: &Range<usize>) -> bool {
         matches!(self, Self::Bits(bits) if bits.start < 8 * bytes.end && 8 * bytes.start < bits.end)
     }
@@ -66,6 +81,7 @@ impl Node {
 
 /// A node, or the index of one.
 pub(super) trait Operand {
+    /// The index of the node, which is added to the graph if it has none.
     fn id(self, graph: &mut Graph) -> Id;
 }
 
@@ -83,62 +99,69 @@ impl Operand for Node {
 
 /// Nodes, each after its operands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Graph(pub Vec<Node>);
+pub(super) struct Graph {
+    pub nodes: Vec<Node>,
+}
 
 impl Graph {
+    /// Appends a node, and returns its index.
     pub fn add(&mut self, node: Node) -> Id {
-        self.0.push(node);
-        self.0.len() - 1
+        self.nodes.push(node);
+        self.nodes.len() - 1
     }
 
+    /// Appends an ALU operation of eBPF, such as `BPF_ADD`.
     pub fn binary(&mut self, operation: u8, a: impl Operand, b: impl Operand) -> Id {
         let node = Node::Binary(operation, a.id(self), b.id(self));
         self.add(node)
     }
 
-    /// An operation with a constant.
-    pub fn with(&mut self, operation: u8, a: impl Operand, constant: u64) -> Id {
+    /// As [`binary`](Self::binary), with a constant as the second operand. Some operations that change nothing are left
+    /// out.
+    pub fn with_constant(&mut self, operation: u8, a: impl Operand, constant: u64) -> Id {
         match (operation, constant) {
             (BPF_LSH | BPF_RSH | BPF_ADD, 0) => a.id(self),
             _ => self.binary(operation, a, Node::Constant(constant)),
         }
     }
 
+    /// A guard that is satisfied if the comparison holds.
     pub fn guard(&mut self, a: impl Operand, cc: Cc, b: impl Operand) -> Guard {
         Guard { cc, operands: [a.id(self), b.id(self)], holds: true }
     }
 
-    /// An upper bound of a value's width.
+    /// An upper bound of a value's width in bits.
     pub fn width(&self, id: Id) -> u32 {
-        match &self.0[id] {
+        match &self.nodes[id] {
             Node::Constant(value) => 64 - value.leading_zeros(),
             Node::Bits(bits) => bits.len() as u32,
             Node::Compare(_) => 1,
             Node::Checksum(_) => 16,
             Node::Binary(BPF_AND, _, mask) => self.width(*mask),
-            Node::Binary(BPF_XOR, a, b) if matches!(self.0[*b], Node::Constant(_)) => {
+            Node::Binary(BPF_XOR, a, b) if matches!(self.nodes[*b], Node::Constant(_)) => {
                 self.width(*a).max(self.width(*b))
             }
             _ => 64,
         }
     }
 
-    /// The low 1 to 64 bits.
-    pub fn cut(&mut self, id: Id, width: u32) -> Id {
-        if self.width(id) <= width { id } else { self.with(BPF_AND, id, u64::MAX >> (64 - width)) }
+    /// The low `width` bits (1..=64) of a value.
+    pub fn truncate(&mut self, id: Id, width: u32) -> Id {
+        if self.width(id) <= width { id } else { self.with_constant(BPF_AND, id, u64::MAX >> (64 - width)) }
     }
 
-    /// For each node, whether it depends on one with a property.
-    pub fn depends(&self, has_property: impl Fn(&Node) -> bool) -> Vec<bool> {
-        let mut all = Vec::with_capacity(self.0.len());
-        for node in &self.0 {
+    /// For each node, whether it has a property, or depends on a node that has.
+    pub fn dependents_of(&self, has_property: impl Fn(&Node) -> bool) -> Vec<bool> {
+        let mut is_dependent = Vec::with_capacity(self.nodes.len());
+        for node in &self.nodes {
             let mut depends = has_property(node);
-            node.map(|operand| {
-                depends |= all[operand];
+            // The mapping serves only to visit the operands.
+            node.map_operands(|operand| {
+                depends |= is_dependent[operand];
                 operand
             });
-            all.push(depends);
+            is_dependent.push(depends);
         }
-        all
+        is_dependent
     }
 }

@@ -1,4 +1,14 @@
-//! The maps of the eBPF programs, and the numbers of the words in their values.
+//! The maps of the [kernel path's](super) eBPF programs, and the numbers of the 64-bit words in their values.
+//!
+//! | map | a value for each | content |
+//! | --- | --- | --- |
+//! | records | busy flow | its shape, the values that the shape needs, and its counts |
+//! | ports | egress port | its interface, and the state of its link |
+//! | switch | (one) | the clock |
+//! | scratch | processor | the current packet |
+//! | shapes | path through the P4 program | the eBPF program that all flows on that path share |
+//!
+//! The first three are mapped into this process, which reads and writes their words without system calls.
 
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
@@ -11,49 +21,59 @@ use dmux_kernel::bpf::{Map, per_processor};
 
 use super::frame::{Flow, MAX_HEADERS};
 
+/// Bits of a record's number.
 pub(super) const RECORD_BITS: u32 = 13;
 /// Maximum flows in the kernel.
 pub const RECORDS: usize = 1 << RECORD_BITS;
 /// Ports with higher numbers stay with the workers. `egress_spec` has nine bits.
 pub const PORTS: usize = 512;
-/// Maximum shapes of one P4 program, and nodes of each.
+/// Maximum shapes of one P4 program.
 pub(super) const MAX_SHAPES: usize = 256;
+/// Maximum nodes of a shape's expressions.
 pub(super) const MAX_NODES: usize = 768;
 
 /// A flow's record.
 pub(super) mod record {
-    /// From the highest bits: a version, which is odd while the record is valid; forwarded frames; their bytes. A packet
-    /// is forwarded only if it can exchange the word that it began with, so none uses a record that has been revoked.
+    /// From the highest bits: a version, which is odd while the record is valid; forwarded frames; their bytes. A
+    /// packet is forwarded only if it can exchange the word that it began with, so none uses a record that has been
+    /// revoked.
     pub const STATE: usize = 0;
+    /// One frame in the state.
     pub const FRAME: u64 = 1 << 33;
+    /// One version in the state. It is also the bit that is set while the record is valid.
     pub const VERSION: u64 = 1 << 55;
-    /// The highest bits of both counts.
+    /// The highest bits of both counts. With one of them set, packets go to the workers until the counts are collected.
     pub const FULL: u64 = (VERSION | FRAME) >> 1;
-    /// Packets that the workers have yet to send.
+    /// Packets of the flow that the workers have yet to send. The kernel does not overtake them.
     pub const PENDING: usize = 1;
+    /// The number of the flow's shape.
     pub const SHAPE: usize = 2;
+    /// The first of the flow's values.
     pub const VALUES: usize = 3;
+    /// Length of a record.
     pub const WORDS: usize = 128;
 }
 
-/// An egress port. Its line is that of the workers' shaper.
+/// An egress port. The kernel shares these words with the workers' shaper, so that both keep to one rate.
 pub mod port {
-    /// The rate of the line, bit/s. 0: none.
+    /// The rate of the link, bit/s. 0: none.
     pub const RATE: usize = 0;
-    /// The time at which the line is free, in nanoseconds since the switch started.
+    /// The time at which the link is free, in nanoseconds since the switch started.
     pub const FREE_AT: usize = 1;
-    /// The number of workers with frames that wait for the line.
+    /// The number of workers with frames that wait for the link.
     pub const WAITING: usize = 2;
     /// The longest frame; 0 while the kernel may send none.
     pub const LONGEST: usize = 3;
     /// The interface's index; 0 for a port without the kernel path.
     pub const INTERFACE: usize = 4;
+    /// Length of a port's value.
     pub const WORDS: usize = 8;
 
-    /// Bytes of preamble, check sequence and gap, and the length to which Ethernet pads a frame.
+    /// Bytes that a frame takes on the link for preamble, check sequence and gap.
     pub const FRAME_OVERHEAD: usize = 24;
+    /// The length to which Ethernet pads a frame.
     pub const MIN_FRAME: usize = 60;
-    /// Lead of the lowest priority over the line, which bridges a worker's wake-up.
+    /// Nanoseconds by which the lowest priority may run ahead of the link, which bridges a worker's wake-up.
     pub const LEAD: u64 = 2_000_000;
 }
 
@@ -63,7 +83,7 @@ pub(super) mod switch {
     pub const CLOCK_OFFSET: usize = 0;
     /// Not 0 after a packet has been lost between the socket filter and the classifier.
     pub const IS_BYPASSED: usize = 1;
-    /// The key of the scratch map.
+    /// Always 0, the key of the scratch map.
     pub const ZERO: usize = 2;
     pub const WORDS: usize = 3;
 }
@@ -72,45 +92,64 @@ pub(super) mod switch {
 pub(super) mod scratch {
     use super::{MAX_HEADERS, MAX_NODES};
 
+    /// The key of a lookup in another map, which eBPF passes by address.
     pub const KEY: usize = 0;
+    /// The ingress port.
     pub const INGRESS: usize = 1;
+    /// The number of the flow's record.
     pub const RECORD: usize = 2;
+    /// The record's state when the packet began.
     pub const STATE: usize = 3;
-    /// The length of the frame or segment that is examined, and of the packet's longest one.
+    /// The length of the frame or segment that is examined.
     pub const LENGTH: usize = 4;
+    /// The length of the packet's longest segment.
     pub const LONGEST: usize = 5;
+    /// The time on the switch's clock.
     pub const NOW_NS: usize = 6;
+    /// The frames that the packet stands for: more than one if the kernel is still to segment it.
     pub const FRAMES: usize = 7;
+    /// The bytes of these frames.
     pub const BYTES: usize = 8;
-    /// The egress interface. If it is not 0, the following words are an order for the classifier.
+    /// The egress interface. If it is not 0, it and the following words tell the classifier how to send the packet.
     pub const INTERFACE: usize = 9;
+    /// The length of the sent headers minus that of the received ones.
     pub const GROWTH: usize = 10;
+    /// The length of the sent headers.
     pub const SENT_LENGTH: usize = 11;
-    /// The position of an offloaded checksum, or 0; and the changes of its sum by addresses and by ports.
+    /// The position of an offloaded TCP or UDP checksum, or 0.
     pub const CHECKSUM_AT: usize = 12;
+    /// The changes of that checksum's sum: by the addresses, and by the ports.
     pub const CHANGES: [usize; 2] = [13, 14];
-    /// The headers.
+    /// The bytes of the sent headers.
     pub const SENT: usize = 15;
+    /// The bytes of the received headers.
     pub const RECEIVED: usize = SENT + MAX_HEADERS / 8;
     /// The results of nodes: those of a shape, and those of the code around it.
     pub const RESULTS: usize = RECEIVED + MAX_HEADERS / 8;
     pub const WORDS: usize = RESULTS + 2 * MAX_NODES;
 }
 
+/// The maps of one switch.
 pub struct Maps {
     records: Words,
+    /// The words of all ports.
     pub ports: Arc<Words>,
     pub(super) switch: Words,
+    /// This and the next two are the descriptors of the words above, which own them.
     pub(super) records_map: RawFd,
     pub(super) ports_map: RawFd,
     pub(super) switch_map: RawFd,
     pub(super) scratch: OwnedFd,
+    /// The descriptor of each shape's program by its number, for tail calls.
     pub(super) shapes: Map<4, 4>,
 }
 
 impl Maps {
+    /// Creates the maps, all zero.
     pub(super) fn new() -> io::Result<Self> {
-        let [records, ports, switch] = [RECORDS * record::WORDS, PORTS * port::WORDS, switch::WORDS].map(Words::new);
+        let records = Words::new(RECORDS * record::WORDS);
+        let ports = Words::new(PORTS * port::WORDS);
+        let switch = Words::new(switch::WORDS);
         Ok(Self {
             records_map: records.share(record::WORDS)?,
             ports_map: ports.share(port::WORDS)?,
@@ -123,10 +162,12 @@ impl Maps {
         })
     }
 
+    /// The words of a record.
     pub(super) fn record(&self, number: usize) -> &[AtomicU64] {
         &self.records[number * record::WORDS..][..record::WORDS]
     }
 
+    /// The words of a port; `None` if its number is too high.
     #[inline]
     pub fn port(&self, number: u16) -> Option<&[AtomicU64]> {
         self.ports.chunks_exact(port::WORDS).nth(number.into())
@@ -140,7 +181,9 @@ impl Maps {
 
     /// Stops waiting for packets, because some were lost on their way to the workers.
     pub fn release_all(&self) {
-        (0..RECORDS).for_each(|number| self.record(number)[record::PENDING].store(0, Release));
+        for number in 0..RECORDS {
+            self.record(number)[record::PENDING].store(0, Release);
+        }
     }
 
     /// Whether the kernel path has ended, because packets no longer reach its classifier.

@@ -1,4 +1,5 @@
-//! The kernel path: eBPF that forwards the packets of busy flows, made from their hot paths.
+//! The kernel path: eBPF that forwards the packets of busy flows, so that they need not be copied to a worker. The
+//! switch attaches the programs to its ports, and its workers [offer](KernelFlows::offer) packets of busy flows.
 //!
 //! ```text
 //!   packet ─▶ socket filter ─ the flow's record ─▶ its shape ─ all guards hold ─▶ classifier ─▶ egress interface
@@ -6,9 +7,18 @@
 //!                  └──────────────▶ worker ◀─────────────┘
 //!                                     └─ a busy flow's packet ─▶ recording ─▶ shape + record
 //! ```
-//! A packet socket sees packets before tc does. So its filter decides, and the classifier, which alone may change a packet,
-//! follows on the same processor. The kernel has no tables: a write revokes all records. It reads registers in place and
-//! never writes them. It counts for each record, and [`KernelFlows::collect`] passes that on to the counters of its path.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | recording | what the P4 program has done with one packet, as expressions over the bytes that vary in a flow |
+//! | guard | a condition under which another packet takes the same path |
+//! | shape | the eBPF program for one path, which many flows share |
+//! | record | one flow's values for its shape, such as addresses and the egress port, and its counts |
+//!
+//! A packet socket sees packets before tc does. So its filter decides, and the classifier, which alone may change a
+//! packet, follows on the same processor. The kernel has no tables: a write revokes all records. It reads registers in
+//! place and never writes them. It counts for each record, and [`KernelFlows::collect`] passes that on to the counters
+//! of its path.
 
 mod code;
 mod emitter;
@@ -28,14 +38,15 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use dmux_kernel::bpf::program::{Program, ProgramType};
 
+use self::frame::Headers;
 use self::graph::Node;
 use self::maps::{MAX_SHAPES, record, switch};
 use self::recording::{Count, Recording};
-use self::shape::Shape;
+use self::shape::{FlowShape, Shape};
 use super::deparse::deparse;
 use super::{Batch, MAX_FRAME, Packet};
 use crate::LOG_TARGET;
-use crate::tables::{Dataplane, WorkerTallies};
+use crate::tables::{Counter, Dataplane, WorkerTallies};
 
 pub use self::code::MAX_PENDING;
 pub use self::forced::forced_packets;
@@ -44,15 +55,25 @@ pub use self::maps::{Maps, PORTS, RECORDS, port};
 
 /// Time without a packet after which a record is removed.
 const IDLE_US: u64 = 5_000_000;
+/// Number of times that the kernel's clock is compared with the switch's.
+const CLOCK_READINGS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
+    /// The programs are attached to ports.
     Live,
     /// See [`forced`].
     Forced,
 }
 
-/// Frames that the kernel has forwarded, and their bytes.
+/// The fate of a record whose counts are collected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Afterwards {
+    Keep,
+    Revoke,
+}
+
+/// What the kernel has forwarded from and to a port: frames, and then their bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PortTotals {
     pub received: [u64; 2],
@@ -64,44 +85,54 @@ struct Installed {
     ingress: u16,
     egress: u16,
     priority: u8,
+    /// Bytes by which the path lengthens each frame.
     growth: i64,
+    /// The counters on the path.
     counts: Vec<Count>,
+    /// The time of the last collection that has found packets.
     used_at_us: u64,
 }
 
 /// The records and shapes of a switch. All calls between two of [`revoke_all`](Self::revoke_all) are for one data plane
 /// with unchanged tables.
 pub struct KernelFlows {
+    /// The maps, which the workers use, too.
     pub maps: Arc<Maps>,
-    /// As of the last collection.
+    /// The totals of each port, as of the last collection.
     pub totals: BTreeMap<u16, PortTotals>,
     mode: Mode,
     /// The number of each shape; `None` if the kernel has refused it.
     shapes: HashMap<Shape, Option<u32>, foldhash::fast::RandomState>,
+    /// The valid records by number.
     installed: BTreeMap<usize, Installed>,
     /// For each record, whether it has forwarded a packet since the last offer.
     was_used: Vec<bool>,
-    /// Those of the data plane that the shapes are for.
+    /// The kernel's counts of tables' hits and misses, in the data plane that the shapes are for.
     tallies: Option<WorkerTallies>,
 }
 
 impl KernelFlows {
-    /// `now_ns` is the switch's clock.
+    /// Creates the maps, without records. `now_ns` is the switch's clock.
     ///
     /// # Errors
     /// The process may not use eBPF.
     pub fn new(now_ns: impl Fn() -> u64) -> io::Result<Self> {
-        let flows = Self::with(Mode::Live)?;
+        let flows = Self::with_mode(Mode::Live)?;
+
         // The kernel's clock is not this process's in a time namespace. The quickest reading is the most exact.
         let clock = Program::load(&code::clock(&flows.maps), ProgramType::Classifier)?;
         let offset = &flows.maps.switch[switch::CLOCK_OFFSET];
-        let read =
-            || clock.run(&[0; 64], &mut [0; 64]).map(|_| now_ns().wrapping_sub(offset.load(Relaxed)).cast_signed());
-        offset.store(read()?.min(read()?).min(read()?).cast_unsigned(), Relaxed);
+        let mut smallest = i64::MAX;
+        for _ in 0..CLOCK_READINGS {
+            // The program leaves the kernel's time in the offset's word.
+            clock.run(&[0; 64], &mut [0; 64])?;
+            smallest = smallest.min(now_ns().wrapping_sub(offset.load(Relaxed)).cast_signed());
+        }
+        offset.store(smallest.cast_unsigned(), Relaxed);
         Ok(flows)
     }
 
-    fn with(mode: Mode) -> io::Result<Self> {
+    fn with_mode(mode: Mode) -> io::Result<Self> {
         Ok(Self {
             maps: Arc::new(Maps::new()?),
             totals: BTreeMap::new(),
@@ -134,7 +165,7 @@ impl KernelFlows {
     }
 
     /// Gives a frame's flow a record, if its path allows that and `reaches` accepts its egress port. Has no effect on
-    /// the data plane. Returns whether the previous record was of use.
+    /// the data plane. Returns whether the previous record has forwarded a packet since the last offer.
     pub fn offer(
         &mut self,
         batch: &mut Batch<'_, '_>,
@@ -145,27 +176,40 @@ impl KernelFlows {
     ) -> bool {
         let Some(number) = Flow::of(ingress, frame).map(Flow::record) else { return false };
         let dp = batch.dp;
-        if !self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dp.tallies)) {
+        if !self.is_for(dp) {
             self.forget_shapes();
             self.tallies = Some(dp.tallies.for_worker());
         }
 
-        self.collect_record(dp, number, 0);
-        if let Some((shape, values, installed)) = batch.record_path(Packet::new(frame, ingress, now_us))
+        self.collect_record(dp, number, Afterwards::Keep);
+        if let Some((FlowShape { shape, values }, installed)) = batch.record_path(Packet::new(frame, ingress, now_us))
             && reaches(installed.egress)
             && let Some(shape) = self.number_of(shape, dp)
         {
             self.revoke(dp, number);
-            let words = self.maps.record(number);
-            words[record::SHAPE].store(shape.into(), Relaxed);
-            words[record::VALUES..].iter().zip(values).for_each(|(word, value)| word.store(value, Relaxed));
-            words[record::STATE].fetch_add(record::VERSION, SeqCst);
+            self.write_record(number, shape, &values);
             self.installed.insert(number, installed);
         }
         std::mem::take(&mut self.was_used[number])
     }
 
-    /// Loads a shape unless it is known.
+    /// Whether the shapes are those of this data plane.
+    fn is_for(&self, dp: &Dataplane) -> bool {
+        self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dp.tallies))
+    }
+
+    /// Fills a record that is not valid, and then makes it valid.
+    fn write_record(&self, number: usize, shape: u32, values: &[u64]) {
+        let words = self.maps.record(number);
+        words[record::SHAPE].store(shape.into(), Relaxed);
+        for (word, value) in words[record::VALUES..].iter().zip(values) {
+            word.store(*value, Relaxed);
+        }
+        words[record::STATE].fetch_add(record::VERSION, SeqCst);
+    }
+
+    /// The number of a shape, which is loaded unless it is known. `None` if the kernel refuses it, or there are too
+    /// many.
     fn number_of(&mut self, shape: Shape, dp: &Dataplane) -> Option<u32> {
         if let Some(known) = self.shapes.get(&shape) {
             return *known;
@@ -180,34 +224,40 @@ impl KernelFlows {
         if let Err(error) = &loaded {
             tracing::warn!(target: LOG_TARGET, %error, "the kernel refuses a path: its packets stay with the workers");
         }
-        *self.shapes.entry(shape).or_insert(loaded.ok().map(|()| number))
+
+        let accepted = if loaded.is_ok() { Some(number) } else { None };
+        self.shapes.insert(shape, accepted);
+        accepted
     }
 
+    /// Loads the program of a shape, and makes it the target of tail calls with this number.
     fn load(&self, shape: &Shape, number: u32, dp: &Dataplane) -> io::Result<()> {
         let mut registers = BTreeMap::new();
-        for node in &shape.graph.0 {
+        for node in &shape.graph.nodes {
             if let Node::Cell(register, _) = node {
                 let _between_packets = dp.lock_registers();
                 registers.insert(*register, dp.registers[usize::from(*register)].share()?);
             }
         }
+
         let program = Program::load(&code::shape(&self.maps, shape, registers, self.mode), self.program_type())?;
         self.maps.shapes.insert(&number.to_ne_bytes(), &program.descriptor().to_ne_bytes())
     }
 
     /// Frees the programs, and with them their registers. No record is valid.
     fn forget_shapes(&mut self) {
-        self.shapes
-            .drain()
-            .filter_map(|(_, number)| number)
-            .for_each(|number| self.maps.shapes.remove(&number.to_ne_bytes()));
+        for (_, number) in self.shapes.drain() {
+            if let Some(number) = number {
+                self.maps.shapes.remove(&number.to_ne_bytes());
+            }
+        }
     }
 
     /// Brings all counters up to date, and removes idle records.
     pub fn collect(&mut self, dp: &Dataplane) {
         let idle_since = dp.clock().now_us().saturating_sub(IDLE_US);
         for number in self.installed.keys().copied().collect::<Vec<_>>() {
-            self.collect_record(dp, number, 0);
+            self.collect_record(dp, number, Afterwards::Keep);
             if self.installed[&number].used_at_us < idle_since {
                 self.revoke(dp, number);
             }
@@ -222,16 +272,20 @@ impl KernelFlows {
     }
 
     fn revoke(&mut self, dp: &Dataplane, number: usize) {
-        self.collect_record(dp, number, record::VERSION);
+        self.collect_record(dp, number, Afterwards::Revoke);
         self.installed.remove(&number);
     }
 
-    /// Takes the counts of a valid record, and adds to its version in the same step.
-    fn collect_record(&mut self, dp: &Dataplane, number: usize, step: u64) {
+    /// Moves the counts of a valid record to the ports' totals and to the counters of its path.
+    fn collect_record(&mut self, dp: &Dataplane, number: usize, afterwards: Afterwards) {
         let Some(installed) = self.installed.get_mut(&number) else { return };
+
+        // One exchange takes the counts and, by the next version, revokes the record. So no packet goes uncounted.
         let state = &self.maps.record(number)[record::STATE];
         let version = state.load(Relaxed) & !(record::VERSION - 1);
-        let counted = state.swap(version.wrapping_add(step), SeqCst) - version;
+        let next_version =
+            if afterwards == Afterwards::Revoke { version.wrapping_add(record::VERSION) } else { version };
+        let counted = state.swap(next_version, SeqCst) - version;
         let frames = counted / record::FRAME;
         let bytes = counted % record::FRAME;
         if frames == 0 {
@@ -240,61 +294,67 @@ impl KernelFlows {
 
         self.was_used[number] = true;
         installed.used_at_us = dp.clock().now_us();
-        let add = |total: &mut [u64; 2], bytes| *total = [total[0] + frames, total[1] + bytes];
-        add(&mut self.totals.entry(installed.ingress).or_default().received, bytes);
-        add(
-            &mut self.totals.entry(installed.egress).or_default().sent,
-            bytes.wrapping_add_signed(installed.growth * frames.cast_signed()),
-        );
+
+        let sent_bytes = bytes.wrapping_add_signed(installed.growth * frames.cast_signed());
+        add_to_total(&mut self.totals.entry(installed.ingress).or_default().received, frames, bytes);
+        add_to_total(&mut self.totals.entry(installed.egress).or_default().sent, frames, sent_bytes);
 
         for count in &installed.counts {
-            let counter = match *count {
-                Count::Entry { table, cell } => dp.entry_counter(table, cell),
-                Count::Counter { counter, index } => dp.counters[counter].get(index),
+            match *count {
+                Count::Entry { table, cell } => add_to_counter(dp.entry_counter(table, cell), frames, bytes),
+                Count::Counter { counter, index } => add_to_counter(dp.counters[counter].get(index), frames, bytes),
                 Count::Tally { table, hit } => {
                     if let Some(tally) = self.tallies.as_ref().and_then(|tallies| tallies.counts().get(table)) {
                         tally[usize::from(hit)].fetch_add(frames, Relaxed);
                     }
-                    None
                 }
-            };
-            if let Some(counter) = counter {
-                counter.packets.fetch_add(frames, Relaxed);
-                counter.bytes.fetch_add(bytes, Relaxed);
             }
         }
     }
 }
 
+fn add_to_total([total_frames, total_bytes]: &mut [u64; 2], frames: u64, bytes: u64) {
+    *total_frames += frames;
+    *total_bytes += bytes;
+}
+
+fn add_to_counter(counter: Option<&Counter>, frames: u64, bytes: u64) {
+    if let Some(counter) = counter {
+        counter.packets.fetch_add(frames, Relaxed);
+        counter.bytes.fetch_add(bytes, Relaxed);
+    }
+}
+
 impl Batch<'_, '_> {
-    fn record_path(&mut self, packet: Packet<'_>) -> Option<(Shape, Vec<u64>, Installed)> {
+    /// Records a packet's path in a dry run. `None` if the kernel cannot take that path.
+    fn record_path(&mut self, packet: Packet<'_>) -> Option<(FlowShape, Installed)> {
         let Packet { frame, ingress_port: ingress, now_us, .. } = packet;
+        // The kernel has neither traces nor egress queues.
         if self.flags != 0 || frame.len() > MAX_FRAME {
             return None;
         }
 
-        let (mut m, parts) = self.machine(packet);
-        m.turn = Some(m.dp.lock_registers());
-        let mut recording = Recording::of(&mut m)?;
-        m.turn = None;
+        // The lock keeps the registers unchanged during the recording.
+        let (mut machine, parts) = self.machine(packet);
+        machine.register_lock = Some(machine.dp.lock_registers());
+        let mut recording = Recording::of(&mut machine)?;
+        machine.register_lock = None;
 
         // SAFETY: the packet has just run in these slots.
-        let length = unsafe { deparse(m.p, None, m.s, &m.pkt, parts.out) };
+        let length = unsafe { deparse(machine.p, None, machine.slots, &machine.pkt, parts.out) };
         let (received, payload) = frame.split_at(recording.received);
         let sent = &parts.out[..length - payload.len()];
-        let (shape, values) = recording.divide([ingress, m.pkt.port], [received, sent])?;
-        let growth = sent.len() as i64 - received.len() as i64;
-        Some((
-            shape,
-            values,
-            Installed {
-                ingress,
-                egress: m.pkt.port,
-                priority: m.pkt.priority,
-                growth,
-                counts: recording.counts,
-                used_at_us: now_us,
-            },
-        ))
+
+        let egress = machine.pkt.port;
+        let flow_shape = recording.divide(ingress, egress, Headers { received, sent })?;
+        let installed = Installed {
+            ingress,
+            egress,
+            priority: machine.pkt.priority,
+            growth: sent.len() as i64 - received.len() as i64,
+            counts: recording.counts,
+            used_at_us: now_us,
+        };
+        Some((flow_shape, installed))
     }
 }

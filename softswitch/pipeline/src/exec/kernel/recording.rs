@@ -1,40 +1,66 @@
-//! The recording of a packet's hot path, in a dry run.
+//! The recording of one packet's path through the P4 program, from which the [kernel path](super) makes eBPF for the
+//! packet's whole flow. It watches a dry run of the interpreter, and sees each instruction just before it runs.
 //!
-//! Most slots are fixed: they follow from the flow's addresses, from table entries and from register cells, and the
-//! interpreter has their values. The others get expressions, and each decision on one becomes a guard. An instruction
-//! without a rule here pins its operands to their present values, which is always right, and at worst fits no other packet.
+//! Each slot (a 64-bit word of the packet's fields and temporary values) is of one of two kinds:
+//!
+//! - Most are *fixed*: they are the same for all packets of the flow, because they follow from its addresses, from
+//!   table entries and from register cells. The interpreter has their values.
+//! - The others are *varying*, such as lengths, checksums and the time. They get [expressions](super::graph).
+//!
+//! Each decision on a varying slot becomes a *guard*: a comparison that a later packet must satisfy, or else go to the
+//! workers. To *pin* a slot is to add the guard that it has its present value. An instruction without a rule here pins
+//! its operands, which is always right, and at worst fits no other packet.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use dmux_kernel::bpf::uapi::*;
 
-use super::frame::{MAX_HEADERS, Transport, varies};
+use super::frame::{MAX_HEADERS, Transport, byte_varies};
 use super::graph::{Graph, Guard, Id, LENGTH, Node, Operand};
 use super::maps::{MAX_NODES, scratch};
-use crate::calc::Input;
+use crate::calc::{Calc, Input};
 use crate::effects::Access;
 use crate::exec::interpreter::Machine;
 use crate::exec::{Verdict, bytes, mask};
 use crate::folding::condition;
 use crate::hashes::Algo;
-use crate::layout::{Field, Slot};
+use crate::layout::{Field, Header, Slot};
 use crate::marks::Mark;
-use crate::ops::{Cc, ChecksumOp, Op, Select, SelectFrom};
+use crate::ops::{Cc, ChecksumOp, Lookahead, NarrowSelect, Op, Select, SelectFrom};
 
 /// A place where each frame is counted.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Count {
+    /// The direct counter of a table's entry.
     Entry { table: usize, cell: u32 },
+    /// A cell of an indirect counter.
     Counter { counter: usize, index: usize },
+    /// A table's number of hits or of misses.
     Tally { table: usize, hit: bool },
 }
 
 /// Varying bits of the sent headers.
 pub(super) struct Piece {
-    pub bits: std::ops::Range<usize>,
+    pub bits: Range<usize>,
     pub value: Id,
 }
 
+/// The reason why the kernel cannot take a path.
+enum Obstacle {
+    /// The parser reads beyond the frame, or beyond the bytes that the kernel copies.
+    LongHeaders,
+    /// A varying field is signed or spans more than eight bytes, or a checksum covers a varbit.
+    UnsupportedField,
+    /// A hash or a checksum covers the payload.
+    Payload,
+    /// A table has idle timeouts, and the kernel does not keep the time of a hit.
+    IdleTimeout,
+    /// The path changes a register, or uses a cell that the kernel cannot read.
+    Register,
+}
+
+/// What a path does with the packets of one flow.
 pub(super) struct Recording {
     pub graph: Graph,
     pub guards: Vec<Guard>,
@@ -43,18 +69,19 @@ pub(super) struct Recording {
     /// Bytes at the start of the frame that are read and replaced.
     pub received: usize,
     pub transport: Transport,
-    /// `None` for a fixed slot.
-    slots: Vec<Option<Id>>,
-    cells: Vec<(u16, u64)>,
-    now: Id,
+    /// The expression of each slot; `None` for a fixed one.
+    expressions: Vec<Option<Id>>,
+    /// The cells that have a guard, by register and index.
+    pinned_cells: Vec<(u16, u64)>,
+    now_us: Id,
 }
 
 impl Recording {
     /// `None` unless the packet is sent, on a hot path that changes no register. The caller has locked the registers.
-    pub fn of(m: &mut Machine<'_, '_>) -> Option<Self> {
-        let transport = Transport::of(m.pkt.frame)?;
+    pub fn of(machine: &mut Machine<'_, '_>) -> Option<Self> {
+        let transport = Transport::of(machine.pkt.frame)?;
         let mut graph = Graph::default();
-        let now = graph.with(BPF_DIV, Node::Scratch(scratch::NOW_NS), 1000);
+        let now_us = graph.with_constant(BPF_DIV, Node::Scratch(scratch::NOW_NS), 1000);
         let mut recording = Self {
             graph,
             guards: Vec::new(),
@@ -62,279 +89,422 @@ impl Recording {
             pieces: Vec::new(),
             received: 0,
             transport,
-            slots: vec![None; m.p.slots],
-            cells: Vec::new(),
-            now,
+            expressions: vec![None; machine.p.slots],
+            pinned_cells: Vec::new(),
+            now_us,
         };
-        recording.read_up_to(8 * transport.end(), m)?;
-        recording.set_metadata(m.p.std.packet_length, LENGTH);
-        recording.set_metadata(m.p.std.ingress_ts, now);
 
-        let is_hot = m.dry_run(&mut Vec::new(), |op, m| recording.follow(op, m).is_some());
-        (is_hot && m.pkt.verdict == Verdict::Sent && recording.graph.0.len() <= MAX_NODES).then_some(recording)
+        recording.read_up_to(8 * transport.end(), machine).ok()?;
+        recording.set_metadata(machine.p.std.packet_length, LENGTH);
+        recording.set_metadata(machine.p.std.ingress_ts, now_us);
+
+        let is_complete = machine.dry_run(&mut Vec::new(), |op, machine| recording.follow(op, machine).is_ok());
+        let is_sent = is_complete && machine.pkt.verdict == Verdict::Sent;
+        if !is_sent || recording.graph.nodes.len() > MAX_NODES {
+            return None;
+        }
+        Some(recording)
     }
 
     /// Records an instruction before it runs.
-    fn follow(&mut self, op: &Op, m: &Machine<'_, '_>) -> Option<()> {
-        let p = m.p;
+    fn follow(&mut self, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        let program = machine.p;
+        let header = |index: u16| &program.headers[usize::from(index)];
         match *op {
-            Op::Copy { d, a } => self.set(d, self.get(a)),
-            Op::Extract { h, .. } => {
-                let header = &p.headers[usize::from(h)];
-                self.read_up_to(8 * (m.pkt.parsed + header.bytes as usize), m)?;
-                for field in &header.fields {
-                    self.extract(*field, 8 * m.pkt.parsed + field.bit_offset as usize)?;
-                }
-                self.set(header.valid, None);
-            }
-            Op::Lookahead { ix, .. } => {
-                let ahead = &p.lookaheads[usize::from(ix)];
-                let end = 8 * m.pkt.parsed + (ahead.bit_offset + ahead.width) as usize;
-                let width = ahead.width.min(ahead.dst.width);
-                self.read_up_to(end, m)?;
-                self.fix(ahead.dst);
-                self.extract(Field { width, ..ahead.dst }, end - width as usize)?;
-            }
-            Op::Select { ix } => self.select(&p.selects[ix as usize], op, m)?,
-            Op::AddHeader { h } => {
-                let header = &p.headers[usize::from(h)];
-                if self.pin(header.valid, m) == 0 {
-                    header.fields.iter().for_each(|field| self.fix(*field));
-                    header.others.iter().chain([&header.valid]).for_each(|valid| self.set(*valid, None));
-                }
-            }
-            Op::CopyHeader { d, s } => {
-                let [to, from] = [d, s].map(|h| &p.headers[usize::from(h)]);
-                if self.pin(from.valid, m) != 0 && d != s {
-                    let slots = to.fields.iter().zip(&from.fields).flat_map(|(to, from)| to.slots().zip(from.slots()));
-                    slots.for_each(|(to, from)| self.set(to, self.get(from)));
-                    to.others.iter().for_each(|valid| self.set(*valid, None));
-                }
-                self.set(to.valid, None);
-            }
-            Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => {
-                self.checksum(p.checksums[usize::from(ix)], op, m)?
-            }
-            Op::Hash { ix } if p.calcs[usize::from(p.hashes[usize::from(ix)].calc)].payload => return None,
-            Op::Apply { .. } | Op::Count { .. } | Op::Mark { .. } | Op::RegRead { .. } | Op::RegWrite { .. } => {
-                self.state(op, m)?
-            }
-            Op::ToEgress => {
-                self.pin_operands(op, m);
-                let length = self.graph.with(BPF_ADD, LENGTH, m.pkt.length.wrapping_sub(m.pkt.frame.len() as u64));
-                self.set_metadata(p.std.packet_length, length);
-                self.set_metadata(p.std.enq_timestamp, self.now);
-            }
-            Op::End => self.deparse(m),
-            _ => {
-                if let Some((cc, a, b)) = condition(op) {
-                    self.branch(cc, a, b, m);
-                } else if let Some((slot, value)) = self.arithmetic(op, m) {
-                    self.set(slot, Some(value));
-                } else {
-                    self.pin_operands(op, m);
-                }
-            }
-        }
-        Some(())
-    }
+            Op::Extract { h, .. } => self.extract(header(h), machine)?,
+            Op::Lookahead { ix, .. } => self.look_ahead(&program.lookaheads[usize::from(ix)], machine)?,
+            Op::Select { ix } => self.select(&program.selects[ix as usize], op, machine)?,
 
-    /// Instructions on tables, counters and registers.
-    fn state(&mut self, op: &Op, m: &Machine<'_, '_>) -> Option<()> {
-        match *op {
-            Op::Apply { t, .. } => {
-                let table = usize::from(t);
-                // The kernel does not keep the time of a hit.
-                if m.p.tables[table].support_timeout {
-                    return None;
-                }
-                self.pin_operands(op, m);
-                if m.p.tables[table].direct_counter {
-                    let found = m.dp.lookup(m.side, table, m.s.all());
-                    self.counts.extend(found.hit.then_some(Count::Entry { table, cell: found.cell }));
-                }
+            Op::Copy { d, a } => self.set(d, self.expression(a)),
+            Op::AddHeader { h } => self.add_header(header(h), machine),
+            Op::CopyHeader { d, s } => self.copy_header(header(d), header(s), d == s, machine),
+            Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => {
+                self.checksum(program.checksums[usize::from(ix)], op, machine)?;
             }
+            Op::Hash { ix } if program.calcs[usize::from(program.hashes[usize::from(ix)].calc)].payload => {
+                return Err(Obstacle::Payload);
+            }
+
+            Op::Apply { t, .. } => self.apply(t.into(), op, machine)?,
             Op::Count { counter, index } => {
-                let index = self.pin(index, m) as usize;
+                let index = self.pin(index, machine) as usize;
                 self.counts.push(Count::Counter { counter: counter.into(), index });
             }
             Op::Mark { ix } => {
-                if let Some(&Mark::Way { table, hit, .. }) = m.p.marks.get(ix as usize) {
+                if let Some(&Mark::Way { table, hit, .. }) = program.marks.get(ix as usize) {
                     self.counts.push(Count::Tally { table, hit });
                 }
             }
             Op::RegRead { reg, index, d } => {
-                self.pin_cell(reg, index, m)?;
+                self.pin_cell(reg, index, machine)?;
                 self.set(d, None);
             }
-            Op::RegWrite { reg, index, a } => {
-                let value = self.pin(a, m) & mask(m.p.registers[usize::from(reg)].width as u8);
-                // Workers write other registers without the lock, so these cannot move to the kernel.
-                (m.p.shared_registers[usize::from(reg)] && self.pin_cell(reg, index, m)? == value).then_some(())?;
-            }
-            _ => return None,
+            Op::RegWrite { reg, index, a } => self.write_register(reg, index, a, machine)?,
+
+            Op::ToEgress => self.enter_egress(op, machine),
+            Op::End => self.deparse(machine),
+            _ => self.follow_plain(op, machine),
         }
-        Some(())
+        Ok(())
     }
 
-    /// The result of an instruction with a varying operand, if eBPF has the operation.
-    fn arithmetic(&mut self, op: &Op, m: &Machine<'_, '_>) -> Option<(Slot, Id)> {
-        let mut binary = |operation, a, b| {
-            let [a, b] = self.operands(a, Some(b), m)?;
-            Some(self.graph.binary(operation, a, b))
-        };
+    /// Records a branch, arithmetic, or an instruction without a rule.
+    fn follow_plain(&mut self, op: &Op, machine: &Machine<'_, '_>) {
+        if let Some((cc, a, b)) = condition(op) {
+            self.branch(cc, a, b, machine);
+        } else if let Some((slot, value)) = self.arithmetic(op, machine) {
+            self.set(slot, Some(value));
+        } else {
+            self.pin_operands(op, machine);
+        }
+    }
+}
+
+/// The parser.
+impl Recording {
+    fn extract(&mut self, header: &Header, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        let start = 8 * machine.pkt.parsed;
+        self.read_up_to(start + 8 * header.bytes as usize, machine)?;
+        for field in &header.fields {
+            self.extract_field(*field, start + field.bit_offset as usize)?;
+        }
+        self.set(header.valid, None);
+        Ok(())
+    }
+
+    fn look_ahead(&mut self, lookahead: &Lookahead, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        let end = 8 * machine.pkt.parsed + (lookahead.bit_offset + lookahead.width) as usize;
+        self.read_up_to(end, machine)?;
+
+        // A narrower field gets the last bits, and the rest of a wider one is 0.
+        let width = lookahead.width.min(lookahead.dst.width);
+        self.set_fixed(lookahead.dst);
+        self.extract_field(Field { width, ..lookahead.dst }, end - width as usize)
+    }
+
+    /// Gives a field the bits of the frame from `start` on.
+    fn extract_field(&mut self, field: Field, start: usize) -> Result<(), Obstacle> {
+        for (slot, bits) in slots_of(field, start) {
+            let bytes = bits.start / 8..bits.end.div_ceil(8);
+            if !bytes.clone().any(byte_varies) {
+                self.set(slot, None);
+                continue;
+            }
+            if field.signed || bytes.len() > 8 {
+                return Err(Obstacle::UnsupportedField);
+            }
+            let value = self.graph.add(Node::Bits(bits));
+            self.set(slot, Some(value));
+        }
+        Ok(())
+    }
+
+    /// Extends the received headers up to a bit.
+    fn read_up_to(&mut self, bit: usize, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        self.received = self.received.max(bit.div_ceil(8));
+        if self.received > machine.pkt.frame.len().min(MAX_HEADERS) {
+            return Err(Obstacle::LongHeaders);
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, select: &Select, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        if let Some(narrow) = &select.narrow {
+            self.narrow_select(narrow, machine);
+            return Ok(());
+        }
+
+        // Any other key is pinned as a whole, and its lookaheads 32 bits at a time.
+        for part in &select.parts {
+            let SelectFrom::Lookahead { bit_offset, width } = part.from else { continue };
+            let start = 8 * machine.pkt.parsed + bit_offset as usize;
+            let end = start + width as usize;
+            self.read_up_to(end, machine)?;
+            for at in (start..end).step_by(32) {
+                let bits = at..end.min(at + 32);
+                let value = bytes::bits(machine.pkt.frame, at, bits.len() as u32);
+                self.require(Node::Bits(bits), value as u64);
+            }
+        }
+        self.pin_operands(op, machine);
+        Ok(())
+    }
+
+    /// Requires that a packet matches the same case first, of a key of at most 64 bits.
+    fn narrow_select(&mut self, select: &NarrowSelect, machine: &Machine<'_, '_>) {
+        let mut key = 0;
+        let mut varying_bits = 0;
+        let mut varying_key = None;
+        for &(slot, mask, shift) in &select.parts {
+            key |= (machine.slots.get(slot) & mask) << shift;
+            let Some(part) = self.expression(slot) else { continue };
+            let part = self.graph.with_constant(BPF_AND, part, mask);
+            let part = self.graph.with_constant(BPF_LSH, part, shift.into());
+            varying_key = Some(varying_key.map_or(part, |others| self.graph.binary(BPF_OR, others, part)));
+            varying_bits |= mask << shift;
+        }
+        let Some(varying_key) = varying_key else { return };
+
+        for &(value, mask, _) in &select.cases {
+            let differs_in_fixed_bits = ((key & mask) ^ value) & !varying_bits != 0;
+            if differs_in_fixed_bits {
+                continue;
+            }
+
+            let masked = self.graph.with_constant(BPF_AND, varying_key, mask);
+            let guard = self.graph.guard(masked, Cc::Eq, Node::Constant(value & varying_bits));
+            let is_match = key & mask == value;
+            self.guards.push(Guard { holds: is_match, ..guard });
+            if is_match {
+                break;
+            }
+        }
+    }
+}
+
+/// The controls and the deparser.
+impl Recording {
+    fn add_header(&mut self, header: &Header, machine: &Machine<'_, '_>) {
+        if self.pin(header.valid, machine) != 0 {
+            return;
+        }
+        for field in &header.fields {
+            self.set_fixed(*field);
+        }
+        for valid in header.others.iter().chain([&header.valid]) {
+            self.set(*valid, None);
+        }
+    }
+
+    fn copy_header(&mut self, to: &Header, from: &Header, is_same: bool, machine: &Machine<'_, '_>) {
+        if self.pin(from.valid, machine) != 0 && !is_same {
+            for (to_field, from_field) in to.fields.iter().zip(&from.fields) {
+                for (to_slot, from_slot) in to_field.slots().zip(from_field.slots()) {
+                    self.set(to_slot, self.expression(from_slot));
+                }
+            }
+            for valid in &to.others {
+                self.set(*valid, None);
+            }
+        }
+        self.set(to.valid, None);
+    }
+
+    /// Pins the key of a table, so that all packets get the same entry.
+    fn apply(&mut self, table: usize, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        let info = &machine.p.tables[table];
+        if info.support_timeout {
+            return Err(Obstacle::IdleTimeout);
+        }
+
+        self.pin_operands(op, machine);
+        if info.direct_counter {
+            let found = machine.dp.lookup(machine.side, table, machine.slots.all());
+            if found.hit {
+                self.counts.push(Count::Entry { table, cell: found.cell });
+            }
+        }
+        Ok(())
+    }
+
+    /// Accepts a write of the value that the cell has already, which the kernel can leave out.
+    fn write_register(
+        &mut self,
+        register: u16,
+        index: Slot,
+        from: Slot,
+        machine: &Machine<'_, '_>,
+    ) -> Result<(), Obstacle> {
+        let value = self.pin(from, machine) & mask(machine.p.registers[usize::from(register)].width as u8);
+        // Workers write other registers without the lock, so these cannot move to the kernel.
+        if !machine.p.shared_registers[usize::from(register)] {
+            return Err(Obstacle::Register);
+        }
+        if self.pin_cell(register, index, machine)? != value {
+            return Err(Obstacle::Register);
+        }
+        Ok(())
+    }
+
+    /// The slot and the result of an instruction with a varying operand, if eBPF has the operation.
+    fn arithmetic(&mut self, op: &Op, machine: &Machine<'_, '_>) -> Option<(Slot, Id)> {
         let (slot, value, width) = match *op {
-            Op::Add { d, a, b, w } => (d, binary(BPF_ADD, a, b)?, w),
-            Op::Sub { d, a, b, w } => (d, binary(BPF_SUB, a, b)?, w),
-            Op::Mul { d, a, b, w } => (d, binary(BPF_MUL, a, b)?, w),
-            Op::And { d, a, b, w } => (d, binary(BPF_AND, a, b)?, w),
-            Op::Or { d, a, b, w } => (d, binary(BPF_OR, a, b)?, w),
-            Op::Xor { d, a, b, w } => (d, binary(BPF_XOR, a, b)?, w),
-            Op::Mov { d, a, w } => (d, self.get(a)?, w),
-            Op::ShlI { d, a, k: k @ ..64, w } => (d, self.graph.with(BPF_LSH, self.get(a)?, k.into()), w),
-            Op::ShrI { d, a, k: k @ ..64, w } => (d, self.graph.with(BPF_RSH, self.get(a)?, k.into()), w),
-            Op::Not { d, a, w } => (d, self.graph.with(BPF_XOR, self.get(a)?, mask(w)), w),
+            Op::Add { d, a, b, w } => (d, self.binary(BPF_ADD, a, b, machine)?, w),
+            Op::Sub { d, a, b, w } => (d, self.binary(BPF_SUB, a, b, machine)?, w),
+            Op::Mul { d, a, b, w } => (d, self.binary(BPF_MUL, a, b, machine)?, w),
+            Op::And { d, a, b, w } => (d, self.binary(BPF_AND, a, b, machine)?, w),
+            Op::Or { d, a, b, w } => (d, self.binary(BPF_OR, a, b, machine)?, w),
+            Op::Xor { d, a, b, w } => (d, self.binary(BPF_XOR, a, b, machine)?, w),
+
+            Op::Mov { d, a, w } => (d, self.expression(a)?, w),
+            Op::ShlI { d, a, k, w } if k < 64 => {
+                (d, self.graph.with_constant(BPF_LSH, self.expression(a)?, k.into()), w)
+            }
+            Op::ShrI { d, a, k, w } if k < 64 => {
+                (d, self.graph.with_constant(BPF_RSH, self.expression(a)?, k.into()), w)
+            }
+            Op::Not { d, a, w } => (d, self.graph.with_constant(BPF_XOR, self.expression(a)?, mask(w)), w),
+
             Op::Set { d, a, b, cc } => {
-                let operands = self.operands(a, Some(b), m)?;
+                let operands = self.operands(a, Some(b), machine)?;
                 (d, self.graph.add(Node::Compare(Guard { cc, operands, holds: true })), 1)
             }
             _ => return None,
         };
-        Some((slot, self.graph.cut(value, width.into())))
+        Some((slot, self.graph.truncate(value, width.into())))
     }
 
-    fn branch(&mut self, cc: Cc, a: Slot, b: Option<Slot>, m: &Machine<'_, '_>) {
-        let Some(operands) = self.operands(a, b, m) else { return };
-        self.guards.push(match (&self.graph.0[operands[0]], b) {
-            (Node::Compare(inner), None) => Guard { holds: m.s.get(a) != 0, ..*inner },
-            _ => Guard { cc, operands, holds: cc.holds(m.s.get(a), b.map_or(0, |b| m.s.get(b))) },
-        });
+    /// `None` if both operands are fixed.
+    fn binary(&mut self, operation: u8, a: Slot, b: Slot, machine: &Machine<'_, '_>) -> Option<Id> {
+        let [a, b] = self.operands(a, Some(b), machine)?;
+        Some(self.graph.binary(operation, a, b))
     }
 
-    fn select(&mut self, select: &Select, op: &Op, m: &Machine<'_, '_>) -> Option<()> {
-        let Some(narrow) = &select.narrow else {
-            for part in &select.parts {
-                let SelectFrom::Lookahead { bit_offset, width } = part.from else { continue };
-                let start = 8 * m.pkt.parsed + bit_offset as usize;
-                let end = start + width as usize;
-                self.read_up_to(end, m)?;
-                for bits in (start..end).step_by(32).map(|at| at..end.min(at + 32)) {
-                    let value = bytes::bits(m.pkt.frame, bits.start, bits.len() as u32);
-                    self.require(Node::Bits(bits), value as u64);
-                }
-            }
-            self.pin_operands(op, m);
-            return Some(());
+    /// Requires that a comparison has the same result. Without `b`, it is one with 0.
+    fn branch(&mut self, cc: Cc, a: Slot, b: Option<Slot>, machine: &Machine<'_, '_>) {
+        let Some(operands) = self.operands(a, b, machine) else { return };
+        let a_value = machine.slots.get(a);
+        let b_value = b.map_or(0, |b| machine.slots.get(b));
+
+        let guard = match (&self.graph.nodes[operands[0]], b) {
+            // A test of an earlier comparison's result is a guard on that comparison.
+            (Node::Compare(earlier), None) => Guard { holds: a_value != 0, ..*earlier },
+            _ => Guard { cc, operands, holds: cc.holds(a_value, b_value) },
         };
-
-        let mut key = 0;
-        let mut open = 0;
-        let mut varying = None;
-        for &(slot, mask, shift) in &narrow.parts {
-            key |= (m.s.get(slot) & mask) << shift;
-            let Some(part) = self.get(slot) else { continue };
-            let part = self.graph.with(BPF_AND, part, mask);
-            let part = self.graph.with(BPF_LSH, part, shift.into());
-            varying = Some(varying.map_or(part, |others| self.graph.binary(BPF_OR, others, part)));
-            open |= mask << shift;
-        }
-        let Some(varying) = varying else { return Some(()) };
-        for &(value, mask, _) in narrow.cases.iter().filter(|(value, mask, _)| ((key & mask) ^ value) & !open == 0) {
-            let masked = self.graph.with(BPF_AND, varying, mask);
-            let holds = key & mask == value;
-            self.guards.push(Guard { holds, ..self.graph.guard(masked, Cc::Eq, Node::Constant(value & open)) });
-            if holds {
-                break;
-            }
-        }
-        Some(())
+        self.guards.push(guard);
     }
 
-    fn checksum(&mut self, ChecksumOp { calc, target }: ChecksumOp, op: &Op, m: &Machine<'_, '_>) -> Option<()> {
-        let calc = Some(&m.p.calcs[usize::from(calc)]).filter(|calc| !calc.payload)?;
-        if calc.algo != Algo::Csum16 || target.width != 16 || target.signed {
-            self.pin_operands(op, m);
-            return Some(());
+    /// Records the update or the verification of a checksum.
+    fn checksum(&mut self, checksum: ChecksumOp, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
+        let calc = &machine.p.calcs[usize::from(checksum.calc)];
+        let target = checksum.target;
+        if calc.payload {
+            return Err(Obstacle::Payload);
+        }
+        let is_internet_checksum = calc.algo == Algo::Csum16 && target.width == 16 && !target.signed;
+        if !is_internet_checksum {
+            self.pin_operands(op, machine);
+            return Ok(());
         }
 
-        let mut terms = Vec::new();
-        let mut varying = Vec::new();
-        let mut end = 0u32;
-        for input in &calc.inputs {
-            match *input {
-                Input::Const { width, .. } => end += width,
-                Input::Varbit(..) => return None,
-                Input::Field(field) if field.valid.is_some_and(|valid| self.pin(valid, m) == 0) => {}
-                Input::Field(field) => {
-                    end += field.width;
-                    if let Some(term) = self.get(field.slot).filter(|_| field.width <= 32 && !field.signed) {
-                        terms.push((term, end.wrapping_neg() % 16));
-                        varying.push(field.slot);
-                    } else {
-                        field.slots().for_each(|slot| _ = self.pin(slot, m));
-                    }
-                }
-            }
-        }
-        let without =
-            |slots: &[Slot]| calc.value(|s| if slots.contains(&s) { 0 } else { m.s.get(s) }, &[], &[], &mut Vec::new());
-        terms.push((self.graph.add(Node::Fixed(without(&varying) ^ 0xffff)), 0));
-        let sum = self.graph.add(Node::Checksum(terms));
-
+        let sum = self.internet_checksum(calc, machine)?;
         if matches!(op, Op::UpdateChecksum { .. }) {
             self.set(target.slot, Some(sum));
         } else {
-            let field = self.value(target.slot, m);
-            self.guards.push(Guard { cc: Cc::Eq, operands: [sum, field], holds: without(&[]) == m.s.get(target.slot) });
+            let field = self.node_of(target.slot, machine);
+            let is_right = value_without(calc, &[], machine) == machine.slots.get(target.slot);
+            self.guards.push(Guard { cc: Cc::Eq, operands: [sum, field], holds: is_right });
         }
-        Some(())
+        Ok(())
     }
 
-    fn deparse(&mut self, m: &Machine<'_, '_>) {
-        let mut at = 0;
-        for header in m.p.deparse.iter().map(|h| &m.p.headers[*h]) {
-            if self.pin(header.valid, m) == 0 {
+    /// The expression of an Internet checksum: a term for each varying field, and one for all the rest.
+    fn internet_checksum(&mut self, calc: &Calc, machine: &Machine<'_, '_>) -> Result<Id, Obstacle> {
+        let mut terms = Vec::new();
+        let mut varying_slots = Vec::new();
+        // The bit position after the current input.
+        let mut end = 0u32;
+        for input in &calc.inputs {
+            let field = match *input {
+                Input::Field(field) => field,
+                Input::Varbit(..) => return Err(Obstacle::UnsupportedField),
+                Input::Const { width, .. } => {
+                    end += width;
+                    continue;
+                }
+            };
+            let is_left_out = field.valid.is_some_and(|valid| self.pin(valid, machine) == 0);
+            if is_left_out {
+                continue;
+            }
+
+            end += field.width;
+            let can_be_term = field.width <= 32 && !field.signed;
+            if can_be_term && let Some(term) = self.expression(field.slot) {
+                // The shift puts the field at its position in a 16-bit word.
+                terms.push((term, end.wrapping_neg() % 16));
+                varying_slots.push(field.slot);
+            } else {
+                for slot in field.slots() {
+                    self.pin(slot, machine);
+                }
+            }
+        }
+
+        let fixed_sum = value_without(calc, &varying_slots, machine) ^ 0xffff;
+        terms.push((self.graph.add(Node::Fixed(fixed_sum)), 0));
+        Ok(self.graph.add(Node::Checksum(terms)))
+    }
+
+    fn enter_egress(&mut self, op: &Op, machine: &Machine<'_, '_>) {
+        self.pin_operands(op, machine);
+
+        // Egress sees the length with the headers that ingress has added and removed.
+        let growth = machine.pkt.length.wrapping_sub(machine.pkt.frame.len() as u64);
+        let length = self.graph.with_constant(BPF_ADD, LENGTH, growth);
+        self.set_metadata(machine.p.std.packet_length, length);
+        self.set_metadata(machine.p.std.enq_timestamp, self.now_us);
+    }
+
+    /// Lists the varying pieces of the sent headers.
+    fn deparse(&mut self, machine: &Machine<'_, '_>) {
+        let mut emitted_bits = 0;
+        for index in &machine.p.deparse {
+            let header = &machine.p.headers[*index];
+            if self.pin(header.valid, machine) == 0 {
                 continue;
             }
             for field in &header.fields {
-                for (slot, bits) in slots_of(*field, at + field.bit_offset as usize) {
-                    let Some(value) = self.get(slot) else { continue };
-                    self.pieces.push(Piece { value: self.graph.cut(value, bits.len() as u32), bits });
+                for (slot, bits) in slots_of(*field, emitted_bits + field.bit_offset as usize) {
+                    let Some(value) = self.expression(slot) else { continue };
+                    self.pieces.push(Piece { value: self.graph.truncate(value, bits.len() as u32), bits });
                 }
             }
-            at += 8 * header.bytes as usize;
+            emitted_bits += 8 * header.bytes as usize;
         }
 
-        for byte in (m.pkt.parsed..self.received).filter(|byte| varies(*byte)) {
-            let start = at + 8 * (byte - m.pkt.parsed);
+        // Received bytes that the parser has not consumed follow the emitted headers.
+        for byte in (machine.pkt.parsed..self.received).filter(|byte| byte_varies(*byte)) {
+            let start = emitted_bits + 8 * (byte - machine.pkt.parsed);
             self.pieces.push(Piece { bits: start..start + 8, value: self.graph.add(Node::bytes(byte..byte + 1)) });
         }
     }
+}
 
-    /// `None` if the frame has fewer bits.
-    fn read_up_to(&mut self, bit: usize, m: &Machine<'_, '_>) -> Option<()> {
-        self.received = self.received.max(bit.div_ceil(8));
-        (self.received <= m.pkt.frame.len().min(MAX_HEADERS)).then_some(())
+/// Guards, and the expressions of slots.
+impl Recording {
+    /// Adds the guard that a node has this value.
+    pub fn require(&mut self, node: impl Operand, value: u64) {
+        self.guards.push(self.graph.guard(node, Cc::Eq, Node::Fixed(value)));
     }
 
-    fn extract(&mut self, field: Field, start: usize) -> Option<()> {
-        for (slot, bits) in slots_of(field, start) {
-            let bytes = bits.start / 8..bits.end.div_ceil(8);
-            let is_varying = bytes.clone().any(varies);
-            if is_varying && (field.signed || bytes.len() > 8) {
-                return None;
-            }
-            let value = is_varying.then(|| self.graph.add(Node::Bits(bits)));
-            self.set(slot, value);
+    /// Requires the present value of a slot, and returns it.
+    fn pin(&mut self, slot: Slot, machine: &Machine<'_, '_>) -> u64 {
+        let value = machine.slots.get(slot);
+        if let Some(expression) = self.expression(slot) {
+            self.require(expression, value);
         }
-        Some(())
+        value
     }
 
-    /// Makes an instruction do the same for all packets of the record.
-    fn pin_operands(&mut self, op: &Op, m: &Machine<'_, '_>) {
-        m.p.for_each_access(op, &mut |slot, access| {
+    /// The same for a register's cell. The control plane and other flows may change it, so it always gets a guard.
+    fn pin_cell(&mut self, register: u16, index: Slot, machine: &Machine<'_, '_>) -> Result<u64, Obstacle> {
+        let index = self.pin(index, machine);
+        let cell = machine.dp.registers[usize::from(register)].get(index as usize).ok_or(Obstacle::Register)?;
+        let value = cell.load(Relaxed);
+        if !self.pinned_cells.contains(&(register, index)) {
+            self.pinned_cells.push((register, index));
+            let index = self.graph.add(Node::Fixed(index));
+            self.require(Node::Cell(register, index), value);
+        }
+        Ok(value)
+    }
+
+    /// Makes an instruction do the same for all packets of the record. Its results are fixed then.
+    fn pin_operands(&mut self, op: &Op, machine: &Machine<'_, '_>) {
+        machine.p.for_each_access(op, &mut |slot, access| {
             if access != Access::Write {
-                self.pin(slot, m);
+                self.pin(slot, machine);
             }
             if access != Access::Read {
                 self.set(slot, None);
@@ -342,71 +512,63 @@ impl Recording {
         });
     }
 
-    /// Requires the present value of a slot, and returns it.
-    fn pin(&mut self, slot: Slot, m: &Machine<'_, '_>) -> u64 {
-        if let Some(value) = self.get(slot) {
-            self.require(value, m.s.get(slot));
+    /// The nodes of two operands; `None` if both are fixed. A missing second one is 0.
+    fn operands(&mut self, a: Slot, b: Option<Slot>, machine: &Machine<'_, '_>) -> Option<[Id; 2]> {
+        let is_varying = self.expression(a).is_some() || b.is_some_and(|b| self.expression(b).is_some());
+        if !is_varying {
+            return None;
         }
-        m.s.get(slot)
+
+        let first = self.node_of(a, machine);
+        let second = match b {
+            Some(b) => self.node_of(b, machine),
+            None => self.graph.add(Node::Constant(0)),
+        };
+        Some([first, second])
     }
 
-    /// The same for a register's cell; `None` if there is no such cell.
-    fn pin_cell(&mut self, register: u16, index: Slot, m: &Machine<'_, '_>) -> Option<u64> {
-        let index = self.pin(index, m);
-        let value = m.dp.registers[usize::from(register)].get(index as usize)?.load(Relaxed);
-        if !self.cells.contains(&(register, index)) {
-            self.cells.push((register, index));
-            let index = self.graph.add(Node::Fixed(index));
-            self.require(Node::Cell(register, index), value);
+    /// A node for the value of any slot.
+    fn node_of(&mut self, slot: Slot, machine: &Machine<'_, '_>) -> Id {
+        if let Some(expression) = self.expression(slot) {
+            return expression;
         }
-        Some(value)
+        let value = machine.slots.get(slot);
+        let is_constant = machine.p.consts.iter().any(|(constant, _)| *constant == slot);
+        self.graph.add(if is_constant { Node::Constant(value) } else { Node::Fixed(value) })
     }
 
-    pub fn require(&mut self, node: impl Operand, value: u64) {
-        self.guards.push(self.graph.guard(node, Cc::Eq, Node::Fixed(value)));
-    }
-
-    /// `None` if both are fixed. A missing second one is 0.
-    fn operands(&mut self, a: Slot, b: Option<Slot>, m: &Machine<'_, '_>) -> Option<[Id; 2]> {
-        self.get(a).or_else(|| self.get(b?))?;
-        Some([
-            self.value(a, m),
-            match b {
-                Some(b) => self.value(b, m),
-                None => self.graph.add(Node::Constant(0)),
-            },
-        ])
-    }
-
-    fn value(&mut self, slot: Slot, m: &Machine<'_, '_>) -> Id {
-        self.get(slot).unwrap_or_else(|| {
-            let is_constant = m.p.consts.iter().any(|(constant, _)| *constant == slot);
-            self.graph.add(if is_constant { Node::Constant(m.s.get(slot)) } else { Node::Fixed(m.s.get(slot)) })
-        })
-    }
-
+    /// Makes a standard metadata field varying, if the program has it.
     fn set_metadata(&mut self, field: Option<Field>, value: impl Operand) {
         if let Some(field) = field {
             let value = value.id(&mut self.graph);
-            self.slots[usize::from(field.slot)] = Some(self.graph.cut(value, field.width));
+            self.expressions[usize::from(field.slot)] = Some(self.graph.truncate(value, field.width));
         }
     }
 
-    fn fix(&mut self, field: Field) {
-        field.slots().for_each(|slot| self.set(slot, None));
+    fn set_fixed(&mut self, field: Field) {
+        for slot in field.slots() {
+            self.set(slot, None);
+        }
     }
 
-    fn get(&self, slot: Slot) -> Option<Id> {
-        self.slots[usize::from(slot)]
+    /// The expression of a slot; `None` if the slot is fixed.
+    fn expression(&self, slot: Slot) -> Option<Id> {
+        self.expressions[usize::from(slot)]
     }
 
-    fn set(&mut self, slot: Slot, value: Option<Id>) {
-        self.slots[usize::from(slot)] = value;
+    fn set(&mut self, slot: Slot, expression: Option<Id>) {
+        self.expressions[usize::from(slot)] = expression;
     }
 }
 
-/// The slots of a field that starts at this bit, each with its bits.
-fn slots_of(field: Field, start: usize) -> impl Iterator<Item = (Slot, std::ops::Range<usize>)> {
+/// The present value of a calculation if some slots were 0.
+fn value_without(calc: &Calc, zeroed: &[Slot], machine: &Machine<'_, '_>) -> u64 {
+    let read = |slot| if zeroed.contains(&slot) { 0 } else { machine.slots.get(slot) };
+    calc.value(read, &[], &[], &mut Vec::new())
+}
+
+/// The slots of a field that starts at this bit, each with its bits. The first slot has the last 64 bits.
+fn slots_of(field: Field, start: usize) -> impl Iterator<Item = (Slot, Range<usize>)> {
     let ends = (start..=start + field.width as usize).rev().step_by(64);
     field.slots().zip(ends.map(move |end| end.saturating_sub(64).max(start)..end))
 }

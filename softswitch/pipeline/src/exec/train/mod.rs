@@ -1,9 +1,11 @@
-//! One run for all segments of a [`Train`].
+//! One run for all segments of a [`Train`]: consecutive TCP segments of one flow, which all have the same
+//! length. They differ only in their payloads, identifications, sequence numbers and checksums. The switch calls
+//! [`process_train`] before it would process them one by one.
 //!
-//! The first segment takes its [hot path](crate::hot_paths), which lists the effects instead of performing them. All
-//! other segments get the same result if
+//! The first segment takes its [hot path](crate::hot_paths), the machine code for its way through the program. That
+//! lists the effects in a [`TrainReport`] instead of performing them. All other segments get the same result if
 //! - no branch, key or index of the path depends on a field that differs between them ([`variation`]);
-//! - it changes no register, so that the next one finds the same state;
+//! - the path changes no register, so that the next segment finds the same state;
 //! - the frames that leave are a train again.
 //!
 //! Then the counters count all segments at once. Otherwise nothing has happened, and the caller runs each segment. So
@@ -46,6 +48,7 @@ pub(crate) struct Count {
     pub condition: u64,
 }
 
+/// The kind of a [`Count`], which gives its `index` and its `argument` their meaning.
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum CountKind {
@@ -59,11 +62,29 @@ pub(crate) enum CountKind {
     Tally,
 }
 
+/// The positions in a train's frames that tell its kind of headers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct HeaderLayout {
+    /// The offset of TCP's sequence number.
+    sequence_at: Option<usize>,
+    payload_at: usize,
+}
+
+impl HeaderLayout {
+    #[inline]
+    fn of(train: &Train<'_>) -> Self {
+        Self {
+            sequence_at: train.position(TrainField::Sequence).map(|bytes| bytes.start),
+            payload_at: train.header_len(),
+        }
+    }
+}
+
 /// Whether a path treats all segments alike, for trains with these headers.
 struct Analysis {
     path: Path,
-    /// Offsets of the sequence number and of the payload, as received and as sent.
-    offsets: [(Option<usize>, usize); 2],
+    received: HeaderLayout,
+    sent: HeaderLayout,
     is_uniform: bool,
 }
 
@@ -74,31 +95,48 @@ pub(crate) struct Trains {
 }
 
 impl Trains {
+    /// The state of a worker that has seen no train. It is boxed, because the report is large.
     pub(super) fn new() -> Box<Self> {
         let unused = Count { kind: CountKind::Tally, index: 0, argument: 0, condition: 0 };
         Box::new(Self { report: TrainReport { path: 0, len: 0, counts: [unused; MAX_COUNTS] }, analyses: Vec::new() })
     }
 
-    /// Whether the path makes `sent` of all segments of `received`. The first train of a kind is analysed.
-    fn is_uniform(&mut self, m: &mut Machine<'_, '_>, path: &Path, received: &Train<'_>, sent: &Train<'_>) -> bool {
-        let offsets =
-            [received, sent].map(|train| (train.position(TrainField::Sequence).map(|at| at.start), train.header_len()));
-        let known = self.analyses.iter().find(|known| Arc::ptr_eq(&known.path, path) && known.offsets == offsets);
-        if let Some(known) = known {
-            return known.is_uniform;
+    /// Whether the path turns all segments of `received` into those of `sent`. The first train of a kind is analysed in
+    /// a dry run, and the result is kept.
+    fn is_uniform(
+        &mut self,
+        machine: &mut Machine<'_, '_>,
+        path: &Path,
+        received: &Train<'_>,
+        sent: &Train<'_>,
+    ) -> bool {
+        let received_layout = HeaderLayout::of(received);
+        let sent_layout = HeaderLayout::of(sent);
+        for known in &self.analyses {
+            if Arc::ptr_eq(&known.path, path) && known.received == received_layout && known.sent == sent_layout {
+                return known.is_uniform;
+            }
         }
-        let mut variations = Variations::new(received, m.p.slots);
+
+        let mut variations = Variations::new(received, machine.p.slots);
         let mut taken = Vec::new();
-        let is_followed = m.dry_run(&mut taken, |op, m| variations.follow(op, m).is_some());
+        let is_followed = machine.dry_run(&mut taken, |op, machine| variations.follow(op, machine));
         // A register has changed since the hot path ran, so the result would be that of another path.
         if !path.starts_with(&taken) {
             return false;
         }
-        let is_uniform = is_followed && *taken == **path && variations.are_those_of(sent, m);
+        let has_taken_whole_path = is_followed && *taken == **path;
+        let is_uniform = has_taken_whole_path && variations.are_those_of(sent, machine);
+
         if self.analyses.len() == MAX_ANALYSES {
             self.analyses.clear();
         }
-        self.analyses.push(Analysis { path: Arc::clone(path), offsets, is_uniform });
+        self.analyses.push(Analysis {
+            path: Arc::clone(path),
+            received: received_layout,
+            sent: sent_layout,
+            is_uniform,
+        });
         is_uniform
     }
 }
@@ -119,36 +157,42 @@ pub fn process_train(
 }
 
 impl Batch<'_, '_> {
-    /// The egress port and the train that leaves, without any effect.
+    /// Runs the first segment without any effect. Returns the egress port and the train that leaves; `None` if the
+    /// segments must run one by one.
     fn run_train<'a>(&'a mut self, packet: Packet<'_>, train: &Train<'a>) -> Option<(u16, Train<'a>)> {
+        // The flags are for traces and egress queues.
         let is_ordinary = self.flags == 0 && packet.frame.len() <= MAX_FRAME;
         if !is_ordinary || variation::has_zero_checksum(train) {
             return None;
         }
+
         let record = self.worker.cache.begin(packet.frame);
-        let (mut m, parts) = self.machine(packet);
+        let (mut machine, parts) = self.machine(packet);
         let code = parts.sampler.code.as_deref()?;
-        m.train = &raw mut parts.trains.report;
+        // The pointer to the report makes the hot path list its effects.
+        machine.train = &raw mut parts.trains.report;
         // SAFETY: the code is that of the worker's program, and the record is this packet's.
-        let headers = unsafe { m.run_hot(Some(code), record, parts.out) }?;
-        let length = append_payload(&m.pkt, parts.out, headers);
-        if m.pkt.verdict != Verdict::Sent || length > MAX_FRAME {
+        let headers = unsafe { machine.run_hot(Some(code), record, parts.out) }?;
+        let length = append_payload(&machine.pkt, parts.out, headers);
+        if machine.pkt.verdict != Verdict::Sent || length > MAX_FRAME {
             return None;
         }
-        let port = m.pkt.port;
-        parts.sent_priority.store(m.pkt.priority, Ordering::Relaxed);
+
+        let port = machine.pkt.port;
+        parts.sent_priority.store(machine.pkt.priority, Ordering::Relaxed);
         let sent = train.with_first(&parts.out[..length])?;
         let path = code.paths.get(parts.trains.report.path as usize)?;
-        parts.trains.is_uniform(&mut m, path, train, &sent).then_some((port, sent))
+        parts.trains.is_uniform(&mut machine, path, train, &sent).then_some((port, sent))
     }
 
     /// Performs the counts of the train that has just run, for frames of `bytes` each.
     fn count_train(&mut self, frames: u64, bytes: u64, now_us: u64) {
-        let w = &mut *self.worker;
-        w.stats.received += frames;
-        w.stats.sent += frames;
-        w.sampler.hits += frames;
-        let report = &w.trains.report;
+        let worker = &mut *self.worker;
+        worker.stats.received += frames;
+        worker.stats.sent += frames;
+        worker.sampler.hits += frames;
+
+        let report = &worker.trains.report;
         for count in report.counts[..report.len as usize].iter().filter(|count| count.condition != 0) {
             let index = count.index as usize;
             let argument = count.argument as usize;
@@ -164,7 +208,9 @@ impl Batch<'_, '_> {
                         cell.count_many(frames, bytes);
                     }
                 }
-                CountKind::Tally => _ = w.tallies.counts().as_flattened()[index].fetch_add(frames, Ordering::Relaxed),
+                CountKind::Tally => {
+                    worker.tallies.counts().as_flattened()[index].fetch_add(frames, Ordering::Relaxed);
+                }
             }
         }
     }

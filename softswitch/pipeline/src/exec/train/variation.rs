@@ -1,35 +1,50 @@
-//! The way in which each slot differs between the segments of a train.
+//! The analysis whether a path treats all segments of a [train](super) alike. It watches a dry run of the first
+//! segment, and tracks how each slot (a 64-bit word of the packet's fields and temporary values) differs between the
+//! segments.
+//!
+//! The fields that differ, [`TrainField`], may be copied, but nothing may be decided by them. At the end, the sent
+//! headers must differ in just the way that those of a train do.
 //!
 //! Checksums differ, too, and programs update them. But the Internet checksum is linear (RFC 1624): if it is correct in
-//! the first segment, and changes with the same terms as before, it is correct in all.
+//! the first segment, and changes with the same terms as before, it is correct in all. In its arithmetic, the
+//! complement of a word is its negative:
+//!
+//! ```text
+//!   IPv4 checksum       = constant − identification
+//!   TCP or UDP checksum = constant − content
+//! ```
 
 use std::ops::Range;
 
 use dmux_wire::offload::{Train, TrainField};
 
+use self::Variation::{Constant, Minus, Plus, Unknown};
 use crate::calc::Input;
 use crate::effects::Access;
 use crate::exec::interpreter::Machine;
 use crate::hashes::Algo;
 use crate::layout::{Field, Header, Slot};
-use crate::ops::{ChecksumOp, Op, SelectFrom};
+use crate::ops::{ChecksumOp, Lookahead, Op, Select, SelectFrom};
 
 /// Bits of a word of the Internet checksum.
 const WORD: u32 = 16;
 
+/// The way in which a value differs between the segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variation {
+    /// It is the same in all.
     Constant,
-    /// A field as it was received.
+    /// It is a field as that was received.
     Field(TrainField),
-    /// A word: a constant plus a term, in one's complement arithmetic.
+    /// It is a word: a constant plus a term, in one's complement arithmetic.
     Plus(Term),
     /// The same, minus the term.
     Minus(Term),
+    /// It may differ in any way.
     Unknown,
 }
-use Variation::{Constant, Minus, Plus, Unknown};
 
+/// The part of a checksum's sum that differs between the segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Term {
     Identification,
@@ -53,34 +68,38 @@ impl Variation {
 
     /// The variation of the low `width` bits.
     fn truncated(self, width: u32) -> Self {
-        let needed = match self {
+        let own_width = match self {
             Constant => 0,
             Self::Field(TrainField::Sequence) => 2 * WORD,
             _ => WORD,
         };
-        if width >= needed { self } else { Unknown }
+        if width >= own_width { self } else { Unknown }
     }
 
     /// Whether a field that varies in this way is right in all segments if it is in the first.
     fn satisfies(self, needed: Self) -> bool {
         match needed {
+            // A received checksum and a computed one have the same complement if they vary alike.
             Self::Field(TrainField::HeaderChecksum | TrainField::Checksum) => self.complement() == needed.complement(),
             Unknown => false,
             _ => self == needed,
         }
     }
 
-    /// The variation of some bits of a train's frames.
+    /// The variation of `width` bits of a train's frames, from the bit `start` on.
     fn of_bits(train: &Train<'_>, start: usize, width: u32) -> Self {
         let bits = start..start + width as usize;
-        if bits.end > 8 * train.header_len() {
+        let reaches_into_payload = bits.end > 8 * train.header_len();
+        if reaches_into_payload {
             return Unknown;
         }
+
         for field in TrainField::ALL {
             let Some(bytes) = train.position(field) else { continue };
-            let own = 8 * bytes.start..8 * bytes.end;
-            if own.start < bits.end && bits.start < own.end {
-                return if own == bits { Self::Field(field) } else { Unknown };
+            let field_bits = 8 * bytes.start..8 * bytes.end;
+            let overlaps = field_bits.start < bits.end && bits.start < field_bits.end;
+            if overlaps {
+                return if field_bits == bits { Self::Field(field) } else { Unknown };
             }
         }
         Constant
@@ -89,9 +108,10 @@ impl Variation {
 
 /// Whether the IPv4 checksum of a segment is 0, which a verification may tell from the equivalent 0xffff.
 pub(super) fn has_zero_checksum(train: &Train<'_>) -> bool {
-    let first = train.position(TrainField::HeaderChecksum).and_then(|bytes| train.first()[bytes].try_into().ok());
+    let Some(position) = train.position(TrainField::HeaderChecksum) else { return false };
+    let Ok(bytes) = train.first()[position].try_into() else { return false };
     // The checksum falls by one from segment to segment.
-    first.is_some_and(|first| usize::from(u16::from_be_bytes(first)) < train.frames())
+    usize::from(u16::from_be_bytes(bytes)) < train.frames()
 }
 
 /// The variations of all slots, during the run of a train's first segment.
@@ -100,53 +120,54 @@ pub(super) struct Variations<'a> {
     slots: Vec<Variation>,
 }
 
+/// Each method that follows an instruction returns whether it does the same for all segments.
 impl<'a> Variations<'a> {
+    /// The start of a run with this many slots.
     pub(super) fn new(train: &'a Train<'a>, slots: usize) -> Self {
         Self { train, slots: vec![Constant; slots] }
     }
 
-    /// Follows the next instruction of a hot path. `None` if it may do something else for another segment.
-    pub(super) fn follow(&mut self, op: &Op, m: &Machine<'_, '_>) -> Option<()> {
-        let p = m.p;
+    /// Follows the next instruction of a hot path, before it runs. False if it may do something else for another
+    /// segment.
+    pub(super) fn follow(&mut self, op: &Op, machine: &Machine<'_, '_>) -> bool {
+        let program = machine.p;
         match *op {
+            // Instructions that may decide something.
+            Op::Extract { h, .. } => return self.extract(&program.headers[usize::from(h)], machine.pkt.parsed),
+            Op::Lookahead { ix, .. } => return self.look_ahead(&program.lookaheads[usize::from(ix)], machine),
+            Op::Select { ix } => return self.select(&program.selects[ix as usize], op, machine),
+            Op::VerifyChecksum { ix } => return self.verify(program.checksums[usize::from(ix)], machine),
+
+            // Instructions that only compute a value, whose variation is known.
             Op::Copy { d, a } => self.set(d, self.get(a)),
             Op::Mov { d, a, w } => self.set(d, self.get(a).truncated(w.into())),
             Op::Not { d, a, w } if u32::from(w) == WORD => self.set(d, self.get(a).complement()),
-            Op::End => {}
-            Op::Extract { h, .. } => self.extract(&p.headers[usize::from(h)], m.pkt.parsed)?,
-            Op::Lookahead { ix, .. } => {
-                let lookahead = &p.lookaheads[usize::from(ix)];
-                self.look_ahead(m, lookahead.bit_offset, lookahead.width)?;
-                self.store(lookahead.dst, Constant);
-            }
-            Op::Select { ix } => {
-                for part in &p.selects[ix as usize].parts {
-                    if let SelectFrom::Lookahead { bit_offset, width } = part.from {
-                        self.look_ahead(m, bit_offset, width)?;
-                    }
-                }
-                self.propagate(op, m).then_some(())?;
-            }
-            Op::VerifyChecksum { ix } => self.verify(p.checksums[usize::from(ix)], m).then_some(())?,
             Op::UpdateChecksum { ix } => {
-                let ChecksumOp { calc, target } = p.checksums[usize::from(ix)];
-                self.store(target, self.calculation(calc, m));
+                let ChecksumOp { calc, target } = program.checksums[usize::from(ix)];
+                self.store(target, self.calculation(calc, machine));
             }
             Op::Hash { ix } => {
-                let hash = &p.hashes[usize::from(ix)];
-                let is_constant = self.propagate(op, m) && !p.calcs[usize::from(hash.calc)].payload;
+                let hash = &program.hashes[usize::from(ix)];
+                let has_constant_operands = self.propagate(op, machine);
+                let is_constant = has_constant_operands && !program.calcs[usize::from(hash.calc)].payload;
                 self.store(hash.dst, if is_constant { Constant } else { Unknown });
             }
-            _ => (self.propagate(op, m) || op.is_pure()).then_some(())?,
+            Op::End => {}
+
+            // An unknown result does no harm until it is used. A branch or an effect needs constant operands.
+            _ => {
+                let has_constant_operands = self.propagate(op, machine);
+                return has_constant_operands || op.is_pure();
+            }
         }
-        Some(())
+        true
     }
 
-    /// Whether the deparsed segments differ as the frames of `sent` do.
-    pub(super) fn are_those_of(&self, sent: &Train<'_>, m: &Machine<'_, '_>) -> bool {
+    /// Whether the deparsed segments differ as the frames of `sent` do. The run has ended.
+    pub(super) fn are_those_of(&self, sent: &Train<'_>, machine: &Machine<'_, '_>) -> bool {
         let mut emitted = 0;
-        let headers = m.p.deparse.iter().map(|h| &m.p.headers[*h]);
-        for header in headers.filter(|header| m.s.get(header.valid) != 0) {
+        let headers = machine.p.deparse.iter().map(|index| &machine.p.headers[*index]);
+        for header in headers.filter(|header| machine.slots.get(header.valid) != 0) {
             for field in &header.fields {
                 let needed = Variation::of_bits(sent, 8 * emitted + field.bit_offset as usize, field.width);
                 if !field.slots().all(|slot| self.get(slot).satisfies(needed)) {
@@ -155,16 +176,18 @@ impl<'a> Variations<'a> {
             }
             emitted += header.bytes as usize;
         }
-        // The unparsed bytes follow the headers unchanged.
-        let after = |end: usize, bytes: Option<Range<usize>>| bytes?.end.checked_sub(end + 1);
-        let has_moved = |field| after(m.pkt.parsed, self.train.position(field)) != after(emitted, sent.position(field));
-        !TrainField::ALL.into_iter().any(has_moved)
+
+        // The unparsed bytes follow the headers unchanged, so a differing field among them must keep its place there.
+        TrainField::ALL.into_iter().all(|field| {
+            end_in_rest(self.train.position(field), machine.pkt.parsed) == end_in_rest(sent.position(field), emitted)
+        })
     }
 
     /// Makes the results of an instruction unknown, unless all its operands are constant. Returns whether they are.
-    fn propagate(&mut self, op: &Op, m: &Machine<'_, '_>) -> bool {
+    fn propagate(&mut self, op: &Op, machine: &Machine<'_, '_>) -> bool {
+        // The reads come before the writes.
         let mut is_constant = true;
-        m.p.for_each_access(op, &mut |slot, access| {
+        machine.p.for_each_access(op, &mut |slot, access| {
             let variation = &mut self.slots[usize::from(slot)];
             match access {
                 Access::Read => is_constant &= *variation == Constant,
@@ -176,52 +199,82 @@ impl<'a> Variations<'a> {
         is_constant
     }
 
-    /// `None` if the header reaches into the payload.
-    fn extract(&mut self, header: &Header, at: usize) -> Option<()> {
+    /// Follows the extraction of a header at a byte offset. It must not reach into the payload.
+    fn extract(&mut self, header: &Header, at: usize) -> bool {
         for field in &header.fields {
             self.store(*field, Variation::of_bits(self.train, 8 * at + field.bit_offset as usize, field.width));
         }
-        (at + header.bytes as usize <= self.train.header_len()).then_some(())
+        at + header.bytes as usize <= self.train.header_len()
     }
 
-    /// `None` unless these unparsed bits are constant.
-    fn look_ahead(&self, m: &Machine<'_, '_>, offset: u32, width: u32) -> Option<()> {
-        (Variation::of_bits(self.train, 8 * m.pkt.parsed + offset as usize, width) == Constant).then_some(())
+    fn look_ahead(&mut self, lookahead: &Lookahead, machine: &Machine<'_, '_>) -> bool {
+        if !self.are_unparsed_bits_constant(lookahead.bit_offset, lookahead.width, machine) {
+            return false;
+        }
+        self.store(lookahead.dst, Constant);
+        true
+    }
+
+    fn select(&mut self, select: &Select, op: &Op, machine: &Machine<'_, '_>) -> bool {
+        for part in &select.parts {
+            if let SelectFrom::Lookahead { bit_offset, width } = part.from
+                && !self.are_unparsed_bits_constant(bit_offset, width, machine)
+            {
+                return false;
+            }
+        }
+        self.propagate(op, machine)
+    }
+
+    fn are_unparsed_bits_constant(&self, offset: u32, width: u32, machine: &Machine<'_, '_>) -> bool {
+        Variation::of_bits(self.train, 8 * machine.pkt.parsed + offset as usize, width) == Constant
     }
 
     /// Whether the verification of a checksum has the same result in all segments.
-    fn verify(&self, ChecksumOp { calc, target }: ChecksumOp, m: &Machine<'_, '_>) -> bool {
+    fn verify(&self, checksum: ChecksumOp, machine: &Machine<'_, '_>) -> bool {
+        let computed = self.calculation(checksum.calc, machine);
+        let received = self.get(checksum.target.slot);
         matches!(
-            (self.calculation(calc, m), self.get(target.slot)),
+            (computed, received),
             (Constant, Constant) | (Minus(Term::Identification), Variation::Field(TrainField::HeaderChecksum))
         )
     }
 
-    /// The variation of a calculation's result.
-    fn calculation(&self, calc: u16, m: &Machine<'_, '_>) -> Variation {
-        let calc = &m.p.calcs[usize::from(calc)];
+    /// The variation of the result of a calculation (a hash or a checksum). It is known if all inputs are constant, or
+    /// for an Internet checksum in which one whole word varies.
+    fn calculation(&self, index: u16, machine: &Machine<'_, '_>) -> Variation {
+        let calc = &machine.p.calcs[usize::from(index)];
         let mut result = if calc.payload { Unknown } else { Constant };
-        let mut end = 0;
+
+        // The bit position of the next input.
+        let mut position = 0;
         for input in &calc.inputs {
             match *input {
-                Input::Const { width, .. } => end += width,
+                Input::Const { width, .. } => position += width,
                 Input::Varbit(..) => return Unknown,
-                Input::Field(field) if field.valid.is_some_and(|valid| m.s.get(valid) == 0) => {}
-                Input::Field(field) if field.slots().all(|slot| self.get(slot) == Constant) => end += field.width,
+                // The fields of invalid headers are left out.
+                Input::Field(field) if field.valid.is_some_and(|valid| machine.slots.get(valid) == 0) => {}
                 Input::Field(field) => {
-                    let is_word = field.width == WORD && end % WORD == 0;
-                    result = if is_word && result == Constant { self.get(field.slot).complement() } else { Unknown };
-                    end += field.width;
+                    if !field.slots().all(|slot| self.get(slot) == Constant) {
+                        let is_word = field.width == WORD && position % WORD == 0;
+                        result =
+                            if is_word && result == Constant { self.get(field.slot).complement() } else { Unknown };
+                    }
+                    position += field.width;
                 }
             }
         }
+
         if calc.algo == Algo::Csum16 || result == Constant { result } else { Unknown }
     }
 
+    /// Writes a field. Only an unsigned one of one slot keeps a variation other than `Constant`.
     fn store(&mut self, field: Field, variation: Variation) {
         let is_plain = !field.signed && !field.wide();
-        let stored = variation.truncated(if is_plain { field.width } else { 0 });
-        field.slots().for_each(|slot| self.set(slot, stored));
+        let stored = if is_plain || variation == Constant { variation.truncated(field.width) } else { Unknown };
+        for slot in field.slots() {
+            self.set(slot, stored);
+        }
     }
 
     fn get(&self, slot: Slot) -> Variation {
@@ -231,4 +284,9 @@ impl<'a> Variations<'a> {
     fn set(&mut self, slot: Slot, variation: Variation) {
         self.slots[usize::from(slot)] = variation;
     }
+}
+
+/// The offset of a field's last byte among the bytes after `headers_len`; `None` if it is not there.
+fn end_in_rest(field: Option<Range<usize>>, headers_len: usize) -> Option<usize> {
+    field?.end.checked_sub(headers_len + 1)
 }
