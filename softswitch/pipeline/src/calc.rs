@@ -1,4 +1,8 @@
-//! Hashes and checksums over fields (BMv2's "calculations").
+//! Hashes and checksums over fields (BMv2's "calculations"). The compiler makes a [`Calc`] for each, and packets
+//! compute it from their slots, the 64-bit words that hold their fields.
+//!
+//! In general, the inputs are concatenated into bytes, and the [algorithm](Algo) runs over these. The Internet
+//! checksum, which most packets need, has a faster form that sums the slots directly: [`InternetChecksum`].
 
 use crate::hashes::{Algo, add, fold, sum16};
 use crate::layout::{Field, Slot, Varbit};
@@ -8,18 +12,17 @@ use crate::layout::{Field, Slot, Varbit};
 pub(crate) enum Input {
     /// Left out while its header is invalid.
     Field(Field),
-    Const {
-        value: u128,
-        width: u32,
-    },
+    /// The low `width` bits of `value`.
+    Const { value: u128, width: u32 },
     /// Left out while the header with this validity slot is invalid.
     Varbit(Varbit, Slot),
 }
 
 impl Input {
+    /// Maximum width in bits.
     fn width(&self) -> u32 {
         match self {
-            Self::Field(f) => f.width,
+            Self::Field(field) => field.width,
             Self::Const { width, .. } => *width,
             Self::Varbit(v, _) => v.max_bits,
         }
@@ -30,29 +33,38 @@ impl Input {
 #[derive(Debug, Clone)]
 pub(crate) struct Calc {
     pub algo: Algo,
+    /// The inputs, in the order in which they are concatenated.
     pub inputs: Vec<Input>,
+    /// Whether the unparsed rest of the packet follows the inputs.
     pub payload: bool,
-    /// Precomputed form of the Internet checksum for when all headers are valid: each narrow field contributes its
-    /// value, shifted to its position in a 16-bit word.
+    /// Only for an Internet checksum whose inputs allow it.
     fast: Option<InternetChecksum>,
 }
 
+/// Maximum width of an input of a sum. A constant of 48 bits shifted by at most 15 leaves a bit to spare.
+const MAX_INPUT_BITS: u32 = 48;
 /// Maximum terms of a sum: 2¹⁶ terms of at most 47 bits do not overflow 64 bits.
 const MAX_TERMS: usize = 1 << 16;
 
+/// The precomputed form of an Internet checksum, for when all headers are valid. A field contributes its value, shifted
+/// left to its position in a 16-bit word. Its bits above that word count correctly, too, because 2¹⁶ is 1 in one's
+/// complement arithmetic.
 #[derive(Debug, Clone)]
 pub(crate) struct InternetChecksum {
+    /// Validity slots of the headers with input fields.
     valid: Vec<Slot>,
     /// Slot, right shift, mask and left shift. The mask keeps at most 32 bits of a field, so that no sum overflows.
     terms: Box<[(Slot, u8, u32, u8)]>,
     /// Slot and left shift of unsigned fields of at most 32 bits. The slot's upper bits are 0, so no mask is needed.
     plain: Box<[(Slot, u8)]>,
+    /// The sum of the constant inputs.
     constant: u64,
     /// The payload starts at an odd byte.
-    odd: bool,
+    is_payload_odd: bool,
 }
 
 impl Calc {
+    /// A calculation over `inputs`, and then over the payload if `payload` is set.
     pub(crate) fn new(algo: Algo, inputs: Vec<Input>, payload: bool) -> Self {
         let fast = if algo == Algo::Csum16 { InternetChecksum::new(&inputs) } else { None };
         Self { algo, inputs, payload, fast }
@@ -63,45 +75,64 @@ impl Calc {
         self.fast.as_ref()
     }
 
-    /// The value of the calculation. `s` reads a slot, `frame` has the contents of varbits, `buf` is scratch space.
+    /// The value of the calculation. `read_slot` reads a slot, `frame` has the contents of varbits, `buf` is scratch
+    /// space.
     #[inline]
-    pub(crate) fn value(&self, s: impl Fn(Slot) -> u64, frame: &[u8], payload: &[u8], buf: &mut Vec<u8>) -> u64 {
+    pub(crate) fn value(
+        &self,
+        read_slot: impl Fn(Slot) -> u64,
+        frame: &[u8],
+        payload: &[u8],
+        buf: &mut Vec<u8>,
+    ) -> u64 {
         if let Some(fast) = &self.fast
-            && fast.valid.iter().all(|v| s(*v) != 0)
+            && fast.valid.iter().all(|valid| read_slot(*valid) != 0)
         {
             let payload = if self.payload { payload } else { &[] };
-            return u64::from(!fast.sum(s, payload));
+            return u64::from(!fast.sum(read_slot, payload));
         }
-        self.serialize_inputs(&s, frame, payload, buf);
+
+        self.serialize_inputs(&read_slot, frame, payload, buf);
         self.algo.over(buf)
     }
 
     /// Serialises the inputs of the calculation into `buf`.
     #[inline(never)]
-    pub(crate) fn serialize_inputs(&self, s: &dyn Fn(Slot) -> u64, frame: &[u8], payload: &[u8], buf: &mut Vec<u8>) {
+    pub(crate) fn serialize_inputs(
+        &self,
+        read_slot: &dyn Fn(Slot) -> u64,
+        frame: &[u8],
+        payload: &[u8],
+        buf: &mut Vec<u8>,
+    ) {
         buf.clear();
         let mut bits = 0u32;
-        for i in &self.inputs {
-            match i {
-                Input::Const { value, width } => put_bits(buf, &mut bits, *value, *width),
-                Input::Field(f) if f.valid.is_some_and(|v| s(v) == 0) => {}
-                Input::Field(f) => {
-                    let mut top = (f.width - 1) % 64 + 1;
-                    for slot in f.slots().rev() {
-                        put_bits(buf, &mut bits, u128::from(s(slot)), top);
-                        top = 64;
+        for input in &self.inputs {
+            match input {
+                Input::Const { value, width } => append_bits(buf, &mut bits, *value, *width),
+
+                Input::Field(field) if field.valid.is_some_and(|valid| read_slot(valid) == 0) => {}
+                Input::Field(field) => {
+                    // The highest word comes first, and is the only one that may have fewer than 64 bits.
+                    let mut width = (field.width - 1) % 64 + 1;
+                    for slot in field.slots().rev() {
+                        append_bits(buf, &mut bits, u128::from(read_slot(slot)), width);
+                        width = 64;
                     }
                 }
-                Input::Varbit(_, valid) if s(*valid) == 0 => {}
-                Input::Varbit(v, _) => {
-                    let at = s(v.at) as usize;
-                    for n in 0..s(v.bits) as usize / 8 {
-                        let byte = if at == 0 { 0 } else { byte_at(frame, at - 1 + n * 8) };
-                        put_bits(buf, &mut bits, u128::from(byte), 8);
+
+                Input::Varbit(_, valid) if read_slot(*valid) == 0 => {}
+                Input::Varbit(varbit, _) => {
+                    // The slot has the bit position of the contents in the frame plus 1, or 0 if they are all zeros.
+                    let start = (read_slot(varbit.at) as usize).checked_sub(1);
+                    for index in 0..read_slot(varbit.bits) as usize / 8 {
+                        let byte = start.map_or(0, |start| byte_at(frame, start + index * 8));
+                        append_bits(buf, &mut bits, u128::from(byte), 8);
                     }
                 }
             }
         }
+
         if self.payload {
             buf.extend_from_slice(payload);
         }
@@ -110,31 +141,40 @@ impl Calc {
 
 /// The eight bits that start at a bit offset.
 fn byte_at(buf: &[u8], bit: usize) -> u8 {
-    let byte = |i: usize| u16::from(buf.get(i).copied().unwrap_or(0));
+    let byte = |at: usize| u16::from(buf.get(at).copied().unwrap_or(0));
     ((byte(bit / 8) << 8 | byte(bit / 8 + 1)) >> (8 - bit % 8)) as u8
 }
 
-/// Appends the low `width` bits of `value`, most significant first; the last byte is padded with zeros.
-fn put_bits(buf: &mut Vec<u8>, bits: &mut u32, value: u128, width: u32) {
+/// Appends the low `width` bits of `value`, most significant first; the last byte is padded with zeros. `bits` counts
+/// the bits in `buf`.
+fn append_bits(buf: &mut Vec<u8>, bits: &mut u32, value: u128, width: u32) {
     if bits.is_multiple_of(8) && width.is_multiple_of(8) {
-        *bits += width;
         // Byte by byte, because a call of `memcpy` takes longer than a few bytes.
-        return buf.extend((0..width / 8).rev().map(|n| (value >> (8 * n)) as u8));
+        buf.extend((0..width / 8).rev().map(|byte| (value >> (8 * byte)) as u8));
+        *bits += width;
+        return;
     }
-    let mut left = width;
-    while left > 0 {
+
+    // Each round fills the last byte as far as it can.
+    let mut remaining = width;
+    while remaining > 0 {
         let used = *bits % 8;
         if used == 0 {
             buf.push(0);
         }
-        let take = left.min(8 - used);
-        let part = (value >> (left - take)) as u32 & ((1 << take) - 1);
+        let taken = remaining.min(8 - used);
+        let part = (value >> (remaining - taken)) as u32 & ((1 << taken) - 1);
         if let Some(last) = buf.last_mut() {
-            *last |= (part << (8 - used - take)) as u8;
+            *last |= (part << (8 - used - taken)) as u8;
         }
-        *bits += take;
-        left -= take;
+        *bits += taken;
+        remaining -= taken;
     }
+}
+
+/// A mask of `width` ones (0..=32).
+fn low_ones(width: u32) -> u32 {
+    u32::MAX.checked_shr(32 - width).unwrap_or(0)
 }
 
 impl InternetChecksum {
@@ -158,59 +198,67 @@ impl InternetChecksum {
         self.constant
     }
 
+    /// `None` if an input is a varbit, whose length is not known, or if the sum could overflow.
     pub(crate) fn new(inputs: &[Input]) -> Option<Self> {
-        let mut fast =
-            Self { valid: Vec::new(), terms: Box::default(), plain: Box::default(), constant: 0, odd: false };
-        let (mut terms, mut plain) = (Vec::new(), Vec::new());
+        let mut valid = Vec::new();
+        let mut terms = Vec::new();
+        let mut plain = Vec::new();
+        let mut constant = 0;
+
+        // The bit position after the current input.
         let mut end = 0u32;
-        for i in inputs {
-            // The length of a varbit is not known. A constant of 48 bits shifted by at most 15 leaves a bit to spare.
-            if i.width() > 48 || matches!(i, Input::Varbit(..)) {
+        for input in inputs {
+            if input.width() > MAX_INPUT_BITS {
                 return None;
             }
-            end += i.width();
+            end += input.width();
             let shift = ((16 - end % 16) % 16) as u8;
-            match i {
-                Input::Field(f) => {
-                    if f.width <= 32 && !f.signed {
-                        plain.push((f.slot, shift));
-                    } else {
-                        terms.push((f.slot, 0, u32::MAX >> (32 - f.width.min(32)), shift));
-                        // Bits 32 and up are two 16-bit words higher, so they need the same left shift.
-                        let high = f.width.saturating_sub(32);
-                        terms.push((f.slot, 32, if high == 0 { 0 } else { u32::MAX >> (32 - high) }, shift));
-                    }
-                    if let Some(v) = f.valid
-                        && !fast.valid.contains(&v)
-                    {
-                        fast.valid.push(v);
-                    }
-                }
+
+            let field = match input {
+                Input::Field(field) => field,
                 Input::Varbit(..) => return None,
-                Input::Const { value, .. } => fast.constant = add(fast.constant, (*value as u64) << shift),
+                Input::Const { value, .. } => {
+                    constant = add(constant, (*value as u64) << shift);
+                    continue;
+                }
+            };
+
+            if field.width <= 32 && !field.signed {
+                plain.push((field.slot, shift));
+            } else {
+                terms.push((field.slot, 0, low_ones(field.width.min(32)), shift));
+                // Bits 32 and up are two 16-bit words higher, so they need the same left shift.
+                terms.push((field.slot, 32, low_ones(field.width.saturating_sub(32)), shift));
+            }
+            if let Some(slot) = field.valid
+                && !valid.contains(&slot)
+            {
+                valid.push(slot);
             }
         }
+
         if terms.len() + plain.len() > MAX_TERMS {
             return None;
         }
-        (fast.terms, fast.plain) = (terms.into_boxed_slice(), plain.into_boxed_slice());
-        fast.odd = end.div_ceil(8) % 2 == 1;
-        Some(fast)
+        let is_payload_odd = end.div_ceil(8) % 2 == 1;
+        Some(Self { valid, terms: terms.into(), plain: plain.into(), constant, is_payload_odd })
     }
 
+    /// The one's complement sum of all inputs.
     #[inline]
-    fn sum(&self, s: impl Fn(Slot) -> u64, payload: &[u8]) -> u16 {
+    fn sum(&self, read_slot: impl Fn(Slot) -> u64, payload: &[u8]) -> u16 {
         let mut sum = 0;
-        for (slot, down, mask, up) in &self.terms {
-            sum += (s(*slot) >> down & u64::from(*mask)) << up;
+        for (slot, right_shift, mask, left_shift) in &self.terms {
+            sum += (read_slot(*slot) >> right_shift & u64::from(*mask)) << left_shift;
         }
-        for (slot, up) in &self.plain {
-            sum += s(*slot) << up;
+        for (slot, left_shift) in &self.plain {
+            sum += read_slot(*slot) << left_shift;
         }
         sum = add(sum, self.constant);
+
         if !payload.is_empty() {
-            let p = fold(sum16(payload));
-            sum = add(sum, u64::from(if self.odd { p.swap_bytes() } else { p }));
+            let payload_sum = fold(sum16(payload));
+            sum = add(sum, u64::from(if self.is_payload_odd { payload_sum.swap_bytes() } else { payload_sum }));
         }
         fold(sum)
     }

@@ -12,7 +12,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::program::Program;
 
@@ -52,20 +52,25 @@ pub struct DigestList {
 #[derive(Debug)]
 struct UnacknowledgedList {
     id: u64,
-    at: u64,
+    sent_at: u64,
     samples: Vec<Sample>,
 }
 
+/// The state of one digest: the list that is being filled, and those that await their acknowledgement.
 #[derive(Debug)]
 pub struct Digest {
     index: usize,
     config: Option<DigestConfig>,
+    /// The samples of the next list.
     open: Vec<Sample>,
-    opened: u64,
+    /// The time of the first of these samples.
+    opened_at: u64,
     next_id: u64,
+    /// Oldest first.
     sent: VecDeque<UnacknowledgedList>,
     /// Samples in the open list or in unacknowledged lists: their duplicates are dropped.
     seen: HashSet<Sample>,
+    /// Samples dropped because a limit was reached.
     dropped: u64,
 }
 
@@ -77,7 +82,7 @@ impl Digest {
             index,
             config: None,
             open: Vec::new(),
-            opened: 0,
+            opened_at: 0,
             next_id: 1,
             sent: VecDeque::new(),
             seen: HashSet::new(),
@@ -101,6 +106,7 @@ impl Digest {
 
     /// Adds a sample. Returns the list if it is full.
     pub fn add(&mut self, sample: &[u8], now: u64) -> Option<DigestList> {
+        // A digest that is not configured drops its samples.
         self.config?;
         self.expire(now);
         if self.seen.contains(sample) {
@@ -110,10 +116,11 @@ impl Digest {
             self.dropped += 1;
             return None;
         }
+
         let sample: Sample = Arc::from(sample);
         self.seen.insert(Arc::clone(&sample));
         if self.open.is_empty() {
-            self.opened = now;
+            self.opened_at = now;
         }
         self.open.push(sample);
         self.poll(now)
@@ -123,18 +130,19 @@ impl Digest {
     pub fn poll(&mut self, now: u64) -> Option<DigestList> {
         self.expire(now);
         let config = self.config?;
-        let full = if config.max_list_size == 0 { MAX_LIST } else { config.max_list_size.min(MAX_LIST) };
-        let due = self.open.len() >= full || now >= self.opened.saturating_add(config.max_timeout_ns);
-        if self.open.is_empty() || !due {
+        let max_len = if config.max_list_size == 0 { MAX_LIST } else { config.max_list_size.min(MAX_LIST) };
+        let is_due = self.open.len() >= max_len || now >= self.opened_at.saturating_add(config.max_timeout_ns);
+        if self.open.is_empty() || !is_due {
             return None;
         }
+
         let samples = std::mem::take(&mut self.open);
         let id = self.next_id;
         self.next_id += 1;
         if config.ack_timeout_ns > 0 {
-            self.sent.push_back(UnacknowledgedList { id, at: now, samples: samples.clone() });
+            self.sent.push_back(UnacknowledgedList { id, sent_at: now, samples: samples.clone() });
         } else {
-            self.let_again(&samples);
+            self.allow_duplicates(&samples);
         }
         Some(DigestList { digest: self.index, id, samples })
     }
@@ -143,31 +151,34 @@ impl Digest {
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let config = self.config?;
-        let open = (!self.open.is_empty()).then(|| self.opened.saturating_add(config.max_timeout_ns));
-        let sent = self.sent.front().map(|s| s.at.saturating_add(config.ack_timeout_ns));
-        open.into_iter().chain(sent).min()
+        let next_expiry = self.sent.front().map(|list| list.sent_at.saturating_add(config.ack_timeout_ns));
+        if self.open.is_empty() {
+            return next_expiry;
+        }
+        let open_until = self.opened_at.saturating_add(config.max_timeout_ns);
+        Some(next_expiry.map_or(open_until, |expiry| expiry.min(open_until)))
     }
 
     /// Ends the suppression of a list's samples, because the list was acknowledged or could not be sent.
     pub fn forget(&mut self, id: u64) {
-        if let Some(at) = self.sent.iter().position(|s| s.id == id)
+        if let Some(at) = self.sent.iter().position(|list| list.id == id)
             && let Some(sent) = self.sent.remove(at)
         {
-            self.let_again(&sent.samples);
+            self.allow_duplicates(&sent.samples);
         }
     }
 
-    fn let_again(&mut self, samples: &[Sample]) {
-        samples.iter().for_each(|s| {
-            self.seen.remove(s);
-        });
+    fn allow_duplicates(&mut self, samples: &[Sample]) {
+        for sample in samples {
+            self.seen.remove(sample);
+        }
     }
 
     /// Removes lists after their acknowledgement timeout. Lists are in the order in which they were sent.
     fn expire(&mut self, now: u64) {
         let Some(config) = self.config else { return };
         while let Some(front) = self.sent.front()
-            && now >= front.at.saturating_add(config.ack_timeout_ns)
+            && now >= front.sent_at.saturating_add(config.ack_timeout_ns)
         {
             let id = front.id;
             self.forget(id);
@@ -175,56 +186,59 @@ impl Digest {
     }
 }
 
+/// In place of a time: nothing is due.
 const NEVER: u64 = u64::MAX;
+
+/// What packets and the control plane change under one lock.
+struct DigestStates {
+    digests: Vec<Digest>,
+    /// Complete lists that the control plane has yet to take.
+    ready: VecDeque<DigestList>,
+}
 
 /// The digests of a data plane.
 pub struct Digests {
     names: Vec<String>,
     /// The digest of each learn list.
     digest_of_learn_list: Vec<usize>,
-    all: Mutex<(Vec<Digest>, VecDeque<DigestList>)>,
+    states: Mutex<DigestStates>,
     /// The next time at which [`Digests::take`] returns a list, or an earlier time.
     due: AtomicU64,
 }
 
 impl Digests {
+    /// The digests of a program, not yet configured. Each call of `digest` in the program has a learn list, and the
+    /// lists of one name are one digest.
     pub(crate) fn new(program: &Program) -> Self {
         let mut names: Vec<String> = Vec::new();
-        let mut of_list = Vec::new();
+        let mut digest_of_learn_list = Vec::new();
         for list in &program.learn_lists {
-            let known = names.iter().position(|n| *n == list.name);
-            of_list.push(known.unwrap_or(names.len()));
+            let known = names.iter().position(|name| *name == list.name);
+            digest_of_learn_list.push(known.unwrap_or(names.len()));
             if known.is_none() {
                 names.push(list.name.clone());
             }
         }
-        let digests = (0..names.len()).map(Digest::new).collect();
-        Self {
-            names,
-            digest_of_learn_list: of_list,
-            all: Mutex::new((digests, VecDeque::new())),
-            due: AtomicU64::new(NEVER),
-        }
-    }
 
-    fn lock(&self) -> MutexGuard<'_, (Vec<Digest>, VecDeque<DigestList>)> {
-        self.all.lock()
+        let states = DigestStates { digests: (0..names.len()).map(Digest::new).collect(), ready: VecDeque::new() };
+        Self { names, digest_of_learn_list, states: Mutex::new(states), due: AtomicU64::new(NEVER) }
     }
 
     /// Index of the digest of this name.
     #[must_use]
     pub fn by_name(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|n| n == name)
+        self.names.iter().position(|own| own == name)
     }
 
     /// Applies a change, and updates `due`.
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Digest>, &mut VecDeque<DigestList>) -> T) -> T {
-        let mut all = self.lock();
-        let (digests, ready) = &mut *all;
-        let out = change(digests, ready);
+        let mut states = self.states.lock();
+        let DigestStates { digests, ready } = &mut *states;
+        let result = change(digests, ready);
+
         let deadline = digests.iter().filter_map(Digest::deadline).min().unwrap_or(NEVER);
         self.due.store(if ready.is_empty() { deadline } else { 0 }, Ordering::Release);
-        out
+        result
     }
 
     /// Adds a packet's sample of a learn list.
@@ -242,16 +256,16 @@ impl Digests {
     /// The configuration of a digest.
     #[must_use]
     pub fn config(&self, digest: usize) -> Option<DigestConfig> {
-        self.lock().0.get(digest).and_then(Digest::config)
+        self.states.lock().digests.get(digest).and_then(Digest::config)
     }
 
     /// Changes the configuration of a digest.
     pub fn configure(&self, digest: usize, config: Option<DigestConfig>) {
         self.change(|digests, ready| {
-            if let Some(d) = digests.get_mut(digest) {
-                d.configure(config);
+            if let Some(state) = digests.get_mut(digest) {
+                state.configure(config);
                 if config.is_none() {
-                    ready.retain(|l| l.digest != digest);
+                    ready.retain(|list| list.digest != digest);
                 }
             }
         });
@@ -261,8 +275,8 @@ impl Digests {
     /// expired.
     pub fn forget(&self, digest: usize, list: u64) {
         self.change(|digests, _| {
-            if let Some(d) = digests.get_mut(digest) {
-                d.forget(list);
+            if let Some(state) = digests.get_mut(digest) {
+                state.forget(list);
             }
         });
     }
@@ -271,7 +285,7 @@ impl Digests {
     #[inline]
     #[must_use]
     pub fn due(&self) -> Option<u64> {
-        Some(self.due.load(Ordering::Acquire)).filter(|d| *d != NEVER)
+        Some(self.due.load(Ordering::Acquire)).filter(|due| *due != NEVER)
     }
 
     /// The lists to be sent now.
@@ -289,10 +303,11 @@ impl Digests {
     /// Samples dropped so far because a queue was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
-        self.lock().0.iter().map(|d| d.dropped).sum()
+        self.states.lock().digests.iter().map(|state| state.dropped).sum()
     }
 }
 
+/// Queues a complete list for the control plane, or drops it if too many are waiting.
 fn offer(digest: &mut Digest, ready: &mut VecDeque<DigestList>, list: DigestList) {
     if ready.len() < MAX_READY {
         ready.push_back(list);

@@ -107,8 +107,10 @@ pub struct Watch {
     pub by_number: bool,
 }
 
+/// A member's place in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupMember {
+    /// The member's id.
     pub member: u32,
     /// Relative share of packets, at least 1.
     pub weight: u32,

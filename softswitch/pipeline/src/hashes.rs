@@ -1,4 +1,8 @@
-//! Calculations over bytes: checksums, hashes, and the stateful algorithms that BMv2 offers as hashes.
+//! The algorithms of [calculations](crate::calc), each a function of bytes: checksums, hashes, and the stateful
+//! algorithms that BMv2 offers as hashes.
+//!
+//! Most are pure functions ([`Algo::over`]). The others have a [`State`] in the data plane: parameters that a control
+//! plane may set, or a memory of earlier packets.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +15,13 @@ const MAX_INPUTS: usize = 1 << 16;
 /// The algorithm of a calculation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Algo {
+    /// The Internet checksum (RFC 1071).
     Csum16,
     Crc16,
     Crc32,
     CrcCcitt,
     Xxh64,
+    /// The first eight bytes as a number.
     Identity,
     Xor16,
     Xor32,
@@ -24,7 +30,9 @@ pub(crate) enum Algo {
     Crc32Custom,
     Crc64Custom,
     Toeplitz,
+    /// The number of earlier calls.
     RoundRobin,
+    /// The number of distinct inputs before this one was first seen.
     RoundRobinConsistent,
 }
 
@@ -64,8 +72,8 @@ impl Algo {
             Self::Crc16 => u64::from(crc16_arc(buf)),
             Self::Crc32 => u64::from(crc32fast::hash(buf)),
             Self::CrcCcitt => u64::from(crc_ccitt(buf)),
-            Self::Xxh64 => xxh64(buf),
-            Self::Identity => buf.iter().take(8).fold(0, |v, b| v << 8 | u64::from(*b)),
+            Self::Xxh64 => xxh64::hash(buf),
+            Self::Identity => padded_big_endian(buf, buf.len().min(8)),
             Self::Xor16 => xor(buf, 2),
             Self::Xor32 => xor(buf, 4),
             with_state => State::new(with_state).over(buf).unwrap_or(0),
@@ -93,32 +101,44 @@ pub struct CrcParams {
 pub(crate) struct Crc {
     width: u32,
     params: CrcParams,
+    /// The remainder of each byte.
     table: Box<[u64; 256]>,
 }
 
+/// A mask of `width` ones (1..=64).
 fn ones(width: u32) -> u64 {
     u64::MAX >> (64 - width)
 }
 
 impl Crc {
-    pub(crate) fn new(width: u32, params: CrcParams) -> Self {
-        let table = std::array::from_fn(|byte| {
-            let step = |r: u64| if r >> (width - 1) & 1 != 0 { r << 1 ^ params.polynomial } else { r << 1 };
-            (0..8).fold((byte as u64) << (width - 8), |r, _| step(r) & ones(width))
-        });
-        Self { width, params, table: Box::new(table) }
+    fn new(width: u32, params: CrcParams) -> Self {
+        let mut table = Box::new([0; 256]);
+        for (byte, entry) in table.iter_mut().enumerate() {
+            let mut remainder = (byte as u64) << (width - 8);
+            for _ in 0..8 {
+                let has_top_bit = remainder >> (width - 1) & 1 != 0;
+                remainder = if has_top_bit { remainder << 1 ^ params.polynomial } else { remainder << 1 };
+                remainder &= ones(width);
+            }
+            *entry = remainder;
+        }
+        Self { width, params, table }
     }
 
     /// The CRC of a buffer.
-    pub(crate) fn over(&self, buf: &[u8]) -> u64 {
-        let p = &self.params;
-        let remainder = buf.iter().fold(p.initial & ones(self.width), |r, b| {
-            let byte = if p.reflect_data { b.reverse_bits() } else { *b };
-            let top = (r >> (self.width - 8)) as u8;
-            (self.table[usize::from(byte ^ top)] ^ r << 8) & ones(self.width)
-        });
-        let out = if p.reflect_remainder { remainder.reverse_bits() >> (64 - self.width) } else { remainder };
-        (out ^ p.final_xor) & ones(self.width)
+    fn over(&self, buf: &[u8]) -> u64 {
+        let params = &self.params;
+        let mut remainder = params.initial & ones(self.width);
+        for byte in buf {
+            let byte = if params.reflect_data { byte.reverse_bits() } else { *byte };
+            let top_byte = (remainder >> (self.width - 8)) as u8;
+            remainder = (self.table[usize::from(byte ^ top_byte)] ^ remainder << 8) & ones(self.width);
+        }
+
+        if params.reflect_remainder {
+            remainder = remainder.reverse_bits() >> (64 - self.width);
+        }
+        (remainder ^ params.final_xor) & ones(self.width)
     }
 }
 
@@ -137,18 +157,20 @@ pub(crate) enum State {
 }
 
 impl State {
-    /// The initial state (BMv2's defaults).
+    /// The initial state of an algorithm, with BMv2's default parameters.
     pub(crate) fn new(algo: Algo) -> Self {
-        let crc = |width, polynomial, initial, final_xor, reflect| {
-            let params =
-                CrcParams { polynomial, initial, final_xor, reflect_data: reflect, reflect_remainder: reflect };
-            Self::Crc(RwLock::new(Crc::new(width, params)))
-        };
+        let plain =
+            CrcParams { polynomial: 0, initial: 0, final_xor: 0, reflect_data: false, reflect_remainder: false };
+        let reflected = CrcParams { reflect_data: true, reflect_remainder: true, ..plain };
+        let crc = |width, params| Self::Crc(RwLock::new(Crc::new(width, params)));
         match algo {
-            Algo::Crc8Custom => crc(8, 0x07, 0, 0, false),
-            Algo::Crc16Custom => crc(16, 0x8005, 0, 0, true),
-            Algo::Crc32Custom => crc(32, 0x04c1_1db7, 0xffff_ffff, 0xffff_ffff, true),
-            Algo::Crc64Custom => crc(64, 0x1b, 0, 0, true),
+            Algo::Crc8Custom => crc(8, CrcParams { polynomial: 0x07, ..plain }),
+            Algo::Crc16Custom => crc(16, CrcParams { polynomial: 0x8005, ..reflected }),
+            Algo::Crc32Custom => crc(
+                32,
+                CrcParams { polynomial: 0x04c1_1db7, initial: 0xffff_ffff, final_xor: 0xffff_ffff, ..reflected },
+            ),
+            Algo::Crc64Custom => crc(64, CrcParams { polynomial: 0x1b, ..reflected }),
             Algo::Toeplitz => Self::Toeplitz(RwLock::new(vec![0])),
             Algo::RoundRobin => Self::Counter(AtomicU64::new(0)),
             Algo::RoundRobinConsistent => Self::Inputs(Mutex::new(HashMap::new())),
@@ -162,12 +184,12 @@ impl State {
             Self::None => return None,
             Self::Crc(crc) => crc.read().over(buf),
             Self::Toeplitz(key) => toeplitz(&key.read(), buf),
-            Self::Counter(n) => n.fetch_add(1, Ordering::Relaxed),
+            Self::Counter(number) => number.fetch_add(1, Ordering::Relaxed),
             Self::Inputs(seen) => {
                 let mut seen = seen.lock();
                 let next = seen.len() as u64;
                 match seen.get(buf) {
-                    Some(n) => *n,
+                    Some(number) => *number,
                     None if seen.len() >= MAX_INPUTS => next,
                     None => *seen.entry(buf.into()).or_insert(next),
                 }
@@ -179,7 +201,7 @@ impl State {
     pub(crate) fn set_crc(&self, params: CrcParams) -> bool {
         let Self::Crc(crc) = self else { return false };
         let mut crc = crc.write();
-        let fits = [params.polynomial, params.initial, params.final_xor].iter().all(|v| *v <= ones(crc.width));
+        let fits = [params.polynomial, params.initial, params.final_xor].iter().all(|value| *value <= ones(crc.width));
         if fits {
             *crc = Crc::new(crc.width, params);
         }
@@ -193,118 +215,166 @@ impl State {
         let (new, rest) = key.as_chunks::<4>();
         let fits = !new.is_empty() && rest.is_empty();
         if fits {
-            *words.write() = new.iter().map(|w| u32::from_be_bytes(*w)).collect();
+            *words.write() = new.iter().map(|word| u32::from_be_bytes(*word)).collect();
         }
         fits
     }
 }
 
-/// The Toeplitz hash. A key that is too short is repeated.
-fn toeplitz(key: &[u32], buf: &[u8]) -> u64 {
-    let word = |i: usize| u64::from(key[i % key.len()]);
-    let mut out = 0;
-    for (i, chunk) in buf.chunks(4).enumerate() {
-        let input = (0..4).fold(0u32, |v, n| v << 8 | u32::from(chunk.get(n).copied().unwrap_or(0)));
-        let window = word(i) << 32 | word(i + 1);
-        for bit in (0..32).filter(|bit| input >> (31 - bit) & 1 != 0) {
-            out ^= (window << bit >> 32) as u32;
-        }
-    }
-    u64::from(out)
+/// The first `len` bytes (at most eight) as a big-endian number. Bytes after the end read 0.
+#[inline]
+fn padded_big_endian(bytes: &[u8], len: usize) -> u64 {
+    (0..len).fold(0, |higher, at| higher << 8 | u64::from(bytes.get(at).copied().unwrap_or(0)))
 }
 
-/// Sum with end-around carry: both are sums of 16-bit words to be folded.
+/// The Toeplitz hash: for each bit of the input that is set, the 32 bits of the key from that position on are added by
+/// exclusive-or. A key that is too short is repeated.
+fn toeplitz(key: &[u32], buf: &[u8]) -> u64 {
+    let key_word = |index: usize| u64::from(key[index % key.len()]);
+    let mut hash = 0;
+    for (index, chunk) in buf.chunks(4).enumerate() {
+        let input = padded_big_endian(chunk, 4);
+        let window = key_word(index) << 32 | key_word(index + 1);
+        for bit in 0..32 {
+            if input >> (31 - bit) & 1 != 0 {
+                hash ^= (window << bit >> 32) as u32;
+            }
+        }
+    }
+    u64::from(hash)
+}
+
+/// Adds two sums of 16-bit words, with the end-around carry of one's complement arithmetic.
 #[inline]
 pub(crate) fn add(a: u64, b: u64) -> u64 {
-    let (s, carry) = a.overflowing_add(b);
-    s + u64::from(carry)
+    let (sum, carry) = a.overflowing_add(b);
+    sum + u64::from(carry)
 }
 
 /// Folds a sum to 16 bits with end-around carry.
 #[inline]
 pub(crate) fn fold(sum: u64) -> u16 {
-    let s = (sum & 0xffff_ffff) + (sum >> 32);
-    let s = (s & 0xffff) + (s >> 16 & 0xffff) + (s >> 32);
-    let s = (s & 0xffff) + (s >> 16);
-    ((s & 0xffff) + (s >> 16)) as u16
+    // Each step adds the upper bits to the lower ones, and leaves at most 33, 18, 17 and 16 bits.
+    let sum = (sum & 0xffff_ffff) + (sum >> 32);
+    let sum = (sum & 0xffff) + (sum >> 16 & 0xffff) + (sum >> 32);
+    let sum = (sum & 0xffff) + (sum >> 16);
+    ((sum & 0xffff) + (sum >> 16)) as u16
 }
 
-/// Big-endian 16-bit words of a buffer, summed; an odd last byte is followed by a zero.
+/// The sum of the big-endian 16-bit words of a buffer, still to be [folded](fold). An odd last byte is followed by a
+/// zero.
 pub(crate) fn sum16(buf: &[u8]) -> u64 {
+    // Four words at a time give the same folded sum.
+    let (chunks, rest) = buf.as_chunks::<8>();
     let mut sum = 0;
-    let mut chunks = buf.chunks_exact(8);
-    for c in &mut chunks {
-        let mut w = [0; 8];
-        w.copy_from_slice(c);
-        sum = add(sum, u64::from_be_bytes(w));
+    for chunk in chunks {
+        sum = add(sum, u64::from_be_bytes(*chunk));
     }
+
     let mut last = [0; 8];
-    let rest = chunks.remainder();
     last[..rest.len()].copy_from_slice(rest);
     add(sum, u64::from_be_bytes(last))
 }
 
+/// CRC-16/ARC: polynomial 0x8005 and initial value 0, lowest bit first.
 fn crc16_arc(buf: &[u8]) -> u16 {
-    buf.iter()
-        .fold(0, |crc, b| (0..8).fold(crc ^ u16::from(*b), |c, _| if c & 1 != 0 { c >> 1 ^ 0xa001 } else { c >> 1 }))
-}
-
-/// CRC-16 with polynomial 0x1021 and initial value 0xffff.
-fn crc_ccitt(buf: &[u8]) -> u16 {
-    buf.iter().fold(0xffff, |crc, b| {
-        (0..8).fold(crc ^ u16::from(*b) << 8, |c, _| if c & 0x8000 != 0 { c << 1 ^ 0x1021 } else { c << 1 })
-    })
-}
-
-/// Exclusive-or of the `n`-byte words of a buffer. The last word is padded with zeros.
-fn xor(buf: &[u8], n: usize) -> u64 {
-    buf.chunks(n).fold(0, |x, c| x ^ (0..n).fold(0, |v, i| v << 8 | u64::from(c.get(i).copied().unwrap_or(0))))
-}
-
-/// xxHash, 64 bits, seed 0 (the published algorithm).
-fn xxh64(buf: &[u8]) -> u64 {
-    const P1: u64 = 0x9e37_79b1_85eb_ca87;
-    const P2: u64 = 0xc2b2_ae3d_27d4_eb4f;
-    const P3: u64 = 0x1656_67b1_9e37_79f9;
-    const P4: u64 = 0x85eb_ca77_c2b2_ae63;
-    const P5: u64 = 0x27d4_eb2f_1656_67c5;
-    let le = |b: &[u8]| b.iter().rev().fold(0u64, |v, x| v << 8 | u64::from(*x));
-    let round = |acc: u64, v: u64| acc.wrapping_add(v.wrapping_mul(P2)).rotate_left(31).wrapping_mul(P1);
-    let merge = |h: u64, v: u64| (h ^ round(0, v)).wrapping_mul(P1).wrapping_add(P4);
-    let mut rest = buf;
-    let mut h = P5;
-    if buf.len() >= 32 {
-        let mut v = [P1.wrapping_add(P2), P2, 0, 0u64.wrapping_sub(P1)];
-        while rest.len() >= 32 {
-            for (i, lane) in v.iter_mut().enumerate() {
-                *lane = round(*lane, le(&rest[i * 8..i * 8 + 8]));
-            }
-            rest = &rest[32..];
+    const REFLECTED_POLYNOMIAL: u16 = 0xa001;
+    let mut crc = 0;
+    for byte in buf {
+        crc ^= u16::from(*byte);
+        for _ in 0..8 {
+            crc = if crc & 1 != 0 { crc >> 1 ^ REFLECTED_POLYNOMIAL } else { crc >> 1 };
         }
-        h = v[0]
-            .rotate_left(1)
-            .wrapping_add(v[1].rotate_left(7))
-            .wrapping_add(v[2].rotate_left(12))
-            .wrapping_add(v[3].rotate_left(18));
-        h = v.iter().fold(h, |h, lane| merge(h, *lane));
     }
-    h = h.wrapping_add(buf.len() as u64);
-    while rest.len() >= 8 {
-        h = (h ^ round(0, le(&rest[..8]))).rotate_left(27).wrapping_mul(P1).wrapping_add(P4);
-        rest = &rest[8..];
+    crc
+}
+
+/// CRC-16/CCITT: polynomial 0x1021 and initial value 0xffff, highest bit first.
+fn crc_ccitt(buf: &[u8]) -> u16 {
+    const POLYNOMIAL: u16 = 0x1021;
+    let mut crc = 0xffff;
+    for byte in buf {
+        crc ^= u16::from(*byte) << 8;
+        for _ in 0..8 {
+            crc = if crc & 0x8000 != 0 { crc << 1 ^ POLYNOMIAL } else { crc << 1 };
+        }
     }
-    if rest.len() >= 4 {
-        h = (h ^ le(&rest[..4]).wrapping_mul(P1)).rotate_left(23).wrapping_mul(P2).wrapping_add(P3);
-        rest = &rest[4..];
+    crc
+}
+
+/// Exclusive-or of the words of `word_len` bytes in a buffer. The last word is padded with zeros.
+fn xor(buf: &[u8], word_len: usize) -> u64 {
+    buf.chunks(word_len).fold(0, |result, word| result ^ padded_big_endian(word, word_len))
+}
+
+/// xxHash with 64 bits and the seed 0, in the steps and with the names of its specification.
+mod xxh64 {
+    const PRIME_1: u64 = 0x9e37_79b1_85eb_ca87;
+    const PRIME_2: u64 = 0xc2b2_ae3d_27d4_eb4f;
+    const PRIME_3: u64 = 0x1656_67b1_9e37_79f9;
+    const PRIME_4: u64 = 0x85eb_ca77_c2b2_ae63;
+    const PRIME_5: u64 = 0x27d4_eb2f_1656_67c5;
+    /// A stripe has four lanes of eight bytes.
+    const STRIPE_LEN: usize = 32;
+
+    /// The hash of a buffer.
+    pub(super) fn hash(buf: &[u8]) -> u64 {
+        let (stripes, rest) = buf.as_chunks::<STRIPE_LEN>();
+        let mut hash = if stripes.is_empty() { PRIME_5 } else { process_stripes(stripes) };
+        hash = hash.wrapping_add(buf.len() as u64);
+
+        // The rest is consumed eight bytes, four bytes and one byte at a time.
+        let (lanes, rest) = rest.as_chunks::<8>();
+        for lane in lanes {
+            hash ^= round(0, u64::from_le_bytes(*lane));
+            hash = hash.rotate_left(27).wrapping_mul(PRIME_1).wrapping_add(PRIME_4);
+        }
+        let (half_lanes, bytes) = rest.as_chunks::<4>();
+        for half_lane in half_lanes {
+            hash ^= u64::from(u32::from_le_bytes(*half_lane)).wrapping_mul(PRIME_1);
+            hash = hash.rotate_left(23).wrapping_mul(PRIME_2).wrapping_add(PRIME_3);
+        }
+        for byte in bytes {
+            hash ^= u64::from(*byte).wrapping_mul(PRIME_5);
+            hash = hash.rotate_left(11).wrapping_mul(PRIME_1);
+        }
+
+        avalanche(hash)
     }
-    for b in rest {
-        h = (h ^ u64::from(*b).wrapping_mul(P5)).rotate_left(11).wrapping_mul(P1);
+
+    fn process_stripes(stripes: &[[u8; STRIPE_LEN]]) -> u64 {
+        let mut accumulators = [PRIME_1.wrapping_add(PRIME_2), PRIME_2, 0, PRIME_1.wrapping_neg()];
+        for stripe in stripes {
+            let (lanes, _) = stripe.as_chunks::<8>();
+            for (accumulator, lane) in accumulators.iter_mut().zip(lanes) {
+                *accumulator = round(*accumulator, u64::from_le_bytes(*lane));
+            }
+        }
+
+        // The accumulators converge into one.
+        let mut hash = 0u64;
+        for (accumulator, rotation) in accumulators.into_iter().zip([1, 7, 12, 18]) {
+            hash = hash.wrapping_add(accumulator.rotate_left(rotation));
+        }
+        for accumulator in accumulators {
+            hash = (hash ^ round(0, accumulator)).wrapping_mul(PRIME_1).wrapping_add(PRIME_4);
+        }
+        hash
     }
-    h ^= h >> 33;
-    h = h.wrapping_mul(P2);
-    h ^= h >> 29;
-    h = h.wrapping_mul(P3);
-    h ^ h >> 32
+
+    #[inline]
+    fn round(accumulator: u64, lane: u64) -> u64 {
+        accumulator.wrapping_add(lane.wrapping_mul(PRIME_2)).rotate_left(31).wrapping_mul(PRIME_1)
+    }
+
+    #[inline]
+    fn avalanche(mut hash: u64) -> u64 {
+        hash ^= hash >> 33;
+        hash = hash.wrapping_mul(PRIME_2);
+        hash ^= hash >> 29;
+        hash = hash.wrapping_mul(PRIME_3);
+        hash ^ hash >> 32
+    }
 }
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ pub struct ParamInfo {
     pub width: u32,
 }
 
+/// An action of the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionInfo {
     /// The full name, for example "ingress.set_nexthop". Several actions may share a name, because p4c specialises
@@ -65,6 +66,7 @@ pub enum MeterUnit {
     Packets,
 }
 
+/// A table of the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableInfo {
     /// The full name.

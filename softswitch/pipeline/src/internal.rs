@@ -1,4 +1,6 @@
-//! Items that `dmux-softswitch` needs and does not re-export. None is a method, because programs could call that.
+//! Items that `dmux-softswitch` needs and does not re-export, so they may change in any release.
+//!
+//! None is a method of a released type such as [`Dataplane`], because applications could then call it, too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ pub struct ReplicationWidths {
 }
 
 impl ReplicationWidths {
+    /// The widths in this program.
     pub fn of(program: &Program) -> Self {
         let std = &program.std;
         Self {
@@ -63,5 +66,6 @@ pub fn share_registers(new: &mut Dataplane, old: &Dataplane) {
 
 /// Whether `new` has the cells of this register of `old`.
 pub fn shares_register(new: &Dataplane, old: &Dataplane, register: usize) -> bool {
-    old.registers.get(register).is_some_and(|old| new.registers.iter().any(|new| Arc::ptr_eq(old, new)))
+    let Some(cells) = old.registers.get(register) else { return false };
+    new.registers.iter().any(|other| Arc::ptr_eq(cells, other))
 }

@@ -1,7 +1,13 @@
 //! The pipeline of the embedded switch: a compiler from BMv2 JSON to a flat program and then to machine code, and the
 //! machine that runs it. It has no IO, and needs neither tokio nor gRPC.
 //!
-//! **Not for direct use.** Programs use `dmux_softswitch::pipeline`, which has the overview and stays compatible.
+//! **Not for direct use.** Applications use `dmux_softswitch::pipeline`, which has the overview and stays compatible.
+//!
+//! ```text
+//!   BMv2 JSON ─ compile ─▶ Program ─▶ Dataplane: its tables ◀── a control plane's reads and writes
+//!                             │            ▲ lookups
+//!                             └────▶ Worker, one for each thread:  received frame ─▶ frames to send
+//! ```
 //!
 //! | module | content |
 //! | --- | --- |
@@ -65,5 +71,5 @@ pub use tables::{Clock, Dataplane, Idled, Txn};
 pub use target::{DEFAULT_DROP_PORT, MAX_PRIORITIES, Target};
 pub use tiering::COMPILE_AFTER_PACKETS;
 
-/// The target of log events: the path under which programs and `RUST_LOG` know this crate.
+/// The target of log events: the path under which applications and `RUST_LOG` know this crate.
 const LOG_TARGET: &str = "dmux_softswitch::pipeline";

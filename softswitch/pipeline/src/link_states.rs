@@ -1,4 +1,5 @@
-//! The link state of the switch's ports, as the data plane sees it.
+//! The link state of the switch's ports, as the data plane sees it. It decides which members of a selector's groups
+//! can be selected, and whether a replica is replaced by its backup.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,12 @@ impl From<BTreeMap<u16, bool>> for LinkStates {
 }
 
 impl LinkStates {
+    /// The existing ports, and whether each is up; empty until ports are reported.
     pub(crate) fn all(&self) -> BTreeMap<u16, bool> {
         self.0.clone().unwrap_or_default()
     }
 
+    /// Whether a port exists and is up.
     pub(crate) fn is_up(&self, port: u16) -> bool {
         self.0.as_ref().is_none_or(|ports| ports.get(&port).is_some_and(|up| *up))
     }
@@ -36,6 +39,8 @@ impl LinkStates {
 
     /// Whether a member with this watched port, if any, can be selected.
     pub(super) fn is_selectable(&self, watch: Option<Watch>) -> bool {
-        watch.is_none_or(|w| self.is_up(w.port) || (w.port == 0 && !self.exists(0)))
+        let Some(Watch { port, .. }) = watch else { return true };
+        let means_no_port = port == 0 && !self.exists(0);
+        means_no_port || self.is_up(port)
     }
 }

@@ -1,4 +1,5 @@
-//! Memory prefetching.
+//! Memory prefetching: a hint to the processor to load a cache line that will be needed soon. Tables, the flow cache
+//! and the switch's ports use it. It does nothing on other processors than x86-64.
 
 /// Length of a cache line in bytes.
 pub const CACHE_LINE: usize = 64;

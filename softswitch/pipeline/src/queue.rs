@@ -49,19 +49,24 @@ pub struct QueueStatistics {
     pub dropped: u64,
 }
 
+/// A packet in a queue.
 #[derive(Debug)]
 struct Waiting<T> {
     item: T,
+    /// Time of arrival.
     since: u64,
+    /// Queue depth at its arrival.
     depth: usize,
+    /// Its earliest departure time.
     due: u64,
 }
 
+/// The queue of one priority.
 #[derive(Debug)]
-struct Class<T> {
+struct PriorityQueue<T> {
     waiting: VecDeque<Waiting<T>>,
     /// The earliest departure time of the next packet.
-    free: u64,
+    next_departure: u64,
     queued: u64,
     dropped: u64,
 }
@@ -85,19 +90,20 @@ pub struct Dequeued<T> {
 #[derive(Debug)]
 pub struct PortQueues<T> {
     config: QueueConfig,
-    classes: Vec<Class<T>>,
+    /// A queue for each priority, lowest first.
+    queues: Vec<PriorityQueue<T>>,
     /// The time at which the link has sent all packets handed to it.
-    link_free: u64,
+    link_free_at: u64,
 }
 
 impl<T> PortQueues<T> {
     /// Empty queues, one for each priority from 0, the lowest.
     #[must_use]
     pub fn new(config: QueueConfig, priorities: u8) -> Self {
-        let class = |_| Class { waiting: VecDeque::new(), free: 0, queued: 0, dropped: 0 };
-        let mut queues = Self { config, classes: (0..priorities.max(1)).map(class).collect(), link_free: 0 };
-        queues.configure(config);
-        queues
+        let empty = |_| PriorityQueue { waiting: VecDeque::new(), next_departure: 0, queued: 0, dropped: 0 };
+        let mut port = Self { config, queues: (0..priorities.max(1)).map(empty).collect(), link_free_at: 0 };
+        port.configure(config);
+        port
     }
 
     /// Changes depth and rate for later packets. Queued packets keep their departure times.
@@ -108,55 +114,65 @@ impl<T> PortQueues<T> {
     /// Enqueues a packet. A priority without a queue uses the highest queue. False if the queue was full and the packet
     /// is dropped.
     pub fn push(&mut self, item: T, priority: u8, now: u64) -> bool {
-        let idle = self.classes.iter().all(|c| c.waiting.is_empty());
-        let ix = usize::from(priority).min(self.classes.len() - 1);
-        let class = &mut self.classes[ix];
-        let depth = class.waiting.len();
+        let is_idle = self.queues.iter().all(|queue| queue.waiting.is_empty());
+        let index = usize::from(priority).min(self.queues.len() - 1);
+        let queue = &mut self.queues[index];
+        let depth = queue.waiting.len();
         if depth >= self.config.depth {
-            class.dropped += 1;
+            queue.dropped += 1;
             return false;
         }
-        class.queued += 1;
+        queue.queued += 1;
+
         // Idle time of the link is not credited. While packets are queued, a late call of `pop` costs no link time.
-        self.link_free = if idle { self.link_free.max(now) } else { self.link_free };
-        let due = class.free.max(now);
-        class.free = due.saturating_add(self.config.packets_per_second.map_or(0, |rate| NANOSECONDS / rate.max(1)));
-        class.waiting.push_back(Waiting { item, since: now, depth, due });
+        if is_idle {
+            self.link_free_at = self.link_free_at.max(now);
+        }
+
+        let due = queue.next_departure.max(now);
+        let interval = self.config.packets_per_second.map_or(0, |rate| NANOSECONDS / rate.max(1));
+        queue.next_departure = due.saturating_add(interval);
+        queue.waiting.push_back(Waiting { item, since: now, depth, due });
         true
     }
 
     /// The next packet: of the highest priority among those that are due.
     pub fn pop(&mut self, now: u64) -> Option<Dequeued<T>> {
-        if self.config.link_bits_per_second.is_some() && self.link_free > now {
+        if self.config.link_bits_per_second.is_some() && self.link_free_at > now {
             return None;
         }
-        let due = |c: &Class<T>| c.waiting.front().is_some_and(|w| w.due <= now);
-        let (priority, class) = self.classes.iter_mut().enumerate().rev().find(|(_, c)| due(c))?;
-        let Waiting { item, since, depth, .. } = class.waiting.pop_front()?;
+
+        let has_due_packet = |queue: &PriorityQueue<T>| queue.waiting.front().is_some_and(|packet| packet.due <= now);
+        let (priority, queue) = self.queues.iter_mut().enumerate().rev().find(|(_, queue)| has_due_packet(queue))?;
+        let Waiting { item, since, depth, .. } = queue.waiting.pop_front()?;
         // There are at most 255 priorities.
-        Some(Dequeued { item, priority: priority as u8, since, enq_depth: depth, deq_depth: class.waiting.len() })
+        Some(Dequeued { item, priority: priority as u8, since, enq_depth: depth, deq_depth: queue.waiting.len() })
     }
 
     /// Accounts for the bytes that the link sends for the last packet popped.
     pub fn sent(&mut self, bytes: u64) {
         if let Some(rate) = self.config.link_bits_per_second {
             let time = u128::from(bytes) * 8 * u128::from(NANOSECONDS) / u128::from(rate.max(1));
-            self.link_free = self.link_free.saturating_add(u64::try_from(time).unwrap_or(u64::MAX));
+            self.link_free_at = self.link_free_at.saturating_add(u64::try_from(time).unwrap_or(u64::MAX));
         }
     }
 
     /// The time at which the next packet is due.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        let due = self.classes.iter().filter_map(|c| c.waiting.front()).map(|w| w.due).min()?;
-        Some(if self.config.link_bits_per_second.is_some() { due.max(self.link_free) } else { due })
+        let due = self.queues.iter().filter_map(|queue| queue.waiting.front()).map(|packet| packet.due).min()?;
+        Some(if self.config.link_bits_per_second.is_some() { due.max(self.link_free_at) } else { due })
     }
 
     /// Statistics of each priority, lowest first.
     #[must_use]
     pub fn statistics(&self) -> Vec<QueueStatistics> {
-        let of = |c: &Class<T>| QueueStatistics { depth: c.waiting.len(), queued: c.queued, dropped: c.dropped };
-        self.classes.iter().map(of).collect()
+        let of = |queue: &PriorityQueue<T>| QueueStatistics {
+            depth: queue.waiting.len(),
+            queued: queue.queued,
+            dropped: queue.dropped,
+        };
+        self.queues.iter().map(of).collect()
     }
 }
 

@@ -1,12 +1,16 @@
-//! The packet replication engine (P4Runtime 1.4 §9.5): multicast groups and clone sessions.
+//! The packet replication engine (P4Runtime 1.4 §9.5): multicast groups and clone sessions. The control plane writes
+//! them, and a packet that is multicast or cloned gets a copy for each replica.
 //!
 //! Packets look up a group or session without a lock. A write replaces a group or session atomically.
+//!
+//! A replica may have backups ([`Choice`]). Packets see only the one that is active. So the groups and sessions with
+//! backups are also kept as they were written, and are made anew whenever a port goes up or down.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::link_states::LinkStates;
 
@@ -49,7 +53,7 @@ impl Choice {
     /// replica without backups is.
     fn active_replica(&self, ports: &LinkStates) -> Replica {
         let mut all = std::iter::once(&self.first).chain(&self.backups);
-        *all.find(|r| ports.is_up(r.port)).unwrap_or(&self.first)
+        *all.find(|replica| ports.is_up(replica.port)).unwrap_or(&self.first)
     }
 }
 
@@ -75,7 +79,8 @@ impl<T> Paged<T> {
     }
 
     fn get(&self, id: u16) -> Option<Arc<T>> {
-        self.0.get(usize::from(id) / PAGE)?.get()?.get(usize::from(id) % PAGE)?.load_full()
+        let page = self.0.get(usize::from(id) / PAGE)?.get()?;
+        page.get(usize::from(id) % PAGE)?.load_full()
     }
 
     fn set(&self, id: u16, value: Option<Arc<T>>) {
@@ -100,20 +105,26 @@ pub struct Replication {
     groups: Paged<Vec<Replica>>,
     sessions: Paged<CloneSession>,
     /// Held while groups or sessions are changed.
-    watching: Mutex<PortDependents>,
+    port_dependents: Mutex<PortDependents>,
 }
 
 fn has_backups(choices: &[Choice]) -> bool {
-    choices.iter().any(|c| !c.backups.is_empty())
+    choices.iter().any(|choice| !choice.backups.is_empty())
+}
+
+fn active_replicas(choices: &[Choice], ports: &LinkStates) -> Vec<Replica> {
+    choices.iter().map(|choice| choice.active_replica(ports)).collect()
+}
+
+/// A session as packets see it.
+fn active_session(session: &CloneSession, choices: &[Choice], ports: &LinkStates) -> Arc<CloneSession> {
+    Arc::new(CloneSession { replicas: active_replicas(choices, ports), ..*session })
 }
 
 impl Replication {
+    /// No groups and no sessions.
     pub(crate) fn new() -> Self {
-        Self { groups: Paged::new(), sessions: Paged::new(), watching: Mutex::default() }
-    }
-
-    fn watching(&self) -> MutexGuard<'_, PortDependents> {
-        self.watching.lock()
+        Self { groups: Paged::new(), sessions: Paged::new(), port_dependents: Mutex::default() }
     }
 
     /// Sets the replicas of a multicast group, in the order in which copies are made, or removes the group.
@@ -123,20 +134,24 @@ impl Replication {
 
     /// As [`set_group`](Self::set_group), with backup replicas.
     pub fn choose_group(&self, id: u16, choices: Option<Vec<Choice>>) {
-        let mut watching = self.watching();
-        watching.groups.remove(&id);
-        let made = |c: &Vec<Choice>| Arc::new(c.iter().map(|c| c.active_replica(&watching.ports)).collect());
-        self.groups.set(id, choices.as_ref().map(made));
-        if let Some(choices) = choices.filter(|c| has_backups(c)) {
-            watching.groups.insert(id, choices);
+        let mut dependents = self.port_dependents.lock();
+        dependents.groups.remove(&id);
+        let Some(choices) = choices else {
+            self.groups.set(id, None);
+            return;
+        };
+
+        self.groups.set(id, Some(Arc::new(active_replicas(&choices, &dependents.ports))));
+        if has_backups(&choices) {
+            dependents.groups.insert(id, choices);
         }
     }
 
     /// Sets or removes a clone session. Session numbers of the program are taken modulo 2¹⁵, as in BMv2.
     pub fn set_session(&self, id: u16, session: Option<CloneSession>) {
-        let chosen = session.map(|s| {
-            let choices = s.replicas.iter().copied().map(Choice::from).collect();
-            (s, choices)
+        let chosen = session.map(|session| {
+            let choices = session.replicas.iter().copied().map(Choice::from).collect();
+            (session, choices)
         });
         self.choose_session(id, chosen);
     }
@@ -144,36 +159,34 @@ impl Replication {
     /// As [`set_session`](Self::set_session), with backup replicas: `choices` replace the session's own replicas.
     pub fn choose_session(&self, id: u16, session: Option<(CloneSession, Vec<Choice>)>) {
         let id = id & MAX_SESSION;
-        let mut watching = self.watching();
-        watching.sessions.remove(&id);
-        let made = |(s, c): &(CloneSession, Vec<Choice>)| {
-            Arc::new(CloneSession {
-                replicas: c.iter().map(|c| c.active_replica(&watching.ports)).collect(),
-                ..s.clone()
-            })
+        let mut dependents = self.port_dependents.lock();
+        dependents.sessions.remove(&id);
+        let Some((session, choices)) = session else {
+            self.sessions.set(id, None);
+            return;
         };
-        self.sessions.set(id, session.as_ref().map(made));
-        if let Some(session) = session.filter(|(_, c)| has_backups(c)) {
-            watching.sessions.insert(id, session);
+
+        self.sessions.set(id, Some(active_session(&session, &choices, &dependents.ports)));
+        if has_backups(&choices) {
+            dependents.sessions.insert(id, (session, choices));
         }
     }
 
     /// The existing ports, and whether each is up; empty until ports are reported.
     pub(crate) fn ports(&self) -> BTreeMap<u16, bool> {
-        self.watching().ports.all()
+        self.port_dependents.lock().ports.all()
     }
 
-    /// Updates the ports' state.
+    /// Updates the ports' state, and with it the active replicas.
     pub(crate) fn set_ports(&self, ports: LinkStates) {
-        let mut watching = self.watching();
-        watching.ports = ports;
-        let PortDependents { ports, groups, sessions } = &*watching;
-        let made = |choices: &[Choice]| choices.iter().map(|c| c.active_replica(ports)).collect::<Vec<_>>();
-        for (id, choices) in groups {
-            self.groups.set(*id, Some(Arc::new(made(choices))));
+        let mut dependents = self.port_dependents.lock();
+        dependents.ports = ports;
+
+        for (id, choices) in &dependents.groups {
+            self.groups.set(*id, Some(Arc::new(active_replicas(choices, &dependents.ports))));
         }
-        for (id, (session, choices)) in sessions {
-            self.sessions.set(*id, Some(Arc::new(CloneSession { replicas: made(choices), ..session.clone() })));
+        for (id, (session, choices)) in &dependents.sessions {
+            self.sessions.set(*id, Some(active_session(session, choices, &dependents.ports)));
         }
     }
 

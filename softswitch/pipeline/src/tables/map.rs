@@ -65,8 +65,8 @@ impl Map {
         if at + 1 == self.cells.len() { 0 } else { at + 1 }
     }
 
-    /// The cell of the entry with this hash for which `is_wanted` returns true. There is always a free cell, which ends the
-    /// search.
+    /// The cell of the entry with this hash for which `is_wanted` returns true. There is always a free cell, which ends
+    /// the search.
     #[inline]
     fn find_cell(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> bool) -> Option<usize> {
         if self.used == 0 {
