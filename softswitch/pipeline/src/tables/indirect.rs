@@ -1,25 +1,25 @@
-//! A control plane's reads and writes of action profiles, and its writes of indirect tables' entries (P4Runtime 1.4
-//! §9.2). Such an entry has no action, but refers to a member or a group of the table's profile, or has a one-shot
-//! action set.
+//! A control plane's reads and writes of action profiles (P4Runtime 1.4 §9.2). A profile has members, each an action
+//! with its arguments, and a selector also has groups of members. The [entries](super::indirect_entries) of indirect
+//! tables refer to these.
 //!
 //! ```text
 //!   write ─▶ validation ─▶ ProfileAllocator: ids, limits, references ─▶ the inactive side, and the batch's log
 //! ```
 //! The [allocator](super::profile_allocator) exists once and only writers use it. What packets read is in
-//! [`profiles`](super::profiles), on the two [sides](super) of the tables. In private functions, `profile` and `table`
-//! are indices in the program.
+//! [`profiles`](super::profiles), on the two [sides](super) of the tables. In private functions, `profile` is an index
+//! in the program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::encode::{argument_words, check_args};
 use super::profile_allocator::{ProfileAllocator, ProfileError, ProgrammingMode};
-use super::profiles::{EntryReference, Origin, ProfileChange, SideGroup};
+use super::profiles::{Origin, ProfileChange, SideGroup};
 use super::txn::Txn;
 use super::{Dataplane, LinkStates};
-use crate::entry::{ActionCall, ActionSet, GroupSpec, IndirectAction, MatchValue, ProfileLimits, Watch};
+use crate::entry::{ActionCall, GroupSpec, ProfileLimits, Watch};
 use crate::error::TableError;
-use crate::info::{ProfileIx, TableIx};
+use crate::info::ProfileIx;
 
 impl Dataplane {
     /// The index of a profile, if the program has it.
@@ -110,34 +110,39 @@ fn action_index(dp: &Dataplane, profile: usize, call: &ActionCall) -> Option<usi
 }
 
 impl Txn<'_> {
-    fn profile_error(&self, profile: usize, error: ProfileError) -> TableError {
+    /// The allocator's error, with the profile's name.
+    pub(super) fn profile_error(&self, profile: usize, error: ProfileError) -> TableError {
         match error {
             ProfileError::Bad(what) => TableError::BadProfile { profile: self.dp.profile_name(profile), what },
             ProfileError::Full(what) => TableError::ProfileFull { profile: self.dp.profile_name(profile), what },
         }
     }
 
-    fn bad_profile(&self, profile: usize, what: impl Into<String>) -> TableError {
+    /// The error for a write that is inconsistent, or does not match the program.
+    pub(super) fn bad_profile(&self, profile: usize, what: impl Into<String>) -> TableError {
         self.profile_error(profile, ProfileError::Bad(what.into()))
     }
 
-    /// `what` is "member" or "group".
-    fn no_such_member(&self, profile: usize, what: &'static str, id: u32) -> TableError {
+    /// The error for an unknown id. `what` is "member" or "group".
+    pub(super) fn no_such_member(&self, profile: usize, what: &'static str, id: u32) -> TableError {
         TableError::NoSuchMember { profile: self.dp.profile_name(profile), what, id }
     }
 
-    fn set_mode(&mut self, profile: usize, mode: ProgrammingMode) -> Result<(), TableError> {
+    /// Selects one-shot sets, or members and groups. An error while the profile has contents of the other kind.
+    pub(super) fn set_mode(&mut self, profile: usize, mode: ProgrammingMode) -> Result<(), TableError> {
         self.writer.profiles[profile].set_mode(mode).map_err(|error| self.profile_error(profile, error))
     }
 
-    fn check_call(&self, profile: usize, call: &ActionCall) -> Result<(), TableError> {
+    /// Refuses an action that is not the profile's, and wrong arguments.
+    pub(super) fn check_call(&self, profile: usize, call: &ActionCall) -> Result<(), TableError> {
         if action_index(self.dp, profile, call).is_none() {
             return Err(self.bad_profile(profile, "the action is not one of its tables'"));
         }
         check_args(&self.dp.program, call).map_err(|error| self.bad_profile(profile, error.to_string()))
     }
 
-    fn check_watch(&self, profile: usize, watch: Option<Watch>) -> Result<(), TableError> {
+    /// Refuses a watched port that does not exist.
+    pub(super) fn check_watch(&self, profile: usize, watch: Option<Watch>) -> Result<(), TableError> {
         if let Some(Watch { port, .. }) = watch
             && !self.writer.ports.can_watch(port)
         {
@@ -154,7 +159,7 @@ impl Txn<'_> {
     }
 
     /// Writes a member's action for packets. A member of a one-shot set has the id 0.
-    fn write_member(&mut self, profile: usize, record: u32, id: u32, call: &ActionCall) {
+    pub(super) fn write_member(&mut self, profile: usize, record: u32, id: u32, call: &ActionCall) {
         let words: Vec<u64> = argument_words(&self.dp.program, call).collect();
         // The caller has validated the action.
         let action = action_index(self.dp, profile, call).unwrap_or(0);
@@ -170,7 +175,7 @@ impl Txn<'_> {
     }
 
     /// As [`write_group`](Self::write_group), for a one-shot action set.
-    fn write_set(&mut self, profile: usize, number: u32) {
+    pub(super) fn write_set(&mut self, profile: usize, number: u32) {
         let allocator = &self.writer.profiles[profile];
         let Some(one_shot) = allocator.sets.get(&number) else { return };
         let selectable = allocator.selectable_in_set(number, &self.writer.ports);
@@ -178,7 +183,8 @@ impl Txn<'_> {
         self.change_profile(profile, ProfileChange::Group { number, group });
     }
 
-    fn erase_group(&mut self, profile: usize, number: u32) {
+    /// Empties a group for packets, after no entry refers to it any more.
+    pub(super) fn erase_group(&mut self, profile: usize, number: u32) {
         self.change_profile(profile, ProfileChange::Group { number, group: SideGroup::default() });
     }
 
@@ -350,156 +356,6 @@ impl Txn<'_> {
         if let Some(number) = self.writer.profiles[profile].remove_group(id) {
             self.erase_group(profile, number);
         }
-        Ok(())
-    }
-
-    /// The profile of an indirect table.
-    fn profile_of(&self, table: usize) -> Result<usize, TableError> {
-        let info = &self.dp.program.tables[table];
-        info.profile.map(|profile| profile.0).ok_or_else(|| TableError::BadAction {
-            table: info.name.clone(),
-            what: "it is a direct table: its entries have actions, not members or groups".to_owned(),
-        })
-    }
-
-    /// Takes a reference to the member or group of an entry, or adds its action set.
-    fn take_reference(&mut self, profile: usize, via: &IndirectAction) -> Result<EntryReference, TableError> {
-        match via {
-            IndirectAction::Member(id) => {
-                self.set_mode(profile, ProgrammingMode::Manual)?;
-                let Some(member) = self.writer.profiles[profile].members.get_mut(id) else {
-                    return Err(self.no_such_member(profile, "member", *id));
-                };
-                member.entries += 1;
-                Ok(EntryReference::Member(member.record()))
-            }
-            IndirectAction::Group(id) => {
-                self.set_mode(profile, ProgrammingMode::Manual)?;
-                let Some(group) = self.writer.profiles[profile].groups.get_mut(id) else {
-                    return Err(self.no_such_member(profile, "group", *id));
-                };
-                group.entries += 1;
-                Ok(EntryReference::Group(group.number))
-            }
-            IndirectAction::Set(set) => self.add_set(profile, set).map(EntryReference::Group),
-        }
-    }
-
-    /// Adds a one-shot action set as a group with members of its own. Returns the group's number.
-    fn add_set(&mut self, profile: usize, set: &ActionSet) -> Result<u32, TableError> {
-        if !self.dp.program.profiles[profile].selector {
-            return Err(self.bad_profile(profile, "it has no selector: its tables take members, not action sets"));
-        }
-        for action in &set.actions {
-            self.check_call(profile, &action.call)?;
-            self.check_watch(profile, action.watch)?;
-        }
-
-        self.set_mode(profile, ProgrammingMode::OneShot)?;
-        let added = self.writer.profiles[profile].add_set(set);
-        let (number, records) = added.map_err(|error| self.profile_error(profile, error))?;
-
-        for (record, action) in records.into_iter().zip(&set.actions) {
-            self.write_member(profile, record, 0, &action.call);
-        }
-        self.write_set(profile, number);
-        Ok(number)
-    }
-
-    /// Releases the reference of an entry.
-    fn release_reference(&mut self, profile: usize, reference: EntryReference) {
-        let via = self.side.profiles[profile].describe(reference);
-        let allocator = &mut self.writer.profiles[profile];
-        match (via, reference) {
-            (Some(IndirectAction::Member(id)), _) => {
-                if let Some(member) = allocator.members.get_mut(&id) {
-                    member.entries -= 1;
-                }
-            }
-            (Some(IndirectAction::Group(id)), _) => {
-                if let Some(group) = allocator.groups.get_mut(&id) {
-                    group.entries -= 1;
-                }
-            }
-            (Some(IndirectAction::Set(_)), EntryReference::Group(number)) => {
-                // The set belongs to this entry alone.
-                allocator.remove_set(number);
-                self.erase_group(profile, number);
-            }
-            _ => {}
-        }
-    }
-
-    /// Releases the reference of an entry, of any table, that is about to be removed or changed.
-    pub(super) fn release_entry_reference(&mut self, table: usize, entry: u32) {
-        if let Some(ProfileIx(profile)) = self.dp.program.tables[table].profile {
-            let reference = self.dp.reference_of(table, entry);
-            self.release_reference(profile, reference);
-        }
-    }
-
-    /// Adds an entry to an indirect table; see [`insert`](Self::insert).
-    ///
-    /// # Errors
-    /// As [`insert`](Self::insert), or the member or group does not exist, or the action set does not match the
-    /// profile.
-    pub fn insert_via(
-        &mut self,
-        table: TableIx,
-        key: &[MatchValue],
-        priority: i32,
-        via: &IndirectAction,
-    ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
-        let profile = self.profile_of(table)?;
-        let key = self.encode_new_key(table, key, priority)?;
-
-        let (action, number) = self.take_reference(profile, via)?.words();
-        self.add_entry(table, &key, action, std::iter::once(number));
-        Ok(())
-    }
-
-    /// Changes the member, group or action set of an indirect table's entry; see [`modify`](Self::modify).
-    ///
-    /// # Errors
-    /// As [`modify`](Self::modify), or the member or group does not exist, or the action set does not match the
-    /// profile.
-    pub fn modify_via(
-        &mut self,
-        table: TableIx,
-        key: &[MatchValue],
-        priority: i32,
-        via: &IndirectAction,
-    ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
-        let profile = self.profile_of(table)?;
-        self.check_writable(table)?;
-        let (key, old) = self.find_entry(table, key, priority)?;
-
-        // The new reference is taken before the old one is released, as in PI, because the order determines the
-        // handles.
-        let (action, number) = self.take_reference(profile, via)?.words();
-        self.release_entry_reference(table, old);
-        self.replace_record(table, &key, old, action, std::iter::once(number));
-        Ok(())
-    }
-
-    /// Sets the default member, group or action set of an indirect table, as BMv2 allows.
-    ///
-    /// # Errors
-    /// As [`set_default`](Self::set_default), or the member or group does not exist, or the action set does not match
-    /// the profile.
-    pub fn set_default_via(&mut self, table: TableIx, via: &IndirectAction) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
-        let profile = self.profile_of(table)?;
-        let info = &self.dp.program.tables[table];
-        if info.const_default {
-            return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });
-        }
-
-        let (action, number) = self.take_reference(profile, via)?.words();
-        self.release_entry_reference(table, self.side.tables[table].default);
-        self.replace_default_record(table, action, std::iter::once(number));
         Ok(())
     }
 

@@ -17,7 +17,7 @@
 //! | caller | module |
 //! | --- | --- |
 //! | packets | [`lookup`], and [`profiles`] for indirect tables |
-//! | a control plane's writes | [`txn`], and [`indirect`] for action profiles |
+//! | a control plane's writes | [`txn`], and [`indirect`] and [`indirect_entries`] for action profiles |
 //! | a control plane's reads | [`read`] |
 
 mod arena;
@@ -29,6 +29,7 @@ mod hash_parameters;
 mod idle;
 mod index;
 mod indirect;
+mod indirect_entries;
 mod lookup;
 mod map;
 mod memory;

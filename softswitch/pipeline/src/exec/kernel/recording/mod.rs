@@ -11,23 +11,24 @@
 //! workers. To *pin* a slot is to add the guard that it has its present value. An instruction without a rule here pins
 //! its operands, which is always right, and at worst fits no other packet.
 
+mod checksum;
+mod parser;
+
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use dmux_kernel::bpf::uapi::*;
 
-use super::frame::{MAX_HEADERS, Transport, byte_varies};
+use super::frame::{Transport, byte_varies};
 use super::graph::{Graph, Guard, Id, LENGTH, Node, Operand};
 use super::maps::{MAX_NODES, scratch};
-use crate::calc::{Calc, Input};
 use crate::effects::Access;
 use crate::exec::interpreter::Machine;
-use crate::exec::{Verdict, bytes, mask};
+use crate::exec::{Verdict, mask};
 use crate::folding::condition;
-use crate::hashes::Algo;
 use crate::layout::{Field, Header, Slot};
 use crate::marks::Mark;
-use crate::ops::{Cc, ChecksumOp, Lookahead, NarrowSelect, Op, Select, SelectFrom};
+use crate::ops::{Cc, Op};
 
 /// A place where each frame is counted.
 #[derive(Debug, Clone, Copy)]
@@ -160,108 +161,6 @@ impl Recording {
     }
 }
 
-/// The parser.
-impl Recording {
-    fn extract(&mut self, header: &Header, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let start = 8 * machine.pkt.parsed;
-        self.read_up_to(start + 8 * header.bytes as usize, machine)?;
-        for field in &header.fields {
-            self.extract_field(*field, start + field.bit_offset as usize)?;
-        }
-        self.set(header.valid, None);
-        Ok(())
-    }
-
-    fn look_ahead(&mut self, lookahead: &Lookahead, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let end = 8 * machine.pkt.parsed + (lookahead.bit_offset + lookahead.width) as usize;
-        self.read_up_to(end, machine)?;
-
-        // A narrower field gets the last bits, and the rest of a wider one is 0.
-        let width = lookahead.width.min(lookahead.dst.width);
-        self.set_fixed(lookahead.dst);
-        self.extract_field(Field { width, ..lookahead.dst }, end - width as usize)
-    }
-
-    /// Gives a field the bits of the frame from `start` on.
-    fn extract_field(&mut self, field: Field, start: usize) -> Result<(), Obstacle> {
-        for (slot, bits) in slots_of(field, start) {
-            let bytes = bits.start / 8..bits.end.div_ceil(8);
-            if !bytes.clone().any(byte_varies) {
-                self.set(slot, None);
-                continue;
-            }
-            if field.signed || bytes.len() > 8 {
-                return Err(Obstacle::UnsupportedField);
-            }
-            let value = self.graph.add(Node::Bits(bits));
-            self.set(slot, Some(value));
-        }
-        Ok(())
-    }
-
-    /// Extends the received headers up to a bit.
-    fn read_up_to(&mut self, bit: usize, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        self.received = self.received.max(bit.div_ceil(8));
-        if self.received > machine.pkt.frame.len().min(MAX_HEADERS) {
-            return Err(Obstacle::LongHeaders);
-        }
-        Ok(())
-    }
-
-    fn select(&mut self, select: &Select, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        if let Some(narrow) = &select.narrow {
-            self.narrow_select(narrow, machine);
-            return Ok(());
-        }
-
-        // Any other key is pinned as a whole, and its lookaheads 32 bits at a time.
-        for part in &select.parts {
-            let SelectFrom::Lookahead { bit_offset, width } = part.from else { continue };
-            let start = 8 * machine.pkt.parsed + bit_offset as usize;
-            let end = start + width as usize;
-            self.read_up_to(end, machine)?;
-            for at in (start..end).step_by(32) {
-                let bits = at..end.min(at + 32);
-                let value = bytes::bits(machine.pkt.frame, at, bits.len() as u32);
-                self.require(Node::Bits(bits), value as u64);
-            }
-        }
-        self.pin_operands(op, machine);
-        Ok(())
-    }
-
-    /// Requires that a packet matches the same case first, of a key of at most 64 bits.
-    fn narrow_select(&mut self, select: &NarrowSelect, machine: &Machine<'_, '_>) {
-        let mut key = 0;
-        let mut varying_bits = 0;
-        let mut varying_key = None;
-        for &(slot, mask, shift) in &select.parts {
-            key |= (machine.slots.get(slot) & mask) << shift;
-            let Some(part) = self.expression(slot) else { continue };
-            let part = self.graph.with_constant(BPF_AND, part, mask);
-            let part = self.graph.with_constant(BPF_LSH, part, shift.into());
-            varying_key = Some(varying_key.map_or(part, |others| self.graph.binary(BPF_OR, others, part)));
-            varying_bits |= mask << shift;
-        }
-        let Some(varying_key) = varying_key else { return };
-
-        for &(value, mask, _) in &select.cases {
-            let differs_in_fixed_bits = ((key & mask) ^ value) & !varying_bits != 0;
-            if differs_in_fixed_bits {
-                continue;
-            }
-
-            let masked = self.graph.with_constant(BPF_AND, varying_key, mask);
-            let guard = self.graph.guard(masked, Cc::Eq, Node::Constant(value & varying_bits));
-            let is_match = key & mask == value;
-            self.guards.push(Guard { holds: is_match, ..guard });
-            if is_match {
-                break;
-            }
-        }
-    }
-}
-
 /// The controls and the deparser.
 impl Recording {
     fn add_header(&mut self, header: &Header, machine: &Machine<'_, '_>) {
@@ -372,68 +271,6 @@ impl Recording {
             _ => Guard { cc, operands, holds: cc.holds(a_value, b_value) },
         };
         self.guards.push(guard);
-    }
-
-    /// Records the update or the verification of a checksum.
-    fn checksum(&mut self, checksum: ChecksumOp, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let calc = &machine.p.calcs[usize::from(checksum.calc)];
-        let target = checksum.target;
-        if calc.payload {
-            return Err(Obstacle::Payload);
-        }
-        let is_internet_checksum = calc.algo == Algo::Csum16 && target.width == 16 && !target.signed;
-        if !is_internet_checksum {
-            self.pin_operands(op, machine);
-            return Ok(());
-        }
-
-        let sum = self.internet_checksum(calc, machine)?;
-        if matches!(op, Op::UpdateChecksum { .. }) {
-            self.set(target.slot, Some(sum));
-        } else {
-            let field = self.node_of(target.slot, machine);
-            let is_right = value_without(calc, &[], machine) == machine.slots.get(target.slot);
-            self.guards.push(Guard { cc: Cc::Eq, operands: [sum, field], holds: is_right });
-        }
-        Ok(())
-    }
-
-    /// The expression of an Internet checksum: a term for each varying field, and one for all the rest.
-    fn internet_checksum(&mut self, calc: &Calc, machine: &Machine<'_, '_>) -> Result<Id, Obstacle> {
-        let mut terms = Vec::new();
-        let mut varying_slots = Vec::new();
-        // The bit position after the current input.
-        let mut end = 0u32;
-        for input in &calc.inputs {
-            let field = match *input {
-                Input::Field(field) => field,
-                Input::Varbit(..) => return Err(Obstacle::UnsupportedField),
-                Input::Const { width, .. } => {
-                    end += width;
-                    continue;
-                }
-            };
-            let is_left_out = field.valid.is_some_and(|valid| self.pin(valid, machine) == 0);
-            if is_left_out {
-                continue;
-            }
-
-            end += field.width;
-            let can_be_term = field.width <= 32 && !field.signed;
-            if can_be_term && let Some(term) = self.expression(field.slot) {
-                // The shift puts the field at its position in a 16-bit word.
-                terms.push((term, end.wrapping_neg() % 16));
-                varying_slots.push(field.slot);
-            } else {
-                for slot in field.slots() {
-                    self.pin(slot, machine);
-                }
-            }
-        }
-
-        let fixed_sum = value_without(calc, &varying_slots, machine) ^ 0xffff;
-        terms.push((self.graph.add(Node::Fixed(fixed_sum)), 0));
-        Ok(self.graph.add(Node::Checksum(terms)))
     }
 
     fn enter_egress(&mut self, op: &Op, machine: &Machine<'_, '_>) {
@@ -559,12 +396,6 @@ impl Recording {
     fn set(&mut self, slot: Slot, expression: Option<Id>) {
         self.expressions[usize::from(slot)] = expression;
     }
-}
-
-/// The present value of a calculation if some slots were 0.
-fn value_without(calc: &Calc, zeroed: &[Slot], machine: &Machine<'_, '_>) -> u64 {
-    let read = |slot| if zeroed.contains(&slot) { 0 } else { machine.slots.get(slot) };
-    calc.value(read, &[], &[], &mut Vec::new())
 }
 
 /// The slots of a field that starts at this bit, each with its bits. The first slot has the last 64 bits.
