@@ -1,9 +1,14 @@
 //! Names and types of earlier releases, for programs that use `dmux_controller`. It offers [`explain`], [`model`] and
 //! [`plan`] from here, where released types hide the inner ones of the same name.
+//!
+//! This module depends on the rest of the crate, and nothing in the crate uses what it defines. The small modules below
+//! list the former names of renamed items, which the module of the same name re-exports. The methods below call their
+//! successors.
 
 pub mod explain;
 pub mod model;
 pub mod plan;
+mod reconciler;
 mod twin;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +23,7 @@ use dmux_wire::{GatewayId, MacAddr};
 use self::explain::{Leaving, Presence, Walk};
 use self::plan::{Delta, Entry, Event, Plan, Planner, Reconciler};
 pub use self::twin::Twin;
-pub(crate) use self::twin::{Mirrored, inner_all, released_pairs};
+use self::twin::{inner_all, released_pairs};
 use crate::arp_icmp::PathMtus;
 use crate::attachment::{ApprovalRequest, ApprovalRequestId, Attachments, DecisionError, Effect, Verdict};
 use crate::groups::{IngressProxy, JoinProxy, MemberReport, MembersByGateway, MembershipDelta, Proxies, Shares};
@@ -99,7 +104,7 @@ pub mod selection {
     };
 }
 
-/// Deprecated methods that call their successors.
+/// Defines deprecated methods that call their successors. Each line reads `old_name = new_name(parameters) -> result;`.
 macro_rules! renamed {
     ($($type:ty { $($old:ident = $new:ident($receiver:ty $(, $name:ident: $argument:ty)*) $(-> $result:ty)?;)* })*) => {$(
         impl $type {$(
@@ -261,20 +266,20 @@ impl SelectionState {
             None => Side::default(),
         };
         let memory = |choice: &Choice| before.map_or(&none, |before| before.memory(&choice.pool));
-        let returned = before.iter().flat_map(|before| &before.leaving);
-        let returned: Vec<_> = returned.filter(|(_, key)| standing(key) == OwnerStatus::Serves).collect();
+
+        // A router that no longer drains gets its buckets back.
+        let were_draining = before.iter().flat_map(|before| &before.leaving);
+        let returned: Vec<_> = were_draining.filter(|(_, key)| standing(key) == OwnerStatus::Serves).collect();
         let mut both = <[BucketOwners; 2]>::default();
         both[side.number()] = owners(&choice.pool, &memory(&choice).with_owners(returned));
         if let Some(backup) = &backup {
             both[side.other().number()] = owners(&backup.pool, memory(backup));
         }
-        let leaving = before.map_or_else(BTreeMap::new, |before| {
-            let leaves = |(bucket, owner): (usize, &Option<RegistrationKey>)| {
-                let had = before.served_by(bucket).filter(|had| Some(*had) != *owner)?;
-                (standing(&had) == OwnerStatus::Leaves).then_some((bucket, had))
-            };
-            both[side.number()].buckets().iter().enumerate().filter_map(leaves).collect()
-        });
+
+        let leaving = match before {
+            Some(before) => before.draining_routers(&both[side.number()], standing),
+            None => BTreeMap::new(),
+        };
         Self { choice, backup, side, owners: both, leaving }
     }
 }

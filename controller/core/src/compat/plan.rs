@@ -78,11 +78,11 @@ pub fn diff(read: ReadBack, plan: &Plan, batch: usize) -> Vec<Vec<Update>> {
 
 impl Plan {
     pub fn entries(&self) -> &BTreeMap<Key, Entry> {
-        self.entries.mirror(released_pairs)
+        self.entries.view(released_pairs)
     }
 
     pub fn meters(&self) -> &BTreeMap<Key, MeterRate> {
-        self.meters.mirror(released_pairs)
+        self.meters.view(released_pairs)
     }
 
     pub fn changes<'a>(&'a self, to: &'a Self) -> impl Iterator<Item = (Difference, &'a Key)> {
@@ -95,7 +95,7 @@ impl Plan {
 
 impl Delta {
     pub fn keys(&self) -> &BTreeSet<Key> {
-        self.keys.mirror(|keys| keys.iter().filter_map(|key| key.released()).collect())
+        self.keys.view(|keys| keys.iter().filter_map(|key| key.released()).collect())
     }
 }
 

@@ -1,19 +1,27 @@
 //! Conversions between released types, which are frozen, and the inner ones, which may grow.
+//!
+//! Some types exist twice. dmux uses the *inner* type, which gets new variants with new features. Users' programs get
+//! the *released* type, its *twin*, because a new variant would break their exhaustive matches. The other files of
+//! `compat/`, and `compat.rs` of `dmux-controller`, define the twins with the macro [`twin!`](crate::twin).
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::ops::{Deref, DerefMut};
-use std::sync::OnceLock;
 
 /// The released form of `Inner`.
 pub trait Twin<Inner>: Sized {
+    /// The inner value. Every released value has one.
     fn inner(self) -> Inner;
 
-    /// `None` for a value that came later.
+    /// The released value; `None` for an inner value that was added after the release.
     fn released(inner: Inner) -> Option<Self>;
 }
 
-/// Defines a released enum or struct as the [`Twin`] of an inner one, field by field; or gives both conversions.
+/// Implements [`Twin`], in one of three forms:
+///
+/// | form | effect |
+/// | --- | --- |
+/// | `enum Name of module { variants }` | defines the released enum, and converts it variant by variant to `module::Name`. The fields of tuple variants need names, as in `Refused(a: Refusal)`, because the conversions bind them |
+/// | `struct Name of module { fields }` | the same for a struct, field by field |
+/// | `Released, Inner, to_inner, to_released` | takes both conversions as closures, for types that exist already |
 #[macro_export]
 macro_rules! twin {
     ($(#[$attribute:meta])* enum $name:ident of $inner:ident {
@@ -58,6 +66,7 @@ macro_rules! twin {
     };
 }
 
+/// A type that exists only once is its own twin, so the macro can convert every field in the same way.
 impl<T> Twin<T> for T {
     fn inner(self) -> T {
         self
@@ -68,56 +77,12 @@ impl<T> Twin<T> for T {
     }
 }
 
+/// The inner forms of released values.
 pub(crate) fn inner_all<'a, T: Twin<I> + Clone + 'a, I>(released: impl IntoIterator<Item = &'a T>) -> Vec<I> {
     released.into_iter().cloned().map(T::inner).collect()
 }
 
-/// A map without the pairs that came later.
+/// The released form of a map, without the pairs whose key or value has no released form.
 pub(crate) fn released_pairs<K: Copy, V: Copy, L: Twin<K> + Ord, W: Twin<V>>(map: &BTreeMap<K, V>) -> BTreeMap<L, W> {
     map.iter().filter_map(|(key, value)| L::released(*key).zip(W::released(*value))).collect()
-}
-
-/// A value with its released form, for methods that return a reference to that. dmux itself never computes it.
-#[derive(Clone, Default)]
-pub(crate) struct Mirrored<T, Released>(T, OnceLock<Released>);
-
-impl<T, R> Mirrored<T, R> {
-    pub fn mirror(&self, convert: impl FnOnce(&T) -> R) -> &R {
-        self.1.get_or_init(|| convert(&self.0))
-    }
-}
-
-impl<T, R> From<T> for Mirrored<T, R> {
-    fn from(value: T) -> Self {
-        Self(value, OnceLock::new())
-    }
-}
-
-impl<T, R> Deref for Mirrored<T, R> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.0
-    }
-}
-
-impl<T, R> DerefMut for Mirrored<T, R> {
-    fn deref_mut(&mut self) -> &mut T {
-        self.1.take();
-        &mut self.0
-    }
-}
-
-impl<T: PartialEq, R> PartialEq for Mirrored<T, R> {
-    fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
-    }
-}
-
-impl<T: Eq, R> Eq for Mirrored<T, R> {}
-
-impl<T: fmt::Debug, R> fmt::Debug for Mirrored<T, R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }

@@ -85,13 +85,13 @@ impl Lending {
         &self.loans
     }
 
-    /// Time of the next [`look`](Self::look); `None` until [`counted`](Self::counted) is called.
+    /// Time of the next [`start_period`](Self::start_period); `None` until [`end_period`](Self::end_period) is called.
     pub fn next_period(&self) -> Option<Duration> {
         self.next
     }
 
-    /// Starts a period: returns the metalinks whose counters have to be read for [`counted`](Self::counted). If there
-    /// are none, there are no loans, and nothing to read before the next period.
+    /// Starts a period: returns the metalinks whose counters have to be read for [`end_period`](Self::end_period).
+    /// If there are none, there are no loans, and nothing to read before the next period.
     pub fn start_period(&mut self, now: Duration, model: &Model) -> Vec<Mli> {
         let metalinks: Vec<Mli> =
             self.lending_links(model).into_iter().flat_map(|(_, metalinks)| metalinks).map(|m| m.mli).collect();

@@ -18,8 +18,8 @@ use std::fmt;
 use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, RouterKey};
 use dmux_wire::PuntReason;
 
+use super::with_view::WithView;
 use super::{DigestRate, Entry, FixtureKey, Key, MeterRate, Plan, PuntRate, ReadBack, StaticEntity, UnknownEntry};
-use crate::compat::{Mirrored, plan as released};
 
 /// One update of a switch.
 #[derive(Debug, Clone, PartialEq)]
@@ -130,7 +130,7 @@ impl MeterState {
 /// The contents of the switch as known to the controller.
 #[derive(Debug, Default)]
 pub(super) struct SwitchContents {
-    pub(super) entries: Mirrored<BTreeMap<Key, Entry>, BTreeMap<released::Key, released::Entry>>,
+    pub(super) entries: WithView<BTreeMap<Key, Entry>>,
     meters: BTreeMap<Key, MeterState>,
     /// Number of entries of each table, by table id.
     counts: BTreeMap<u32, u64>,

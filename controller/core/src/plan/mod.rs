@@ -24,6 +24,7 @@ mod restore;
 mod site_change;
 mod static_entities;
 mod traffic_classes;
+mod with_view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,16 +45,16 @@ pub use reconcile::{Action, Event, ReadBack, Reconciler, ReconcilerOptions, Stat
 pub use static_entities::{DIGESTS, DigestRate, FixtureKey, MAC_LEARNING_DIGESTS, StaticEntity, VIOLATION_DIGESTS};
 pub use traffic_classes::TrafficClasses;
 
-use crate::compat::{Mirrored, plan as released};
+use self::with_view::WithView;
 use crate::model::Model;
 use crate::selection::{LocalState, Selection};
 
 /// The desired contents of a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    pub(crate) entries: Mirrored<BTreeMap<Key, Entry>, BTreeMap<released::Key, released::Entry>>,
+    pub(crate) entries: WithView<BTreeMap<Key, Entry>>,
     /// The meters of the entries that have one.
-    pub(crate) meters: Mirrored<BTreeMap<Key, MeterRate>, BTreeMap<released::Key, MeterRate>>,
+    pub(crate) meters: WithView<BTreeMap<Key, MeterRate>>,
     punt_rates: BTreeMap<PuntReason, PuntRate>,
     fixtures: BTreeMap<FixtureKey, StaticEntity>,
     /// The standby sets in `bucket`, which nothing refers to yet.
@@ -101,7 +102,7 @@ impl Plan {
 /// The keys of entries that a change of the plan added, modified or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Delta {
-    pub(crate) keys: Mirrored<BTreeSet<Key>, BTreeSet<released::Key>>,
+    pub(crate) keys: WithView<BTreeSet<Key>>,
     /// Punt rates, multicast groups or digests have changed, too.
     has_static_changes: bool,
 }

@@ -13,7 +13,6 @@
 //! takes long, and a failover cannot wait. An update is done when the switch has accepted it, and a synchronisation
 //! when a read-back matches the plan.
 
-mod compat;
 mod status;
 mod types;
 
@@ -23,8 +22,8 @@ use std::time::Duration;
 use dmux_mechanisms::Backoff;
 
 use super::diff::{Item, Phase, SwitchContents, Update};
-use super::{Delta, Key, Plan};
-use crate::compat::{Mirrored, plan as released};
+use super::with_view::WithView;
+use super::{Delta, Entry, Key, Plan};
 
 pub use types::{Action, Event, ReadBack, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};
 
@@ -83,7 +82,7 @@ pub struct Reconciler {
     touched: BTreeSet<Key>,
     /// Punt rates, multicast groups or digests changed in the plan, and are not yet compared with the switch.
     is_static_touched: bool,
-    failures: Mirrored<BTreeMap<Item, Failure>, BTreeSet<released::Key>>,
+    failures: WithView<BTreeMap<Item, Failure>>,
     /// Failure of a step (pipeline, read) rather than of a single update.
     step: Option<Failure>,
     /// The whole plan was written since the switch connected.
@@ -97,8 +96,8 @@ pub struct Reconciler {
     resyncs: u64,
     last_resync: Option<Duration>,
     why_disconnected: String,
-    /// The caller can write only entries of the released types.
-    is_limited: bool,
+    /// Whether the caller can write an entry. `None` if it can write all entries.
+    can_write: Option<fn(&Entry) -> bool>,
 }
 
 impl Reconciler {
@@ -114,7 +113,7 @@ impl Reconciler {
             queue: BTreeSet::new(),
             touched: BTreeSet::new(),
             is_static_touched: false,
-            failures: Mirrored::default(),
+            failures: WithView::default(),
             step: None,
             fully_programmed: false,
             unverified: false,
@@ -124,8 +123,20 @@ impl Reconciler {
             resyncs: 0,
             last_resync: None,
             why_disconnected: "not connected yet".into(),
-            is_limited: false,
+            can_write: None,
         }
+    }
+
+    /// Leaves out the planned entries for which `can_write` is false. They count as written.
+    pub(crate) fn write_only(&mut self, can_write: fn(&Entry) -> bool) {
+        self.can_write = Some(can_write);
+    }
+
+    /// Whether an item is a planned entry that the caller cannot write.
+    fn skips(&self, plan: &Plan, item: &Item) -> bool {
+        let Some(can_write) = self.can_write else { return false };
+        let planned = item.key().and_then(|key| plan.entries.get(&key));
+        planned.is_some_and(|entry| !can_write(entry))
     }
 
     /// Whether the switch runs our program, as far as known.
@@ -159,8 +170,8 @@ impl Reconciler {
         }
     }
 
-    /// The next action. `plan` is the current plan; each change of it has to be reported to [`Reconciler::planned`]
-    /// first.
+    /// The next action. `plan` is the current plan; each change of it has to be reported to
+    /// [`Reconciler::on_plan_change`] first.
     pub fn next_action(&mut self, now: Duration, plan: &Plan) -> Action {
         if self.writing.is_some() || self.state == State::Disconnected {
             return Action::Wait { until: None };

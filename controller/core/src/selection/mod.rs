@@ -41,8 +41,8 @@ pub use members::{Member, Members};
 pub use owners::BucketOwners;
 pub use pool::{Pool, members};
 pub use probe_targets::{MAX_WATCHED, watched, watched_with};
-pub use routers::{OwnerStatus, assign_routers, owner_status};
-pub use state::{Selection, SelectionState, Side};
+pub use routers::{assign_routers, owner_status};
+pub use state::{OwnerStatus, Selection, SelectionState, Side};
 
 use crate::model::Model;
 pub use crate::observed::LocalState;

@@ -5,19 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{BucketOwners, Choice, LocalState, Pool, SelectionState, Side};
+use super::{BucketOwners, Choice, LocalState, OwnerStatus, Pool, SelectionState, Side};
 use crate::model::{Destination, Model, RegistrationKey};
-
-/// Whether a router that had a bucket still serves the destination.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OwnerStatus {
-    /// Takes new clients.
-    Serves,
-    /// Drains: keeps its clients and takes no new ones.
-    Leaves,
-    /// Not registered, not live, or at a gateway that does not answer.
-    Gone,
-}
 
 /// Whether a router that has clients of a destination still serves it.
 pub fn owner_status(model: &Model, local: &LocalState, destination: Destination, key: &RegistrationKey) -> OwnerStatus {
@@ -83,12 +72,9 @@ pub fn assign_routers(
     }
 
     // Few destinations have a draining router; the others need no search.
-    let leaving = previous.filter(|_| model.drains(destination)).map_or_else(BTreeMap::new, |previous| {
-        let leaves = |(bucket, owner): (usize, &Option<RegistrationKey>)| {
-            let had = previous.served_by(bucket).filter(|had| Some(*had) != *owner)?;
-            (status(&had) == OwnerStatus::Leaves).then_some((bucket, had))
-        };
-        owners[side.number()].buckets().iter().enumerate().filter_map(leaves).collect()
-    });
+    let leaving = match previous {
+        Some(previous) if model.drains(destination) => previous.draining_routers(&owners[side.number()], status),
+        _ => BTreeMap::new(),
+    };
     SelectionState { choice, backup, side, owners, leaving }
 }

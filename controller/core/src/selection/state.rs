@@ -39,6 +39,17 @@ impl Side {
     }
 }
 
+/// Whether a router that had a bucket still serves the destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnerStatus {
+    /// Takes new clients.
+    Serves,
+    /// Drains: keeps its clients and takes no new ones.
+    Leaves,
+    /// Not registered, not live, or at a gateway that does not answer.
+    Gone,
+}
+
 /// The selection for one destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelectionState {
@@ -56,10 +67,26 @@ pub struct SelectionState {
 
 impl SelectionState {
     /// The router that has the clients of a bucket of the active side: the draining one, if any.
-    pub(crate) fn served_by(&self, bucket: usize) -> Option<RegistrationKey> {
+    fn served_by(&self, bucket: usize) -> Option<RegistrationKey> {
         let served = &self.owners[self.side.number()];
         let leaving = self.leaving.get(&bucket.checked_rem(served.buckets().len())?);
         leaving.copied().or_else(|| served.owner_of(bucket))
+    }
+
+    /// The draining routers that keep clients when the buckets go to `new_owners`, by bucket.
+    pub(crate) fn draining_routers(
+        &self,
+        new_owners: &BucketOwners,
+        status_of: impl Fn(&RegistrationKey) -> OwnerStatus,
+    ) -> BTreeMap<usize, RegistrationKey> {
+        let mut draining = BTreeMap::new();
+        for (bucket, new_owner) in new_owners.buckets().iter().enumerate() {
+            let Some(old_owner) = self.served_by(bucket) else { continue };
+            if Some(old_owner) != *new_owner && status_of(&old_owner) == OwnerStatus::Leaves {
+                draining.insert(bucket, old_owner);
+            }
+        }
+        draining
     }
 
     /// The previous assignment for a set of these gateways: that of their own side, if they had one. Else that of the

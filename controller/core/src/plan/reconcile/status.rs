@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::super::diff::{Item, SwitchContents};
+use super::super::with_view::{View, WithView};
 use super::super::{Difference, Entry, Key, MeterRate, Plan, ReadBack, State, Status};
 use super::Reconciler;
 
@@ -29,7 +30,7 @@ impl Reconciler {
     }
 
     /// The entries in the switch, by key, as far as known.
-    pub(crate) fn switch_entries(&self) -> &BTreeMap<Key, Entry> {
+    pub(crate) fn switch_entries(&self) -> &WithView<BTreeMap<Key, Entry>> {
         &self.actual.entries
     }
 
@@ -71,6 +72,11 @@ impl Reconciler {
             Item::Entry(key) if !self.touched.contains(key) => Some((key, failure.why.as_str())),
             _ => None,
         })
+    }
+
+    /// A view of the keys whose last update failed. It is kept until the failures change.
+    pub(crate) fn view_of_failed_keys<V: View>(&self, compute: impl FnOnce(Vec<Key>) -> V) -> &V {
+        self.failures.view(|failures| compute(failures.keys().filter_map(Item::key).collect()))
     }
 
     /// Number of entries in each table, by table id, as far as known.
