@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::diff::differing_sorted;
 use super::entries::DrainingRouter;
+use super::sorted_maps::differing_sorted;
 use super::{Entry, Key, Planner, entries};
 use crate::model::{Destination, Model, RegistrationKey, SetId};
 use crate::selection::{Pool, SelectionState, Side, assign_routers, choose_gateways};

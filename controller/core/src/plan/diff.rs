@@ -11,13 +11,13 @@
 //! A refused update does not block other updates. An entry that refers to a missing one misses there, and the switch
 //! counts such misses by reason; all other entries work.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, RouterKey};
 use dmux_wire::PuntReason;
 
+use super::sorted_maps::{compact, differing};
 use super::with_view::WithView;
 use super::{DigestRate, Entry, FixtureKey, Key, MeterRate, Plan, PuntRate, ReadBack, StaticEntity, UnknownEntry};
 
@@ -377,50 +377,6 @@ impl SwitchContents {
             _ => {}
         }
     }
-}
-
-/// The keys that are in one map only, or whose values differ. Linear in the size of both maps.
-pub(super) fn differing<'a, K: Ord, V: PartialEq>(
-    one: &'a BTreeMap<K, V>,
-    other: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = &'a K> {
-    differing_sorted(one.iter(), other.iter())
-}
-
-/// Rebuilds a map with full nodes. Insertions in key order leave them half empty.
-pub(super) fn compact<K: Ord, V>(mut map: BTreeMap<K, V>) -> BTreeMap<K, V> {
-    // Unlike `collect`, a merge needs no buffer for all elements.
-    let mut full: BTreeMap<_, _> = map.pop_first().into_iter().collect();
-    full.append(&mut map);
-    full
-}
-
-/// As [`differing`], for pairs of key and value that are sorted by key.
-pub(super) fn differing_sorted<K: Ord, V: PartialEq>(
-    one: impl Iterator<Item = (K, V)>,
-    other: impl Iterator<Item = (K, V)>,
-) -> impl Iterator<Item = K> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
-    std::iter::from_fn(move || {
-        loop {
-            let order = match (one.peek(), other.peek()) {
-                (Some((key, _)), Some((of_other, _))) => key.cmp(of_other),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (None, None) => return None,
-            };
-            match order {
-                Ordering::Less => return one.next().map(|(key, _)| key),
-                Ordering::Greater => return other.next().map(|(key, _)| key),
-                Ordering::Equal => {
-                    let ((key, value), (_, of_other)) = one.next().zip(other.next())?;
-                    if value != of_other {
-                        return Some(key);
-                    }
-                }
-            }
-        }
-    })
 }
 
 /// The batches, of at most `batch` updates each, that turn the read-back contents into the plan. Write them in this

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::diff::differing;
 use super::endpoint_numbers::{EndpointNumbers, MAX_ENDPOINTS, control_cell};
+use super::sorted_maps::differing;
 use super::{Delta, Entry, Key, Planner, SiteConfig, entries};
 use crate::lending::Loans;
 use crate::model::{Endpoint, LinkKey, Metalink, MetalinkId, Mli, Model, OutOfProfile};

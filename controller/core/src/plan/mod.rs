@@ -22,6 +22,7 @@ mod planner;
 mod reconcile;
 mod restore;
 mod site_change;
+mod sorted_maps;
 mod static_entities;
 mod traffic_classes;
 mod with_view;
@@ -75,7 +76,7 @@ impl Plan {
             (_, false) => Difference::Unexpected,
             _ => Difference::Different,
         };
-        diff::differing(&self.entries, &to.entries).map(move |key| (how(key), key))
+        sorted_maps::differing(&self.entries, &to.entries).map(move |key| (how(key), key))
     }
 
     /// The meter rates of the entries that have a meter.

@@ -18,12 +18,12 @@ use dmux_tables::PortId;
 use dmux_wire::PuntReason;
 
 use super::destinations::DestinationPlan;
-use super::diff::{compact, differing};
 use super::endpoint_numbers::EndpointNumbers;
 use super::groups::Groups;
 use super::metalinks::Metalinks;
 use super::restore;
 use super::site_change::PlannedSite;
+use super::sorted_maps::{compact, differing};
 use super::{DEFAULT_PUNT_RATES, Delta, Entry, Key, MeterRate, Plan, SiteConfig, entries, gateway, static_entities};
 use crate::mac_table::LanMac;
 use crate::model::{Change, Destination, GroupAddress, Mli, Model, Registered, RegistrationKey, RouterIndex};
