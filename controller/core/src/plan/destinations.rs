@@ -1,5 +1,13 @@
 //! The entries of one destination: `demux`, and the buckets of its two sets. They render the result of
 //! [`selection`](crate::selection), which makes all decisions.
+//!
+//! A destination is a pair of protocol and provider. It has two sets of hash buckets, one for each [`Side`]. `demux` refers
+//! to the active set. The standby set is ready in the switch, so that a failover changes only the entry of `demux`.
+//!
+//! ```text
+//! demux ──▶ active set ──▶ bucket ──▶ router          a single router needs no set: demux ──▶ router
+//!           standby set ─▶ bucket ──▶ router of the backup gateway
+//! ```
 
 use std::collections::BTreeSet;
 
@@ -35,35 +43,43 @@ impl Planner {
         keys: &BTreeSet<RegistrationKey>,
     ) {
         let previous = self.selection.set(destination, None);
-        let mut before = self.served.remove(&destination).unwrap_or_default();
+        let mut old = self.served.remove(&destination).unwrap_or_default();
         let gateways = choose_gateways(model, &self.local, &self.distances, destination, previous.as_ref());
-        let Some((gateways, set)) = gateways.zip(model.set(destination)) else {
-            self.replace_entries(&before, &DestinationPlan::default());
+        let (Some(gateways), Some(set)) = (gateways, model.set(destination)) else {
+            // The destination has no live router.
+            self.replace_entries(&old, &DestinationPlan::default());
             return;
         };
-        let mut pools = std::mem::take(&mut before.pools);
+
+        let mut pools = std::mem::take(&mut old.pools);
         for pool in pools.iter_mut().flatten() {
-            keys.iter().for_each(|key| pool.update_router(model, &self.local, key));
+            for key in keys {
+                pool.update_router(model, &self.local, key);
+            }
         }
         let state = assign_routers(model, &self.local, destination, gateways, previous.as_ref(), &mut pools);
-        let now = self.render(model, destination, set, &state, pools);
-        self.replace_entries(&before, &now);
+
+        let new = self.render(model, destination, set, &state, pools);
+        self.replace_entries(&old, &new);
         self.selection.set(destination, Some(state));
-        self.served.insert(destination, now);
+        self.served.insert(destination, new);
     }
 
-    /// Removes a destination's entries if its set id now belongs to a different destination.
+    /// Removes a destination's entries if their set id is no longer its `set`, because another destination may have it now.
     pub(super) fn remove_moved_sets(&mut self, destination: Destination, set: Option<SetId>) {
         let Some(served) = self.served.get_mut(&destination) else { return };
-        let moved =
+        let is_in_other_set =
             |entry: &Entry| matches!(entry, Entry::Bucket(key, _) if Some(entries::set_and_side(key.set).0) != set);
-        if served.entries.iter().any(moved) {
-            let pools = std::mem::take(&mut served.pools);
-            let before = std::mem::replace(served, DestinationPlan { pools, ..DestinationPlan::default() });
-            self.replace_entries(&before, &DestinationPlan::default());
+        if !served.entries.iter().any(is_in_other_set) {
+            return;
         }
+
+        let pools = std::mem::take(&mut served.pools);
+        let old = std::mem::replace(served, DestinationPlan { pools, ..DestinationPlan::default() });
+        self.replace_entries(&old, &DestinationPlan::default());
     }
 
+    /// The entries of both sides for a selection.
     fn render(
         &self,
         model: &Model,
@@ -74,30 +90,37 @@ impl Planner {
     ) -> DestinationPlan {
         let mut planned = DestinationPlan::default();
         for side in Side::ALL {
-            let Some(members) = pools[side.number()].as_ref().map(Pool::members) else { continue };
+            let Some(pool) = &pools[side.number()] else { continue };
+            let members = pool.members();
             let is_active = side == state.side;
-            let leaving = Some(&state.leaving).filter(|leaving| is_active && !leaving.is_empty());
-            // A single router needs no set.
-            if let Some(only) = members.only().filter(|_| leaving.is_none()) {
-                planned.entries.extend(is_active.then(|| entries::demux_router(destination, only.router)));
+
+            // A single router needs no set, unless some buckets still have a draining router.
+            let has_draining = is_active && !state.leaving.is_empty();
+            if !has_draining && let Some(only) = members.only() {
+                if is_active {
+                    planned.entries.push(entries::demux_router(destination, only.router));
+                }
                 continue;
             }
-            let id = entries::set(set, side);
+
+            let set_of_side = entries::set(set, side);
             let owners = state.owners[side.number()].buckets();
             if is_active {
-                planned.entries.push(entries::demux_set(destination, id, owners.len()));
+                planned.entries.push(entries::demux_set(destination, set_of_side, owners.len()));
             } else {
-                planned.standby = Some(id);
+                planned.standby = Some(set_of_side);
             }
+
             for (bucket, owner) in (0_u16..).zip(owners) {
                 let Some(owner) = owner.as_ref().and_then(|owner| members.get(owner)) else { continue };
-                let leaving = leaving.and_then(|leaving| leaving.get(&usize::from(bucket)));
-                planned.entries.push(match leaving.and_then(|key| self.draining_router(model, key)) {
-                    Some(leaving) => entries::draining(id, bucket, leaving, owner.router),
-                    None => entries::bucket(id, bucket, owner.router),
+                let draining = if has_draining { state.leaving.get(&usize::from(bucket)) } else { None };
+                planned.entries.push(match draining.and_then(|key| self.draining_router(model, key)) {
+                    Some(draining) => entries::draining(set_of_side, bucket, draining, owner.router),
+                    None => entries::bucket(set_of_side, bucket, owner.router),
                 });
             }
         }
+
         planned.entries.sort();
         DestinationPlan { pools, ..planned }
     }
@@ -108,16 +131,17 @@ impl Planner {
         Some(DrainingRouter { router, idle, learning: !self.local.learned.contains(key) })
     }
 
-    fn replace_entries(&mut self, before: &DestinationPlan, now: &DestinationPlan) {
-        for key in differing_sorted(before.by_key(), now.by_key()) {
-            match now.entries.binary_search_by_key(&key, Entry::key) {
-                Ok(at) => self.put(now.entries[at]),
+    fn replace_entries(&mut self, old: &DestinationPlan, new: &DestinationPlan) {
+        for key in differing_sorted(old.by_key(), new.by_key()) {
+            match new.entries.binary_search_by_key(&key, Entry::key) {
+                Ok(position) => self.put(new.entries[position]),
                 Err(_) => self.remove(&key),
             }
         }
-        if let Some(set) = before.standby {
+
+        if let Some(set) = old.standby {
             self.plan.backups.remove(&set);
         }
-        self.plan.backups.extend(now.standby);
+        self.plan.backups.extend(new.standby);
     }
 }

@@ -1,5 +1,7 @@
 //! The difference between the contents of a switch and the plan, in the order in which to write it.
 //!
+//! The reconciler keeps a [`SwitchContents`], and asks it for the [`Update`] and the [`Phase`] of each item.
+//!
 //! Make before break: entries that are referred to are inserted first, then the referring entries are inserted or
 //! modified, and last the unused ones are deleted, the referring ones first. P4Runtime leaves the order within a batch
 //! to the switch (§12.1), so all updates of a batch have the same phase.
@@ -77,7 +79,7 @@ impl fmt::Display for Difference {
 /// Something in the switch that can differ from the plan.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
-    /// The `n`th foreign entry of the last read-back.
+    /// The `n`th foreign entry of the last read-back: an entry that this controller cannot have written.
     Foreign(usize),
     /// The meter cell of a punt reason.
     Rate(PuntReason),
@@ -99,7 +101,7 @@ impl Item {
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Foreign(at) => write!(f, "foreign entry {at}"),
+            Self::Foreign(index) => write!(f, "foreign entry {index}"),
             Self::Rate(reason) => write!(f, "punt meter `{reason}`"),
             Self::Fixture(key) => key.fmt(f),
             Self::Entry(key) => key.fmt(f),
@@ -119,9 +121,9 @@ struct MeterState {
 impl MeterState {
     /// Whether the meter has the planned rate, apart from the target's rounding. If the written rate is unknown, the
     /// rates have to be equal: a different client may have written one that differs by no more than rounding.
-    fn is(&self, planned: &MeterRate) -> bool {
+    fn matches(&self, planned: &MeterRate) -> bool {
         match self.written_rate {
-            Some(wished) => wished == *planned && self.reported_rate.rounds(planned),
+            Some(written) => written == *planned && self.reported_rate.rounds(planned),
             None => self.reported_rate == *planned,
         }
     }
@@ -142,6 +144,8 @@ pub(super) struct SwitchContents {
 /// Position in the write order. Updates of the same phase may be written in any order.
 pub(super) type Phase = u8;
 
+// An entry's *stage* is its table's depth in the references between tables: an entry refers only to lower stages.
+
 /// Redirects a destination to entries that are ready, or an ECMP group's cell to a different next hop.
 const FAIL_OVER: Phase = 0;
 /// Items without references: meters, and the multicast groups that entries may refer to.
@@ -158,21 +162,19 @@ const UNUSED_GROUPS: Phase = Phase::MAX;
 const MAX_STAGE: u8 = 120;
 
 impl SwitchContents {
+    /// The contents according to a read-back.
     pub(super) fn new(read: ReadBack) -> Self {
         let mut counts = BTreeMap::new();
         for entry in read.entries.values() {
             *counts.entry(entry.table_id()).or_default() += 1;
         }
-        let foreign = read.foreign.into_iter().enumerate().collect();
-        let meters = read
-            .meters
-            .into_iter()
-            .map(|(key, programmed)| (key, MeterState { written_rate: None, reported_rate: programmed }));
+
+        let meter_state = |reported_rate| MeterState { written_rate: None, reported_rate };
         Self {
             entries: compact(read.entries).into(),
-            meters: meters.collect(),
+            meters: read.meters.into_iter().map(|(key, rate)| (key, meter_state(rate))).collect(),
             counts,
-            foreign,
+            foreign: read.foreign.into_iter().enumerate().collect(),
             rates: read.punt_rates,
             fixtures: read.fixtures,
         }
@@ -180,31 +182,33 @@ impl SwitchContents {
 
     /// Copies from an earlier, correct state what a read-back lacks: the exact rates of meters, which the switch
     /// rounds, and the configuration of digests, which it may not report.
-    pub(super) fn keep_unreadable_values(&mut self, believed: &Self) {
+    pub(super) fn keep_unreadable_values(&mut self, earlier: &Self) {
         for (key, meter) in &mut self.meters {
-            meter.written_rate = believed.meters.get(key).and_then(|before| before.written_rate);
+            meter.written_rate = earlier.meters.get(key).and_then(|before| before.written_rate);
         }
+
         for (reason, rate) in &mut self.rates {
-            if let Some(before) = believed.rates.get(reason)
+            if let Some(before) = earlier.rates.get(reason)
                 && MeterRate::from(*rate).rounds(&(*before).into())
             {
                 *rate = *before;
             }
         }
+
         for (key, fixture) in &mut self.fixtures {
-            if let (StaticEntity::Digest(_, told @ None), Some(StaticEntity::Digest(_, before))) =
-                (fixture, believed.fixtures.get(key))
+            if let StaticEntity::Digest(_, config @ None) = fixture
+                && let Some(StaticEntity::Digest(_, before)) = earlier.fixtures.get(key)
             {
-                *told = *before;
+                *config = *before;
             }
         }
     }
 
     /// Copies entries from an earlier state that were written after the read-back began.
-    pub(super) fn keep_entries(&mut self, believed: &Self, keys: &BTreeSet<Key>) {
+    pub(super) fn keep_entries(&mut self, earlier: &Self, keys: &BTreeSet<Key>) {
         for key in keys {
-            match believed.entries.get(key) {
-                Some(entry) => self.insert(*entry, believed.meters.get(key).copied()),
+            match earlier.entries.get(key) {
+                Some(entry) => self.insert(*entry, earlier.meters.get(key).copied()),
                 None => self.remove(key),
             }
         }
@@ -212,18 +216,15 @@ impl SwitchContents {
 
     /// The item's name for messages.
     pub(super) fn name(&self, item: &Item) -> String {
-        match item {
-            Item::Foreign(at) => self.foreign.get(at).map_or_else(
-                || item.to_string(),
-                |foreign| {
-                    format!(
-                        "an entry of table {:#010x} that this controller cannot have written: {}",
-                        foreign.entry.table_id, foreign.why
-                    )
-                },
-            ),
-            item => item.to_string(),
+        if let Item::Foreign(index) = item
+            && let Some(UnknownEntry { entry, why }) = self.foreign.get(index)
+        {
+            return format!(
+                "an entry of table {:#010x} that this controller cannot have written: {why}",
+                entry.table_id
+            );
         }
+        item.to_string()
     }
 
     /// Number of entries of each table, by table id.
@@ -251,70 +252,88 @@ impl SwitchContents {
     /// The update that makes an item match the plan, and its phase; `None` if it matches.
     pub(super) fn update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
         match item {
-            Item::Foreign(at) => Some((INDEPENDENT, Update::DeleteForeign(Box::new(self.foreign.get(at)?.clone())))),
+            Item::Foreign(index) => {
+                let foreign = self.foreign.get(index)?.clone();
+                Some((INDEPENDENT, Update::DeleteForeign(Box::new(foreign))))
+            }
             Item::Rate(reason) => {
-                let wanted = *plan.punt_rates.get(reason)?;
-                (self.rates.get(reason) != Some(&wanted)).then_some((INDEPENDENT, Update::SetPuntRate(*reason, wanted)))
-            }
-            Item::Fixture(key) => match (self.fixtures.get(key), plan.fixtures.get(key)) {
-                (None, None) => None,
-                (None, Some(new)) => Some((INDEPENDENT, Update::InsertFixture(new.clone()))),
-                (Some(old), Some(new)) if old == new => None,
-                // If the digest is already enabled, the switch answers ALREADY_EXISTS.
-                (Some(StaticEntity::Digest(_, None)), Some(new)) => {
-                    Some((INDEPENDENT, Update::InsertFixture(new.clone())))
+                let planned = *plan.punt_rates.get(reason)?;
+                if self.rates.get(reason) == Some(&planned) {
+                    return None;
                 }
-                (Some(StaticEntity::Digest(_, None)), None) => None,
-                (Some(_), Some(new)) => Some((INDEPENDENT, Update::ModifyFixture(new.clone()))),
-                (Some(old), None) => Some((UNUSED_GROUPS, Update::DeleteFixture(old.clone()))),
-            },
-            Item::Entry(key) => {
-                let order = key.stage().min(MAX_STAGE);
-                let make = match key {
-                    Key::Bucket(key) if plan.backups.contains(&key.set) => BACKUP,
-                    // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
-                    Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + order + 1,
-                    // A switch may have kept flows through its restart, and would end those whose members have no entry yet.
-                    Key::Group(_) if !self.entries.contains_key(key) => FIRST_INSERT + order + 1,
-                    _ => FIRST_INSERT + order,
-                };
-                let meter = plan.meters.get(key).copied();
-                match (self.entries.get(key), plan.entries.get(key)) {
-                    (None, None) => None,
-                    (None, Some(new)) => Some((make, Update::Insert(*new, meter))),
-                    (Some(_), Some(_)) if self.holds(plan, key) => None,
-                    (Some(_), Some(new)) if self.is_ready(plan, new) => Some((FAIL_OVER, Update::Modify(*new, meter))),
-                    (Some(_), Some(new)) => Some((make, Update::Modify(*new, meter))),
-                    (Some(old), None) => Some((LAST_DELETE - order, Update::Delete(*old))),
-                }
+                Some((INDEPENDENT, Update::SetPuntRate(*reason, planned)))
             }
+            Item::Fixture(key) => self.fixture_update(plan, key),
+            Item::Entry(key) => self.entry_update(plan, key),
         }
     }
 
-    /// Whether the entry can fail over, and the switch holds everything that it refers to, as planned.
-    fn is_ready(&self, plan: &Plan, entry: &Entry) -> bool {
-        match entry {
+    fn fixture_update(&self, plan: &Plan, key: &FixtureKey) -> Option<(Phase, Update)> {
+        match (self.fixtures.get(key), plan.fixtures.get(key)) {
+            (None, None) => None,
+            (None, Some(new)) => Some((INDEPENDENT, Update::InsertFixture(new.clone()))),
+            (Some(old), Some(new)) if old == new => None,
+
+            // The switch does not report whether this digest is enabled. If it is, an insert gets ALREADY_EXISTS.
+            (Some(StaticEntity::Digest(_, None)), Some(new)) => Some((INDEPENDENT, Update::InsertFixture(new.clone()))),
+            (Some(StaticEntity::Digest(_, None)), None) => None,
+
+            (Some(_), Some(new)) => Some((INDEPENDENT, Update::ModifyFixture(new.clone()))),
+            (Some(old), None) => Some((UNUSED_GROUPS, Update::DeleteFixture(old.clone()))),
+        }
+    }
+
+    fn entry_update(&self, plan: &Plan, key: &Key) -> Option<(Phase, Update)> {
+        let stage = key.stage().min(MAX_STAGE);
+        let write_phase = match key {
+            Key::Bucket(key) if plan.backups.contains(&key.set) => BACKUP,
+            // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
+            Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
+            // A switch may have kept flows through its restart, and would end those whose members have no entry yet.
+            Key::Group(_) if !self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
+            _ => FIRST_INSERT + stage,
+        };
+
+        let meter = plan.meters.get(key).copied();
+        match (self.entries.get(key), plan.entries.get(key)) {
+            (None, None) => None,
+            (None, Some(new)) => Some((write_phase, Update::Insert(*new, meter))),
+            (Some(_), Some(_)) if self.holds(plan, key) => None,
+            (Some(_), Some(new)) if self.can_fail_over(plan, new) => Some((FAIL_OVER, Update::Modify(*new, meter))),
+            (Some(_), Some(new)) => Some((write_phase, Update::Modify(*new, meter))),
+            (Some(old), None) => Some((LAST_DELETE - stage, Update::Delete(*old))),
+        }
+    }
+
+    /// Whether the entry redirects traffic, and the switch holds everything that it refers to, as planned.
+    fn can_fail_over(&self, plan: &Plan, entry: &Entry) -> bool {
+        match *entry {
             Entry::Nexthop(..) => true,
-            Entry::Demux(_, DemuxAction::ToRouter { router }) => {
-                self.holds(plan, &RouterKey { router: *router }.into())
+            Entry::Demux(_, DemuxAction::ToRouter { router }) => self.holds(plan, &RouterKey { router }.into()),
+            Entry::Demux(_, DemuxAction::ToSet { set, mask }) => {
+                (0..=mask).all(|bucket| self.holds_bucket_with_routers(plan, BucketKey { set, bucket }))
             }
-            Entry::Demux(_, DemuxAction::ToSet { set, mask }) => (0..=*mask).all(|bucket| {
-                let key = Key::from(BucketKey { set: *set, bucket });
-                let routers = match plan.entries.get(&key) {
-                    Some(Entry::Bucket(_, BucketAction::ToRouter { router })) => [*router, *router],
-                    Some(Entry::Bucket(_, BucketAction::ToDraining { leaving, router, .. })) => [*leaving, *router],
-                    _ => return false,
-                };
-                self.holds(plan, &key)
-                    && routers.into_iter().all(|router| self.holds(plan, &RouterKey { router }.into()))
-            }),
             _ => false,
         }
     }
 
+    fn holds_bucket_with_routers(&self, plan: &Plan, bucket: BucketKey) -> bool {
+        let key = Key::from(bucket);
+        let holds_router = |router| self.holds(plan, &RouterKey { router }.into());
+        let holds_routers = match plan.entries.get(&key) {
+            Some(Entry::Bucket(_, BucketAction::ToRouter { router })) => holds_router(*router),
+            Some(Entry::Bucket(_, BucketAction::ToDraining { leaving, router, .. })) => {
+                holds_router(*leaving) && holds_router(*router)
+            }
+            _ => false,
+        };
+        holds_routers && self.holds(plan, &key)
+    }
+
     /// Whether the switch has the entry and its meter as planned.
     pub(super) fn holds(&self, plan: &Plan, key: &Key) -> bool {
-        plan.entries.get(key).is_some_and(|planned| self.entries.get(key) == Some(planned)) && self.meters(plan, key)
+        plan.entries.get(key).is_some_and(|planned| self.entries.get(key) == Some(planned))
+            && self.has_planned_rate(plan, key)
     }
 
     /// The rate written to an entry's meter, or the rate read from the target if the written one is unknown.
@@ -322,44 +341,38 @@ impl SwitchContents {
         self.meters.get(key).map(|meter| meter.written_rate.unwrap_or(meter.reported_rate))
     }
 
-    fn meters(&self, plan: &Plan, key: &Key) -> bool {
-        plan.meters.get(key).is_none_or(|planned| self.meters.get(key).is_some_and(|meter| meter.is(planned)))
+    /// Whether an entry's meter has the planned rate. True if the plan has no meter for the entry.
+    fn has_planned_rate(&self, plan: &Plan, key: &Key) -> bool {
+        plan.meters.get(key).is_none_or(|planned| self.meters.get(key).is_some_and(|meter| meter.matches(planned)))
     }
 
-    /// All items that differ from the plan.
+    /// All items that differ from the plan, in the order of writing.
     pub(super) fn differing_items(&self, plan: &Plan) -> BTreeSet<(Phase, Item)> {
-        let meters = plan.meters.keys().filter(|key| !self.meters(plan, key));
-        let keys: BTreeSet<_> = differing(&self.entries, &plan.entries).chain(meters).copied().collect();
-        let keys = keys.into_iter().map(Item::Entry);
-        let rates = plan.punt_rates.keys().copied().map(Item::Rate);
+        let with_other_rate = plan.meters.keys().filter(|key| !self.has_planned_rate(plan, key));
+        let keys: BTreeSet<_> = differing(&self.entries, &plan.entries).chain(with_other_rate).copied().collect();
+
         let foreign = self.foreign.keys().copied().map(Item::Foreign);
+        let rates = plan.punt_rates.keys().copied().map(Item::Rate);
         let fixtures = differing(&self.fixtures, &plan.fixtures).copied().map(Item::Fixture);
-        foreign
-            .chain(rates)
-            .chain(fixtures)
-            .chain(keys)
-            .filter_map(|item| Some((self.update(plan, &item)?.0, item)))
-            .collect()
+        let candidates = foreign.chain(rates).chain(fixtures).chain(keys.into_iter().map(Item::Entry));
+
+        candidates.filter_map(|item| self.update(plan, &item).map(|(phase, _)| (phase, item))).collect()
     }
 
     /// Records that an insert failed with ALREADY_EXISTS. Returns whether that is expected: it is for a digest that the
     /// switch did not report, whose configuration is still unknown.
     pub(super) fn on_already_exists(&mut self, item: &Item) -> bool {
         let Item::Fixture(key) = item else { return false };
-        match self.fixtures.get_mut(key) {
-            Some(StaticEntity::Digest(_, told @ None)) => {
-                *told = Some(DigestRate::UNKNOWN);
-                true
-            }
-            _ => false,
-        }
+        let Some(StaticEntity::Digest(_, config @ None)) = self.fixtures.get_mut(key) else { return false };
+        *config = Some(DigestRate::UNKNOWN);
+        true
     }
 
     /// Records that the switch accepted an update.
     pub(super) fn accepted(&mut self, item: &Item, update: Update) {
         match (item, update) {
-            (Item::Foreign(at), _) => {
-                self.foreign.remove(at);
+            (Item::Foreign(index), _) => {
+                self.foreign.remove(index);
             }
             (_, Update::SetPuntRate(reason, rate)) => {
                 self.rates.insert(reason, rate);

@@ -1,5 +1,8 @@
 //! Numbers of the endpoints at this gateway. They are not replicated: a restarted controller reads them back from its
 //! switch, so a restart interrupts no metalink.
+//!
+//! An endpoint is a host on an access LAN. The switch maps its port and MAC address to its number, which is a part of the
+//! keys of its metalinks. `metalinks.rs` takes and releases the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +20,7 @@ pub(super) struct EndpointNumbers {
     numbers: BTreeMap<Endpoint, u32>,
     owners: BTreeMap<u32, Endpoint>,
     free: IdAllocator,
+    /// The number that was assigned last. The search for a free number starts after it.
     last: u32,
 }
 

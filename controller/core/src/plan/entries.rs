@@ -1,4 +1,7 @@
-//! Constructors for each kind of planned entry.
+//! Constructors for each kind of planned entry, in the order of a packet's way through the switch. They decide nothing:
+//! the other files of the plan call them, and p4src/ describes the tables.
+//!
+//! A *punt* entry sends the packets that it matches to the controller. An *MLI* identifies a metalink in a frame's header.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -31,8 +34,10 @@ const IP_PROTOCOL_UDP: u8 = 17;
 const UNDELIVERABLE: u8 = 0xff;
 /// No packet matches two punt entries, so one priority is enough.
 const PUNT_PRIORITY: Priority = Priority::of::<10>();
+/// Longer than any frame. Tofino treats larger values as negative lengths.
+const MAX_MTU: u16 = i16::MAX.unsigned_abs();
 
-/// `None` for an invalid port number, which `SiteConfig::check` rejects.
+/// A port's role and MAC address. `None` for an invalid port number, which `SiteConfig::check` rejects.
 pub(super) fn port_role(port: u16, role: PortRole, mac: MacAddr) -> Option<Entry> {
     Some((PortRoleKey { port: PortId::new(port)? }, PortRoleAction::SetRole { role, mac }).into())
 }
@@ -53,6 +58,7 @@ pub(super) fn flood_group(link: AccessLinkIndex) -> MulticastGroup {
     MulticastGroup(link.0)
 }
 
+/// Admits a VLAN on an access link, for metalinks or for multipoint traffic.
 pub(super) fn access_vlan(link: AccessLinkIndex, vid: VlanId, action: AccessVlanAction) -> Entry {
     (AccessVlanKey { link, vid }, action).into()
 }
@@ -63,8 +69,7 @@ pub(super) fn shared_mli(link: AccessLinkIndex, mli: Mli) -> Entry {
 }
 
 /// The entries of a learned MAC address: the port of its source, and the port for frames to it.
-pub(super) fn station(station: &LanMac, port: PortId) -> [Entry; 2] {
-    let &LanMac { link, vid, mac } = station;
+pub(super) fn learned_mac(&LanMac { link, vid, mac }: &LanMac, port: PortId) -> [Entry; 2] {
     [
         (LanSourceKey { port, vid, src: mac }, LanSourceAction::KnownSource).into(),
         (LanForwardKey { link, vid, dst: mac }, LanForwardAction::ToPort { port }).into(),
@@ -76,6 +81,7 @@ pub(super) fn endpoint(port: PortId, mac: MacAddr, endpoint: EndpointIndex) -> E
     (EndpointKey { port, src: mac }, EndpointAction::SetEndpoint { endpoint }).into()
 }
 
+/// The key of an [`endpoint`] entry.
 pub(super) fn endpoint_key(port: PortId, mac: MacAddr) -> Key {
     EndpointKey { port, src: mac }.into()
 }
@@ -89,19 +95,21 @@ pub(super) fn metalink_control(endpoint: EndpointIndex, cell: u32) -> Entry {
 pub(super) fn metalink(
     metalink: &Metalink,
     endpoint: EndpointIndex,
-    place: &LanPort,
+    lan_port: &LanPort,
     police: OutOfProfile,
 ) -> Option<[Entry; 2]> {
-    let (mli, cell) = (Mli::new(metalink.mli.0)?, u32::from(metalink.cell.0));
+    let mli = Mli::new(metalink.mli.0)?;
+    let cell = u32::from(metalink.cell.0);
     let Destination { protocol, provider } = metalink.metanet;
+
     let tx = MetalinkTxAction::SendMetalink {
-        port: place.port,
-        src_mac: place.mac,
+        port: lan_port.port,
+        src_mac: lan_port.mac,
         dst_mac: metalink.endpoint.mac,
-        vid: place.provisioned,
-        pcp: place.pcp,
-        queue: place.queue,
-        mtu: place.mtu.min(MAX_MTU),
+        vid: lan_port.provisioned,
+        pcp: lan_port.pcp,
+        queue: lan_port.queue,
+        mtu: lan_port.mtu.min(MAX_MTU),
         cell,
     };
     Some([
@@ -110,10 +118,12 @@ pub(super) fn metalink(
     ])
 }
 
+/// Drops packets from outside that have a source in this prefix.
 pub(super) fn deny_source(prefix: Ipv4Prefix) -> Entry {
     (SourceGuardKey { src: lpm(prefix) }, SourceGuardAction::Deny).into()
 }
 
+/// An exception within a shorter prefix of [`deny_source`].
 pub(super) fn allow_source(prefix: Ipv4Prefix) -> Entry {
     (SourceGuardKey { src: lpm(prefix) }, SourceGuardAction::Allow).into()
 }
@@ -123,16 +133,19 @@ pub(super) fn punt_arp() -> Entry {
     punt_arp_operation(0, PuntReason::Arp)
 }
 
+/// ARP replies, which have a meter of their own.
 pub(super) fn punt_arp_reply() -> Entry {
     punt_arp_operation(ARP_REPLY, PuntReason::ArpReply)
 }
 
-fn punt_arp_operation(protocol: u8, reason: PuntReason) -> Entry {
-    let protocol = Ternary::exact(protocol);
-    let key = PuntKey { ether_type: Ternary::exact(ETHER_TYPE_ARP), protocol, ..punt_nothing() };
+fn punt_arp_operation(operation: u8, reason: PuntReason) -> Entry {
+    // The program puts the kind of an ARP packet into the field of the IP protocol.
+    let protocol = Ternary::exact(operation);
+    let key = PuntKey { ether_type: Ternary::exact(ETHER_TYPE_ARP), protocol, ..any_frame() };
     (key, PuntAction::Punt { reason }).into()
 }
 
+/// Control messages of routers and members to this address.
 pub(super) fn punt_control(dst: Ipv4Addr) -> Entry {
     let key = PuntKey { shim_kind: Ternary::exact(ShimKind::Control as u8), ..punt_dmux(dst) };
     (key, PuntAction::Punt { reason: PuntReason::Control }).into()
@@ -152,6 +165,7 @@ pub(super) fn punt_undeliverable(dst: Ipv4Addr) -> Entry {
     (key, PuntAction::Punt { reason: PuntReason::Control }).into()
 }
 
+/// The answers of other gateways to this gateway's probes.
 pub(super) fn punt_probe_reply(dst: Ipv4Addr) -> Entry {
     let key = PuntKey {
         shim_kind: Ternary::exact(ShimKind::Probe as u8),
@@ -162,7 +176,7 @@ pub(super) fn punt_probe_reply(dst: Ipv4Addr) -> Entry {
 }
 
 /// Matches every frame; callers narrow it.
-fn punt_nothing() -> PuntKey {
+fn any_frame() -> PuntKey {
     PuntKey {
         priority: PUNT_PRIORITY,
         ether_type: Ternary::<u16>::ANY,
@@ -181,14 +195,16 @@ fn punt_dmux(dst: Ipv4Addr) -> PuntKey {
         dst: Ternary::exact(dst),
         protocol: Ternary::exact(IP_PROTOCOL_UDP),
         dst_port: Ternary::exact(DMUX_PORT),
-        ..punt_nothing()
+        ..any_frame()
     }
 }
 
+/// A service address, at which the switch takes clients' tunnelled packets to their routers.
 pub(super) fn shim_service(dst: Ipv4Addr, service_index: ServiceIndex, gateway_addr: Ipv4Addr) -> Entry {
     (local_service(dst), LocalServiceAction::ShimService { service_index, gateway_addr }).into()
 }
 
+/// The gateway's own address, at which the switch takes probes and the answers of routers.
 pub(super) fn gateway_service(dst: Ipv4Addr) -> Entry {
     (local_service(dst), LocalServiceAction::GatewayService).into()
 }
@@ -197,23 +213,28 @@ fn local_service(dst: Ipv4Addr) -> LocalServiceKey {
     LocalServiceKey { dst, protocol: IP_PROTOCOL_UDP, dst_port: DMUX_PORT }
 }
 
+/// The source address of answers to a service's clients.
 pub(super) fn service_source(service_index: ServiceIndex, src: Ipv4Addr) -> Entry {
     let action = ServiceSourceAction::SetServiceSource { src, src_port: DMUX_PORT };
     (ServiceSourceKey { service_index }, action).into()
 }
 
+/// Lets the switch answer the probes of another gateway.
 pub(super) fn probe_peer(src: Ipv4Addr) -> Entry {
     (ProbePeerKey { src }, ProbePeerAction::KnownPeer).into()
 }
 
+/// Accepts the flows of anycast groups that another gateway tunnels to this one.
 pub(super) fn proxy_source(src: Ipv4Addr, own: Ipv4Addr) -> Entry {
     (ProxySourceKey { src, dst: own }, ProxySourceAction::AcceptProxied).into()
 }
 
+/// Sends all of a destination's clients to one router.
 pub(super) fn demux_router(destination: Destination, router: RouterIndex) -> Entry {
     (demux(destination), DemuxAction::ToRouter { router: index(router) }).into()
 }
 
+/// Distributes a destination's clients over the buckets of a set, whose number is a power of two.
 pub(super) fn demux_set(destination: Destination, set: dmux_tables::internal::SetId, buckets: usize) -> Entry {
     // A set has at most `MAX_BUCKETS_PER_SET` buckets.
     let mask = u16::try_from(buckets.saturating_sub(1)).unwrap_or(u16::MAX);
@@ -234,6 +255,7 @@ fn demux(Destination { protocol, provider }: Destination) -> DemuxKey {
     DemuxKey { protocol, provider }
 }
 
+/// Sends the clients of one bucket to a router.
 pub(super) fn bucket(set: dmux_tables::internal::SetId, bucket: u16, router: RouterIndex) -> Entry {
     (BucketKey { set, bucket }, BucketAction::ToRouter { router: index(router) }).into()
 }
@@ -270,19 +292,23 @@ pub(super) fn ticks(ms: u32) -> u32 {
     u32::try_from(us.div_ceil(1 << 20)).unwrap_or(u32::MAX)
 }
 
+/// The key of a router's entry.
 pub(super) fn router_key(router: RouterIndex) -> Key {
     RouterKey { router: index(router) }.into()
 }
 
+/// Tunnels the packets for a router to its address.
 pub(super) fn router(router: RouterIndex, to: SocketAddrV4) -> Entry {
     let action = RouterAction::Tunnel { dst: *to.ip(), dst_port: to.port() };
     (RouterKey { router: index(router) }, action).into()
 }
 
+/// The key of a [`return_source`] entry.
 pub(super) fn return_source_key(key: &RegistrationKey) -> Key {
     return_source_match(key).into()
 }
 
+/// Accepts a registered router's answers to clients.
 pub(super) fn return_source(key: &RegistrationKey) -> Entry {
     (return_source_match(key), ReturnSourceAction::AcceptReturn).into()
 }
@@ -291,6 +317,7 @@ fn return_source_match(key: &RegistrationKey) -> ReturnSourceKey {
     ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol }
 }
 
+/// A route to one next hop, or to an ECMP group.
 pub(super) fn route(prefix: Ipv4Prefix, target: Target) -> Entry {
     let action = match target {
         Target::One(cell) => Ipv4RouteAction::Via { nexthop: NexthopIndex(cell) },
@@ -299,23 +326,23 @@ pub(super) fn route(prefix: Ipv4Prefix, target: Target) -> Entry {
     (Ipv4RouteKey { dst: lpm(prefix) }, action).into()
 }
 
+/// A prefix of the gateway itself. The switch does not forward packets to it, but answers ARP requests for it.
 pub(super) fn drop_local(prefix: Ipv4Prefix) -> Entry {
     (Ipv4RouteKey { dst: lpm(prefix) }, Ipv4RouteAction::DropLocal).into()
 }
 
-/// Longer than any frame. Tofino treats larger values as negative lengths.
-const MAX_MTU: u16 = i16::MAX.unsigned_abs();
-
-/// `None` for an invalid port number, which `SiteConfig::check` rejects.
+/// A cell of the `nexthop` table. `None` for an invalid port number, which `SiteConfig::check` rejects.
 pub(super) fn next_hop(cell: u16, port: u16, src_mac: MacAddr, dst_mac: MacAddr, mtu: u16) -> Option<Entry> {
     let action = NexthopAction::SetNexthop { port: PortId::new(port)?, src_mac, dst_mac, mtu: mtu.min(MAX_MTU) };
     Some((NexthopKey { nexthop: NexthopIndex(cell) }, action).into())
 }
 
+/// The model's router index as the type of the tables.
 pub(super) fn index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
     dmux_tables::internal::RouterIndex(router.0)
 }
 
+/// A prefix as the key of a longest-prefix match.
 pub(super) fn lpm(prefix: Ipv4Prefix) -> Prefix<Ipv4Addr> {
     // An [`Ipv4Prefix`] has at most 32 bits, so the fallback is never used.
     Prefix::new(prefix.address(), prefix.length()).unwrap_or(Prefix::host(prefix.address()))

@@ -1,4 +1,7 @@
-//! The entries for filters of clients, and for ranges of ports.
+//! The entries for filters of clients, and for ranges of ports. `gateway.rs` plans them.
+//!
+//! A filter allows or denies the clients from one prefix for a protocol or an anycast group. A group with a range of ports
+//! has its entries at the first port, to which the table `group_ports` maps the other ports.
 
 use std::net::Ipv4Addr;
 
@@ -15,6 +18,7 @@ use super::ipv6::{self, StandInOverlap};
 use crate::model::filters::Service;
 use crate::model::{GroupAddress, Model};
 
+/// The entry of one filter. Its table depends on the kind of service and on the IP version of the clients.
 #[doc(hidden)]
 pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> Entry {
     macro_rules! entry {
@@ -22,6 +26,7 @@ pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> E
             ($key, if is_allowed { $action::AllowClient } else { $action::DenyClient }).into()
         };
     }
+
     match (service, clients) {
         (Service::Protocol(protocol), AnyPrefix::V4(clients)) => {
             entry!(ProtocolFilterKey { protocol, client: lpm(clients) }, ProtocolFilterAction)
@@ -30,7 +35,9 @@ pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> E
             entry!(Ipv6ProtocolFilterKey { protocol, client: ipv6::lpm(clients) }, Ipv6ProtocolFilterAction)
         }
         (Service::Group(GroupAddress { address, transport }), _) => {
-            let (dst, protocol, dst_port) = (*address.ip(), transport.number(), address.port());
+            let dst = *address.ip();
+            let protocol = transport.number();
+            let dst_port = address.port();
             match clients {
                 AnyPrefix::V4(clients) => {
                     entry!(GroupFilterKey { dst, protocol, dst_port, client: lpm(clients) }, GroupFilterAction)
@@ -44,26 +51,30 @@ pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> E
     }
 }
 
-pub(super) fn entries(model: &Model, has_ipv6: bool) -> impl Iterator<Item = Entry> {
-    let filters = model
-        .filters()
-        .iter()
-        .filter(move |((_, clients), _)| has_ipv6 || clients.address().is_ipv4())
-        .flat_map(|(&(service, clients), &is_allowed)| entries_of_filter(model, service, clients, is_allowed));
-    let ranges = model.last_ports().iter().flat_map(|(&GroupAddress { address, transport }, &last)| {
-        port_prefixes(address.port(), last).filter_map(move |(port, length)| {
-            let key = GroupPortsKey {
-                dst: *address.ip(),
-                protocol: transport.number(),
-                dst_port: Prefix::new(port, length)?,
-            };
-            Some((key, GroupPortsAction::ToFirstPort { first: address.port() }).into())
-        })
-    });
-    filters.chain(ranges)
+/// The entries of all filters and ranges of ports.
+pub(super) fn entries(model: &Model, has_ipv6: bool) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (&(service, clients), &is_allowed) in model.filters() {
+        if has_ipv6 || clients.address().is_ipv4() {
+            entries.extend(entries_of_filter(model, service, clients, is_allowed));
+        }
+    }
+
+    for (&GroupAddress { address, transport }, &last_port) in model.last_ports() {
+        let first_port = address.port();
+        for (port, length) in port_prefixes(first_port, last_port) {
+            let Some(dst_port) = Prefix::new(port, length) else { continue };
+            let key = GroupPortsKey { dst: *address.ip(), protocol: transport.number(), dst_port };
+            entries.push((key, GroupPortsAction::ToFirstPort { first: first_port }).into());
+        }
+    }
+    entries
 }
 
-/// The switch looks IPv6 clients up by their stand-ins, too. Of all IPv4 prefixes, only 0.0.0.0/0 may match those.
+/// The entries of one filter.
+///
+/// The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's IPv4
+/// prefixes only 0.0.0.0/0 may match that, so a prefix around the range gets a more specific entry that shields the range.
 fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_allowed: bool) -> Vec<Entry> {
     let own = filter_entry(service, clients, is_allowed);
     let AnyPrefix::V4(prefix) = clients else { return vec![own] };
@@ -83,7 +94,9 @@ fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_all
 fn port_prefixes(first: u16, last: u16) -> impl Iterator<Item = (u16, u8)> {
     let mut next = u32::from(first);
     std::iter::from_fn(move || {
-        let free_bits = (u32::from(last) + 1 - next).checked_ilog2()?.min(next.trailing_zeros());
+        // The prefix has to be aligned, and must end within the range.
+        let remaining = u32::from(last) + 1 - next;
+        let free_bits = remaining.checked_ilog2()?.min(next.trailing_zeros());
         let prefix = (next as u16, (u16::BITS - free_bits) as u8);
         next += 1 << free_bits;
         Some(prefix)

@@ -31,47 +31,43 @@ const LAST_NEXT_HOP: u16 = 4095;
 /// The entries of this gateway. A gateway that is not in the model yet only routes.
 pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &LocalState) -> BTreeMap<Key, Entry> {
     let site = &planned.config;
-    let mut section = GatewayEntries { entries: BTreeMap::new(), cell_offset: planned.cell_offset };
-    section.ports(site);
-    section.access_vlans(planned);
-    section.shared_mlis(planned, model);
-    section.routes(site, local);
-    section.put(entries::punt_arp());
-    section.put(entries::punt_arp_reply());
+    let mut all = GatewayEntries { entries: BTreeMap::new(), cell_offset: planned.cell_offset };
+
+    // The site's cabling.
+    all.ports(site);
+    all.access_vlans(planned);
+    all.shared_mlis(planned, model);
+    all.routes(site, local);
+    all.put(entries::punt_arp());
+    all.put(entries::punt_arp_reply());
     for martian in MARTIANS {
-        section.put(entries::deny_source(martian));
+        all.put(entries::deny_source(martian));
     }
     for &address in &planned.port_addresses {
-        // The switch answers ARP requests and pings for local addresses.
-        section.put(entries::drop_local(Ipv4Prefix::host(address)));
-        section.put(entries::deny_source(Ipv4Prefix::host(address)));
+        all.own_prefix(Ipv4Prefix::host(address));
     }
-    section.extend(planned.classes.and_then(|classes| classes.entries(site, model, local.gateway)).unwrap_or_default());
-    section.dmux_prefix(model);
-    if planned.is_arp_standby {
-        // The switch answers ARP requests for the addresses of such entries.
-        section.entries.remove(&entries::drop_local(model.config().dmux_prefix).key());
+    if let Some(classes) = planned.classes {
+        all.extend(classes.entries(site, model, local.gateway).unwrap_or_default());
     }
+
+    // The cluster's addresses and filters.
+    all.dmux_prefix(model, planned.is_arp_standby);
     if planned.has_filters {
-        section.extend(super::filters::entries(model, planned.ipv6.is_some()));
+        all.extend(super::filters::entries(model, planned.ipv6.is_some()));
     }
-    section.extend(super::ipv6::entries(planned, model, local.gateway));
-    section.anycast_prefixes(model, local.gateway);
+    all.extend(super::ipv6::entries(planned, model, local.gateway));
+    all.anycast_prefixes(model, local.gateway);
+
+    // The entries that need the gateway's own address.
     if let Some(gateway) = model.gateway(local.gateway) {
-        section.own_services(model, gateway.unicast);
+        all.own_services(model, gateway.unicast);
         if local.proxies {
-            section.proxy_sources(model, gateway.unicast);
+            all.proxy_sources(model, gateway.unicast);
         }
-        if local.proxies || local.choices {
-            section.put(entries::punt_check_reply(local.check_source(gateway.unicast)));
-        }
-        if planned.has_suspicions {
-            section.put(entries::punt_undeliverable(gateway.unicast));
-            section.put(entries::punt_undeliverable(local.check_source(gateway.unicast)));
-        }
-        section.access_ports(planned, gateway);
+        all.punts_of_checks(planned, local, gateway.unicast);
+        all.access_ports(planned, gateway);
     }
-    section.entries
+    all.entries
 }
 
 /// Entries by key. A later entry replaces an earlier one of the same key, so the gateway's own entries come last.
@@ -87,11 +83,13 @@ impl GatewayEntries {
     }
 
     fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) {
-        entries.into_iter().for_each(|entry| self.put(entry));
+        for entry in entries {
+            self.put(entry);
+        }
     }
 
     fn ports(&mut self, site: &SiteConfig) {
-        // The CPU port has no Ethernet address: its packets come from the controller.
+        // The CPU port has no MAC address: its packets come from the controller.
         self.extend(entries::port_role(site.cpu_port, dmux_tables::internal::PortRole::Cpu, MacAddr::ZERO));
         for port in &site.ports {
             let role = match port.role {
@@ -137,31 +135,16 @@ impl GatewayEntries {
         }
     }
 
-    /// A path to another gateway with a lower MTU than its next hops gets a route with its own `nexthop` cells.
+    /// The cells of the `nexthop` table, and the routes that refer to them.
     fn routes(&mut self, site: &SiteConfig, local: &LocalState) {
         let reachability = Reachability { ports_down: &local.ports_down, arp: &local.next_hops };
         let cells = NextHopCells::new(site, reachability);
         for (number, cell) in cells.cells() {
             self.next_hop(site, number, cell, cell.hop.mtu);
         }
-        let mut free = u16::try_from(cells.len() + 1).unwrap_or(u16::MAX);
-        for (&to, &mtu) in &local.path_mtus {
-            let routes = site.routes.iter().filter(|route| route.prefix.contains(to));
-            let route = routes.max_by_key(|route| route.prefix.length());
-            let Some(target) = route.and_then(|route| cells.target(&route.next_hops)) else { continue };
-            let (first, count, own) = match target {
-                Target::One(cell) => (cell, 1, Target::One(free)),
-                Target::Group { first, mask } => (first, mask.saturating_add(1), Target::Group { first: free, mask }),
-            };
-            if free.saturating_add(count) > LAST_NEXT_HOP - self.cell_offset {
-                break;
-            }
-            for (_, cell) in cells.cells().skip(usize::from(first) - 1).take(count.into()) {
-                self.next_hop(site, free, cell, cell.hop.mtu.min(mtu));
-                free += 1;
-            }
-            self.put(entries::route(Ipv4Prefix::host(to), own.shifted(self.cell_offset)));
-        }
+
+        self.low_mtu_routes(site, &cells, &local.path_mtus);
+
         for route in &site.routes {
             if let Some(target) = cells.target(&route.next_hops) {
                 self.put(entries::route(route.prefix, target.shifted(self.cell_offset)));
@@ -169,22 +152,58 @@ impl GatewayEntries {
         }
     }
 
-    /// The dmux-prefix: packets from outside cannot have it as their source, and packets to its unused addresses are
-    /// dropped.
-    fn dmux_prefix(&mut self, model: &Model) {
-        let config = model.config();
-        self.put(entries::deny_source(config.dmux_prefix));
-        self.put(entries::drop_local(config.dmux_prefix));
-        self.put(entries::punt_control(config.registration));
+    /// The MTU is a parameter of a cell. So a path to another gateway with a lower MTU than its next hops gets a host
+    /// route to copies of their cells, as long as the table has room.
+    fn low_mtu_routes(&mut self, site: &SiteConfig, cells: &NextHopCells<'_>, path_mtus: &BTreeMap<Ipv4Addr, u16>) {
+        // Cells are numbered from 1.
+        let mut next_free = u16::try_from(cells.len() + 1).unwrap_or(u16::MAX);
+        for (&gateway, &mtu) in path_mtus {
+            let matching = site.routes.iter().filter(|route| route.prefix.contains(gateway));
+            let Some(route) = matching.max_by_key(|route| route.prefix.length()) else { continue };
+            let Some(target) = cells.target(&route.next_hops) else { continue };
+
+            let (first, count, copied_target) = match target {
+                Target::One(cell) => (cell, 1, Target::One(next_free)),
+                Target::Group { first, mask } => {
+                    (first, mask.saturating_add(1), Target::Group { first: next_free, mask })
+                }
+            };
+            if next_free.saturating_add(count) > LAST_NEXT_HOP - self.cell_offset {
+                break;
+            }
+
+            for (_, cell) in cells.cells().skip(usize::from(first) - 1).take(count.into()) {
+                self.next_hop(site, next_free, cell, cell.hop.mtu.min(mtu));
+                next_free += 1;
+            }
+            self.put(entries::route(Ipv4Prefix::host(gateway), copied_target.shifted(self.cell_offset)));
+        }
     }
 
-    /// The same for anycast prefixes that only some gateways announce. The other gateways route them, and forward the
+    /// Addresses of this gateway. Packets from outside cannot have them as their source, and packets to unused ones are
+    /// dropped. The switch answers ARP requests and pings for them.
+    fn own_prefix(&mut self, prefix: Ipv4Prefix) {
+        self.put(entries::deny_source(prefix));
+        self.put(entries::drop_local(prefix));
+    }
+
+    /// The anycast prefix that all gateways announce, with its address for registrations.
+    fn dmux_prefix(&mut self, model: &Model, is_arp_standby: bool) {
+        let config = model.config();
+        self.own_prefix(config.dmux_prefix);
+        self.put(entries::punt_control(config.registration));
+        if is_arp_standby {
+            // Another gateway of the LAN answers ARP for the prefix, and this entry would make the switch answer, too.
+            self.entries.remove(&entries::drop_local(config.dmux_prefix).key());
+        }
+    }
+
+    /// The anycast prefixes that only some gateways announce. The other gateways route them, and forward the
     /// answers of group members.
     fn anycast_prefixes(&mut self, model: &Model, own: GatewayId) {
         for known in model.anycast_prefixes() {
             if known.gateways.contains(&own) {
-                self.put(entries::deny_source(known.prefix));
-                self.put(entries::drop_local(known.prefix));
+                self.own_prefix(known.prefix);
                 self.put(entries::punt_control(known.registration));
             } else {
                 self.put(entries::allow_source(known.prefix));
@@ -192,20 +211,34 @@ impl GatewayEntries {
         }
     }
 
+    /// The gateway's unicast address, the service addresses, and the gateways whose probes the switch answers.
     fn own_services(&mut self, model: &Model, unicast: Ipv4Addr) {
-        self.put(entries::deny_source(Ipv4Prefix::host(unicast)));
-        self.put(entries::drop_local(Ipv4Prefix::host(unicast)));
+        self.own_prefix(Ipv4Prefix::host(unicast));
         self.put(entries::punt_control(unicast));
         self.put(entries::punt_probe_reply(unicast));
         self.put(entries::gateway_service(unicast));
+
         for (&index, &address) in &model.config().services {
             self.put(entries::shim_service(address, index, unicast));
             self.put(entries::service_source(index, address));
         }
+
         for peer in model.gateways().filter(|gateway| gateway.unicast != unicast) {
             self.put(entries::probe_peer(peer.unicast));
         }
         self.extend(model.reflected_gateways(unicast).map(entries::probe_peer));
+    }
+
+    /// Brings the answers to the controller's health checks, and ICMP errors about them, to the controller.
+    fn punts_of_checks(&mut self, site: &PlannedSite, local: &LocalState, unicast: Ipv4Addr) {
+        let check_source = local.check_source(unicast);
+        if local.proxies || local.choices {
+            self.put(entries::punt_check_reply(check_source));
+        }
+        if site.has_suspicions {
+            self.put(entries::punt_undeliverable(unicast));
+            self.put(entries::punt_undeliverable(check_source));
+        }
     }
 
     fn proxy_sources(&mut self, model: &Model, unicast: Ipv4Addr) {

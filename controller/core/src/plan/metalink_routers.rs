@@ -1,7 +1,14 @@
-//! Routers that this gateway reaches by their metalinks.
+//! Protocol routers that this gateway reaches by a metalink, the virtual link of an endpoint on an access LAN, instead of
+//! a UDP tunnel.
 //!
-//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The next hop's MAC address
-//! identifies its endpoint. Other gateways tunnel to its address, and so does this one while there is no metalink.
+//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The planner finds the metalink
+//! from the router's address:
+//!
+//! ```text
+//! address ──host route──▶ next hop ──port and MAC address──▶ endpoint ──▶ its metalink to a metanet that the router serves
+//! ```
+//!
+//! Other gateways tunnel to the router's address, and so does this one while there is no metalink.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -17,9 +24,9 @@ impl Planner {
     /// Plans the `router` entry of a registration, and the `return_source` of its metalink.
     pub(super) fn plan_way_to_router(&mut self, model: &Model, registered: &Registered) {
         let key = registered.registration.key;
-        let tunnel = entries::router(registered.router, key.router);
         if key.router.port() != METALINK_ROUTER_PORT {
-            return self.put(tunnel);
+            self.put(entries::router(registered.router, key.router));
+            return;
         }
 
         let mli = self.metalink_of_router(model, registered);
@@ -35,13 +42,15 @@ impl Planner {
 
     /// The `router` entry that was last planned for a registration.
     pub(super) fn router_entry(&self, router: RouterIndex, key: &RegistrationKey) -> Entry {
-        let mli = self.metalink_routers.get(key).and_then(|mli| dmux_tables::Mli::new((*mli)?.0));
-        let Some(mli) = mli else { return entries::router(router, key.router) };
-        (RouterKey { router: entries::index(router) }, RouterAction::ToMetalink { mli, gateway: self.local.gateway })
-            .into()
+        let metalink = self.metalink_routers.get(key).copied().flatten();
+        let Some(mli) = metalink.and_then(|mli| dmux_tables::Mli::new(mli.0)) else {
+            return entries::router(router, key.router);
+        };
+        let action = RouterAction::ToMetalink { mli, gateway: self.local.gateway };
+        (RouterKey { router: entries::index(router) }, action).into()
     }
 
-    /// Plans these routers again, after metalinks or next hops have changed.
+    /// Plans all routers that ask for a metalink again, after metalinks or next hops have changed.
     pub(super) fn replan_metalink_routers(&mut self, model: &Model) {
         let routers: Vec<_> = self.metalink_routers.keys().filter_map(|key| model.registration(key)).collect();
         for registered in routers {
@@ -49,6 +58,7 @@ impl Planner {
         }
     }
 
+    /// Forgets a router's metalink, and stops accepting answers from that metalink unless another router uses it.
     pub(super) fn drop_metalink_of_router(&mut self, key: &RegistrationKey) {
         let Some(Some(mli)) = self.metalink_routers.remove(key) else { return };
         // A host with several addresses has one metalink for its routers.
@@ -57,18 +67,23 @@ impl Planner {
         }
     }
 
-    /// The source that the program gives to a router's frames (p4src/normalise.p4).
+    /// A router's key with the source that the program gives to frames from a metalink: the MLI as the address, and the
+    /// gateway's id as the port (p4src/normalise.p4).
     fn as_metalink(&self, key: &RegistrationKey, mli: Mli) -> RegistrationKey {
         RegistrationKey { router: SocketAddrV4::new(Ipv4Addr::from_bits(mli.0), self.local.gateway.0), ..*key }
     }
 
+    /// The metalink by which this gateway can reach a router, if there is one.
     fn metalink_of_router(&self, model: &Model, registered: &Registered) -> Option<Mli> {
         let site = &self.site.config;
         let address = *registered.registration.key.router.ip();
         let route = site.routes.iter().find(|route| route.prefix == Ipv4Prefix::host(address))?;
         let [name] = &route.next_hops[..] else { return None };
         let hop = site.next_hops.get(name)?;
-        let mac = self.local.next_hops.get(name).map_or(Some(hop.mac), |resolved| resolved.mac)?;
+        let mac = match self.local.next_hops.get(name) {
+            Some(arp_entry) => arp_entry.mac?,
+            None => hop.mac,
+        };
 
         let served = Destination::served_by(&registered.registration);
         self.metalinks.of_endpoint(&Endpoint { port: hop.port, mac }).find(|&mli| {

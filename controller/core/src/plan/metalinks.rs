@@ -1,5 +1,8 @@
 //! The metalinks of this gateway, planned incrementally: a change costs only its own entries.
 //!
+//! A metalink is a virtual link with a promised rate from an endpoint on an access LAN to a metanet. Its MLI identifies
+//! it in frames. An endpoint negotiates its metalinks on the *control MLI*.
+//!
 //! | for | entries |
 //! | --- | --- |
 //! | each endpoint that is attached or has a metalink | `endpoint`; `metalink_rx` of its control MLI, with a small meter |
@@ -42,11 +45,13 @@ pub enum PlanError {
 pub(super) struct Metalinks {
     /// By switch port.
     ports: BTreeMap<u16, LanPort>,
+    /// The names of the site's access links.
     links: BTreeSet<String>,
     numbering: EndpointNumbers,
     planned: BTreeMap<Mli, PlannedMetalink>,
     /// The metalinks of each endpoint that is planned or attached.
     endpoints: BTreeMap<Endpoint, BTreeSet<Mli>>,
+    /// The metalinks that cannot be planned, and the reason.
     unfit: BTreeMap<Mli, PlanError>,
 }
 
@@ -55,10 +60,12 @@ struct PlannedMetalink {
     endpoint: Endpoint,
     /// In bit/s.
     promised: u64,
+    /// Its keys in `metalink_rx` and `metalink_tx`.
     keys: [Key; 2],
 }
 
 impl Metalinks {
+    /// No metalinks yet, but the endpoint numbers of an earlier plan.
     pub(super) fn new(site: &SiteConfig, numbering: EndpointNumbers) -> Self {
         Self {
             ports: site.lan_ports(),
@@ -73,17 +80,22 @@ impl Metalinks {
         &self.numbering
     }
 
+    /// The planned metalinks of an endpoint.
     pub(super) fn of_endpoint(&self, endpoint: &Endpoint) -> impl Iterator<Item = Mli> {
         self.endpoints.get(endpoint).into_iter().flatten().copied()
     }
 
     fn port(&self, metalink: &Metalink) -> Result<&LanPort, PlanError> {
-        let (link, port) = (&metalink.link.name, metalink.endpoint.port);
+        let link = &metalink.link.name;
         if !self.links.contains(link) {
             return Err(PlanError::NoSuchLink(link.clone()));
         }
-        let there = self.ports.get(&port).filter(|place| place.link == *link);
-        there.ok_or_else(|| PlanError::NotItsPort { port, link: link.clone() })
+
+        let port = metalink.endpoint.port;
+        match self.ports.get(&port) {
+            Some(lan_port) if lan_port.link == *link => Ok(lan_port),
+            _ => Err(PlanError::NotItsPort { port, link: link.clone() }),
+        }
     }
 }
 
@@ -91,22 +103,22 @@ impl Planner {
     /// The keys of the entries of one of this gateway's metalinks; empty if it is not planned.
     pub fn keys_of_metalink(&self, mli: Mli) -> Vec<Key> {
         let Some(planned) = self.metalinks.planned.get(&mli) else { return Vec::new() };
-        let place = self.metalinks.ports.get(&planned.endpoint.port);
-        let endpoint = place.map(|place| entries::endpoint_key(place.port, planned.endpoint.mac));
+        let lan_port = self.metalinks.ports.get(&planned.endpoint.port);
+        let endpoint = lan_port.map(|lan_port| entries::endpoint_key(lan_port.port, planned.endpoint.mac));
         endpoint.into_iter().chain(planned.keys).collect()
     }
 
     /// The keys of the entries that admit an endpoint's frames on the control MLI; empty if the switch has no room for
     /// them.
     pub fn keys_of_endpoint(&self, endpoint: &Endpoint) -> Vec<Key> {
-        let place = self.metalinks.ports.get(&endpoint.port);
-        let number =
-            self.metalinks.numbering.number(endpoint).filter(|_| self.metalinks.endpoints.contains_key(endpoint));
-        let keys = place.zip(number).map(|(place, number)| {
-            let control = entries::metalink_control(number, control_cell(number));
-            [entries::endpoint_key(place.port, endpoint.mac), control.key()]
-        });
-        keys.into_iter().flatten().collect()
+        if !self.metalinks.endpoints.contains_key(endpoint) {
+            return Vec::new();
+        }
+        let Some(lan_port) = self.metalinks.ports.get(&endpoint.port) else { return Vec::new() };
+        let Some(number) = self.metalinks.numbering.number(endpoint) else { return Vec::new() };
+
+        let control = entries::metalink_control(number, control_cell(number));
+        vec![entries::endpoint_key(lan_port.port, endpoint.mac), control.key()]
     }
 
     /// The metalinks that need this entry.
@@ -117,11 +129,11 @@ impl Planner {
             Key::Endpoint(key) => Endpoint { port: key.port.get(), mac: key.src },
             _ => return Vec::new(),
         };
-        self.metalinks.endpoints.get(&endpoint).into_iter().flatten().copied().collect()
+        self.metalinks.of_endpoint(&endpoint).collect()
     }
 
     fn planned_mli(&self, mli: u32) -> Vec<Mli> {
-        Some(Mli(mli)).filter(|mli| self.metalinks.planned.contains_key(mli)).into_iter().collect()
+        if self.metalinks.planned.contains_key(&Mli(mli)) { vec![Mli(mli)] } else { Vec::new() }
     }
 
     /// The endpoint that uses this cell for its control MLI.
@@ -154,13 +166,16 @@ impl Planner {
         std::mem::take(&mut self.delta)
     }
 
+    /// Adjusts the meters of the metalinks whose loans differ from `before`.
     pub(super) fn plan_loans_since(&mut self, before: &Loans) {
         let now = self.local.loans.clone();
         for mli in differing(before, &now) {
             let Some(&PlannedMetalink { promised, keys, .. }) = self.metalinks.planned.get(mli) else { continue };
             let rate = self.meter_rate(*mli, promised);
-            for entry in keys.iter().filter_map(|key| self.plan.entries.get(key).copied()).collect::<Vec<_>>() {
-                self.put_metered(entry, Some(rate));
+            for key in keys {
+                if let Some(&entry) = self.plan.entries.get(&key) {
+                    self.put_metered(entry, Some(rate));
+                }
             }
         }
     }
@@ -175,6 +190,8 @@ impl Planner {
             self.plan_endpoint(*endpoint);
         }
         self.replan_metalinks(model);
+
+        // The numbers come from an earlier plan, or from the switch, and some of their endpoints may be gone.
         let known = self.metalinks.endpoints.keys().copied().collect();
         self.metalinks.numbering.retain(&known);
     }
@@ -186,76 +203,93 @@ impl Planner {
         }
     }
 
+    /// Plans a metalink of this gateway that was added, changed or removed.
     pub(super) fn plan_metalink(&mut self, model: &Model, mli: Mli) {
-        let before = self.metalinks.planned.remove(&mli);
+        let old = self.metalinks.planned.remove(&mli);
         self.metalinks.unfit.remove(&mli);
+
         let metalink = model.metalink(MetalinkId { gateway: self.local.gateway, mli });
-        let mut now = None;
-        if let Some(metalink) = metalink {
-            match self.entries_for(model, metalink) {
-                Ok(entries) => {
-                    let keys = entries.map(|entry| entry.key());
-                    let rate = self.meter_rate(mli, metalink.rate);
-                    for entry in entries {
-                        self.put_metered(entry, Some(rate));
-                    }
-                    now = Some(PlannedMetalink { endpoint: metalink.endpoint, promised: metalink.rate, keys });
-                }
-                Err(why) => {
-                    self.metalinks.unfit.insert(mli, why);
-                }
+        let new = match metalink.map(|metalink| self.put_metalink(model, metalink)) {
+            Some(Ok(planned)) => Some(planned),
+            Some(Err(why)) => {
+                self.metalinks.unfit.insert(mli, why);
+                None
             }
+            None => None,
+        };
+
+        if let Some(old) = old {
+            self.remove_leftovers(mli, &old, new.as_ref());
         }
-        if let Some(before) = before {
-            let stays = |key: &Key| now.as_ref().is_some_and(|now| now.keys.contains(key));
-            for key in before.keys.iter().filter(|key| !stays(key)) {
-                self.remove(key);
-            }
-            if now.as_ref().is_none_or(|now| now.endpoint != before.endpoint) {
-                if let Some(mlis) = self.metalinks.endpoints.get_mut(&before.endpoint) {
-                    mlis.remove(&mli);
-                }
-                self.plan_endpoint(before.endpoint);
-            }
-        }
-        if let Some(now) = now {
-            self.metalinks.planned.insert(mli, now);
+        if let Some(new) = new {
+            self.metalinks.planned.insert(mli, new);
         }
     }
 
+    fn put_metalink(&mut self, model: &Model, metalink: &Metalink) -> Result<PlannedMetalink, PlanError> {
+        let entries = self.entries_for(model, metalink)?;
+        let rate = self.meter_rate(metalink.mli, metalink.rate);
+        for entry in entries {
+            self.put_metered(entry, Some(rate));
+        }
+        let keys = entries.map(|entry| entry.key());
+        Ok(PlannedMetalink { endpoint: metalink.endpoint, promised: metalink.rate, keys })
+    }
+
+    /// Removes what the `old` form of a metalink had in the plan, and the `new` form does not have.
+    fn remove_leftovers(&mut self, mli: Mli, old: &PlannedMetalink, new: Option<&PlannedMetalink>) {
+        for key in &old.keys {
+            if new.is_none_or(|new| !new.keys.contains(key)) {
+                self.remove(key);
+            }
+        }
+
+        if new.is_none_or(|new| new.endpoint != old.endpoint) {
+            if let Some(mlis) = self.metalinks.endpoints.get_mut(&old.endpoint) {
+                mlis.remove(&mli);
+            }
+            self.plan_endpoint(old.endpoint);
+        }
+    }
+
+    /// The entries of a metalink. Also plans the metalink's endpoint, whose number is in their keys.
     fn entries_for(&mut self, model: &Model, metalink: &Metalink) -> Result<[Entry; 2], PlanError> {
-        let place = self.metalinks.port(metalink)?.clone();
+        let lan_port = self.metalinks.port(metalink)?.clone();
         let police = match policy(model, &metalink.link) {
             OutOfProfile::Drop => dmux_tables::OutOfProfile::Drop,
             OutOfProfile::ReportOnly => dmux_tables::OutOfProfile::ReportOnly,
         };
         let number = self.metalinks.numbering.take(metalink.endpoint).ok_or(PlanError::TooManyEndpoints)?;
         // The model assigns 24-bit MLIs only.
-        let entries = entries::metalink(metalink, number, &place, police).ok_or(PlanError::TooManyEndpoints)?;
+        let entries = entries::metalink(metalink, number, &lan_port, police).ok_or(PlanError::TooManyEndpoints)?;
+
         self.metalinks.endpoints.entry(metalink.endpoint).or_default().insert(metalink.mli);
         self.plan_endpoint(metalink.endpoint);
         Ok(entries)
     }
 
-    /// Plans the endpoint's own entries if it is attached or has metalinks, and the switch has room.
+    /// Plans the endpoint's own entries if it is attached or has metalinks, and the switch has room. Removes them
+    /// if it has neither.
     pub(super) fn plan_endpoint(&mut self, endpoint: Endpoint) {
-        let Some(place) = self.metalinks.ports.get(&endpoint.port).cloned() else { return };
+        let Some(lan_port) = self.metalinks.ports.get(&endpoint.port).cloned() else { return };
         let metalinks = self.metalinks.endpoints.get(&endpoint);
-        let wanted = self.local.attached.contains(&endpoint) || metalinks.is_some_and(|mlis| !mlis.is_empty());
-        if !wanted && metalinks.is_none() {
+        let is_known = metalinks.is_some();
+        let is_wanted = self.local.attached.contains(&endpoint) || metalinks.is_some_and(|mlis| !mlis.is_empty());
+        if !is_wanted && !is_known {
             return;
         }
+
         let Some(number) = self.metalinks.numbering.take(endpoint) else { return };
-        let known = entries::endpoint(place.port, endpoint.mac, number);
+        let source = entries::endpoint(lan_port.port, endpoint.mac, number);
         let control = entries::metalink_control(number, control_cell(number));
-        if wanted {
+        if is_wanted {
             self.metalinks.endpoints.entry(endpoint).or_default();
-            self.put(known);
+            self.put(source);
             self.put_metered(control, Some(CONTROL_RATE));
         } else {
             self.metalinks.endpoints.remove(&endpoint);
             self.metalinks.numbering.release(&endpoint);
-            self.remove(&known.key());
+            self.remove(&source.key());
             self.remove(&control.key());
         }
     }

@@ -7,7 +7,12 @@
 //! Site ──┘   plan() (in full)   └─▶ Delta ─┘       ▲
 //!                                                  └── Event: the switch's answer
 //! ```
+//!
+//! The controller's actor owns one [`Planner`] and one [`Reconciler`]. It reports each change to the planner, passes the
+//! resulting [`Delta`] to the reconciler, and performs the reconciler's actions by P4Runtime. Besides table entries, a
+//! plan has meter rates and *fixtures*: multicast groups and subscriptions to digests.
 
+mod affected;
 mod destinations;
 mod diff;
 mod endpoint_numbers;
@@ -71,12 +76,16 @@ impl Plan {
 
     /// The keys that differ in `to`, and how.
     pub fn changed_keys<'a>(&'a self, to: &'a Self) -> impl Iterator<Item = (Difference, &'a Key)> {
-        let how = |key: &Key| match (self.entries.contains_key(key), to.entries.contains_key(key)) {
-            (false, _) => Difference::Missing,
-            (_, false) => Difference::Unexpected,
-            _ => Difference::Different,
-        };
-        sorted_maps::differing(&self.entries, &to.entries).map(move |key| (how(key), key))
+        sorted_maps::differing(&self.entries, &to.entries).map(move |key| {
+            let difference = if !self.entries.contains_key(key) {
+                Difference::Missing
+            } else if !to.entries.contains_key(key) {
+                Difference::Unexpected
+            } else {
+                Difference::Different
+            };
+            (difference, key)
+        })
     }
 
     /// The meter rates of the entries that have a meter.
@@ -109,10 +118,12 @@ pub struct Delta {
 }
 
 impl Delta {
+    /// Whether the change leaves the switch's contents as they are.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && !self.has_static_changes
     }
 
+    /// The keys of the changed entries.
     pub fn changed_keys(&self) -> &BTreeSet<Key> {
         &self.keys
     }

@@ -1,5 +1,10 @@
 //! The incremental planner: a change updates only the entries that depend on it.
 //!
+//! The actor reports changes of the replicated state and of its own observations. The planner collects the
+//! [`AffectedParts`], and plans each of them again. All entries enter and leave the plan through [`Planner::put`] and
+//! [`Planner::remove`], which record the changed keys in the [`Delta`] that the public method returns. A *destination* is
+//! a pair of protocol and provider that clients can request.
+//!
 //! | change | updates |
 //! | --- | --- |
 //! | a registration | its `router` and `return_source`; `demux` and `bucket` of the two destinations that it serves |
@@ -15,8 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dmux_tables::PortId;
-use dmux_wire::PuntReason;
+use dmux_wire::{GatewayId, PuntReason};
 
+use super::affected::AffectedParts;
 use super::destinations::DestinationPlan;
 use super::endpoint_numbers::EndpointNumbers;
 use super::groups::Groups;
@@ -24,9 +30,11 @@ use super::metalinks::Metalinks;
 use super::restore;
 use super::site_change::PlannedSite;
 use super::sorted_maps::{compact, differing};
-use super::{DEFAULT_PUNT_RATES, Delta, Entry, Key, MeterRate, Plan, SiteConfig, entries, gateway, static_entities};
+use super::{
+    DEFAULT_PUNT_RATES, Delta, Entry, Key, MeterRate, Plan, PuntRate, SiteConfig, entries, gateway, static_entities,
+};
 use crate::mac_table::LanMac;
-use crate::model::{Change, Destination, GroupAddress, Mli, Model, Registered, RegistrationKey, RouterIndex};
+use crate::model::{Destination, Mli, Model, Registered, RegistrationKey, RouterIndex};
 use crate::selection::{Distances, LocalState, Selection};
 use crate::site;
 
@@ -44,14 +52,17 @@ pub struct Planner {
     pub(super) local: LocalState,
     pub(super) distances: Distances,
     pub(super) selection: Selection,
+    /// The last result of [`gateway::gateway_entries`].
     gateway_entries: BTreeMap<Key, Entry>,
     planned: BTreeMap<RegistrationKey, PlannedRegistration>,
+    /// The destinations that have live routers.
     pub(super) served: BTreeMap<Destination, DestinationPlan>,
     pub(super) plan: Plan,
     pub(super) metalinks: Metalinks,
     /// The routers that ask for their metalinks to be used, and those metalinks.
     pub(super) metalink_routers: BTreeMap<RegistrationKey, Option<Mli>>,
     pub(super) groups: Groups,
+    /// The changes since a public method last returned a delta.
     pub(super) delta: Delta,
     /// Whether changed keys are recorded in `delta`.
     records_delta: bool,
@@ -72,15 +83,6 @@ impl Planner {
         numbering: EndpointNumbers,
         groups: Groups,
     ) -> Self {
-        let rate = |(reason, default): (PuntReason, _)| {
-            let rate = match reason {
-                // Each port has its own limit, so the limit of the punt reason is their sum.
-                PuntReason::Discovery => site.config.discovery_rate().times(site.config.access_port_count().max(1)),
-                _ => site.config.punt_rate(reason, default),
-            };
-            (reason, rate)
-        };
-        let punt_rates = DEFAULT_PUNT_RATES.into_iter().chain(site::LATER_PUNT_RATES).map(rate).collect();
         let mut planner = Self {
             distances: Distances::new(model, &local),
             selection: previous.clone(),
@@ -88,7 +90,7 @@ impl Planner {
             planned: BTreeMap::new(),
             served: BTreeMap::new(),
             plan: Plan {
-                punt_rates,
+                punt_rates: punt_rates(&site.config),
                 fixtures: static_entities::site_entities(&site, local.scopes),
                 applied: model.applied(),
                 ..Plan::default()
@@ -101,28 +103,38 @@ impl Planner {
             site,
             local,
         };
-        planner.plan_gateway_entries(model);
-        for (station, port) in planner.local.stations.clone().iter() {
-            planner.plan_station(station, None, Some(*port));
-        }
-        planner.plan_metalinks(model);
-        planner.plan_groups(model);
-        for registered in model.registrations() {
-            planner.plan_router(model, registered);
-        }
-        let gone: Vec<_> = planner.selection.iter().map(|(d, _)| d).filter(|&d| model.set(d).is_none()).collect();
-        for destination in gone {
-            planner.selection.set(destination, None);
-        }
-        for (destination, _) in model.destinations() {
-            planner.plan_destination(model, destination, &BTreeSet::new());
-        }
+        planner.plan_everything(model);
+
+        // A plan from scratch is large and has no delta; later changes are small and need one.
         *planner.plan.entries = compact(std::mem::take(&mut planner.plan.entries));
         planner.planned = compact(planner.planned);
         planner.records_delta = true;
         planner
     }
 
+    fn plan_everything(&mut self, model: &Model) {
+        self.plan_gateway_entries(model);
+        for (mac, port) in self.local.stations.clone().iter() {
+            self.plan_learned_mac(mac, None, Some(*port));
+        }
+        self.plan_metalinks(model);
+        self.plan_groups(model);
+        for registered in model.registrations() {
+            self.plan_router(model, registered);
+        }
+
+        // The previous selection may have destinations that have lost their last router since.
+        let selected = self.selection.iter().map(|(destination, _)| destination);
+        let gone: Vec<_> = selected.filter(|&destination| model.set(destination).is_none()).collect();
+        for destination in gone {
+            self.selection.set(destination, None);
+        }
+        for (destination, _) in model.destinations() {
+            self.plan_destination(model, destination, &BTreeSet::new());
+        }
+    }
+
+    /// The current plan.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
@@ -161,7 +173,7 @@ impl Planner {
         self.advance(model, None, BTreeSet::new())
     }
 
-    /// The same with registrations that have changed without a log entry.
+    /// As [`update`](Self::update), with further registrations that have changed without a log entry.
     #[doc(hidden)]
     pub fn update_with(&mut self, model: &Model, registrations: BTreeSet<RegistrationKey>) -> Delta {
         self.advance(model, None, registrations)
@@ -174,67 +186,79 @@ impl Planner {
 
     /// Updates learned MAC addresses incrementally; `None` removes one. Returns the changed keys.
     pub fn update_learned_macs(&mut self, stations: impl IntoIterator<Item = (LanMac, Option<PortId>)>) -> Delta {
-        for (station, port) in stations {
+        for (mac, port) in stations {
             // The planner holds the only reference between two observations, so this does not copy the map.
             let known = Arc::make_mut(&mut self.local.stations);
-            let before = match port {
-                Some(port) => known.insert(station, port),
-                None => known.remove(&station),
+            let old_port = match port {
+                Some(port) => known.insert(mac, port),
+                None => known.remove(&mac),
             };
-            self.plan_station(&station, before, port);
+            self.plan_learned_mac(&mac, old_port, port);
         }
         std::mem::take(&mut self.delta)
     }
 
-    fn plan_station(&mut self, station: &LanMac, before: Option<PortId>, now: Option<PortId>) {
-        let station = &LanMac { link: self.site.link_index(station.link), ..*station };
-        if let Some(before) = before.filter(|_| before != now) {
-            for entry in entries::station(station, before) {
+    fn plan_learned_mac(&mut self, mac: &LanMac, old_port: Option<PortId>, new_port: Option<PortId>) {
+        let mac = &LanMac { link: self.site.link_index(mac.link), ..*mac };
+        if let Some(port) = old_port
+            && old_port != new_port
+        {
+            for entry in entries::learned_mac(mac, port) {
                 self.remove(&entry.key());
             }
         }
-        if let Some(now) = now {
-            for entry in entries::station(station, now) {
+        if let Some(port) = new_port {
+            for entry in entries::learned_mac(mac, port) {
                 self.put(entry);
             }
         }
     }
 
-    fn advance(&mut self, model: &Model, local: Option<LocalState>, mut keys: BTreeSet<RegistrationKey>) -> Delta {
-        let changes = model.changes_after(self.plan.applied);
-        let moved = local.as_ref().is_some_and(|local| local.gateway != self.local.gateway);
-        let Some(changes) = changes.filter(|_| !moved) else {
-            return self.start_over(model, local.unwrap_or_else(|| self.local.clone()));
+    /// Follows the model's changes since the last call, new observations if there are any, and further changed
+    /// registrations.
+    fn advance(
+        &mut self,
+        model: &Model,
+        local: Option<LocalState>,
+        mut registrations: BTreeSet<RegistrationKey>,
+    ) -> Delta {
+        let is_other_gateway = local.as_ref().is_some_and(|local| local.gateway != self.local.gateway);
+        let changes = match model.changes_after(self.plan.applied) {
+            Some(changes) if !is_other_gateway => changes,
+            // The model's journal does not reach back far enough, or nothing of the plan applies any more.
+            _ => return self.start_over(model, local.unwrap_or_else(|| self.local.clone())),
         };
         self.plan.applied = model.applied();
-        let mut work = AffectedParts::of(changes, self.local.gateway);
-        work.keys.append(&mut keys);
+
+        let mut affected = AffectedParts::of(changes, self.local.gateway);
+        affected.registrations.append(&mut registrations);
         if let Some(local) = local {
-            work.links = local.ports_down != self.local.ports_down || local.next_hops != self.local.next_hops;
-            work.section |= local.path_mtus != self.local.path_mtus;
-            work.distances |= local.rtts != self.local.rtts
-                || local.unreachable != self.local.unreachable
-                || local.by_coordinates != self.local.by_coordinates;
-            work.keys.extend(changed_keys(&self.local.dead, &local.dead));
-            work.keys.extend(self.local.learned.symmetric_difference(&local.learned).copied());
-            work.keys.extend(self.local.dampened.symmetric_difference(&local.dampened));
+            affected.add_observations(&self.local, &local);
             let old = std::mem::replace(&mut self.local, local);
-            if !Arc::ptr_eq(&old.stations, &self.local.stations) {
-                let now = self.local.stations.clone();
-                for station in differing(&old.stations, &now) {
-                    self.plan_station(station, old.stations.get(station).copied(), now.get(station).copied());
-                }
-            }
-            if !Arc::ptr_eq(&old.attached, &self.local.attached) {
-                let now = self.local.attached.clone();
-                for endpoint in old.attached.symmetric_difference(&now) {
-                    self.plan_endpoint(*endpoint);
-                }
-            }
-            self.plan_loans_since(&old.loans);
+            self.plan_access_lans_since(&old);
         }
-        self.perform(model, work);
+
+        self.plan_affected(model, affected);
         std::mem::take(&mut self.delta)
+    }
+
+    /// Plans the learned MAC addresses, attached endpoints and loans that differ from the `old` observations.
+    fn plan_access_lans_since(&mut self, old: &LocalState) {
+        if !Arc::ptr_eq(&old.stations, &self.local.stations) {
+            let new = self.local.stations.clone();
+            for mac in differing(&old.stations, &new) {
+                self.plan_learned_mac(mac, old.stations.get(mac).copied(), new.get(mac).copied());
+            }
+        }
+
+        if !Arc::ptr_eq(&old.attached, &self.local.attached) {
+            let new = self.local.attached.clone();
+            for endpoint in old.attached.symmetric_difference(&new) {
+                self.plan_endpoint(*endpoint);
+            }
+        }
+
+        self.plan_loans_since(&old.loans);
     }
 
     /// Plans from scratch, starting from the entries found in a switch, so that a controller's restart moves no client.
@@ -251,6 +275,7 @@ impl Planner {
         self.start_over_with(model, self.local.clone(), numbering)
     }
 
+    /// Replaces this planner with one that plans from scratch. Returns the differences between their plans.
     pub(super) fn start_over(&mut self, model: &Model, local: LocalState) -> Delta {
         self.start_over_with(model, local, self.metalinks.endpoint_numbers().clone())
     }
@@ -258,6 +283,7 @@ impl Planner {
     fn start_over_with(&mut self, model: &Model, local: LocalState, numbering: EndpointNumbers) -> Delta {
         let new =
             Self::resume(self.site.clone(), model, local, &self.selection, numbering, self.groups.with_history_only());
+
         let mut keys = changed_keys(&self.plan.entries, &new.plan.entries);
         keys.extend(changed_keys(&self.plan.meters, &new.plan.meters));
         let has_static_changes = self.plan.fixtures != new.plan.fixtures || self.plan.punt_rates != new.plan.punt_rates;
@@ -265,70 +291,93 @@ impl Planner {
         Delta { keys: keys.into(), has_static_changes }
     }
 
-    fn perform(&mut self, model: &Model, work: AffectedParts) {
-        let may_move_routers = work.links || work.access_links || !work.metalinks.is_empty();
-        if work.section || work.links || work.access_links {
+    fn plan_affected(&mut self, model: &Model, affected: AffectedParts) {
+        if affected.gateway || affected.next_hops || affected.access_links {
             self.plan_gateway_entries(model);
         }
-        if work.section {
+
+        if affected.gateway {
             self.plan_groups(model);
         }
-        for group in work.groups {
+        for &group in &affected.groups {
             self.plan_group(model, group);
         }
-        for mli in work.metalinks {
+
+        for &mli in &affected.metalinks {
             self.plan_metalink(model, mli);
         }
-        if work.access_links {
+        if affected.access_links {
             self.replan_metalinks(model);
         }
+
+        let mut destinations = self.plan_routers(model, affected.registrations);
+        let may_move_routers = affected.next_hops || affected.access_links || !affected.metalinks.is_empty();
+        if may_move_routers {
+            self.replan_metalink_routers(model);
+        }
+
+        let moved = if affected.distances { self.update_distances(model) } else { BTreeSet::new() };
+        if affected.all_destinations || !moved.is_empty() {
+            for (destination, _) in model.destinations() {
+                let mut gateways = model.gateways_serving(destination);
+                if affected.all_destinations || gateways.any(|gateway| moved.contains(&gateway)) {
+                    destinations.entry(destination).or_default();
+                }
+            }
+        }
+
+        // Set ids that moved to a different destination are released before any is used.
+        for &destination in destinations.keys() {
+            self.remove_moved_sets(destination, model.set(destination));
+        }
+        for (destination, registrations) in destinations {
+            self.plan_destination(model, destination, &registrations);
+        }
+    }
+
+    /// Plans changed registrations. Returns the destinations that they served or serve now, each with its registrations.
+    fn plan_routers(
+        &mut self,
+        model: &Model,
+        keys: BTreeSet<RegistrationKey>,
+    ) -> BTreeMap<Destination, BTreeSet<RegistrationKey>> {
         let mut destinations: BTreeMap<Destination, BTreeSet<RegistrationKey>> = BTreeMap::new();
-        for key in work.keys {
-            let before = self.planned.get(&key).copied();
+        for key in keys {
+            let served_before = self.planned.get(&key).map(|planned| planned.serves);
             let registered = model.registration(&key);
             match registered {
                 Some(registered) => self.plan_router(model, registered),
                 None => self.drop_router(&key),
             }
-            let now = registered.map(|registered| Destination::served_by(&registered.registration));
-            for destination in before.map(|before| before.serves).into_iter().chain(now).flatten() {
+
+            let serves_now = registered.map(|registered| Destination::served_by(&registered.registration));
+            for destination in served_before.into_iter().chain(serves_now).flatten() {
                 destinations.entry(destination).or_default().insert(key);
             }
         }
-        if may_move_routers {
-            self.replan_metalink_routers(model);
-        }
-        let mut moved = BTreeSet::new();
-        if work.distances {
-            let distances = Distances::new(model, &self.local);
-            moved = distances.differing(&self.distances);
-            self.distances = distances;
-            if !moved.is_empty() {
-                self.plan_groups_elsewhere(model);
-            }
-        }
-        if work.all || !moved.is_empty() {
-            for (destination, _) in model.destinations() {
-                if work.all || model.gateways_serving(destination).any(|gateway| moved.contains(&gateway)) {
-                    destinations.entry(destination).or_default();
-                }
-            }
-        }
-        // Release set ids that moved to a different destination before any is used.
-        for &destination in destinations.keys() {
-            self.remove_moved_sets(destination, model.set(destination));
-        }
-        for (destination, keys) in destinations {
-            self.plan_destination(model, destination, &keys);
-        }
+        destinations
     }
 
+    /// Computes the distances again, and plans the groups that depend on them. Returns the gateways whose distance has
+    /// changed.
+    fn update_distances(&mut self, model: &Model) -> BTreeSet<GatewayId> {
+        let distances = Distances::new(model, &self.local);
+        let moved = distances.differing(&self.distances);
+        self.distances = distances;
+        if !moved.is_empty() {
+            self.plan_groups_elsewhere(model);
+        }
+        moved
+    }
+
+    /// Plans all entries of `gateway.rs` again.
     pub(super) fn plan_gateway_entries(&mut self, model: &Model) {
         let new = gateway::gateway_entries(&self.site, model, &self.local);
         let old = std::mem::take(&mut self.gateway_entries);
         for key in old.keys().filter(|key| !new.contains_key(key)) {
             self.remove(key);
         }
+
         for entry in new.values() {
             let meter = match entry {
                 Entry::DiscoveryPort(..) => Some(self.site.config.discovery_rate().into()),
@@ -343,7 +392,9 @@ impl Planner {
         let key = registered.registration.key;
         let planned =
             PlannedRegistration { router: registered.router, serves: Destination::served_by(&registered.registration) };
-        if let Some(old) = self.planned.insert(key, planned).filter(|old| old.router != registered.router) {
+        if let Some(old) = self.planned.insert(key, planned)
+            && old.router != registered.router
+        {
             self.remove_router_entry(old.router, &key);
         }
         self.plan_way_to_router(model, registered);
@@ -367,22 +418,27 @@ impl Planner {
         }
     }
 
+    /// Adds an entry without a meter to the plan, or replaces the entry with the same key.
     pub(super) fn put(&mut self, entry: Entry) {
         self.put_metered(entry, None);
     }
 
+    /// As [`put`](Self::put), with the rate of the entry's meter.
     pub(super) fn put_metered(&mut self, entry: Entry, meter: Option<MeterRate>) {
         let key = entry.key();
-        let same_meter = match meter {
-            Some(rate) => self.plan.meters.insert(key, rate) == Some(rate),
-            None => self.plan.meters.remove(&key).is_none(),
+        let old_meter = match meter {
+            Some(rate) => self.plan.meters.insert(key, rate),
+            None => self.plan.meters.remove(&key),
         };
-        let same = self.plan.entries.insert(key, entry) == Some(entry) && same_meter;
-        if !same && self.records_delta {
+        let old_entry = self.plan.entries.insert(key, entry);
+
+        let has_changed = old_entry != Some(entry) || old_meter != meter;
+        if has_changed && self.records_delta {
             self.delta.keys.insert(key);
         }
     }
 
+    /// Removes an entry and its meter from the plan, if the plan has them.
     pub(super) fn remove(&mut self, key: &Key) {
         if matches!(key, Key::Member(_)) {
             self.groups.member_removals += 1;
@@ -394,53 +450,18 @@ impl Planner {
     }
 }
 
-/// The parts of the plan to update after a range of log entries.
-#[derive(Debug, Default)]
-struct AffectedParts {
-    section: bool,
-    /// A port's link went down or came up, or the ARP entry of a next hop changed.
-    links: bool,
-    distances: bool,
-    /// Update every destination.
-    all: bool,
-    keys: BTreeSet<RegistrationKey>,
-    metalinks: BTreeSet<Mli>,
-    /// Update every metalink.
-    access_links: bool,
-    groups: BTreeSet<GroupAddress>,
-}
-
-impl AffectedParts {
-    fn of(changes: Vec<Change>, own: dmux_wire::GatewayId) -> Self {
-        let mut work = Self::default();
-        for change in changes {
-            match change {
-                Change::Registration(key) => {
-                    work.keys.insert(key);
-                }
-                Change::Gateway(_) => {
-                    work.section = true;
-                    work.distances = true;
-                }
-                Change::Config => {
-                    work.section = true;
-                    work.all = true;
-                }
-                Change::Coordinate(_) => work.distances = true,
-                Change::Latency(from, to) => work.distances |= from == own || to == own,
-                Change::SharedMlis | Change::Filters | Change::Ipv6 => work.section = true,
-                Change::Metalink(id) if id.gateway == own => {
-                    work.metalinks.insert(id.mli);
-                }
-                Change::AccessLinks(gateway) => work.access_links |= gateway == own,
-                Change::Group(address) => {
-                    work.groups.insert(address);
-                }
-                Change::Owner(_) | Change::Metalink(_) => {}
-            }
-        }
-        work
+/// The rate of each punt reason's meter at a site.
+fn punt_rates(site: &SiteConfig) -> BTreeMap<PuntReason, PuntRate> {
+    let mut rates = BTreeMap::new();
+    for (reason, default) in DEFAULT_PUNT_RATES.into_iter().chain(site::LATER_PUNT_RATES) {
+        let rate = match reason {
+            // Each port has its own limit, so the limit of the punt reason is their sum.
+            PuntReason::Discovery => site.discovery_rate().times(site.access_port_count().max(1)),
+            _ => site.punt_rate(reason, default),
+        };
+        rates.insert(reason, rate);
     }
+    rates
 }
 
 fn changed_keys<K: Ord + Clone, V: PartialEq>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> BTreeSet<K> {

@@ -12,6 +12,10 @@
 //! One action is pending at a time, except that one write may run beside a verifying read-back: reading a full switch
 //! takes long, and a failover cannot wait. An update is done when the switch has accepted it, and a synchronisation
 //! when a read-back matches the plan.
+//!
+//! An *item* is an entry, a punt rate or a fixture (a multicast group or a digest). An *audit* is a periodic read-back of a
+//! switch that is in sync. This file chooses the next action, `outcomes.rs` handles the answers, and `status.rs` has the
+//! queries.
 
 mod outcomes;
 mod status;
@@ -26,6 +30,7 @@ use super::{Delta, Entry, Key, Plan};
 
 pub use types::{Action, Event, ReadBack, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};
 
+/// A failed update or step, and its back-off.
 #[derive(Debug)]
 struct Failure {
     attempts: u32,
@@ -38,8 +43,8 @@ struct Failure {
 /// The pending action, other than a write.
 #[derive(Debug)]
 enum PendingAction {
-    Check,
-    Set,
+    CheckPipeline,
+    SetPipeline,
     Read(PendingReadBack),
 }
 
@@ -67,24 +72,30 @@ pub struct Reconciler {
     pending_action: Option<PendingAction>,
     /// The pending write.
     writing: Option<PendingUpdates>,
+    /// The contents of the switch, as far as known.
     actual: SwitchContents,
+    /// The items to write, in the order of their phases.
     queue: BTreeSet<(Phase, Item)>,
-    /// Keys changed in the plan since the last call of `next`, not yet compared with the switch.
+    /// Keys changed in the plan since the last call of `next_action`, not yet compared with the switch.
     touched: BTreeSet<Key>,
     /// Punt rates, multicast groups or digests changed in the plan, and are not yet compared with the switch.
     is_static_touched: bool,
+    /// The items whose last update failed.
     failures: WithView<BTreeMap<Item, Failure>>,
     /// Failure of a step (pipeline, read) rather than of a single update.
-    step: Option<Failure>,
+    step_failure: Option<Failure>,
     /// The whole plan was written since the switch connected.
     fully_programmed: bool,
     /// Written but not verified: a read-back has to match before the state is `Synced`.
     unverified: bool,
     /// Consecutive verifications with unexpected differences.
     unexpected_rounds: u32,
+    /// The time of the connect, until the first synchronisation after it is complete.
     connected_at: Option<Duration>,
     next_audit: Duration,
+    /// Number of completed synchronisations after a connect.
     resyncs: u64,
+    /// Duration of the last of them.
     last_resync: Option<Duration>,
     why_disconnected: String,
     /// Whether the caller can write an entry. `None` if it can write all entries.
@@ -105,7 +116,7 @@ impl Reconciler {
             touched: BTreeSet::new(),
             is_static_touched: false,
             failures: WithView::default(),
-            step: None,
+            step_failure: None,
             fully_programmed: false,
             unverified: false,
             unexpected_rounds: 0,
@@ -149,7 +160,9 @@ impl Reconciler {
     /// Requests an immediate audit, and a retry of the refused updates.
     pub fn audit_now(&mut self) {
         self.next_audit = Duration::ZERO;
-        self.failures.values_mut().for_each(|failure| failure.retry_at = Duration::ZERO);
+        for failure in self.failures.values_mut() {
+            failure.retry_at = Duration::ZERO;
+        }
     }
 
     /// Records a change of the plan.
@@ -168,69 +181,88 @@ impl Reconciler {
             return Action::Wait { until: None };
         }
         match &self.pending_action {
-            Some(PendingAction::Read(look)) if look.verifies && !look.outdated => {
+            Some(PendingAction::Read(pending)) if pending.verifies && !pending.outdated => {
                 return self.write_during_read_back(plan);
             }
             Some(_) => return Action::Wait { until: None },
             None => {}
         }
-        if let Some(step) = self.step.as_ref().filter(|step| step.retry_at > now) {
-            return Action::Wait { until: Some(step.retry_at) };
+        if let Some(failure) = &self.step_failure
+            && failure.retry_at > now
+        {
+            return Action::Wait { until: Some(failure.retry_at) };
         }
+
         match self.state {
             State::Disconnected => Action::Wait { until: None },
-            State::Pipeline if self.set_pipeline => self.begin(PendingAction::Set, Action::SetPipeline),
-            State::Pipeline => self.begin(PendingAction::Check, Action::CheckPipeline),
-            State::Reading => self.begin(PendingAction::Read(PendingReadBack::default()), Action::ReadBack),
+            State::Pipeline if self.set_pipeline => self.begin(PendingAction::SetPipeline),
+            State::Pipeline => self.begin(PendingAction::CheckPipeline),
+            State::Reading => self.begin(PendingAction::Read(PendingReadBack::default())),
             State::Writing | State::Verifying | State::Refused | State::Synced => self.write_or_wait(now, plan),
         }
     }
 
-    fn begin(&mut self, what: PendingAction, action: Action) -> Action {
-        self.pending_action = Some(what);
+    fn begin(&mut self, pending: PendingAction) -> Action {
+        let action = match pending {
+            PendingAction::CheckPipeline => Action::CheckPipeline,
+            PendingAction::SetPipeline => Action::SetPipeline,
+            PendingAction::Read(_) => Action::ReadBack,
+        };
+        self.pending_action = Some(pending);
         action
     }
 
+    /// The next action once the switch's contents are known: a write, else a verifying read-back if one is due.
     fn write_or_wait(&mut self, now: Duration, plan: &Plan) -> Action {
-        if std::mem::take(&mut self.is_static_touched) {
-            let differing = self.actual.differing_items(plan).into_iter();
-            self.queue.extend(differing.filter(|(_, item)| matches!(item, Item::Rate(_) | Item::Fixture(_))));
-        }
+        self.queue_touched_static_items(plan);
         self.queue_touched(plan);
         self.queue_retries(now, plan);
-        let work = self.batch(plan);
-        if !work.is_empty() {
+        let batch = self.next_batch(plan);
+        if !batch.is_empty() {
             self.state = State::Writing;
-            return self.write(work);
+            return self.write(batch);
         }
+
         self.fully_programmed = true;
         if self.unverified || now >= self.next_audit {
             self.state = State::Verifying;
-            let look = PendingReadBack { verifies: true, ..PendingReadBack::default() };
-            return self.begin(PendingAction::Read(look), Action::ReadBack);
+            return self.begin(PendingAction::Read(PendingReadBack { verifies: true, ..PendingReadBack::default() }));
         }
+
         self.state = if self.failures.is_empty() { State::Synced } else { State::Refused };
-        let retry = self.failures.values().map(|failure| failure.retry_at).min();
-        Action::Wait { until: Some(retry.map_or(self.next_audit, |at| at.min(self.next_audit))) }
+        let retries = self.failures.values().map(|failure| failure.retry_at);
+        Action::Wait { until: retries.chain([self.next_audit]).min() }
     }
 
     /// Writes changes of the plan during a verifying read-back. All other differences wait for its result.
     fn write_during_read_back(&mut self, plan: &Plan) -> Action {
         self.queue_touched(plan);
-        let work = self.batch(plan);
-        if work.is_empty() {
+        let batch = self.next_batch(plan);
+        if batch.is_empty() {
             return Action::Wait { until: None };
         }
-        if let Some(PendingAction::Read(look)) = &mut self.pending_action {
-            look.written_meanwhile.extend(work.iter().filter_map(|(item, _)| item.key()));
+
+        if let Some(PendingAction::Read(pending)) = &mut self.pending_action {
+            pending.written_meanwhile.extend(batch.iter().filter_map(|(item, _)| item.key()));
         }
-        self.write(work)
+        self.write(batch)
     }
 
-    fn write(&mut self, work: PendingUpdates) -> Action {
-        let updates = work.iter().map(|(_, update)| update.clone()).collect();
-        self.writing = Some(work);
+    fn write(&mut self, batch: PendingUpdates) -> Action {
+        let updates = batch.iter().map(|(_, update)| update.clone()).collect();
+        self.writing = Some(batch);
         Action::Write(updates)
+    }
+
+    /// Queues the punt rates and fixtures that differ, if the plan has changed any.
+    fn queue_touched_static_items(&mut self, plan: &Plan) {
+        if !self.is_static_touched {
+            return;
+        }
+        self.is_static_touched = false;
+
+        let differing = self.actual.differing_items(plan).into_iter();
+        self.queue.extend(differing.filter(|(_, item)| matches!(item, Item::Rate(_) | Item::Fixture(_))));
     }
 
     /// Queues changed keys. Each is tried at once, even if an earlier update of the key failed.
@@ -246,8 +278,9 @@ impl Reconciler {
         if self.failures.is_empty() {
             return;
         }
-        let due: Vec<_> =
-            self.failures.iter().filter(|(_, f)| f.retry_at <= now).map(|(item, _)| item.clone()).collect();
+
+        let due = self.failures.iter().filter(|(_, failure)| failure.retry_at <= now);
+        let due: Vec<_> = due.map(|(item, _)| item.clone()).collect();
         for item in due {
             // The failure and its count stay until the switch accepts the update or it is no longer needed.
             if !self.enqueue(plan, item.clone()) {
@@ -256,37 +289,38 @@ impl Reconciler {
         }
     }
 
+    /// The update that makes an item match the plan; `None` if it matches, or if the caller cannot write it.
     fn update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
         if self.skips(plan, item) { None } else { self.actual.update(plan, item) }
     }
 
+    /// Queues an item if it needs an update, and returns whether it does.
     fn enqueue(&mut self, plan: &Plan, item: Item) -> bool {
-        let update = self.update(plan, &item);
-        if let Some((phase, _)) = &update {
-            self.queue.insert((*phase, item));
-        }
-        update.is_some()
+        let Some((phase, _)) = self.update(plan, &item) else { return false };
+        self.queue.insert((phase, item));
+        true
     }
 
-    /// The next updates, all of one phase.
-    fn batch(&mut self, plan: &Plan) -> PendingUpdates {
+    /// Takes the next updates from the queue, all of one phase.
+    fn next_batch(&mut self, plan: &Plan) -> PendingUpdates {
         let mut batch = Vec::new();
         let mut batch_phase = None;
         while batch.len() < self.options.batch.max(1) {
-            let Some((filed, item)) = self.queue.pop_first() else { break };
-            // The plan may have changed since the item was queued.
+            let Some((queued_phase, item)) = self.queue.pop_first() else { break };
+
+            // Since the item was queued, its update may have become needless, or have moved to another phase.
             let Some((phase, update)) = self.update(plan, &item) else {
                 self.failures.remove(&item);
                 continue;
             };
-            let out_of_turn = filed != phase || batch_phase.is_some_and(|of_batch| of_batch != phase);
-            if out_of_turn {
-                let stop = filed == phase;
+            if phase != queued_phase {
                 self.queue.insert((phase, item));
-                if stop {
-                    break;
-                }
                 continue;
+            }
+
+            if batch_phase.is_some_and(|batch_phase| batch_phase != phase) {
+                self.queue.insert((phase, item));
+                break;
             }
             batch_phase = Some(phase);
             batch.push((item, update));

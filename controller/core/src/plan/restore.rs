@@ -1,5 +1,8 @@
 //! Restores the selection and the endpoint numbers from a switch's entries, so that a restarted controller continues
-//! with them.
+//! with them. [`Planner::adopt_entries`](super::Planner::adopt_entries) calls it after the first read-back.
+//!
+//! This is the inverse of `destinations.rs`. A destination's `demux` entry names its active set, the set's buckets name
+//! router indices, and the `router` entries give the addresses by which the model knows these routers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddrV4;
@@ -15,33 +18,17 @@ use crate::selection::{BucketOwners, Choice, Selection, SelectionState, Side};
 /// The choices and the bucket assignment. Buckets of routers that are no longer registered have no owner.
 pub(super) fn selection<'a>(model: &Model, held: impl Iterator<Item = &'a Entry>) -> Selection {
     let mut found = HeldEntries::default();
-    let mut destinations = Vec::new();
     for entry in held {
-        match entry {
-            Entry::Router(key, RouterAction::Tunnel { dst, dst_port }) => {
-                found.routers.insert(key.router, SocketAddrV4::new(*dst, *dst_port));
-            }
-            Entry::Router(key, RouterAction::ToMetalink { .. }) => {
-                let registered = model.registrations().find(|registered| registered.router.0 == key.router.0);
-                found.routers.extend(registered.map(|registered| (key.router, registered.registration.key.router)));
-            }
-            Entry::Bucket(key, BucketAction::ToRouter { router }) => {
-                found.buckets.entry(key.set).or_default().insert(key.bucket, *router);
-            }
-            Entry::Bucket(key, BucketAction::ToDraining { leaving, router, .. }) => {
-                found.buckets.entry(key.set).or_default().insert(key.bucket, *router);
-                found.leaving.entry(key.set).or_default().insert(key.bucket, *leaving);
-            }
-            Entry::Demux(key, action) => {
-                destinations.push((Destination { protocol: key.protocol, provider: key.provider }, *action));
-            }
-            _ => {}
+        found.add(model, entry);
+    }
+
+    let mut selection = Selection::default();
+    for &(destination, action) in &found.destinations {
+        if let Some(state) = found.selection_state(model, destination, action) {
+            selection.set(destination, Some(state));
         }
     }
-    destinations
-        .into_iter()
-        .filter_map(|(destination, action)| Some((destination, found.chosen(model, destination, action)?)))
-        .collect()
+    selection
 }
 
 /// The endpoint numbers.
@@ -54,39 +41,77 @@ pub(super) fn numbering<'a>(held: impl Iterator<Item = &'a Entry>) -> EndpointNu
     }))
 }
 
+/// The entries of a switch that show its selection.
 #[derive(Default)]
 struct HeldEntries {
+    destinations: Vec<(Destination, DemuxAction)>,
+    /// The address of each router.
     routers: HashMap<RouterIndex, SocketAddrV4>,
+    /// For each set, the router that gets the new clients of each bucket.
     buckets: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
-    leaving: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
+    /// For each set, the draining routers that still have clients in some buckets.
+    draining: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
 }
 
 impl HeldEntries {
-    fn chosen(&self, model: &Model, destination: Destination, action: DemuxAction) -> Option<SelectionState> {
+    fn add(&mut self, model: &Model, entry: &Entry) {
+        match *entry {
+            Entry::Demux(key, action) => {
+                self.destinations.push((Destination { protocol: key.protocol, provider: key.provider }, action));
+            }
+
+            Entry::Bucket(key, BucketAction::ToRouter { router }) => {
+                self.buckets.entry(key.set).or_default().insert(key.bucket, router);
+            }
+            Entry::Bucket(key, BucketAction::ToDraining { leaving, router, .. }) => {
+                self.buckets.entry(key.set).or_default().insert(key.bucket, router);
+                self.draining.entry(key.set).or_default().insert(key.bucket, leaving);
+            }
+
+            Entry::Router(key, RouterAction::Tunnel { dst, dst_port }) => {
+                self.routers.insert(key.router, SocketAddrV4::new(dst, dst_port));
+            }
+            // This entry has no address, so only the model can tell it.
+            Entry::Router(key, RouterAction::ToMetalink { .. }) => {
+                if let Some(registered) = model.registrations().find(|registered| registered.router.0 == key.router.0) {
+                    self.routers.insert(key.router, registered.registration.key.router);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The state behind a destination's `demux` entry; `None` if none of its active routers is registered any more.
+    fn selection_state(&self, model: &Model, destination: Destination, action: DemuxAction) -> Option<SelectionState> {
         let protocol = destination.protocol;
         let mut owners = <[BucketOwners; 2]>::default();
         let mut leaving = BTreeMap::new();
-        let (side, backup) = match action {
+
+        let (set_id, side) = match action {
             DemuxAction::ToRouter { router } => {
-                let id = model.set(destination)?;
-                let ready = |side| self.buckets.contains_key(&entries::set(id, side));
-                let side = if ready(Side::A) { Side::B } else { Side::A };
+                // A single router has no buckets. So if a side has buckets, it is the standby.
+                let set_id = model.set(destination)?;
+                let side = if self.buckets.contains_key(&entries::set(set_id, Side::A)) { Side::B } else { Side::A };
                 owners[side.number()] = [self.key(protocol, router)].into_iter().collect();
-                (side, entries::set(id, side.other()))
+                (set_id, side)
             }
             DemuxAction::ToSet { set, .. } => {
-                let (id, side) = entries::set_and_side(set);
+                let (set_id, side) = entries::set_and_side(set);
                 owners[side.number()] = self.owners(protocol, set);
-                for (&bucket, &router) in self.leaving.get(&set).into_iter().flatten() {
-                    leaving.extend(self.key(protocol, router).map(|key| (usize::from(bucket), key)));
+                for (&bucket, &router) in self.draining.get(&set).into_iter().flatten() {
+                    if let Some(key) = self.key(protocol, router) {
+                        leaving.insert(usize::from(bucket), key);
+                    }
                 }
-                (side, entries::set(id, side.other()))
+                (set_id, side)
             }
         };
-        owners[side.other().number()] = self.owners(protocol, backup);
+        let standby = side.other();
+        owners[standby.number()] = self.owners(protocol, entries::set(set_id, standby));
+
         let choice = choice_at_owners(model, &owners[side.number()])?;
         let backup =
-            choice_at_owners(model, &owners[side.other().number()]).filter(|backup| backup.gateway != choice.gateway);
+            choice_at_owners(model, &owners[standby.number()]).filter(|backup| backup.gateway != choice.gateway);
         Some(SelectionState { choice, backup, side, owners, leaving })
     }
 

@@ -1,4 +1,5 @@
-//! Changes of the site's configuration while the switch forwards.
+//! The site as the planner knows it: its configuration, and the features of its switch's program. The actor sets both by
+//! the methods here, and can replace the configuration while the switch forwards.
 //!
 //! The numbers of `nexthop` cells and of access links depend on the configuration alone, so that a restarted controller
 //! finds them again. A cell that is renumbered in place would send the packets of its routes to another next hop until
@@ -111,11 +112,12 @@ impl Planner {
         self.plan_gateway_entries(model);
     }
 
+    /// Whether another gateway of the LAN answers ARP for the dmux-prefix.
     pub fn is_arp_standby(&self) -> bool {
         self.site.is_arp_standby
     }
 
-    /// Returns the changed keys.
+    /// Sets whether another gateway of the LAN answers ARP for the dmux-prefix. Returns the changed keys.
     pub fn set_arp_standby(&mut self, model: &Model, is_standby: bool) -> Delta {
         self.site.is_arp_standby = is_standby;
         self.plan_gateway_entries(model);
@@ -129,6 +131,7 @@ impl Planner {
         std::mem::take(&mut self.delta)
     }
 
+    /// Whether this is one of the gateway's addresses on its uplinks.
     pub fn is_port_address(&self, address: Ipv4Addr) -> bool {
         self.site.port_addresses.contains(&address)
     }
@@ -137,15 +140,18 @@ impl Planner {
     /// routers. Returns the changes.
     pub fn replace_site(&mut self, model: &Model, site: SiteConfig, local: LocalState) -> Delta {
         let old = &self.site.config;
-        let is_renumbered = !old.next_hops.keys().eq(site.next_hops.keys()) || old.routes != site.routes;
-        if is_renumbered && leaves_spare_cells(old) && leaves_spare_cells(&site) {
-            self.site.cell_offset = SPARE_CELLS;
-        } else if is_renumbered {
-            self.site.cell_offset = 0;
+        let renumbers_cells = !old.next_hops.keys().eq(site.next_hops.keys()) || old.routes != site.routes;
+        if renumbers_cells {
+            let has_spare_cells = leaves_spare_cells(old) && leaves_spare_cells(&site);
+            self.site.cell_offset = if has_spare_cells { SPARE_CELLS } else { 0 };
         }
-        if old.access_links.iter().zip(&site.access_links).any(|(old, new)| old.name != new.name) {
+
+        // The index of an access link is its position in the configuration.
+        let renumbers_links = old.access_links.iter().zip(&site.access_links).any(|(old, new)| old.name != new.name);
+        if renumbers_links {
             self.site.link_offset = SPARE_LINKS;
         }
+
         self.site.config = site;
         self.start_over(model, local)
     }
@@ -163,6 +169,7 @@ impl Planner {
     }
 }
 
+/// Whether a site's cells fit the lower half of the `nexthop` table.
 fn leaves_spare_cells(site: &SiteConfig) -> bool {
     let reachability = Reachability { ports_down: &BTreeSet::new(), arp: &BTreeMap::new() };
     NextHopCells::new(site, reachability).len() < usize::from(SPARE_CELLS)

@@ -24,21 +24,25 @@ pub(super) fn differing_sorted<K: Ord, V: PartialEq>(
     one: impl Iterator<Item = (K, V)>,
     other: impl Iterator<Item = (K, V)>,
 ) -> impl Iterator<Item = K> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
+    let mut one = one.peekable();
+    let mut other = other.peekable();
     std::iter::from_fn(move || {
         loop {
             let order = match (one.peek(), other.peek()) {
-                (Some((key, _)), Some((of_other, _))) => key.cmp(of_other),
+                (Some((key, _)), Some((other_key, _))) => key.cmp(other_key),
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
                 (None, None) => return None,
             };
+
+            // The smaller key is in its own sequence only.
             match order {
                 Ordering::Less => return one.next().map(|(key, _)| key),
                 Ordering::Greater => return other.next().map(|(key, _)| key),
                 Ordering::Equal => {
-                    let ((key, value), (_, of_other)) = one.next().zip(other.next())?;
-                    if value != of_other {
+                    let (key, value) = one.next()?;
+                    let (_, other_value) = other.next()?;
+                    if value != other_value {
                         return Some(key);
                     }
                 }

@@ -1,5 +1,5 @@
 //! Static switch configuration besides entries and meters: multicast groups and digest subscriptions. It depends on the
-//! site's cabling only.
+//! site's cabling and the switch's program only. The plan calls these entities *fixtures*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -95,19 +95,25 @@ pub(super) fn copy_group(copies: u8) -> MulticastGroup {
 /// The static configuration of a site: a multicast group for each access link, digests if there are access links, and
 /// the groups for copies if the program supports them.
 pub(super) fn site_entities(site: &PlannedSite, makes_copies: bool) -> BTreeMap<FixtureKey, StaticEntity> {
-    let links =
-        site.links().map(|(index, link)| StaticEntity::Group(entries::flood_group(index), link.port_ids().collect()));
-    // The port is the number of the copy; the packet does not leave by it.
-    let ports = |several: u8| (1..=several).filter_map(|copy| PortId::new(copy.into())).collect();
-    let copies = (2..=MAX_COPIES)
-        .filter(|_| makes_copies)
-        .map(|several| StaticEntity::Group(copy_group(several), ports(several)));
-    let groups = links.chain(copies);
-    let digests = [(LanSourceDigest::ID, MAC_LEARNING_DIGESTS), (ViolationDigest::ID, VIOLATION_DIGESTS)];
-    let digests = digests.map(|(id, rate)| StaticEntity::Digest(id, Some(rate)));
-    groups
-        .chain(digests.into_iter().filter(|_| !site.config.access_links.is_empty()))
-        .chain(site.has_suspicions.then_some(StaticEntity::Digest(SuspicionDigest::ID, Some(SUSPICION_DIGESTS))))
-        .map(|fixture| (fixture.key(), fixture))
-        .collect()
+    let mut entities = Vec::new();
+    for (index, link) in site.links() {
+        entities.push(StaticEntity::Group(entries::flood_group(index), link.port_ids().collect()));
+    }
+    if makes_copies {
+        for copies in 2..=MAX_COPIES {
+            // The port is the number of the copy; the packet does not leave by it.
+            let ports = (1..=copies).filter_map(|copy| PortId::new(copy.into())).collect();
+            entities.push(StaticEntity::Group(copy_group(copies), ports));
+        }
+    }
+
+    if !site.config.access_links.is_empty() {
+        entities.push(StaticEntity::Digest(LanSourceDigest::ID, Some(MAC_LEARNING_DIGESTS)));
+        entities.push(StaticEntity::Digest(ViolationDigest::ID, Some(VIOLATION_DIGESTS)));
+    }
+    if site.has_suspicions {
+        entities.push(StaticEntity::Digest(SuspicionDigest::ID, Some(SUSPICION_DIGESTS)));
+    }
+
+    entities.into_iter().map(|entity| (entity.key(), entity)).collect()
 }

@@ -1,4 +1,17 @@
-//! Hash-bucket assignment of a group's members, with an alternative for packets whose client is itself the member.
+//! Assigns the hash buckets of a group to its targets, in proportion to their weights. The switch hashes each new flow to
+//! a bucket. Existing flows never move, because the switch stores the member of each flow.
+//!
+//! | members | assignment | depends on |
+//! | --- | --- | --- |
+//! | up to [`MAX_STATELESS_MEMBERS`] | *stateless*, by [`by_address`] | the members' addresses and weights |
+//! | more | *stateful*, by [`Members::assign_buckets`] | also the previous assignment |
+//!
+//! A member's *quota* is its exact share of the buckets, rounded down or up. In a stateful assignment one member can
+//! [`join`](BucketAssignment::join) or [`leave`](BucketAssignment::leave) without a new assignment: it takes its buckets
+//! from members whose quota is rounded up, and leaves them to members whose quota is rounded down.
+//!
+//! A member may also be a client of its own group, and must not get its own packets. So each bucket has a *fallback* on
+//! another host.
 
 mod by_address;
 
@@ -9,7 +22,7 @@ use std::net::SocketAddrV4;
 use dmux_tables::ForwardingMethod;
 use dmux_wire::ProtocolId;
 
-use super::choice::{FlowTarget, FlowTargets};
+use super::choice::{FlowTarget, FlowTargets, Receiver};
 use crate::model::{RegistrationKey, RouterIndex};
 use crate::selection::{BucketOwners, Member, Members};
 
@@ -21,77 +34,108 @@ const EVEN_GROUP_BUCKETS: usize = 4096;
 /// Maximum members of a group with a [stateless assignment](by_address). Its cost is proportional to the members; in a
 /// larger group it would delay other updates.
 const MAX_STATELESS_MEMBERS: usize = 1000;
-/// Leaves bucket numbers for the last copies.
+/// Maximum buckets that the hash selects in a group with copies. It leaves bucket numbers for the last copies.
 const MAX_BUCKETS_IN_TURN: usize = 1 << 15;
 
-/// The target of a bucket, and the alternative if the target is the client itself.
+/// The contents of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BucketTarget {
-    pub to: (SocketAddrV4, ForwardingMethod),
-    pub fallback: Option<(SocketAddrV4, ForwardingMethod)>,
+    pub to: Receiver,
+    /// The receiver for a client that is on the same host as `to`.
+    pub fallback: Option<Receiver>,
 }
 
-/// Hash-bucket assignment of group members. The assignment depends on the members' addresses
-/// only; that of a group with more than [`MAX_STATELESS_MEMBERS`] also on earlier members.
+/// The buckets of a group that sends a copy of each packet to several members.
+#[derive(Debug)]
+pub(super) struct CopyBuckets {
+    /// The number of members that get a copy.
+    pub copies: u8,
+    pub targets: Vec<BucketTarget>,
+}
+
+/// The owner of each bucket, and the state for a member's joining or leaving.
 #[derive(Debug, Default)]
 pub(super) struct BucketAssignment {
+    /// The targets that share the buckets, sorted by address.
     serving: FlowTargets,
+    /// The same targets, in the form that the stateful assignment needs.
     members: Members,
-    /// Members reached by a tunnel. All others are translated.
-    ways: BTreeMap<SocketAddrV4, ForwardingMethod>,
+    /// The methods of the targets that are reached by a tunnel. All others are translated.
+    tunnelled: BTreeMap<SocketAddrV4, ForwardingMethod>,
+    /// The owner of each bucket, as an [`owner_key`].
     pub owners: BucketOwners,
     /// The distinct weights of the members.
     weights: BTreeSet<u16>,
-    /// One bucket of each member whose share is rounded up, for members that join. Only in a stateful assignment.
+    /// One bucket of each member whose quota is rounded up, for members that join. Only in a stateful assignment.
     surplus: Vec<usize>,
-    /// The other members, for the buckets of members that leave.
+    /// The members whose quota is rounded down, for the buckets of members that leave. Only in a stateful assignment.
     rounded_down: Vec<SocketAddrV4>,
 }
 
-/// The key of a member for [`Members`].
-fn member_key(end: SocketAddrV4) -> RegistrationKey {
-    RegistrationKey { protocol: ProtocolId(0), router: end }
+/// A member's exact share of the buckets, rounded both ways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Quota {
+    min: usize,
+    max: usize,
 }
 
-/// Compares two sorted lists. Returns the removed or changed addresses, and the added or changed elements.
-pub(super) fn differences<T: Copy + PartialEq>(
-    old: &[(SocketAddrV4, T)],
-    new: &[(SocketAddrV4, T)],
-) -> (Vec<SocketAddrV4>, Vec<(SocketAddrV4, T)>) {
-    let (mut gone, mut come) = (Vec::new(), Vec::new());
-    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+/// The key of a member in [`Members`] and [`BucketOwners`]. These types are made for protocol routers, so the member's
+/// address is in the field `router`.
+fn owner_key(address: SocketAddrV4) -> RegistrationKey {
+    RegistrationKey { protocol: ProtocolId(0), router: address }
+}
+
+/// Compares two lists that are sorted by address. Returns the removed or changed addresses, and the added or changed
+/// targets.
+pub(super) fn differences(old: &FlowTargets, new: &FlowTargets) -> (Vec<SocketAddrV4>, FlowTargets) {
+    let mut removed = Vec::new();
+    let mut added = Vec::new();
+    let mut old = old.iter().peekable();
+    let mut new = new.iter().peekable();
     loop {
         match (old.peek(), new.peek()) {
-            (Some(a), Some(b)) if a == b => drop((old.next(), new.next())),
-            (Some(a), b) if b.is_none_or(|b| a.0 <= b.0) => {
-                gone.push(a.0);
+            (Some(old_target), Some(new_target)) if old_target == new_target => {
                 old.next();
-            }
-            (_, Some(b)) => {
-                come.push(**b);
                 new.next();
             }
-            (_, None) => return (gone, come),
+            (Some((address, _)), new_target) if new_target.is_none_or(|(new_address, _)| address <= new_address) => {
+                removed.push(*address);
+                old.next();
+            }
+            (_, Some(new_target)) => {
+                added.push(**new_target);
+                new.next();
+            }
+            (_, None) => return (removed, added),
         }
     }
 }
 
-/// The number of members that get a copy of each packet, and the buckets. Members take turns in the buckets, so that
-/// adjacent buckets have different members; copy `n` uses the `n`th bucket after the client's. `None` if one member
-/// gets each packet.
-pub(super) fn copy_targets(serving: &FlowTargets, wanted: u8) -> Option<(u8, Vec<BucketTarget>)> {
-    let count = serving.len();
-    let copies = usize::from(wanted).min(count);
-    if copies < 2 || serving.iter().any(|(_, how)| how.way == ForwardingMethod::Proxy) {
+/// The buckets for up to `wanted` copies of each packet. `None` if one member gets each packet.
+///
+/// Members take turns in the buckets, so that adjacent buckets have different members. Copy `n` uses the `n`th bucket
+/// after the client's.
+pub(super) fn copy_buckets(serving: &FlowTargets, wanted: u8) -> Option<CopyBuckets> {
+    let members = serving.len();
+    let copies = usize::from(wanted).min(members);
+    if copies < 2 || serving.iter().any(|(_, target)| target.method == ForwardingMethod::Proxy) {
         return None;
     }
-    let even = (count * BUCKETS_PER_MEMBER).next_power_of_two().min(EVEN_GROUP_BUCKETS);
-    let buckets = count.next_power_of_two().max(even).min(MAX_BUCKETS_IN_TURN);
-    let at = |bucket: usize| serving.get(bucket % count).map(|&(end, how)| (end, how.way));
-    // A member that gets none of the client's other copies.
-    let lead =
-        |bucket| Some(BucketTarget { to: at(bucket)?, fallback: at(bucket + copies).filter(|_| copies < count) });
-    Some((u8::try_from(copies).ok()?, (0..buckets + copies).filter_map(lead).collect()))
+
+    let for_even_shares = (members * BUCKETS_PER_MEMBER).next_power_of_two().min(EVEN_GROUP_BUCKETS);
+    let hashed_buckets = members.next_power_of_two().max(for_even_shares).min(MAX_BUCKETS_IN_TURN);
+    let receiver_at = |bucket: usize| {
+        let (address, target) = serving[bucket % members];
+        Receiver { address, method: target.method }
+    };
+
+    let mut targets = Vec::with_capacity(hashed_buckets + copies);
+    for bucket in 0..hashed_buckets + copies {
+        // The fallback must be a member that gets none of the client's other copies.
+        let fallback = if copies < members { Some(receiver_at(bucket + copies)) } else { None };
+        targets.push(BucketTarget { to: receiver_at(bucket), fallback });
+    }
+    Some(CopyBuckets { copies: u8::try_from(copies).ok()?, targets })
 }
 
 impl BucketAssignment {
@@ -100,173 +144,222 @@ impl BucketAssignment {
         Self { owners, ..Self::default() }
     }
 
-    /// Assigns at most `most` buckets. Only new flows move, because the switch stores the member of each existing flow.
-    pub(super) fn deal(&mut self, serving: FlowTargets, most: usize) {
-        let (gone, come) = differences(&self.serving, &serving);
-        for end in gone {
-            self.members.remove(&member_key(end));
-            self.ways.remove(&end);
+    /// Replaces the targets, and assigns at most `max_buckets` buckets to them.
+    pub(super) fn assign(&mut self, serving: FlowTargets, max_buckets: usize) {
+        let (removed, added) = differences(&self.serving, &serving);
+        for address in removed {
+            self.remove_member(address);
         }
-        come.into_iter().for_each(|(end, how)| self.insert(end, how));
+        for (address, target) in added {
+            self.insert_member(address, target);
+        }
         self.serving = serving;
-        self.weights = self.serving.iter().map(|(_, how)| how.weight).collect();
-        let buckets = self.buckets_for(self.members.len(), self.members.weight(), most);
-        self.owners = if self.serving.len() <= MAX_STATELESS_MEMBERS {
-            let members = self.serving.iter().map(|&(end, how)| (end, how.weight));
-            by_address::assign_buckets(members, buckets).into_iter().map(|owner| owner.map(member_key)).collect()
+        self.weights = self.serving.iter().map(|(_, target)| target.weight).collect();
+
+        let buckets = self.bucket_count(self.members.len(), self.members.weight(), max_buckets);
+        self.surplus = Vec::new();
+        self.rounded_down = Vec::new();
+        if self.serving.len() <= MAX_STATELESS_MEMBERS {
+            let weights = self.serving.iter().map(|&(address, target)| (address, target.weight));
+            let owners = by_address::assign_buckets(weights, buckets);
+            self.owners = owners.into_iter().map(|owner| owner.map(owner_key)).collect();
         } else {
-            self.members.assign_buckets(&mem::take(&mut self.owners), buckets)
-        };
-        (self.surplus, self.rounded_down) =
-            if self.serving.len() > MAX_STATELESS_MEMBERS { self.find_rounded() } else { Default::default() };
+            self.owners = self.members.assign_buckets(&mem::take(&mut self.owners), buckets);
+            self.find_rounded_quotas();
+        }
     }
 
-    /// The number of buckets for members with this sum of weights.
-    fn buckets_for(&self, members: usize, weight: u64, most: usize) -> usize {
+    /// The number of buckets for this number of members: a power of two, or 0.
+    fn bucket_count(&self, members: usize, total_weight: u64, max_buckets: usize) -> usize {
         if members < 2 {
             return members;
         }
-        // Of these, the member with the lowest weight has one.
-        let for_lightest = weight as usize / usize::from(self.weights.first().copied().unwrap_or(1).max(1));
-        let even = (members * BUCKETS_PER_MEMBER).max(for_lightest).next_power_of_two().min(EVEN_GROUP_BUCKETS);
-        members.next_power_of_two().max(even).min(most)
+
+        // With this many buckets, the member with the lowest weight gets one.
+        let lowest_weight = self.weights.first().copied().unwrap_or(1).max(1);
+        let for_lightest = total_weight as usize / usize::from(lowest_weight);
+        let for_even_shares = (members * BUCKETS_PER_MEMBER).max(for_lightest).next_power_of_two();
+        members.next_power_of_two().max(for_even_shares.min(EVEN_GROUP_BUCKETS)).min(max_buckets)
     }
 
-    /// A member's share of the buckets, rounded down and up, if the weights have this sum.
-    fn quota(&self, weight: u16, sum: u64) -> [usize; 2] {
-        let exact = self.owners.buckets().len() as u64 * u64::from(weight);
-        [exact / sum.max(1), exact.div_ceil(sum.max(1))].map(|buckets| buckets as usize)
+    fn quota(&self, weight: u16, total_weight: u64) -> Quota {
+        let numerator = self.owners.buckets().len() as u64 * u64::from(weight);
+        let denominator = total_weight.max(1);
+        Quota { min: (numerator / denominator) as usize, max: numerator.div_ceil(denominator) as usize }
     }
 
-    fn find_rounded(&self) -> (Vec<usize>, Vec<SocketAddrV4>) {
-        let mut held: HashMap<_, usize> = HashMap::with_capacity(self.owners.buckets().len());
-        let surplus = |(bucket, owner): (usize, &Option<RegistrationKey>)| {
-            let [least, _] = self.quota(self.members.get(owner.as_ref()?)?.weight, self.members.weight());
-            let count = held.entry(*owner).or_default();
+    /// Fills `surplus` and `rounded_down`, which must be empty.
+    fn find_rounded_quotas(&mut self) {
+        let total_weight = self.members.weight();
+
+        let mut bucket_counts: HashMap<RegistrationKey, usize> = HashMap::with_capacity(self.owners.buckets().len());
+        for (bucket, owner) in self.owners.buckets().iter().enumerate() {
+            let Some(owner) = owner else { continue };
+            let Some(member) = self.members.get(owner) else { continue };
+            let count = bucket_counts.entry(*owner).or_default();
             *count += 1;
-            (*count > least).then_some(bucket)
-        };
-        let surplus = self.owners.buckets().iter().enumerate().filter_map(surplus).collect();
+            if *count > self.quota(member.weight, total_weight).min {
+                self.surplus.push(bucket);
+            }
+        }
 
-        let is_rounded_down = |(end, how): &&(SocketAddrV4, FlowTarget)| {
-            let [_, most] = self.quota(how.weight, self.members.weight());
-            held.get(&Some(member_key(*end))).copied().unwrap_or(0) < most
-        };
-        (surplus, self.serving.iter().filter(is_rounded_down).map(|(end, _)| *end).collect())
+        for &(address, target) in &self.serving {
+            let count = bucket_counts.get(&owner_key(address)).copied().unwrap_or(0);
+            if count < self.quota(target.weight, total_weight).max {
+                self.rounded_down.push(address);
+            }
+        }
     }
 
     /// Whether the share of each member is at least one bucket.
     pub(super) fn has_buckets_for_all(&self) -> bool {
-        self.weights.first().is_some_and(|lightest| self.quota(*lightest, self.members.weight())[0] > 0)
+        self.weights.first().is_some_and(|lowest| self.quota(*lowest, self.members.weight()).min > 0)
     }
 
-    /// Adds a member to a stateful assignment, and returns the buckets with new targets. `None`, and no change, if that
-    /// would change the rounded shares of the others, or if none of them has its weight.
+    /// Adds a member to a stateful assignment, and returns the buckets whose targets may have changed. `None`, and no
+    /// change, if that would change the quotas of the other members, or if none of them has the new member's weight.
     pub(super) fn join(
         &mut self,
-        end: SocketAddrV4,
-        how: FlowTarget,
-        most: usize,
+        address: SocketAddrV4,
+        target: FlowTarget,
+        max_buckets: usize,
     ) -> Option<Vec<(usize, BucketTarget)>> {
-        let sum = self.members.weight() + u64::from(how.weight);
-        if !self.keeps_quotas(self.members.len() + 1, sum, most) || !self.weights.contains(&how.weight) {
+        let total_weight = self.members.weight() + u64::from(target.weight);
+        let is_known_weight = self.weights.contains(&target.weight);
+        if !is_known_weight || !self.keeps_quotas(self.members.len() + 1, total_weight, max_buckets) {
             return None;
         }
-        let place = self.serving.binary_search_by_key(&end, |(end, _)| *end).err()?;
-        let [least, _] = self.quota(how.weight, sum);
-        let taken = self.surplus.split_off(self.surplus.len().checked_sub(least)?);
-        self.serving.insert(place, (end, how));
-        self.insert(end, how);
-        let donors = taken.iter().filter_map(|&bucket| Some(self.owners.buckets()[bucket]?.router));
-        self.rounded_down.extend(donors.chain([end]));
-        taken.iter().for_each(|&bucket| self.owners.set(bucket, member_key(end)));
-        Some(self.runs_around(&taken))
+        let Err(position) = self.position_of(address) else { return None };
+        let needed = self.quota(target.weight, total_weight).min;
+        if self.surplus.len() < needed {
+            return None;
+        }
+
+        self.serving.insert(position, (address, target));
+        self.insert_member(address, target);
+
+        let taken = self.surplus.split_off(self.surplus.len() - needed);
+        for &bucket in &taken {
+            if let Some(previous_owner) = self.owners.buckets()[bucket] {
+                self.rounded_down.push(previous_owner.router);
+            }
+            self.owners.set(bucket, owner_key(address));
+        }
+        self.rounded_down.push(address);
+        Some(self.targets_affected_by(&taken))
     }
 
-    /// The same for a member that leaves.
-    pub(super) fn leave(&mut self, end: SocketAddrV4, most: usize) -> Option<Vec<(usize, BucketTarget)>> {
-        let place = self.serving.binary_search_by_key(&end, |(end, _)| *end).ok()?;
-        let weight = self.serving[place].1.weight;
-        let keeps_weights = self.serving.iter().any(|(other, how)| *other != end && how.weight == weight);
-        let sum = self.members.weight() - u64::from(weight);
-        if !keeps_weights || !self.keeps_quotas(self.members.len() - 1, sum, most) {
+    /// Removes a member from a stateful assignment, and returns the buckets whose targets may have changed. `None`, and
+    /// no change, if that would change the quotas of the other members, or if none of them has its weight.
+    pub(super) fn leave(&mut self, address: SocketAddrV4, max_buckets: usize) -> Option<Vec<(usize, BucketTarget)>> {
+        let Ok(position) = self.position_of(address) else { return None };
+        let (_, FlowTarget { weight, .. }) = self.serving[position];
+        let keeps_weights = self.serving.iter().any(|(other, target)| *other != address && target.weight == weight);
+        let total_weight = self.members.weight() - u64::from(weight);
+        if !keeps_weights || !self.keeps_quotas(self.members.len() - 1, total_weight, max_buckets) {
             return None;
         }
 
+        let leaver = Some(owner_key(address));
         let owners = self.owners.buckets().iter().enumerate();
-        let freed: Vec<_> =
-            owners.filter(|(_, owner)| **owner == Some(member_key(end))).map(|(bucket, _)| bucket).collect();
+        let freed: Vec<_> = owners.filter(|(_, owner)| **owner == leaver).map(|(bucket, _)| bucket).collect();
+        // Each freed bucket needs an heir, and the leaving member may itself be in the list.
         if self.rounded_down.len() <= freed.len() {
             return None;
         }
 
-        self.serving.remove(place);
-        self.members.remove(&member_key(end));
-        self.ways.remove(&end);
-        self.rounded_down.retain(|other| *other != end);
+        self.serving.remove(position);
+        self.remove_member(address);
+        self.rounded_down.retain(|other| *other != address);
         self.surplus.retain(|bucket| !freed.contains(bucket));
 
         let heirs = self.rounded_down.split_off(self.rounded_down.len() - freed.len());
-        freed.iter().zip(heirs).for_each(|(&bucket, heir)| self.owners.set(bucket, member_key(heir)));
+        for (&bucket, heir) in freed.iter().zip(heirs) {
+            self.owners.set(bucket, owner_key(heir));
+        }
         self.surplus.extend(&freed);
-        Some(self.runs_around(&freed))
+        Some(self.targets_affected_by(&freed))
     }
 
-    /// Whether the assignment is and stays stateful, with the same rounded shares, for members with this sum of weights.
-    fn keeps_quotas(&self, members: usize, sum: u64, most: usize) -> bool {
-        members.min(self.members.len()) > MAX_STATELESS_MEMBERS
-            && self.weights.iter().all(|&weight| self.quota(weight, self.members.weight()) == self.quota(weight, sum))
-            && self.buckets_for(members, sum, most) == self.owners.buckets().len()
+    /// Whether the assignment is stateful, and would stay so with the same buckets and quotas after a change to this
+    /// number of members.
+    fn keeps_quotas(&self, members: usize, total_weight: u64, max_buckets: usize) -> bool {
+        let stays_stateful = members.min(self.members.len()) > MAX_STATELESS_MEMBERS;
+        let keeps_quota = |&weight: &u16| self.quota(weight, self.members.weight()) == self.quota(weight, total_weight);
+        stays_stateful
+            && self.weights.iter().all(keeps_quota)
+            && self.bucket_count(members, total_weight, max_buckets) == self.owners.buckets().len()
     }
 
-    /// The buckets whose targets depend on the owners of these.
-    fn runs_around(&self, buckets: &[usize]) -> Vec<(usize, BucketTarget)> {
-        // The run before a bucket has its owner as the alternative.
-        let count = self.owners.buckets().len();
-        let runs = buckets.iter().flat_map(|&bucket| [bucket, (bucket + count - 1) % count]);
-        runs.flat_map(|last| self.run_up_to(last)).collect()
+    /// The position of a target in `serving`, or else the position at which to insert it.
+    fn position_of(&self, address: SocketAddrV4) -> Result<usize, usize> {
+        self.serving.binary_search_by_key(&address, |(address, _)| *address)
     }
 
-    fn insert(&mut self, end: SocketAddrV4, FlowTarget { way, weight }: FlowTarget) {
-        self.members.insert(member_key(end), Member { router: RouterIndex(0), weight });
-        if way != ForwardingMethod::Translated {
-            self.ways.insert(end, way);
+    fn insert_member(&mut self, address: SocketAddrV4, FlowTarget { method, weight }: FlowTarget) {
+        self.members.insert(owner_key(address), Member { router: RouterIndex(0), weight });
+        if method != ForwardingMethod::Translated {
+            self.tunnelled.insert(address, method);
         }
     }
 
-    fn with_way(&self, end: SocketAddrV4) -> (SocketAddrV4, ForwardingMethod) {
-        (end, self.ways.get(&end).copied().unwrap_or(ForwardingMethod::Translated))
+    fn remove_member(&mut self, address: SocketAddrV4) {
+        self.members.remove(&owner_key(address));
+        self.tunnelled.remove(&address);
     }
 
-    /// The [targets](Self::targets) of a bucket, and of those directly before it whose owners have the same address.
-    fn run_up_to(&self, last: usize) -> Vec<(usize, BucketTarget)> {
-        let owners = self.owners.buckets();
-        let around = (1..=owners.len()).map(|step| (last + step) % owners.len());
-        let around = around.filter_map(|bucket| Some((bucket, self.with_way(owners[bucket]?.router))));
-        let is_same_host = |end: SocketAddrV4| owners[last].is_some_and(|owner| owner.router.ip() == end.ip());
-        let fallback = around.clone().map(|(_, to)| to).find(|to| !is_same_host(to.0));
-        let run = around.rev().take_while(|(_, to)| is_same_host(to.0));
-        run.map(|(bucket, to)| (bucket, BucketTarget { to, fallback })).collect()
+    fn receiver(&self, owner: RegistrationKey) -> Receiver {
+        let address = owner.router;
+        Receiver { address, method: self.tunnelled.get(&address).copied().unwrap_or(ForwardingMethod::Translated) }
     }
 
-    /// The target of each bucket. `spare` gets the packets of a client that is the only member.
-    pub(super) fn targets(&self, spare: Option<(SocketAddrV4, ForwardingMethod)>) -> Vec<BucketTarget> {
-        // `deal` gives each bucket an owner.
-        let ends: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| self.with_way(owner.router)).collect();
-        let mut or = spare;
-        // The alternative is the owner of the next bucket with a different address. Two rounds, because the last bucket
-        // is followed by the first.
-        let mut leads = Vec::with_capacity(ends.len());
-        for (n, &to) in ends.iter().enumerate().rev().cycle().take(2 * ends.len()) {
-            let next = ends[(n + 1) % ends.len()];
-            if next.0.ip() != to.0.ip() {
-                or = Some(next);
+    /// The target of each bucket. Its fallback is the owner of the next bucket on a different host, or `spare` if one host
+    /// has all buckets.
+    pub(super) fn targets(&self, spare: Option<Receiver>) -> Vec<BucketTarget> {
+        // `assign` gives each bucket an owner.
+        let receivers: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| self.receiver(*owner)).collect();
+        let mut targets: Vec<_> = receivers.iter().map(|&to| BucketTarget { to, fallback: None }).collect();
+
+        // The last bucket is followed by the first, so the buckets at the end get their fallback in the second round.
+        let mut fallback = spare;
+        for _round in 0..2 {
+            for (bucket, target) in targets.iter_mut().enumerate().rev() {
+                let next = receivers[(bucket + 1) % receivers.len()];
+                if next.address.ip() != target.to.address.ip() {
+                    fallback = Some(next);
+                }
+                target.fallback = fallback;
             }
-            leads.push(BucketTarget { to, fallback: or });
         }
-        leads.drain(..ends.len());
-        leads.reverse();
-        leads
+        targets
+    }
+
+    /// The [targets](Self::targets) that depend on the owners of these buckets.
+    fn targets_affected_by(&self, buckets: &[usize]) -> Vec<(usize, BucketTarget)> {
+        let count = self.owners.buckets().len();
+        let mut targets = Vec::new();
+        for &bucket in buckets {
+            targets.extend(self.run_ending_at(bucket));
+            // The run before a bucket has that bucket's owner as its fallback.
+            targets.extend(self.run_ending_at((bucket + count - 1) % count));
+        }
+        targets
+    }
+
+    /// The targets of a run, from `last` backwards. A run consists of adjacent buckets whose owners are on one host, so
+    /// they have the same fallback.
+    fn run_ending_at(&self, last: usize) -> Vec<(usize, BucketTarget)> {
+        let owners = self.owners.buckets();
+        let host = owners[last].map(|owner| *owner.router.ip());
+        let is_on_host = |receiver: &Receiver| Some(*receiver.address.ip()) == host;
+
+        // All buckets in a circle, which starts after `last` and ends with it.
+        let circle = (1..=owners.len()).map(|step| (last + step) % owners.len());
+        let circle = circle.filter_map(|bucket| Some((bucket, self.receiver(owners[bucket]?))));
+
+        let fallback = circle.clone().map(|(_, to)| to).find(|to| !is_on_host(to));
+        let run = circle.rev().take_while(|(_, to)| is_on_host(to));
+        run.map(|(bucket, to)| (bucket, BucketTarget { to, fallback })).collect()
     }
 }
 

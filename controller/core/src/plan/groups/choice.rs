@@ -1,5 +1,15 @@
-//! The members and gateways that get the new flows of a group's clients. Criteria, in this order: near enough, not a
-//! backup, closest or among the closest.
+//! Chooses the members and gateways that get the new flows of a group's clients. `one_group.rs` turns the result into
+//! buckets.
+//!
+//! A gateway sends a new flow to a member that has joined here, or tunnels it to another gateway (a *proxy*), which picks
+//! one of its own members. The criteria are, in this order:
+//!
+//! | criterion | rule |
+//! | --- | --- |
+//! | reachability | a gateway that answers no probes (a *suspect*) gets new flows only if the group has nobody else |
+//! | maximum distance | a gateway beyond the policy's `within_ms` gets no new flows |
+//! | [`Class`] | serving members; without any, backups; without any, silent members |
+//! | distance | the members here; without any, the closest gateway. With [`Policy::Weighted`], also the gateways within the margin |
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -20,6 +30,7 @@ pub(super) struct OtherGateway {
     pub distance: Distance,
     /// The gateway's unicast address.
     pub address: Ipv4Addr,
+    /// The members that it has reported.
     pub count: Count,
 }
 
@@ -28,73 +39,96 @@ impl OtherGateway {
     pub fn is_suspect(&self) -> bool {
         matches!(self.distance, Distance::Suspect(_))
     }
+
+    /// Whether the policy's maximum distance permits new flows to this gateway.
+    fn is_near_enough(&self, policy: &GroupPolicy) -> bool {
+        match policy.within_ms {
+            Some(within_ms) => self.is_measured_within(u64::from(within_ms) * 1000),
+            None => true,
+        }
+    }
+
+    fn is_measured_within(&self, max_us: u64) -> bool {
+        matches!(self.distance, Distance::Measured(us) if us <= max_us)
+    }
+
+    /// The number of its members of a class.
+    fn members_of(&self, class: Class) -> u32 {
+        match class {
+            Class::Serving => self.count.members,
+            Class::Backup => self.count.live_backups(),
+            Class::Silent => self.count.silent(),
+        }
+    }
 }
 
 /// The targets of new flows: members, or gateways that choose one of their members. Each has an address and a port; for
 /// a tunnel the [`tunnel_number`] of the group replaces the port.
 pub(super) type FlowTargets = Vec<(SocketAddrV4, FlowTarget)>;
 
+/// How the switch reaches a target, and the target's share of the new flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FlowTarget {
-    pub way: ForwardingMethod,
+    pub method: ForwardingMethod,
     /// Relative weight.
     pub weight: u16,
 }
 
+/// A member or a gateway as a bucket names it: a target without its weight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Receiver {
+    pub address: SocketAddrV4,
+    pub method: ForwardingMethod,
+}
+
+/// The result of the choice.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct GroupTargets {
     /// The gateways with members, the closest first. Existing flows to them stay there.
     pub proxies: Vec<Ipv4Addr>,
     /// The gateways that serve clients here, and the next closest.
     pub watched: Vec<GatewayId>,
-    /// The targets for this gateway's clients.
+    /// The targets for this gateway's clients, sorted by address.
     pub clients: FlowTargets,
     /// The targets for flows that other gateways send, if different. Only members at this gateway, so that a flow
     /// passes two gateways at most.
     pub proxied: Option<FlowTargets>,
 }
 
-/// The switch's address and port of a member that has joined here.
-pub(super) fn local_target(
-    group: GroupAddress,
-    (&member, share): (&SocketAddrV4, &Share),
-) -> (SocketAddrV4, FlowTarget) {
-    let way = if share.direct { ForwardingMethod::Direct } else { ForwardingMethod::Translated };
-    (share.end(group, member), FlowTarget { way, weight: share.weight })
+/// The kinds of members, in the order of preference. New flows go to the first class that has a member at any gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Serving,
+    Backup,
+    /// Members that fail their checks, have not renewed their lease, or drain.
+    Silent,
 }
 
-/// The targets of members that come in the order of [`Shares`].
-///
-/// The direct members of one host are one target, because a tunnel names no port. A host has two while its server moves to
-/// another port.
-fn local_targets<'a>(group: GroupAddress, members: impl Iterator<Item = (&'a SocketAddrV4, &'a Share)>) -> FlowTargets {
-    let mut targets = FlowTargets::new();
-    let mut last_direct_host = None;
-    for (member, share) in members {
-        if share.direct {
-            if last_direct_host == Some(member.ip()) {
-                continue;
-            }
-            last_direct_host = Some(member.ip());
+impl Class {
+    fn of(share: &Share) -> Self {
+        if share.silent {
+            Self::Silent
+        } else if share.backup {
+            Self::Backup
+        } else {
+            Self::Serving
         }
-        targets.push(local_target(group, (member, share)));
     }
-    targets
-}
 
-fn is_near(distance: Distance, within_ms: Option<u32>) -> bool {
-    let Some(within) = within_ms else { return true };
-    matches!(distance, Distance::Measured(us) if us <= u64::from(within) * 1000)
-}
-
-/// Whether new flows go to a serving member or a backup, here or at another gateway.
-pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[OtherGateway]) -> bool {
-    let is_usable = |other: &&OtherGateway| !other.is_suspect() && is_near(other.distance, policy.within_ms);
-    shares.values().any(|share| !share.silent) || others.iter().filter(is_usable).any(|other| other.count.silent() == 0)
+    /// The best class among the members at this gateway; [`Silent`](Self::Silent) if there are no members.
+    fn best_here(shares: &Shares) -> Self {
+        if shares.values().any(|share| Self::of(share) == Self::Serving) {
+            Self::Serving
+        } else if shares.values().any(|share| Self::of(share) == Self::Backup) {
+            Self::Backup
+        } else {
+            Self::Silent
+        }
+    }
 }
 
 impl GroupTargets {
-    /// `shares` are the members at this gateway.
+    /// Chooses among the members at this gateway (`shares`) and the other gateways that have members.
     pub(super) fn new(
         group: GroupAddress,
         policy: &GroupPolicy,
@@ -102,99 +136,172 @@ impl GroupTargets {
         mut others: Vec<OtherGateway>,
     ) -> Self {
         others.sort_unstable_by_key(|other| (other.count.members == 0, other.distance, other.address));
-        // A gateway that does not answer gets no new flows as soon as there are other members. Its TCP connections wait for
-        // it, because another member would reset them.
-        let mut awaited = Vec::new();
-        if !others.iter().all(OtherGateway::is_suspect) || shares.values().any(|share| !share.silent) {
-            awaited.extend(others.extract_if(.., |other| other.is_suspect()));
-            awaited.retain(|other| group.transport == Transport::Tcp && !other.count.has_movable_flows());
-        }
+
+        // Existing flows stay at more gateways than new flows go to.
+        let awaited = take_suspects(group, shares, &mut others);
         if has_live_members(policy, shares, &others) {
             others.retain(|other| !other.count.is_shedding());
         }
         let with_flows = others.iter().take(MAX_PROXIES).chain(awaited.iter().take(MAX_PROXIES));
         let proxies = with_flows.map(|other| other.address).collect();
-        let has_others = !others.is_empty();
-        others.retain(|other| is_near(other.distance, policy.within_ms));
+        let has_other_gateways = !others.is_empty();
 
-        let is_silent = |other: &OtherGateway| other.count.silent() > 0;
-        let silent_serve = others.iter().all(is_silent) && shares.values().all(|share| share.silent);
-        let class = |with_silent: bool, backups: bool| -> FlowTargets {
-            let members = shares.iter().filter(|(_, share)| share.backup == backups && (with_silent || !share.silent));
-            local_targets(group, members)
-        };
-        let only_backups =
-            |with_silent: bool| shares.values().all(|share| share.backup || (share.silent && !with_silent));
-        let backups = only_backups(silent_serve) && others.iter().all(|other| other.count.members == 0);
-        let mut clients =
-            if backups == only_backups(silent_serve) { class(silent_serve, backups) } else { FlowTargets::new() };
-        let count = |other: &OtherGateway| match (silent_serve, backups) {
-            (true, _) => other.count.silent(),
-            (false, true) => other.count.live_backups(),
-            (false, false) => other.count.members,
-        };
-        others.retain(|other| count(other) > 0);
-        let is_wanted = |other: &OtherGateway| match (policy.by, clients.is_empty()) {
-            (Policy::Weighted, here_is_none) => {
-                let closest = if here_is_none { others.first().map(|other| other.distance) } else { None };
-                let within = match closest {
-                    None => u64::from(policy.margin_ms) * 1000,
-                    Some(Distance::Measured(us)) => us + u64::from(policy.margin_ms) * 1000,
-                    Some(_) => 0,
-                };
-                Some(other.distance) == closest || matches!(other.distance, Distance::Measured(us) if us <= within)
-            }
-            (_, true) => Some(other.address) == others.first().map(|other| other.address),
-            (_, false) => false,
-        };
-        let wanted: Vec<_> = others.iter().filter(|other| is_wanted(other)).take(MAX_PROXIES).collect();
-        // Controllers of earlier releases report no weights: their members have the mean weight of those here.
-        let weight_here: f64 = clients.iter().map(|(_, end)| f64::from(end.weight)).sum();
-        let mean_here = weight_here.max(1.0) / clients.len().max(1) as f64;
-        let weight =
-            |other: &OtherGateway| f64::from(count(other)) * other.count.mean_weight().map_or(mean_here, f64::from);
-        // A gateway's weight is the sum of its members' weights, which may exceed 16 bits.
-        let heaviest = wanted.iter().map(|other| weight(other)).fold(0.0, f64::max);
-        let scale = (f64::from(u16::MAX) / heaviest).min(1.0);
-        let scaled = |weight: f64| ((weight * scale).round() as u16).max(1);
-        let next = others.iter().find(|other| !wanted.contains(other));
-        let watched = wanted.iter().copied().chain(next).map(|other| other.gateway).collect();
-        let is_tunnelling = !wanted.is_empty();
+        // New flows go to the members of the best class that is near enough.
+        others.retain(|other| other.is_near_enough(policy));
+        let class = best_class(shares, &others);
+        let mut clients = targets_here(group, shares, class);
+        others.retain(|other| other.members_of(class) > 0);
+        let chosen = choose_gateways(policy, &others, !clients.is_empty());
+        let next_closest = others.iter().find(|other| !chosen.contains(other));
+        let watched = chosen.iter().copied().chain(next_closest).map(|other| other.gateway).collect();
+
         // Another gateway that divides its clients among several gateways sends those of some buckets only. They need
         // separate buckets, which the other half of the hash selects.
-        let gets_some_buckets = policy.by == Policy::Weighted && has_others && clients.len() > 1;
-        let proxied = ((is_tunnelling || gets_some_buckets) && !shares.is_empty()).then(|| {
-            let all_silent = shares.values().all(|share| share.silent);
-            class(all_silent, only_backups(all_silent))
-        });
-        for (_, target) in &mut clients {
-            target.weight = scaled(target.weight.into());
+        let gets_some_buckets = policy.by == Policy::Weighted && has_other_gateways && clients.len() > 1;
+        let is_tunnelling = !chosen.is_empty();
+        let mut proxied = None;
+        if (is_tunnelling || gets_some_buckets) && !shares.is_empty() {
+            proxied = Some(targets_here(group, shares, Class::best_here(shares)));
         }
-        clients.extend(wanted.into_iter().map(|other| {
-            let end = SocketAddrV4::new(other.address, tunnel_number(group));
-            (end, FlowTarget { way: ForwardingMethod::Proxy, weight: scaled(weight(other)) })
-        }));
-        clients.sort_unstable_by_key(|(end, _)| *end);
+
+        add_gateways(group, &mut clients, &chosen, class);
+        clients.sort_unstable_by_key(|(address, _)| *address);
         Self { proxies, watched, clients, proxied }
     }
 }
 
-/// The target for a client whose own host has all of `targets`: the one that the group would have without that host,
-/// such as a backup.
+/// Removes the suspects from `others`, unless the group has nobody else. Returns the removed gateways whose TCP
+/// connections wait for them, because another member would reset these connections.
+fn take_suspects(group: GroupAddress, shares: &Shares, others: &mut Vec<OtherGateway>) -> Vec<OtherGateway> {
+    let are_last_resort = others.iter().all(OtherGateway::is_suspect) && shares.values().all(|share| share.silent);
+    if are_last_resort {
+        return Vec::new();
+    }
+
+    let mut awaited: Vec<_> = others.extract_if(.., |other| other.is_suspect()).collect();
+    awaited.retain(|other| group.transport == Transport::Tcp && !other.count.has_movable_flows());
+    awaited
+}
+
+/// The best class that has a member here or at one of `others`.
+fn best_class(shares: &Shares, others: &[OtherGateway]) -> Class {
+    let best_here = Class::best_here(shares);
+    if best_here == Class::Serving || others.iter().any(|other| other.members_of(Class::Serving) > 0) {
+        Class::Serving
+    } else if best_here == Class::Silent && others.iter().all(|other| other.members_of(Class::Silent) > 0) {
+        Class::Silent
+    } else {
+        Class::Backup
+    }
+}
+
+/// The targets of this gateway's members of a class, in the order of [`Shares`].
+fn targets_here(group: GroupAddress, shares: &Shares, class: Class) -> FlowTargets {
+    // Among silent members, too, the backups come last.
+    let skips_backups = class == Class::Silent && shares.values().any(|share| !share.backup);
+
+    let mut targets = FlowTargets::new();
+    let mut last_direct_host = None;
+    for (member, share) in shares {
+        if Class::of(share) != class || (share.backup && skips_backups) {
+            continue;
+        }
+        // The direct members of one host are one target, because a tunnel names no port. A host has two while its server
+        // moves to another port.
+        if share.direct {
+            if last_direct_host == Some(member.ip()) {
+                continue;
+            }
+            last_direct_host = Some(member.ip());
+        }
+        targets.push(local_target(group, *member, share));
+    }
+    targets
+}
+
+/// The other gateways that get new flows. `others` have members of the best class, and the closest comes first.
+fn choose_gateways<'a>(
+    policy: &GroupPolicy,
+    others: &'a [OtherGateway],
+    has_targets_here: bool,
+) -> Vec<&'a OtherGateway> {
+    // Without targets here, the closest other gateway takes this gateway's place.
+    let closest = if has_targets_here { None } else { others.first() };
+    if policy.by != Policy::Weighted {
+        return closest.into_iter().collect();
+    }
+
+    let closest_distance = closest.map(|other| other.distance);
+    let margin_us = u64::from(policy.margin_ms) * 1000;
+    let max_us = match closest_distance {
+        None => margin_us,
+        Some(Distance::Measured(us)) => us + margin_us,
+        Some(Distance::Own | Distance::Unknown | Distance::Suspect(_)) => 0,
+    };
+    let is_chosen =
+        |other: &&OtherGateway| Some(other.distance) == closest_distance || other.is_measured_within(max_us);
+    others.iter().filter(is_chosen).take(MAX_PROXIES).collect()
+}
+
+/// Adds the chosen gateways to the targets at this gateway. Each has the sum of the weights of its members of `class`.
+fn add_gateways(group: GroupAddress, targets: &mut FlowTargets, chosen: &[&OtherGateway], class: Class) {
+    // Controllers of earlier releases report no weights: their members have the mean weight of those here.
+    let weight_here: f64 = targets.iter().map(|(_, target)| f64::from(target.weight)).sum();
+    let mean_here = weight_here.max(1.0) / targets.len().max(1) as f64;
+    let weight_of = |other: &OtherGateway| {
+        let mean = other.count.mean_weight().map_or(mean_here, f64::from);
+        f64::from(other.members_of(class)) * mean
+    };
+
+    // A gateway's weight may exceed 16 bits. Then all weights shrink by the same factor.
+    let heaviest = chosen.iter().map(|other| weight_of(other)).fold(0.0, f64::max);
+    let scale = (f64::from(u16::MAX) / heaviest).min(1.0);
+    let scaled = |weight: f64| ((weight * scale).round() as u16).max(1);
+
+    for (_, target) in targets.iter_mut() {
+        target.weight = scaled(target.weight.into());
+    }
+    for other in chosen {
+        let address = SocketAddrV4::new(other.address, tunnel_number(group));
+        targets.push((address, FlowTarget { method: ForwardingMethod::Proxy, weight: scaled(weight_of(other)) }));
+    }
+}
+
+/// The target of a member that has joined here, with the address and port by which the switch identifies it.
+pub(super) fn local_target(group: GroupAddress, member: SocketAddrV4, share: &Share) -> (SocketAddrV4, FlowTarget) {
+    let method = if share.direct { ForwardingMethod::Direct } else { ForwardingMethod::Translated };
+    (share.end(group, member), FlowTarget { method, weight: share.weight })
+}
+
+/// Whether new flows go to a serving member or a backup, here or at another gateway.
+pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[OtherGateway]) -> bool {
+    if shares.values().any(|share| !share.silent) {
+        return true;
+    }
+    let mut usable = others.iter().filter(|other| !other.is_suspect() && other.is_near_enough(policy));
+    usable.any(|other| other.count.silent() == 0)
+}
+
+/// The receiver for a client whose own host has all of `targets`: the one that the group would have without that host,
+/// such as a backup. `None` if the targets are not all on one host.
 pub(super) fn spare_target(
     group: GroupAddress,
     policy: &GroupPolicy,
     shares: &Shares,
     others: Vec<OtherGateway>,
     targets: &FlowTargets,
-) -> Option<(SocketAddrV4, ForwardingMethod)> {
-    let (first, how) = targets.first()?;
-    if how.way == ForwardingMethod::Proxy || targets.iter().any(|(end, _)| end.ip() != first.ip()) {
+) -> Option<Receiver> {
+    let (first_address, first_target) = targets.first()?;
+    let host = first_address.ip();
+    if first_target.method == ForwardingMethod::Proxy || targets.iter().any(|(address, _)| address.ip() != host) {
         return None;
     }
-    let mut rest = shares.clone();
-    rest.retain(|member, _| member.ip() != first.ip());
-    GroupTargets::new(group, policy, &rest, others).clients.first().map(|(end, how)| (*end, how.way))
+
+    let mut without_host = shares.clone();
+    without_host.retain(|member, _| member.ip() != host);
+    let choice = GroupTargets::new(group, policy, &without_host, others);
+    let &(address, target) = choice.clients.first()?;
+    Some(Receiver { address, method: target.method })
 }
 
 #[cfg(test)]

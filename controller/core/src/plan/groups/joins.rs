@@ -1,11 +1,13 @@
-//! Members that join or leave a large group. Only their own buckets are planned. All other changes plan the whole group
-//! again.
+//! A shortcut for members that join or leave a large group: only their own buckets are planned.
+//!
+//! [`Planner::update_members`] tries this first. If the change is of any other kind, or would affect the shares of the
+//! other members, it plans the whole group again.
 
 use std::net::SocketAddrV4;
 
-use dmux_tables::GroupBucketKey;
-
-use super::{MAX_GROUP_BUCKETS, PlannedGroup, choice, member_entry, member_key};
+use super::bucket_assignment::BucketTarget;
+use super::shared_entries::{member_entry, member_key};
+use super::{MAX_GROUP_BUCKETS, PlannedGroup, bucket_key, choice};
 use crate::groups::records::MemberFlags;
 use crate::groups::{Share, Shares};
 use crate::model::GroupAddress;
@@ -13,82 +15,128 @@ use crate::plan::Planner;
 
 /// Maximum members that join one by one in a change. For more, planning the whole group is faster.
 const MAX_JOINS: usize = 1024;
-/// The same for members that leave, each of which takes a pass over the buckets.
+/// Maximum members that leave one by one in a change. Each takes a pass over the buckets.
 const MAX_LEAVES: usize = 64;
-/// The same for the buckets that one member visits. They are many if one host has most of the members.
+/// Maximum buckets that one member may affect before the shortcut is given up. They are many if one host has most of the
+/// members.
 const MAX_VISITED_BUCKETS: usize = 64;
 
-/// The members that `new` has beyond `old`, if nothing else differs.
-fn added(old: &Shares, new: &Shares, most: usize) -> Option<Vec<(SocketAddrV4, Share)>> {
-    let count = new.len().checked_sub(old.len()).filter(|count| (1..=most).contains(count))?;
-    let mut old = old.iter().map(|(member, share)| (*member, *share)).peekable();
-    let unmatched =
-        new.iter().map(|(member, share)| (*member, *share)).filter(|member| old.next_if_eq(member).is_none());
-    let added: Vec<_> = unmatched.take(count + 1).collect();
-    (added.len() == count).then_some(added)
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Move {
+    Join,
+    Leave,
+}
+
+/// The members that `larger` has beyond `smaller`. `None` if these are more than `max`, or if anything else differs.
+fn extra_members(smaller: &Shares, larger: &Shares, max: usize) -> Option<Vec<(SocketAddrV4, Share)>> {
+    let expected = larger.len().saturating_sub(smaller.len());
+    if expected == 0 || expected > max {
+        return None;
+    }
+
+    // Both maps are sorted, so one pass finds the members without a counterpart.
+    let mut extra = Vec::new();
+    let mut counterparts = smaller.iter().peekable();
+    for (member, share) in larger {
+        if counterparts.next_if_eq(&(member, share)).is_some() {
+            continue;
+        }
+        if extra.len() == expected {
+            return None;
+        }
+        extra.push((*member, *share));
+    }
+    Some(extra)
 }
 
 impl Planner {
     /// Plans the change from the `old` members to the current ones. False if the whole group has to be planned.
     pub(in crate::plan) fn plan_joins(&mut self, group: GroupAddress, old: &Shares) -> bool {
         let Some(mut planned) = self.groups.planned.remove(&group) else { return false };
-        let new = self.local.members.get(&group).filter(|_| planned.takes_joins);
-        let changed = new.and_then(|new| added(old, new, MAX_JOINS).or_else(|| added(new, old, MAX_LEAVES)));
-        let is_planned = changed.is_some_and(|changed| {
-            changed.into_iter().all(|(member, share)| {
-                self.plan_member(group, &mut planned, (member, share), old.contains_key(&member))
-            })
-        });
+        let is_planned = planned.takes_joins && self.plan_moves(group, &mut planned, old);
         self.groups.planned.insert(group, planned);
         is_planned
     }
 
-    /// Plans one member, or changes nothing and returns false.
-    fn plan_member(
-        &mut self,
+    fn plan_moves(&mut self, group: GroupAddress, planned: &mut PlannedGroup, old: &Shares) -> bool {
+        let Some(new) = self.local.members.get(&group) else { return false };
+        let (direction, members) = if let Some(joined) = extra_members(old, new, MAX_JOINS) {
+            (Move::Join, joined)
+        } else if let Some(left) = extra_members(new, old, MAX_LEAVES) {
+            (Move::Leave, left)
+        } else {
+            return false;
+        };
+
+        for (member, share) in members {
+            if !self.affects_only_buckets(group, planned, member, share) {
+                return false;
+            }
+            let Some(targets) = self.move_member(group, planned, member, share, direction) else { return false };
+            planned.takes_joins = targets.len() <= MAX_VISITED_BUCKETS;
+            self.put_changed_buckets(group, planned, targets);
+        }
+        true
+    }
+
+    /// Whether a member's joining or leaving changes nothing but its own entry and the owners of buckets.
+    fn affects_only_buckets(
+        &self,
         group: GroupAddress,
-        planned: &mut PlannedGroup,
-        (member, share): (SocketAddrV4, Share),
-        leaves: bool,
+        planned: &PlannedGroup,
+        member: SocketAddrV4,
+        share: Share,
     ) -> bool {
-        let is_serving =
-            !share.silent && !share.backup && self.groups.flags_of(group, &member) == MemberFlags::default();
+        let has_flags = self.groups.flags_of(group, &member) != MemberFlags::default();
+        let is_serving = !share.silent && !share.backup && !has_flags;
         // A member needs a record for another weight or for lack of a bucket, unless no bucket is left for records.
         let needs_no_record = share.weight == 1 && planned.clients.has_buckets_for_all();
         let keeps_records = needs_no_record || planned.buckets.len() == MAX_GROUP_BUCKETS;
-        if !planned.takes_joins || !is_serving || !keeps_records {
-            return false;
-        }
-        let (end, how) = choice::local_target(group, (&member, &share));
-        let number = self.groups.number_of(group);
-        let targets = match planned.members.binary_search_by_key(&end, |(end, _)| *end) {
-            Err(place) if !leaves => planned.clients.join(end, how, MAX_GROUP_BUCKETS).inspect(|_| {
-                planned.members.insert(place, (end, how));
-                self.acquire_entry(member_entry(number, end, how));
-            }),
-            Ok(place) if leaves => planned.clients.leave(end, MAX_GROUP_BUCKETS).inspect(|_| {
-                planned.members.remove(place);
-                self.release_entry(&member_key(number, end).into());
-            }),
-            _ => None,
-        };
-        let Some(targets) = targets else { return false };
+        planned.takes_joins && is_serving && keeps_records
+    }
 
-        planned.takes_joins = targets.len() <= MAX_VISITED_BUCKETS;
-        for (bucket, target) in targets {
-            let action = self.bucket(target);
-            if planned.buckets[bucket] == action {
-                continue;
+    /// Adds or removes a member and its entry. Returns the buckets whose targets may have changed; `None`, and no change,
+    /// if the assignment cannot take the member alone.
+    fn move_member(
+        &mut self,
+        group: GroupAddress,
+        planned: &mut PlannedGroup,
+        member: SocketAddrV4,
+        share: Share,
+        direction: Move,
+    ) -> Option<Vec<(usize, BucketTarget)>> {
+        let (address, target) = choice::local_target(group, member, &share);
+        let group_number = self.groups.number_of(group);
+        let position = planned.members.binary_search_by_key(&address, |(address, _)| *address);
+        match (direction, position) {
+            (Move::Join, Err(position)) => {
+                let targets = planned.clients.join(address, target, MAX_GROUP_BUCKETS)?;
+                planned.members.insert(position, (address, target));
+                self.acquire_entry(member_entry(group_number, address, target.method));
+                Some(targets)
             }
-            planned.buckets[bucket] = action;
-            let key = GroupBucketKey {
-                dst: *group.address.ip(),
-                protocol: group.transport.number(),
-                dst_port: group.address.port(),
-                bucket: bucket as u16,
-            };
-            self.put((key, action).into());
+            (Move::Leave, Ok(position)) => {
+                let targets = planned.clients.leave(address, MAX_GROUP_BUCKETS)?;
+                planned.members.remove(position);
+                self.release_entry(&member_key(group_number, address).into());
+                Some(targets)
+            }
+            (Move::Join, Ok(_)) | (Move::Leave, Err(_)) => None,
         }
-        true
+    }
+
+    fn put_changed_buckets(
+        &mut self,
+        group: GroupAddress,
+        planned: &mut PlannedGroup,
+        targets: Vec<(usize, BucketTarget)>,
+    ) {
+        for (bucket, target) in targets {
+            let action = self.bucket_action(target);
+            if planned.buckets[bucket] != action {
+                planned.buckets[bucket] = action;
+                self.put((bucket_key(group, bucket), action).into());
+            }
+        }
     }
 }

@@ -1,4 +1,15 @@
 //! The entries of anycast groups with members, here or at other gateways.
+//!
+//! An anycast group is a load-balanced address and port, and its members are the backend servers. This file has the
+//! planner's state for groups, and decides which groups a change affects. `one_group.rs` plans each of them:
+//!
+//! ```text
+//! members here ───┐              ┌─▶ bucket_assignment.rs ─▶ `group_bucket`: where new flows go
+//!                 ├─▶ choice.rs ─┼─▶ shared_entries.rs ────▶ `member`: where existing flows may stay
+//! other gateways ─┘              └─▶ record_slots.rs ──────▶ `group_bucket`: state for the controller's restart
+//! ```
+//!
+//! `scopes.rs` and `second_chance.rs` add the entries of their tables. `joins.rs` is a shortcut for large groups.
 
 mod bucket_assignment;
 mod choice;
@@ -10,22 +21,19 @@ mod second_chance;
 mod shared_entries;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use dmux_tables::internal::{
-    AnycastAddressAction, AnycastAddressKey, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketKey,
-    GroupKey, Prefix, SourceGuardAction, SourceGuardKey,
-};
+use dmux_tables::internal::{ForwardingMethod, GroupBucketAction, GroupBucketKey};
 use dmux_wire::GatewayId;
 
-use self::bucket_assignment::{BucketAssignment, BucketTarget, differences};
-use self::choice::{FlowTarget, FlowTargets, GroupTargets, OtherGateway};
-use self::shared_entries::{flow_entries, member_entry, member_key};
-use super::{Delta, Entry, Key, Planner, static_entities};
-use crate::groups::records::{self, FlagsByMember, MemberFlags};
-use crate::groups::{self, Cell, Shares, tunnel_number};
+use self::bucket_assignment::{BucketAssignment, BucketTarget};
+use self::choice::{FlowTargets, GroupTargets, OtherGateway, Receiver};
+use self::shared_entries::FlowAddresses;
+use super::{Delta, Key, Planner};
+use crate::groups::records::{FlagsByMember, MemberFlags};
+use crate::groups::{self, Cell, Shares};
 use crate::model::ipv6::Ipv6View;
 use crate::model::{Group, GroupAddress, GroupPolicy, Model, NodeId, Policy};
 use crate::selection::BucketOwners;
@@ -37,14 +45,14 @@ const MAX_GROUP_BUCKETS: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     planned: BTreeMap<GroupAddress, PlannedGroup>,
-    /// The bucket owners of an earlier plan: for clients, and for flows that other gateways send.
-    previous_owners: BTreeMap<GroupAddress, [BucketOwners; 2]>,
+    /// The bucket owners of an earlier plan, for the groups that this planner has not planned yet.
+    previous_owners: BTreeMap<GroupAddress, PreviousOwners>,
     /// The flags of the members here.
     flags: BTreeMap<GroupAddress, FlagsByMember>,
     /// Number of groups that need each entry.
     uses: BTreeMap<Key, usize>,
-    /// The planned addresses of flows: the first, and the index of the last.
-    flow_addresses: Option<(Ipv4Addr, u8)>,
+    /// The flow addresses whose entries are planned for all groups together.
+    flow_addresses: Option<FlowAddresses>,
     /// A server has one entry for all groups that it serves ([`Planner::share_member_entries`]).
     has_shared_members: bool,
     /// The table `group` stays empty ([`Planner::withhold_groups`]).
@@ -53,13 +61,24 @@ pub(super) struct Groups {
     pub(super) member_removals: u64,
 }
 
+/// The owners of the two assignments of a [`PlannedGroup`].
+#[derive(Debug, Default)]
+struct PreviousOwners {
+    clients: BucketOwners,
+    proxied: BucketOwners,
+}
+
 impl Groups {
     /// The state that a planner built from scratch continues from.
     pub(super) fn with_history_only(&self) -> Self {
-        let owners = |planned: &PlannedGroup| [&planned.clients, &planned.proxied].map(|dealt| dealt.owners.clone());
-        let dealt = self.planned.iter().map(|(&group, planned)| (group, owners(planned))).collect();
+        let mut previous_owners = BTreeMap::new();
+        for (&group, planned) in &self.planned {
+            let clients = planned.clients.owners.clone();
+            let proxied = planned.proxied.owners.clone();
+            previous_owners.insert(group, PreviousOwners { clients, proxied });
+        }
         Self {
-            previous_owners: dealt,
+            previous_owners,
             flags: self.flags.clone(),
             has_shared_members: self.has_shared_members,
             are_withheld: self.are_withheld,
@@ -67,6 +86,16 @@ impl Groups {
             member_removals: self.member_removals + 1,
             ..Self::default()
         }
+    }
+
+    /// Takes a group's state out for planning. A group that is new continues from its owners in an earlier plan, if any.
+    fn take_planned(&mut self, group: GroupAddress) -> PlannedGroup {
+        let previous = self.previous_owners.remove(&group).unwrap_or_default();
+        self.planned.remove(&group).unwrap_or_else(|| PlannedGroup {
+            clients: BucketAssignment::continuing_from(previous.clients),
+            proxied: BucketAssignment::continuing_from(previous.proxied),
+            ..PlannedGroup::default()
+        })
     }
 
     /// The number of a group in the entries of its members.
@@ -84,6 +113,7 @@ impl Groups {
 struct PlannedGroup {
     /// The members at this gateway.
     members: FlowTargets,
+    /// Buckets for this gateway's clients.
     clients: BucketAssignment,
     /// Buckets for flows that other gateways send, if they differ from those for clients.
     proxied: BucketAssignment,
@@ -91,8 +121,8 @@ struct PlannedGroup {
     buckets: Vec<GroupBucketAction>,
     /// The buckets with records.
     records: BTreeMap<u16, GroupBucketAction>,
-    /// Entries other than members and buckets.
-    others: Vec<Key>,
+    /// The keys of all other entries that the group has acquired.
+    other_keys: Vec<Key>,
     /// Gateways that need fast failure detection.
     watched: Vec<GatewayId>,
     /// `None` without buckets.
@@ -105,6 +135,7 @@ struct PlannedGroup {
 #[derive(Debug, Default)]
 struct Candidates<'a> {
     policy: GroupPolicy,
+    /// The members at this gateway.
     shares: Cow<'a, Shares>,
     others: Vec<OtherGateway>,
 }
@@ -112,15 +143,33 @@ struct Candidates<'a> {
 /// Parameters that map a group's new flows to buckets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FlowDistribution {
+    /// The bits of the hash that select the bucket of a client's flow.
     mask: u16,
+    /// All flows of a client go to the same member.
     affinity: bool,
     /// The first bucket for flows that other gateways send.
     first_proxied: u16,
+    /// The bits of the hash that select the bucket of such a flow, counted from `first_proxied`.
     proxied_mask: u16,
     /// The buckets suffice for this many copies of a packet.
     copies: u8,
-    /// If not, the buckets lead to suspects, as a last resort.
+    /// False if the buckets lead to silent members or suspect gateways, as a last resort.
     has_live_members: bool,
+}
+
+/// The key of one of a group's buckets.
+fn bucket_key(group: GroupAddress, bucket: usize) -> GroupBucketKey {
+    GroupBucketKey {
+        dst: *group.address.ip(),
+        protocol: group.transport.number(),
+        dst_port: group.address.port(),
+        bucket: bucket_number(bucket),
+    }
+}
+
+/// A bucket's number in the switch. It fits, because a group has at most [`MAX_GROUP_BUCKETS`].
+fn bucket_number(bucket: usize) -> u16 {
+    u16::try_from(bucket).unwrap_or(u16::MAX)
 }
 
 impl Planner {
@@ -148,9 +197,14 @@ impl Planner {
     /// Sets the flags of a group's members, which the next [`update_members`](Self::update_members) of the group plans.
     #[doc(hidden)]
     pub fn set_member_flags(&mut self, group: GroupAddress, flags: FlagsByMember) {
-        if let Some(planned) = self.groups.planned.get_mut(&group) {
-            planned.takes_joins &= self.groups.flags.get(&group).into_iter().flatten().eq(&flags);
+        // Changed flags need the whole group to be planned.
+        let old_flags = self.groups.flags.get(&group).into_iter().flatten();
+        if let Some(planned) = self.groups.planned.get_mut(&group)
+            && !old_flags.eq(&flags)
+        {
+            planned.takes_joins = false;
         }
+
         if flags.is_empty() {
             self.groups.flags.remove(&group);
         } else {
@@ -164,9 +218,13 @@ impl Planner {
             // The planner holds the only reference between two observations, so this does not copy the map.
             let members = Arc::make_mut(&mut self.local.members);
             let old = if shares.is_empty() { members.remove(&group) } else { members.insert(group, shares) };
-            if !old.is_some_and(|old| self.plan_joins(group, &old)) {
-                self.plan_group(model, group);
+
+            if let Some(old) = old
+                && self.plan_joins(group, &old)
+            {
+                continue;
             }
+            self.plan_group(model, group);
         }
         std::mem::take(&mut self.delta)
     }
@@ -212,38 +270,34 @@ impl Planner {
         self.groups.planned.values().flat_map(|planned| &planned.watched).copied()
     }
 
-    /// The same, each with its group.
+    /// The gateways of [`proxies_in_use`](Self::proxies_in_use), each with its group.
     #[doc(hidden)]
     pub fn proxies_by_group(&self) -> impl Iterator<Item = (GroupAddress, GatewayId)> {
         self.groups.planned.iter().flat_map(|(group, planned)| planned.watched.iter().map(|gateway| (*group, *gateway)))
     }
 
-    /// The members and gateways that get a group's new flows.
-    fn choose(&self, model: &Model, group: &Group) -> GroupTargets {
-        let Candidates { policy, shares, others } = self.candidates(model, group);
-        GroupTargets::new(group.address, &policy, &shares, others)
-    }
-
     fn candidates(&self, model: &Model, group: &Group) -> Candidates<'_> {
-        let elsewhere = self.local.elsewhere.get(&group.address).into_iter().flatten();
-        let others = elsewhere.filter_map(|(&id, &count)| {
-            let address = model.gateway(id)?.unicast;
-            let mut other = OtherGateway { gateway: id, distance: self.distances.to(id), address, count };
+        let mut others = Vec::new();
+        for (&gateway, &count) in self.local.elsewhere.get(&group.address).into_iter().flatten() {
+            let Some(known) = model.gateway(gateway) else { continue };
+            let mut other =
+                OtherGateway { gateway, distance: self.distances.to(gateway), address: known.unicast, count };
             // An operator has said that this gateway goes away, so nothing waits for its return.
-            if other.is_suspect() && model.is_gateway_drained(id) {
+            if other.is_suspect() && model.is_gateway_drained(gateway) {
                 other.count = count.with_movable_flows(true);
             }
-            Some(other)
-        });
-        let others: Vec<_> = others.collect();
+            others.push(other);
+        }
+
         // Programs of older releases support only one target gateway.
         let policy =
             if self.local.choices { group.policy } else { GroupPolicy { by: Policy::Closest, ..group.policy } };
+
         let mut shares = self.local.members.get(&group.address).map(Cow::Borrowed).unwrap_or_default();
         let has_live_members = choice::has_live_members(&policy, &shares, &others);
         for (member, flags) in self.groups.flags.get(&group.address).into_iter().flatten() {
             // Without an entry in `member`, each of its flows gets another member with its next packet.
-            if flags.is_closed || flags.is_shedding && has_live_members {
+            if flags.is_closed || (flags.is_shedding && has_live_members) {
                 shares.to_mut().remove(member);
             }
         }
@@ -252,14 +306,23 @@ impl Planner {
 
     /// The gateways whose members get new flows of this gateway's clients.
     pub fn serving(&self, model: &Model, group: GroupAddress) -> BTreeSet<GatewayId> {
-        let Some(group) = model.group(group).filter(|_| self.site.has_groups) else { return BTreeSet::new() };
-        let GroupTargets { clients, .. } = self.choose(model, group);
-        let gateways: BTreeMap<_, _> = model.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect();
-        let at = |(end, how): &(SocketAddrV4, FlowTarget)| match how.way {
-            ForwardingMethod::Proxy => gateways.get(end.ip()).copied(),
-            ForwardingMethod::Translated | ForwardingMethod::Direct => Some(self.local.gateway),
-        };
-        clients.iter().filter_map(at).collect()
+        if !self.site.has_groups {
+            return BTreeSet::new();
+        }
+        let Some(group) = model.group(group) else { return BTreeSet::new() };
+        let Candidates { policy, shares, others } = self.candidates(model, group);
+        let choice = GroupTargets::new(group.address, &policy, &shares, others);
+
+        let by_address: BTreeMap<_, _> = model.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect();
+        let mut serving = BTreeSet::new();
+        for (address, target) in &choice.clients {
+            let gateway = match target.method {
+                ForwardingMethod::Proxy => by_address.get(address.ip()).copied(),
+                ForwardingMethod::Translated | ForwardingMethod::Direct => Some(self.local.gateway),
+            };
+            serving.extend(gateway);
+        }
+        serving
     }
 
     /// The controllers of other gateways with members, the closest first.
@@ -273,16 +336,20 @@ impl Planner {
     /// The closest other gateway that serves the group, if this one does not serve it.
     pub fn proxy(&self, model: &Model, group: GroupAddress) -> Option<GatewayId> {
         let serving = self.serving(model, group);
-        let other = |gateway: &&GatewayId| !serving.contains(&self.local.gateway) && **gateway != self.local.gateway;
-        serving.iter().filter(other).min_by_key(|&&gateway| self.distances.to(gateway)).copied()
+        if serving.contains(&self.local.gateway) {
+            return None;
+        }
+        serving.into_iter().min_by_key(|&gateway| self.distances.to(gateway))
     }
 
     /// Plans a group, and the groups whose scopes refer to it.
     pub(super) fn plan_group(&mut self, model: &Model, address: GroupAddress) {
         self.plan_flow_addresses(model);
         self.plan_one_group(model, address);
-        let scoped = Ipv6View(model).all_scopes().filter_map(|(group, _, to)| (to == address).then_some(group));
-        for group in BTreeSet::from_iter(scoped) {
+
+        let referring = Ipv6View(model).all_scopes().filter(|(_, _, to)| *to == address);
+        let referring: BTreeSet<_> = referring.map(|(group, ..)| group).collect();
+        for group in referring {
             self.plan_one_group(model, group);
         }
     }
@@ -290,12 +357,56 @@ impl Planner {
     /// Keeps the addresses of flows while there are groups, even without members here. A server that has left still sends
     /// to them; without these packets neither the client nor the server would learn that the connection has ended.
     fn plan_flow_addresses(&mut self, model: &Model) {
-        let gateway = model.gateway(self.local.gateway).filter(|_| self.local.choices && model.has_groups());
-        let wanted = gateway.map(|gateway| self.flow_addresses(gateway.unicast));
+        let wanted = match model.gateway(self.local.gateway) {
+            Some(gateway) if self.local.choices && model.has_groups() => Some(self.flow_addresses(gateway.unicast)),
+            _ => None,
+        };
         let before = std::mem::replace(&mut self.groups.flow_addresses, wanted);
-        if before != wanted {
-            wanted.into_iter().flat_map(flow_entries).for_each(|entry| self.acquire_entry(entry));
-            before.into_iter().flat_map(flow_entries).for_each(|entry| self.release_entry(&entry.key()));
+        if before == wanted {
+            return;
+        }
+
+        for entry in wanted.into_iter().flat_map(FlowAddresses::entries) {
+            self.acquire_entry(entry);
+        }
+        for entry in before.into_iter().flat_map(FlowAddresses::entries) {
+            self.release_entry(&entry.key());
+        }
+    }
+
+    /// The site's flow addresses if the program supports them, or else the gateway's own address.
+    fn flow_addresses(&self, gateway: Ipv4Addr) -> FlowAddresses {
+        match self.local.flow_addresses {
+            Some(prefix) if self.local.choices => {
+                // The check of the configuration allows 16 addresses at most.
+                let count = 1_u32 << (32 - prefix.length());
+                FlowAddresses { first: prefix.address(), last_index: (count - 1) as u8 }
+            }
+            _ => FlowAddresses { first: gateway, last_index: 0 },
+        }
+    }
+
+    /// The action of a bucket. Programs of earlier releases have no fallback.
+    fn bucket_action(&self, BucketTarget { to, fallback }: BucketTarget) -> GroupBucketAction {
+        const NO_FALLBACK: Receiver =
+            Receiver { address: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0), method: ForwardingMethod::Translated };
+
+        let dst = *to.address.ip();
+        let dst_port = to.address.port();
+        if self.local.choices {
+            let fallback = fallback.unwrap_or(NO_FALLBACK);
+            GroupBucketAction::ToMemberBy {
+                dst,
+                dst_port,
+                way: to.method,
+                other: *fallback.address.ip(),
+                other_port: fallback.address.port(),
+                other_way: fallback.method,
+            }
+        } else if to.method == ForwardingMethod::Proxy {
+            GroupBucketAction::ToProxy { dst, number: dst_port }
+        } else {
+            GroupBucketAction::ToMember { dst, dst_port }
         }
     }
 }

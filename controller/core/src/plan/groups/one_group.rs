@@ -1,219 +1,373 @@
-//! The entries of one group.
+//! Plans all entries of one anycast group, and replaces the group's previous entries with them.
+//!
+//! The table `group_bucket` has up to three ranges for a group:
+//!
+//! ```text
+//! │ buckets for this gateway's clients │ buckets for flows that other gateways send │ … │ records │
+//! ```
+//!
+//! The second range exists only if those *proxied* flows need other targets than the clients. *Records* keep the state of
+//! members for the controller's restart.
+//!
+//! `local.choices` and `local.scopes` are false for a switch that runs the program of an earlier release, which lacks
+//! some of the actions.
 
-use super::*;
+use std::collections::{BTreeMap, HashSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_tables::internal::{
+    AnycastAddressAction, AnycastAddressKey, ForwardingMethod, GroupAction, GroupBucketAction, GroupKey, Prefix,
+    SourceGuardAction, SourceGuardKey,
+};
+
+use super::bucket_assignment::{BucketTarget, CopyBuckets, copy_buckets, differences};
+use super::choice::{self, FlowTarget, FlowTargets, GroupTargets, OtherGateway, Receiver};
+use super::shared_entries::{FlowAddresses, ipv6_answer_entries, member_entry, member_key};
+use super::{
+    Candidates, FlowDistribution, MAX_GROUP_BUCKETS, PlannedGroup, bucket_key, bucket_number, record_slots,
+    second_chance,
+};
+use crate::groups::{Shares, records, tunnel_number};
+use crate::model::ipv6::Ipv6View;
+use crate::model::{GroupAddress, Model, Policy};
+use crate::plan::{Entry, Planner, static_entities};
+
+/// Everything that is decided about a group before its entries change.
+struct Decision {
+    /// The unicast address of this gateway.
+    gateway: Ipv4Addr,
+    /// False if the group is gone, or this gateway does not serve it. Then all its entries are removed.
+    exists: bool,
+    /// The members at this gateway, also those that get no new flows.
+    members: FlowTargets,
+    /// The other gateways that keep existing flows.
+    proxies: Vec<Ipv4Addr>,
+    /// The buckets for clients, followed by those for proxied flows.
+    buckets: Vec<GroupBucketAction>,
+    records: BTreeMap<u16, GroupBucketAction>,
+    distribution: FlowDistribution,
+    ipv6_answers: Vec<Entry>,
+    second_chances: Vec<Entry>,
+}
+
+/// The targets of a group's buckets.
+struct Buckets {
+    for_clients: Vec<BucketTarget>,
+    /// `None` if proxied flows use the buckets for clients.
+    for_proxied: Option<Vec<BucketTarget>>,
+    /// The number of members that get a copy of each packet.
+    copies: u8,
+}
+
+/// The targets of one range of buckets.
+struct Range {
+    targets: FlowTargets,
+    /// The receiver for a client whose own host has all of the targets.
+    spare: Option<Receiver>,
+}
 
 impl Planner {
-    pub(super) fn plan_one_group(&mut self, model: &Model, address: GroupAddress) {
-        let [clients, proxied] =
-            self.groups.previous_owners.remove(&address).unwrap_or_default().map(BucketAssignment::continuing_from);
-        let new = || PlannedGroup { clients, proxied, ..PlannedGroup::default() };
-        let mut planned = self.groups.planned.remove(&address).unwrap_or_else(new);
-        // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
-        let group = model.group(address).filter(|_| model.serves(self.local.gateway, address));
-        let gateway = model.gateway(self.local.gateway).map(|gateway| gateway.unicast);
-        let group = group.filter(|_| gateway.is_some() && self.site.has_groups);
-        let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        let Candidates { policy, shares, others } =
-            group.map(|group| self.candidates(model, group)).unwrap_or_default();
-        let affinity = policy.affinity;
-        let has_ipv6 = self.site.ipv6.is_some() && Ipv6View(model).address_of(*address.address.ip()).is_some();
-        let returners = if has_ipv6 { shared_entries::ipv6_returners(&shares, gateway) } else { Vec::new() };
-        let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
-        let mut members: FlowTargets = shares.iter().map(|member| choice::local_target(address, member)).collect();
-        let was_translated = shares
-            .iter()
-            .filter(|(member, share)| share.direct && self.groups.flags_of(address, member).was_translated);
-        members.extend(
-            was_translated.map(|(member, _)| (*member, FlowTarget { way: ForwardingMethod::Translated, weight: 1 })),
-        );
-        members.sort_unstable_by_key(|(end, _)| *end);
-        let has_live_members = choice::has_live_members(&policy, &shares, &others);
-        let choice = GroupTargets::new(address, &policy, &shares, others.clone());
-        // Only gateways with an entry keep flows.
-        let with_entry: Vec<_> =
-            others.iter().filter(|other| choice.proxies.contains(&other.address)).copied().collect();
-        let second_chances =
-            second_chance::entries(address, self.groups.number_of(address), with_entry.clone(), !shares.is_empty());
-        let spare = choice::spare_target(address, &policy, &shares, with_entry, &choice.clients);
-        let proxied_spare =
-            choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
+    /// Plans a group, but not the groups whose scopes refer to it.
+    pub(super) fn plan_one_group(&mut self, model: &Model, group: GroupAddress) {
+        let mut planned = self.groups.take_planned(group);
+        let decision = self.decide(model, group, &mut planned);
+        let other_entries = self.other_entries(model, group, &decision);
 
-        let group_number = self.groups.number_of(address);
-        let (gone, come) = differences(&planned.members, &members);
-        // If only a member's weight has changed, it is in both lists, so its entry stays.
-        for (end, how) in come {
-            self.acquire_entry(member_entry(group_number, end, how));
+        self.replace_members(group, &planned.members, &decision.members);
+        self.replace_buckets(group, &planned, &decision);
+        // The new entries are acquired first, so that an entry in both lists stays in the plan.
+        for entry in &other_entries {
+            self.acquire_entry(*entry);
         }
-        for end in gone {
-            self.release_entry(&member_key(group_number, end).into());
-        }
-        planned.members = members;
-
-        let is_split = choice.proxied.is_some();
-        let most = if is_split { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
-        let wanted = group.map_or(1, |group| group.policy.copies);
-        let copies = if self.local.scopes { bucket_assignment::copy_targets(&choice.clients, wanted) } else { None };
-        let several = copies.is_some();
-        planned.takes_joins = is_served_here && !is_split && spare.is_none() && !has_ipv6;
-        planned.clients.deal(if several { FlowTargets::new() } else { choice.clients }, most);
-        planned.proxied.deal(choice.proxied.unwrap_or_default(), most);
-        let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));
-        let leads = [in_turn, planned.proxied.targets(proxied_spare)];
-        let [for_clients, for_proxied] = [&leads[0], &leads[usize::from(is_split)]].map(Vec::len);
-        let records =
-            group.map(|_| self.records(address, &policy, &others, &choice.proxies, &leads[0])).unwrap_or_default();
-        let mut buckets: Vec<_> = leads.into_iter().flatten().map(|lead| self.bucket(lead)).collect();
-        if for_clients == 0 {
-            // No member is near enough to serve clients here, so there is none for flows that other gateways send
-            // either.
-            buckets.clear();
-        }
-        let records = record_slots::place(buckets.len(), records);
-
-        let (dst, dst_port, protocol) = (*address.address.ip(), address.address.port(), address.transport.number());
-        // At most `MAX_GROUP_BUCKETS`.
-        let at = |bucket: usize| u16::try_from(bucket).unwrap_or(u16::MAX);
-        let key = |bucket| GroupBucketKey { dst, protocol, dst_port, bucket: at(bucket) };
-        for bucket in planned.records.keys().filter(|bucket| !records.contains_key(bucket)) {
-            self.remove(&key((*bucket).into()).into());
-        }
-        for bucket in 0..buckets.len().max(planned.buckets.len()) {
-            match [&planned.buckets, &buckets].map(|all| all.get(bucket).copied()) {
-                [before, Some(now)] if before != Some(now) => self.put((key(bucket), now).into()),
-                [Some(_), None] => self.remove(&key(bucket).into()),
-                _ => {}
-            }
+        for key in &planned.other_keys {
+            self.release_entry(key);
         }
 
-        for (&bucket, &record) in records.iter().filter(|(bucket, now)| planned.records.get(bucket) != Some(now)) {
-            self.put((key(bucket.into()), record).into());
-        }
-
-        let mut others = returners;
-        let spread = FlowDistribution {
-            // The last copies use the buckets after those that the hash selects.
-            mask: at(for_clients.saturating_sub(if several { usize::from(copies) + 1 } else { 1 })),
-            affinity,
-            first_proxied: at(if is_split { for_clients } else { 0 }),
-            proxied_mask: at(for_proxied.saturating_sub(1)),
-            copies,
-            has_live_members,
-        };
-        planned.flow_distribution = (!buckets.is_empty()).then_some(spread);
-        let scopes = if group.is_some() { self.scopes(model, address, spread) } else { Vec::new() };
-        if !buckets.is_empty() || !scopes.is_empty() {
-            others.push((AnycastAddressKey { dst }, AnycastAddressAction::GroupAddress).into());
-            let (flow_addr, last_flow_addr) = self.flow_addresses(gateway);
-            let FlowDistribution { mask, first_proxied, proxied_mask, .. } = spread;
-            let to_members = if several {
-                let copies = static_entities::copy_group(copies);
-                GroupAction::ToCopies { mask, gateway_addr: gateway, flow_addr, last_flow_addr, affinity, copies }
-            } else if self.local.choices {
-                GroupAction::ToMembersBy {
-                    mask,
-                    gateway_addr: gateway,
-                    flow_addr,
-                    last_flow_addr,
-                    affinity,
-                    first_proxied,
-                    proxied_mask,
-                }
-            } else {
-                GroupAction::ToMembers { mask, gateway_addr: gateway }
-            };
-            if !self.groups.are_withheld {
-                others.push((GroupKey { dst, protocol, dst_port }, to_members).into());
-            }
-            if !planned.members.is_empty() && !self.local.choices {
-                others.extend(flow_entries((flow_addr, last_flow_addr)));
-            }
-        }
-        let has_members = !buckets.is_empty() || !records.is_empty();
-        if !choice.proxies.is_empty() || !scopes.is_empty() || (self.local.choices && has_members) {
-            // Two kinds of packets have the group's address as their source: answers of members at other gateways to
-            // clients that this gateway routes to, and joins of members that have that address.
-            others.push((SourceGuardKey { src: Prefix::host(dst) }, SourceGuardAction::Allow).into());
-        }
-        // Existing flows to another gateway stay there.
-        others.extend(choice.proxies.iter().map(|&dst| {
-            member_entry(
-                group_number,
-                SocketAddrV4::new(dst, tunnel_number(address)),
-                FlowTarget { way: ForwardingMethod::Proxy, weight: 1 },
-            )
-        }));
-        others.extend(scopes);
-        others.extend(second_chances.into_iter().filter(|_| self.site.has_second_chance));
-        others.iter().for_each(|entry| self.acquire_entry(*entry));
-        let before = std::mem::replace(&mut planned.others, others.iter().map(Entry::key).collect());
-        before.iter().for_each(|key| self.release_entry(key));
-
-        planned.watched = choice.watched;
-        planned.buckets = buckets;
-        planned.records = records;
-        if !planned.others.is_empty() || !planned.members.is_empty() || !planned.records.is_empty() {
-            self.groups.planned.insert(address, planned);
+        planned.flow_distribution = if decision.buckets.is_empty() { None } else { Some(decision.distribution) };
+        planned.members = decision.members;
+        planned.buckets = decision.buckets;
+        planned.records = decision.records;
+        planned.other_keys = other_entries.iter().map(Entry::key).collect();
+        let has_entries = !planned.other_keys.is_empty() || !planned.members.is_empty() || !planned.records.is_empty();
+        if has_entries {
+            self.groups.planned.insert(group, planned);
         }
     }
 
-    /// The records of a group's members, and of the gateways that have flows of it.
+    /// Chooses the group's targets, and updates the assignment of buckets in `planned`.
+    fn decide(&self, model: &Model, group: GroupAddress, planned: &mut PlannedGroup) -> Decision {
+        // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
+        let own_gateway = model.gateway(self.local.gateway);
+        let can_serve = own_gateway.is_some() && self.site.has_groups && model.serves(self.local.gateway, group);
+        let known = if can_serve { model.group(group) } else { None };
+        let gateway = own_gateway.map_or(Ipv4Addr::UNSPECIFIED, |gateway| gateway.unicast);
+
+        let candidates = known.map(|known| self.candidates(model, known)).unwrap_or_default();
+        let Candidates { policy, shares, others } = &candidates;
+        let GroupTargets { proxies, watched, clients, proxied } =
+            GroupTargets::new(group, policy, shares, others.clone());
+        planned.watched = watched;
+
+        // Only gateways with an entry keep flows.
+        let with_flows: Vec<_> = others.iter().filter(|other| proxies.contains(&other.address)).copied().collect();
+        let clients = Range {
+            spare: choice::spare_target(group, policy, shares, with_flows.clone(), &clients),
+            targets: clients,
+        };
+        let proxied = proxied
+            .map(|targets| Range { spare: choice::spare_target(group, policy, shares, Vec::new(), &targets), targets });
+
+        let has_ipv6 = self.site.ipv6.is_some() && Ipv6View(model).address_of(*group.address.ip()).is_some();
+        let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
+        planned.takes_joins = is_served_here && proxied.is_none() && clients.spare.is_none() && !has_ipv6;
+
+        let max_copies = match known {
+            Some(known) if self.local.scopes => known.policy.copies,
+            _ => 1,
+        };
+        let targets = Buckets::assign(planned, clients, proxied, max_copies);
+        let distribution = targets.distribution(policy.affinity, choice::has_live_members(policy, shares, others));
+        let records =
+            if known.is_some() { self.records(group, &candidates, &proxies, &targets.for_clients) } else { Vec::new() };
+        let buckets = self.bucket_actions(targets);
+
+        Decision {
+            gateway,
+            exists: known.is_some(),
+            members: self.members_here(group, shares),
+            proxies,
+            records: record_slots::place(buckets.len(), records),
+            buckets,
+            distribution,
+            ipv6_answers: if has_ipv6 { ipv6_answer_entries(shares, gateway) } else { Vec::new() },
+            second_chances: second_chance::entries(group, self.groups.number_of(group), with_flows, !shares.is_empty()),
+        }
+    }
+
+    /// The targets that existing flows may have at this gateway, sorted by address.
+    fn members_here(&self, group: GroupAddress, shares: &Shares) -> FlowTargets {
+        let mut members: FlowTargets =
+            shares.iter().map(|(member, share)| choice::local_target(group, *member, share)).collect();
+        for (member, share) in shares {
+            // A member that has changed to direct server return keeps its translated flows.
+            if share.direct && self.groups.flags_of(group, member).was_translated {
+                members.push((*member, FlowTarget { method: ForwardingMethod::Translated, weight: 1 }));
+            }
+        }
+        members.sort_unstable_by_key(|(address, _)| *address);
+        members
+    }
+
+    fn bucket_actions(&self, Buckets { for_clients, for_proxied, .. }: Buckets) -> Vec<GroupBucketAction> {
+        // No member is near enough to serve clients here, so there is none for proxied flows either.
+        if for_clients.is_empty() {
+            return Vec::new();
+        }
+        let targets = for_clients.into_iter().chain(for_proxied.unwrap_or_default());
+        targets.map(|target| self.bucket_action(target)).collect()
+    }
+
+    /// The records of the gateways that have flows of a group, and of its members. One that its buckets describe fully
+    /// has no record.
     fn records(
         &self,
         group: GroupAddress,
-        policy: &GroupPolicy,
-        others: &[OtherGateway],
+        Candidates { policy, others, .. }: &Candidates<'_>,
         proxies: &[Ipv4Addr],
         for_clients: &[BucketTarget],
     ) -> Vec<(SocketAddrV4, GroupBucketAction)> {
-        let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.0).collect();
-        let has_bucket = |end: SocketAddrV4| with_bucket.contains(&end);
-        let end_of = |other: &OtherGateway| SocketAddrV4::new(other.address, tunnel_number(group));
-        let are_suspects_avoided = !others.iter().any(|other| other.is_suspect() && has_bucket(end_of(other)));
-        let gateways = others.iter().filter(|other| proxies.contains(&other.address)).filter_map(|other| {
-            let end = end_of(other);
-            if other.is_suspect() && are_suspects_avoided {
-                return Some((end, records::of_awaited_gateway(group, other.address)));
-            }
-            let is_weighted = policy.by == Policy::Weighted;
-            Some((end, records::of_gateway(group, other.address, other.count, is_weighted, has_bucket(end))?))
-        });
-        let members = self.local.members.get(&group).into_iter().flatten().filter_map(|(member, share)| {
-            let end = share.end(group, *member);
-            Some((
-                end,
-                records::of_member(group, *member, *share, self.groups.flags_of(group, member), has_bucket(end))?,
-            ))
-        });
-        let for_program = |(end, record)| match record {
-            // Buckets of earlier programs have no room for the state, and only name those without new flows.
-            GroupBucketAction::ToMemberBy { way, .. } if !self.local.choices => {
-                (!has_bucket(end)).then(|| (end, self.bucket(BucketTarget { to: (end, way), fallback: None })))
-            }
-            _ => Some((end, record)),
-        };
-        gateways.chain(members).filter_map(for_program).collect()
+        let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.address).collect();
+        let tunnel_to = |other: &OtherGateway| SocketAddrV4::new(other.address, tunnel_number(group));
+        let do_suspects_serve =
+            others.iter().any(|other| other.is_suspect() && with_bucket.contains(&tunnel_to(other)));
+        let is_weighted = policy.by == Policy::Weighted;
+
+        let mut all = Vec::new();
+        for other in others.iter().filter(|other| proxies.contains(&other.address)) {
+            let address = tunnel_to(other);
+            let has_bucket = with_bucket.contains(&address);
+            let record = if other.is_suspect() && !do_suspects_serve {
+                Some(records::of_awaited_gateway(group, other.address))
+            } else {
+                records::of_gateway(group, other.address, other.count, is_weighted, has_bucket)
+            };
+            all.extend(record.and_then(|record| self.record_for_program(address, record, has_bucket)));
+        }
+
+        for (member, share) in self.local.members.get(&group).into_iter().flatten() {
+            let address = share.end(group, *member);
+            let has_bucket = with_bucket.contains(&address);
+            let record = records::of_member(group, *member, *share, self.groups.flags_of(group, member), has_bucket);
+            all.extend(record.and_then(|record| self.record_for_program(address, record, has_bucket)));
+        }
+        all
     }
 
-    /// The first of the addresses that members see as flow sources, and the index of the last.
-    pub(super) fn flow_addresses(&self, gateway: Ipv4Addr) -> (Ipv4Addr, u8) {
-        match self.local.flow_addresses.filter(|_| self.local.choices) {
-            // The configuration check allows 16 at most.
-            Some(prefix) => (prefix.address(), ((1_u32 << (32 - prefix.length())) - 1) as u8),
-            None => (gateway, 0),
+    /// A record in the form that the switch's program can store, with its address.
+    fn record_for_program(
+        &self,
+        address: SocketAddrV4,
+        record: GroupBucketAction,
+        has_bucket: bool,
+    ) -> Option<(SocketAddrV4, GroupBucketAction)> {
+        match record {
+            // Buckets of earlier programs have no room for the state, and only name the targets without new flows.
+            GroupBucketAction::ToMemberBy { way, .. } if !self.local.choices => {
+                if has_bucket {
+                    return None;
+                }
+                let to = Receiver { address, method: way };
+                Some((address, self.bucket_action(BucketTarget { to, fallback: None })))
+            }
+            _ => Some((address, record)),
         }
     }
 
-    pub(super) fn bucket(&self, BucketTarget { to: (to, way), fallback: or }: BucketTarget) -> GroupBucketAction {
-        let (dst, dst_port) = (*to.ip(), to.port());
-        if self.local.choices {
-            let (other, other_way) =
-                or.unwrap_or((SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0), ForwardingMethod::Translated));
-            let (other, other_port) = (*other.ip(), other.port());
-            GroupBucketAction::ToMemberBy { dst, dst_port, way, other, other_port, other_way }
-        } else if way == ForwardingMethod::Proxy {
-            GroupBucketAction::ToProxy { dst, number: dst_port }
+    /// The group's entries besides its buckets and its members at this gateway.
+    fn other_entries(&self, model: &Model, group: GroupAddress, decision: &Decision) -> Vec<Entry> {
+        let dst = *group.address.ip();
+        let scopes = if decision.exists { self.scopes(model, group, decision.distribution) } else { Vec::new() };
+        let mut entries = decision.ipv6_answers.clone();
+
+        let serves_clients = !decision.buckets.is_empty() || !scopes.is_empty();
+        if serves_clients {
+            let flow_addresses = self.flow_addresses(decision.gateway);
+            entries.push((AnycastAddressKey { dst }, AnycastAddressAction::GroupAddress).into());
+            if !self.groups.are_withheld {
+                let key = GroupKey { dst, protocol: group.transport.number(), dst_port: group.address.port() };
+                entries.push((key, self.group_action(decision, flow_addresses)).into());
+            }
+            // With a current program, `plan_flow_addresses` has planned these entries for all groups.
+            if !decision.members.is_empty() && !self.local.choices {
+                entries.extend(flow_addresses.entries());
+            }
+        }
+
+        // Two kinds of packets have the group's address as their source: answers of members at other gateways to
+        // clients that this gateway routes to, and joins of members that have that address.
+        let has_members = !decision.buckets.is_empty() || !decision.records.is_empty();
+        let may_have_direct_members = self.local.choices && has_members;
+        if !decision.proxies.is_empty() || !scopes.is_empty() || may_have_direct_members {
+            entries.push((SourceGuardKey { src: Prefix::host(dst) }, SourceGuardAction::Allow).into());
+        }
+
+        // Existing flows to another gateway stay there.
+        let group_number = self.groups.number_of(group);
+        for &proxy in &decision.proxies {
+            let address = SocketAddrV4::new(proxy, tunnel_number(group));
+            entries.push(member_entry(group_number, address, ForwardingMethod::Proxy));
+        }
+
+        entries.extend(scopes);
+        if self.site.has_second_chance {
+            entries.extend(&decision.second_chances);
+        }
+        entries
+    }
+
+    /// The action of the group's entry in the table `group`.
+    fn group_action(&self, decision: &Decision, flow_addresses: FlowAddresses) -> GroupAction {
+        let gateway_addr = decision.gateway;
+        let FlowAddresses { first: flow_addr, last_index: last_flow_addr } = flow_addresses;
+        let FlowDistribution { mask, affinity, first_proxied, proxied_mask, copies, .. } = decision.distribution;
+        if copies > 1 {
+            let copies = static_entities::copy_group(copies);
+            GroupAction::ToCopies { mask, gateway_addr, flow_addr, last_flow_addr, affinity, copies }
+        } else if self.local.choices {
+            GroupAction::ToMembersBy {
+                mask,
+                gateway_addr,
+                flow_addr,
+                last_flow_addr,
+                affinity,
+                first_proxied,
+                proxied_mask,
+            }
         } else {
-            GroupBucketAction::ToMember { dst, dst_port }
+            GroupAction::ToMembers { mask, gateway_addr }
+        }
+    }
+
+    fn replace_members(&mut self, group: GroupAddress, old: &FlowTargets, new: &FlowTargets) {
+        let group_number = self.groups.number_of(group);
+        let (removed, added) = differences(old, new);
+
+        // If only a member's weight has changed, it is in both lists. Its entry stays, because it is acquired first.
+        for (address, target) in added {
+            self.acquire_entry(member_entry(group_number, address, target.method));
+        }
+        for address in removed {
+            self.release_entry(&member_key(group_number, address).into());
+        }
+    }
+
+    /// Replaces the buckets and the records. A number may change from a record to a bucket or back, so old records are
+    /// removed first, and new records are put last.
+    fn replace_buckets(&mut self, group: GroupAddress, old: &PlannedGroup, new: &Decision) {
+        for &slot in old.records.keys() {
+            if !new.records.contains_key(&slot) {
+                self.remove(&bucket_key(group, slot.into()).into());
+            }
+        }
+
+        for (bucket, action) in new.buckets.iter().enumerate() {
+            if old.buckets.get(bucket) != Some(action) {
+                self.put((bucket_key(group, bucket), *action).into());
+            }
+        }
+        for bucket in new.buckets.len()..old.buckets.len() {
+            self.remove(&bucket_key(group, bucket).into());
+        }
+
+        for (&slot, record) in &new.records {
+            if old.records.get(&slot) != Some(record) {
+                self.put((bucket_key(group, slot.into()), *record).into());
+            }
+        }
+    }
+}
+
+impl Buckets {
+    /// Assigns the buckets of both ranges, continuing from the assignments in `planned`.
+    fn assign(planned: &mut PlannedGroup, clients: Range, proxied: Option<Range>, max_copies: u8) -> Self {
+        let max_buckets = if proxied.is_some() { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
+
+        let for_proxied = match proxied {
+            Some(Range { targets, spare }) => {
+                planned.proxied.assign(targets, max_buckets);
+                Some(planned.proxied.targets(spare))
+            }
+            None => {
+                planned.proxied.assign(FlowTargets::new(), max_buckets);
+                None
+            }
+        };
+
+        // With copies the members take turns in the buckets, so the assignment by weight is emptied.
+        if let Some(CopyBuckets { copies, targets }) = copy_buckets(&clients.targets, max_copies) {
+            planned.clients.assign(FlowTargets::new(), max_buckets);
+            return Self { for_clients: targets, for_proxied, copies };
+        }
+        planned.clients.assign(clients.targets, max_buckets);
+        Self { for_clients: planned.clients.targets(clients.spare), for_proxied, copies: 1 }
+    }
+
+    /// How the switch finds these buckets.
+    fn distribution(&self, affinity: bool, has_live_members: bool) -> FlowDistribution {
+        let client_buckets = self.for_clients.len();
+        // The last copies use the buckets after those that the hash selects.
+        let beyond_hash = if self.copies > 1 { usize::from(self.copies) } else { 0 };
+        let (first_proxied, proxied_buckets) = match &self.for_proxied {
+            Some(for_proxied) => (client_buckets, for_proxied.len()),
+            None => (0, client_buckets),
+        };
+        FlowDistribution {
+            mask: bucket_number(client_buckets.saturating_sub(beyond_hash + 1)),
+            affinity,
+            first_proxied: bucket_number(first_proxied),
+            proxied_mask: bucket_number(proxied_buckets.saturating_sub(1)),
+            copies: self.copies,
+            has_live_members,
         }
     }
 }

@@ -1,4 +1,11 @@
 //! The buckets in which a group's [records](crate::groups::records) are stored.
+//!
+//! A record keeps the state of a member in the switch, for the next start of the controller. It is an entry of
+//! `group_bucket` with a number that the hash of a flow never selects:
+//!
+//! ```text
+//! 0 ── buckets for flows ──▶        FIRST_SLOT ── records, in a hash table with linear probing ── END
+//! ```
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -9,19 +16,26 @@ use dmux_wire::splitmix::mix;
 /// The first bucket for records, unless the group has more buckets for flows. The gap keeps new flows away from records
 /// while the number of buckets shrinks.
 const FIRST_SLOT: usize = 1 << 15;
+/// The number of values of a bucket's 16-bit number.
 const END: usize = 1 << 16;
 
-/// Gives each record a bucket after the `used` ones. The bucket depends on the record's address, so that a change moves
-/// few others. In a huge group some records get none: those members count as backups until they renew their leases.
-pub(super) fn place(used: usize, records: Vec<(SocketAddrV4, GroupBucketAction)>) -> BTreeMap<u16, GroupBucketAction> {
-    let first = used.max(FIRST_SLOT);
-    let room = END.saturating_sub(first);
+/// Gives each record a bucket after the `flow_buckets`. The bucket depends on the record's address, so that a change moves
+/// few other records. In a huge group some records get none: those members count as backups until they renew their leases.
+pub(super) fn place(
+    flow_buckets: usize,
+    records: Vec<(SocketAddrV4, GroupBucketAction)>,
+) -> BTreeMap<u16, GroupBucketAction> {
+    let first_slot = flow_buckets.max(FIRST_SLOT);
+    let slot_count = END.saturating_sub(first_slot);
+    // A quarter of the slots stays free, because linear probing is slow in a full table.
+    let max_records = slot_count - slot_count.div_ceil(4);
+
     let mut slots = BTreeMap::new();
-    // Linear probing is slow in a full table.
-    for (end, record) in records.into_iter().take(room - room.div_ceil(4)) {
-        let start = mix(u64::from(end.ip().to_bits()) << 16 | u64::from(end.port())) as usize % room;
-        let mut candidates = (start..start + room).map(|slot| (first + slot % room) as u16);
-        if let Some(slot) = candidates.find(|slot| !slots.contains_key(slot)) {
+    for (address, record) in records.into_iter().take(max_records) {
+        let hash = mix(u64::from(address.ip().to_bits()) << 16 | u64::from(address.port()));
+        let start = hash as usize % slot_count;
+        let mut probes = (start..start + slot_count).map(|offset| (first_slot + offset % slot_count) as u16);
+        if let Some(slot) = probes.find(|slot| !slots.contains_key(slot)) {
             slots.insert(slot, record);
         }
     }

@@ -1,4 +1,7 @@
-//! The entries of scopes: clients that are served by the members of another group, if it has any that can serve.
+//! The entries of scopes. A scope sends the clients from one prefix that visit a group to the members of another group.
+//!
+//! A scope's entry repeats how the other group's buckets are selected. If that group cannot serve, the scope has no
+//! entry, and its clients stay with the visited group.
 
 use std::net::Ipv4Addr;
 
@@ -20,7 +23,7 @@ struct Serving {
 }
 
 impl Planner {
-    /// `own` describes the group's own buckets.
+    /// The entries of a group's scopes. `own` describes the group's own buckets.
     pub(super) fn scopes(&self, model: &Model, group: GroupAddress, own: FlowDistribution) -> Vec<Entry> {
         let mut entries = Vec::new();
         if self.local.scopes {
@@ -48,7 +51,8 @@ impl Planner {
             }
         }
 
-        // The switch looks IPv6 clients up by their stand-ins, too. Of all IPv4 prefixes, only 0.0.0.0/0 may match those.
+        // The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's
+        // IPv4 prefixes only 0.0.0.0/0 may match that, so a more specific entry shields the range from all others.
         if covers_stand_ins {
             let of_everybody = scopes.get(&Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
             let to = of_everybody.and_then(|to| self.able_to_serve(*to, own.buckets)).unwrap_or(own);
@@ -57,8 +61,10 @@ impl Planner {
         entries
     }
 
-    /// The switch copies a packet before it looks for a scope. So the scope's group needs a bucket for each of the
-    /// visited group's copies. Its suspects serve only if the visited group has nobody better.
+    /// The scope's group, if it can serve the clients of the visited group.
+    ///
+    /// The switch copies a packet before it looks for a scope, so the scope's group needs a bucket for each of the
+    /// visited group's copies. A group without live members serves only if the visited group has none either.
     fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<Serving> {
         let buckets = self.groups.planned.get(&group)?.flow_distribution?;
         let is_worse = visited.has_live_members && !buckets.has_live_members;

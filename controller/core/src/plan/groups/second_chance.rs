@@ -1,10 +1,14 @@
 //! The gateways that get the segments of unknown TCP connections (p4src/arch/v1model/second_chance.p4).
+//!
+//! After a change of routes, a gateway may receive a segment of a connection that another gateway has. It tunnels the
+//! segment to the other gateways in turn, and each one that does not know the connection returns it. The entries form a
+//! linked list: the key `after` is the gateway that was tried last, or 0.0.0.0 at the start.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_tables::internal::{ForwardingMethod, SecondChanceAction, SecondChanceKey};
 
-use super::choice::{FlowTarget, OtherGateway};
+use super::choice::OtherGateway;
 use super::shared_entries::member_entry;
 use crate::groups::{search_number, tunnel_number};
 use crate::model::{GroupAddress, Transport};
@@ -38,8 +42,8 @@ pub(super) fn entries(
         // and wait for it only after all other gateways have returned their segment.
         let number = if other.is_suspect() { tunnel_number(group) } else { search_number(group) };
         if !other.is_suspect() {
-            let way = FlowTarget { way: ForwardingMethod::Proxy, weight: 1 };
-            entries.push(member_entry(group_number, SocketAddrV4::new(other.address, number), way));
+            let address = SocketAddrV4::new(other.address, number);
+            entries.push(member_entry(group_number, address, ForwardingMethod::Proxy));
         }
 
         let key = SecondChanceKey { dst: *group.address.ip(), dst_port: group.address.port(), after };

@@ -1,4 +1,6 @@
 //! The entries that several groups may share: those of flow addresses and of members.
+//!
+//! Such an entry is counted by reference: each group acquires it, and it leaves the plan when the last group releases it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -6,9 +8,33 @@ use dmux_tables::internal::{
     AnycastAddressAction, AnycastAddressKey, ForwardingMethod, Ipv6PeerAction, Ipv6PeerKey, MemberAction, MemberKey,
 };
 
-use super::choice::FlowTarget;
 use crate::groups::Shares;
 use crate::plan::{Entry, Key, Planner};
+
+/// The range of addresses that members see as the sources of their flows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FlowAddresses {
+    pub first: Ipv4Addr,
+    /// The number of addresses, minus one.
+    pub last_index: u8,
+}
+
+impl FlowAddresses {
+    /// The entries by which the switch recognises the members' answers to these addresses.
+    pub(super) fn entries(self) -> impl Iterator<Item = Entry> {
+        (0..=self.last_index).map(move |index| self.entry(index))
+    }
+
+    fn entry(self, index: u8) -> Entry {
+        let dst = Ipv4Addr::from_bits(self.first.to_bits() + u32::from(index));
+        let action = if self.last_index == 0 {
+            AnycastAddressAction::FlowAddress
+        } else {
+            AnycastAddressAction::NumberedFlowAddress { number: index }
+        };
+        (AnycastAddressKey { dst }, action).into()
+    }
+}
 
 impl Planner {
     /// Adds a reference to an entry that several groups may share.
@@ -17,6 +43,7 @@ impl Planner {
         self.put(entry);
     }
 
+    /// Drops a reference to an entry, and removes the entry with its last reference.
     pub(super) fn release_entry(&mut self, key: &Key) {
         let Some(uses) = self.groups.uses.get_mut(key) else { return };
         *uses -= 1;
@@ -27,36 +54,29 @@ impl Planner {
     }
 }
 
-/// The entries of the addresses that members see as flow sources.
-pub(super) fn flow_entries((first, last): (Ipv4Addr, u8)) -> impl Iterator<Item = Entry> {
-    (0..=last).map(move |number| {
-        let dst = Ipv4Addr::from_bits(first.to_bits() + u32::from(number));
-        let action = match last {
-            0 => AnycastAddressAction::FlowAddress,
-            _ => AnycastAddressAction::NumberedFlowAddress { number },
-        };
-        (AnycastAddressKey { dst }, action).into()
-    })
+/// The key of a [`member_entry`].
+pub(super) fn member_key(group_number: u16, address: SocketAddrV4) -> MemberKey {
+    MemberKey { dst: *address.ip(), dst_port: address.port(), group: group_number }
 }
 
-pub(super) fn member_key(group: u16, end: SocketAddrV4) -> MemberKey {
-    MemberKey { dst: *end.ip(), dst_port: end.port(), group }
-}
-
-/// The entry that keeps existing flows at their member.
-pub(super) fn member_entry(group: u16, end: SocketAddrV4, how: FlowTarget) -> Entry {
-    let action = match how.way {
+/// The entry that keeps existing flows at their member, or at another gateway.
+pub(super) fn member_entry(group_number: u16, address: SocketAddrV4, method: ForwardingMethod) -> Entry {
+    let action = match method {
         ForwardingMethod::Translated => MemberAction::KnownMember,
         ForwardingMethod::Proxy => MemberAction::KnownProxy,
         ForwardingMethod::Direct => MemberAction::KnownDirect,
     };
-    (member_key(group, end), action).into()
+    (member_key(group_number, address), action).into()
 }
 
-/// The entries that accept the answers of direct members to IPv6 clients.
-pub(super) fn ipv6_returners(shares: &Shares, dst: Ipv4Addr) -> Vec<Entry> {
-    let direct = shares.iter().filter(|(_, share)| share.direct);
-    direct
-        .map(|(member, _)| (Ipv6PeerKey { src: *member.ip(), dst }, Ipv6PeerAction::FromDirectMember).into())
-        .collect()
+/// The entries that accept the answers of direct members to IPv6 clients. Such a member tunnels them to `gateway`.
+pub(super) fn ipv6_answer_entries(shares: &Shares, gateway: Ipv4Addr) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (member, share) in shares {
+        if share.direct {
+            let key = Ipv6PeerKey { src: *member.ip(), dst: gateway };
+            entries.push((key, Ipv6PeerAction::FromDirectMember).into());
+        }
+    }
+    entries
 }

@@ -1,4 +1,14 @@
-//! Outcomes of the reconciler's actions.
+//! The half of the [`Reconciler`] that handles events: changes of the connection, and the switch's answers to its actions.
+//!
+//! | event | effect |
+//! | --- | --- |
+//! | connect, disconnect | forgets all that is known about the switch |
+//! | answer about the pipeline | proceeds to setting the pipeline, or to the first read-back |
+//! | read-back | replaces the known contents, and queues the differences from the plan |
+//! | answer to a write | records the accepted updates, and gives the refused ones a back-off |
+//!
+//! A *step* is an action as a whole: a check of the pipeline, a read-back, a write. A failed step delays every action,
+//! while a failed *item*, such as one entry, delays only its own update.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +16,7 @@ use std::time::Duration;
 use dmux_mechanisms::Backoff;
 
 use super::super::Plan;
-use super::super::diff::{Item, SwitchContents};
+use super::super::diff::{Item, Phase, SwitchContents};
 use super::{Event, Failure, PendingAction, PendingReadBack, PendingUpdates, ReadBack, Reconciler, State, UpdateError};
 
 /// Refusals of one update after which it counts as permanent, for any error.
@@ -24,25 +34,26 @@ impl Reconciler {
             Event::Connected => self.connected(now),
             Event::Disconnected { why } => self.disconnected(why),
             Event::Written(result) => {
-                // Without a pending write this is a late answer from before a reconnect. The same holds for other
-                // answers.
-                if let Some(work) = self.writing.take() {
-                    self.written(now, plan, work, result);
+                // Without a pending write, this is a late answer from before a reconnect.
+                if let Some(batch) = self.writing.take() {
+                    self.on_written(now, plan, batch, result);
                 }
             }
-            answer => self.answered(now, plan, answer),
+            answer => self.on_answer(now, plan, answer),
         }
     }
 
-    fn answered(&mut self, now: Duration, plan: &Plan, answer: Event) {
+    /// Handles the answer to an action other than a write.
+    fn on_answer(&mut self, now: Duration, plan: &Plan, answer: Event) {
         match (answer, self.pending_action.take()) {
-            (Event::Pipeline(result), Some(PendingAction::Check)) => match result {
+            (Event::Pipeline(result), Some(PendingAction::CheckPipeline)) => match result {
                 Ok(true) => self.enter(State::Reading),
                 // An earlier failure is kept, because a slow switch that refuses each load would otherwise seem to be loading.
                 Ok(false) => self.set_pipeline = true,
                 Err(why) => self.step_failed(now, format!("cannot read its pipeline: {why}")),
             },
-            (Event::PipelineSet(result), Some(PendingAction::Set)) => {
+
+            (Event::PipelineSet(result), Some(PendingAction::SetPipeline)) => {
                 // After either outcome, check the pipeline before another attempt.
                 self.set_pipeline = false;
                 match result {
@@ -50,16 +61,19 @@ impl Reconciler {
                     Err(why) => self.step_failed(now, format!("cannot set its pipeline: {why}")),
                 }
             }
-            (Event::ReadBack(result), Some(PendingAction::Read(look))) => match result {
-                Ok(_) if look.outdated => {}
-                Ok(read) => self.read(now, plan, read, &look),
+
+            (Event::ReadBack(result), Some(PendingAction::Read(pending))) => match result {
+                Ok(_) if pending.outdated => {}
+                Ok(read) => self.on_read_back(now, plan, read, &pending),
                 Err(why) => {
                     // Another client may have replaced the pipeline, so check it again.
                     self.state = State::Pipeline;
                     self.step_failed(now, format!("cannot read its tables: {why}"));
                 }
             },
-            (_, under_way) => self.pending_action = under_way,
+
+            // This is a late answer from before a reconnect, so the pending action stays.
+            (_, pending) => self.pending_action = pending,
         }
     }
 
@@ -84,7 +98,7 @@ impl Reconciler {
         self.queue.clear();
         self.touched.clear();
         self.failures.clear();
-        self.step = None;
+        self.step_failure = None;
         self.fully_programmed = false;
         self.unverified = false;
         self.unexpected_rounds = 0;
@@ -93,19 +107,21 @@ impl Reconciler {
 
     fn enter(&mut self, state: State) {
         self.state = state;
-        self.step = None;
+        self.step_failure = None;
     }
 
     fn step_failed(&mut self, now: Duration, why: String) {
-        let attempts = self.step.as_ref().map_or(0, |step| step.attempts);
-        self.step = Some(self.failure(now, attempts, why));
+        let attempts = self.step_failure.as_ref().map_or(0, |failure| failure.attempts);
+        self.step_failure = Some(self.failure(now, attempts, why));
     }
 
+    /// A failure after this number of earlier `attempts`, with exponential back-off.
     fn failure(&self, now: Duration, attempts: u32, why: String) -> Failure {
         let wait = Backoff { min: self.options.retry_min, max: self.options.retry_max }.nth(attempts);
         Failure { attempts: attempts.saturating_add(1), retry_at: now + wait, why, permanent: false }
     }
 
+    /// As [`failure`](Self::failure), but with a short pause while all failed updates fit one write.
     fn item_failure(&self, now: Duration, attempts: u32, why: String) -> Failure {
         let mut failure = self.failure(now, attempts, why);
         if self.failures.len() < self.options.batch {
@@ -114,55 +130,85 @@ impl Reconciler {
         failure
     }
 
-    fn read(&mut self, now: Duration, plan: &Plan, read: ReadBack, look: &PendingReadBack) {
-        let verifying = look.verifies;
-        self.step = None;
-        let queue = std::mem::take(&mut self.queue);
-        if verifying {
+    fn on_read_back(&mut self, now: Duration, plan: &Plan, read: ReadBack, pending: &PendingReadBack) {
+        self.step_failure = None;
+        let old_queue = std::mem::take(&mut self.queue);
+        if pending.verifies {
             // The queue was empty when the read-back began, so all queued items are later changes of the plan.
-            self.touched.extend(queue.iter().filter_map(|(_, item)| item.key()));
-        }
-        let believed = std::mem::replace(&mut self.actual, SwitchContents::new(read));
-        if verifying {
-            self.actual.keep_unreadable_values(&believed);
-        }
-        self.actual.keep_entries(&believed, &look.written_meanwhile);
-        let mut out_of_step = self.actual.differing_items(plan);
-        out_of_step.retain(|(_, item)| !self.skips(plan, item));
-        if let Some(writing) = &self.writing {
-            let answered_soon: BTreeSet<&Item> = writing.iter().map(|(item, _)| item).collect();
-            out_of_step.retain(|(_, item)| !answered_soon.contains(item));
-        }
-        if !self.failures.is_empty() {
-            let differs: BTreeSet<&Item> = out_of_step.iter().map(|(_, item)| item).collect();
-            // Each read-back numbers foreign entries anew, so their failures cannot be matched.
-            self.failures.retain(|item, _| differs.contains(item) && !matches!(item, Item::Foreign(_)));
+            self.touched.extend(old_queue.iter().filter_map(|(_, item)| item.key()));
         }
 
-        let is_in_step = out_of_step.is_empty();
+        let earlier = std::mem::replace(&mut self.actual, SwitchContents::new(read));
+        if pending.verifies {
+            self.actual.keep_unreadable_values(&earlier);
+        }
+        self.actual.keep_entries(&earlier, &pending.written_meanwhile);
+
+        let differing = self.items_to_write(plan);
+        let is_synced = pending.verifies && differing.is_empty();
+        self.forget_resolved_failures(&differing);
+        self.queue_differences(now, differing, pending.verifies);
+
+        self.unverified = !pending.verifies;
+        self.next_audit = now + self.options.audit_every;
+        if is_synced {
+            self.on_synced(now);
+        } else {
+            self.state = State::Writing;
+        }
+    }
+
+    /// The items that differ from the plan, without those of the pending write.
+    fn items_to_write(&self, plan: &Plan) -> BTreeSet<(Phase, Item)> {
+        let mut differing = self.actual.differing_items(plan);
+        differing.retain(|(_, item)| !self.skips(plan, item));
+        if let Some(writing) = &self.writing {
+            let being_written: BTreeSet<&Item> = writing.iter().map(|(item, _)| item).collect();
+            differing.retain(|(_, item)| !being_written.contains(item));
+        }
+        differing
+    }
+
+    fn forget_resolved_failures(&mut self, differing: &BTreeSet<(Phase, Item)>) {
+        if self.failures.is_empty() {
+            return;
+        }
+        let still_differing: BTreeSet<&Item> = differing.iter().map(|(_, item)| item).collect();
+        // Each read-back numbers foreign entries anew, so their failures cannot be matched.
+        self.failures.retain(|item, _| still_differing.contains(item) && !matches!(item, Item::Foreign(_)));
+    }
+
+    /// Fills the queue with the differences that a read-back has found.
+    fn queue_differences(&mut self, now: Duration, differing: BTreeSet<(Phase, Item)>, is_verification: bool) {
         let mut due = Vec::new();
         let mut unexpected = Vec::new();
-        for (phase, item) in out_of_step {
-            let touched = item.key().map_or(self.is_static_touched, |key| self.touched.contains(&key));
-            if touched || !verifying && !self.failures.contains_key(&item) {
+        for (phase, item) in differing {
+            let has_plan_changed = match item.key() {
+                Some(key) => self.touched.contains(&key),
+                None => self.is_static_touched,
+            };
+            if has_plan_changed {
                 due.push((phase, item));
-            } else if !self.failures.contains_key(&item) {
+            } else if self.failures.contains_key(&item) {
+                // The item waits for its retry.
+            } else if is_verification {
                 unexpected.push(item);
+            } else {
+                due.push((phase, item));
             }
         }
+
         // For an empty switch this is the whole plan. It is sorted, so collecting it needs no search.
         self.queue = due.into_iter().collect();
         self.note_unexpected(now, unexpected);
-        self.unverified = !verifying;
-        self.next_audit = now + self.options.audit_every;
-        self.state = State::Writing;
-        if verifying && is_in_step {
-            self.state = State::Synced;
-            self.unexpected_rounds = 0;
-            if let Some(since) = self.connected_at.take() {
-                self.resyncs += 1;
-                self.last_resync = Some(now.saturating_sub(since));
-            }
+    }
+
+    fn on_synced(&mut self, now: Duration) {
+        self.state = State::Synced;
+        self.unexpected_rounds = 0;
+        if let Some(connected_at) = self.connected_at.take() {
+            self.resyncs += 1;
+            self.last_resync = Some(now.saturating_sub(connected_at));
         }
     }
 
@@ -179,48 +225,56 @@ impl Reconciler {
         self.unexpected_rounds = self.unexpected_rounds.saturating_add(1);
     }
 
-    fn written(
+    /// Handles the answer to a write: the outcome of each update, or the failure of the whole.
+    fn on_written(
         &mut self,
         now: Duration,
         plan: &Plan,
-        work: PendingUpdates,
+        batch: PendingUpdates,
         result: Result<Vec<Result<(), UpdateError>>, String>,
     ) {
         let results = match result {
-            Ok(results) if results.len() == work.len() => results,
-            Ok(results) => {
-                let why = format!("it answered {} of {} updates", results.len(), work.len());
-                return self.on_write_failed(now, why);
-            }
+            Ok(results) => results,
             Err(why) => return self.on_write_failed(now, why),
         };
-        self.step = None;
-        let mut surprised = false;
-        for ((item, update), result) in work.into_iter().zip(results) {
+        if results.len() != batch.len() {
+            return self.on_write_failed(now, format!("it answered {} of {} updates", results.len(), batch.len()));
+        }
+
+        self.step_failure = None;
+        let mut is_known_state_wrong = false;
+        for ((item, update), result) in batch.into_iter().zip(results) {
             match result {
                 Ok(()) => {
-                    // Verify an item that was refused before.
-                    self.unverified |= self.failures.remove(&item).is_some();
+                    // An item that was refused before has to be verified.
+                    if self.failures.remove(&item).is_some() {
+                        self.unverified = true;
+                    }
                     self.actual.accepted(&item, update);
                 }
                 Err(error) if error.code == ALREADY_EXISTS && self.actual.on_already_exists(&item) => {
                     self.enqueue(plan, item);
                 }
                 Err(error) => {
-                    surprised |= matches!(error.code, NOT_FOUND | ALREADY_EXISTS);
-                    let attempts = self.failures.get(&item).map_or(0, |failure| failure.attempts);
-                    let failure = self.item_failure(now, attempts, error.to_string());
-                    let permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
-                    self.failures.insert(item, Failure { permanent, ..failure });
+                    is_known_state_wrong |= matches!(error.code, NOT_FOUND | ALREADY_EXISTS);
+                    self.on_refused(now, item, &error);
                 }
             }
         }
-        if surprised {
-            // The known state is wrong. Failed items keep their back-off, so this does not loop without a pause.
+
+        if is_known_state_wrong {
+            // Failed items keep their back-off, so this does not loop without a pause.
             self.require_read_back();
-            self.step =
-                Some(self.failure(now, 0, "its entries differ from the expected ones: reading them again".into()));
+            let why = "its entries differ from the expected ones: reading them again".into();
+            self.step_failure = Some(self.failure(now, 0, why));
         }
+    }
+
+    fn on_refused(&mut self, now: Duration, item: Item, error: &UpdateError) {
+        let attempts = self.failures.get(&item).map_or(0, |failure| failure.attempts);
+        let mut failure = self.item_failure(now, attempts, error.to_string());
+        failure.permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
+        self.failures.insert(item, failure);
     }
 
     /// The outcome of a write is unknown, so read the switch's contents.
@@ -231,8 +285,8 @@ impl Reconciler {
 
     /// Requires a read-back that begins from here on.
     fn require_read_back(&mut self) {
-        if let Some(PendingAction::Read(look)) = &mut self.pending_action {
-            look.outdated = true;
+        if let Some(PendingAction::Read(pending)) = &mut self.pending_action {
+            pending.outdated = true;
         }
         // Check the pipeline before the tables.
         if self.state != State::Pipeline {

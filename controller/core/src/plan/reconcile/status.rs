@@ -1,4 +1,5 @@
-//! Queries about the known contents of the switch and its refusals.
+//! The [`Reconciler`]'s queries about the known contents of the switch and its refusals, for the operator API,
+//! `provisioning/` and `explain/`. None of them changes the reconciler or asks the switch.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ const MAX_REPORTED: usize = 16;
 impl Reconciler {
     /// The status for operators.
     pub fn status(&self) -> Status {
-        let detail = match (&self.step, self.state) {
+        let detail = match (&self.step_failure, self.state) {
             (_, State::Disconnected) => self.why_disconnected.clone(),
             (Some(step), _) => format!("{} (attempt {})", step.why, step.attempts),
             (None, _) => self.refusals(),
@@ -22,7 +23,7 @@ impl Reconciler {
             state: self.state,
             detail,
             entries: self.actual.entries.len(),
-            pending: self.queue.len() + self.touched.len() + self.under_way_len(),
+            pending: self.queue.len() + self.touched.len() + self.pending_write_len(),
             refused: self.failures.len(),
             resyncs: self.resyncs,
             last_resync: self.last_resync,
@@ -36,14 +37,18 @@ impl Reconciler {
 
     /// The differences between a read-back and the plan, with the name of each item.
     pub fn compare(&self, plan: &Plan, read: ReadBack) -> Vec<(Difference, String)> {
-        let mut seen = SwitchContents::new(read);
-        seen.keep_unreadable_values(&self.actual);
-        let update = |item: &Item| Some((Difference::of(&seen.update(plan, item)?.1), seen.name(item)));
-        seen.differing_items(plan)
-            .iter()
-            .filter(|(_, item)| !self.skips(plan, item))
-            .filter_map(|(_, item)| update(item))
-            .collect()
+        let mut contents = SwitchContents::new(read);
+        contents.keep_unreadable_values(&self.actual);
+
+        let mut differences = Vec::new();
+        for (_, item) in contents.differing_items(plan) {
+            if !self.skips(plan, &item)
+                && let Some((_, update)) = contents.update(plan, &item)
+            {
+                differences.push((Difference::of(&update), contents.name(&item)));
+            }
+        }
+        differences
     }
 
     /// Whether the switch has these entries and their meters as planned, as far as known.
@@ -54,15 +59,17 @@ impl Reconciler {
     /// The lowest known meter rate of these entries. `None` unless the switch has all of them as planned, apart from
     /// the rates.
     pub(crate) fn rate_in_switch<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> Option<MeterRate> {
-        let mut least = None;
+        let mut lowest: Option<MeterRate> = None;
         for key in keys.into_iter().filter(|key| !self.skips(plan, &Item::Entry(**key))) {
             let held = self.switch_entries().get(key)?;
             if plan.table_entries().get(key) != Some(held) {
                 return None;
             }
-            least = least.into_iter().chain(self.actual.rate(key)).min();
+            if let Some(rate) = self.actual.rate(key) {
+                lowest = Some(lowest.map_or(rate, |lowest| lowest.min(rate)));
+            }
         }
-        least
+        lowest
     }
 
     /// The entries that the switch permanently refuses, with the reasons. Costs O(refused updates).
@@ -84,10 +91,11 @@ impl Reconciler {
         self.actual.counts()
     }
 
-    fn under_way_len(&self) -> usize {
+    fn pending_write_len(&self) -> usize {
         self.writing.as_ref().map_or(0, Vec::len)
     }
 
+    /// The first refused updates as one line of text.
     fn refusals(&self) -> String {
         let mut lines: Vec<String> = self
             .failures

@@ -63,16 +63,21 @@ pub struct ReadBack {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{message} (code {code})")]
 pub struct UpdateError {
+    /// A value of `google.rpc.Code`.
     pub code: i32,
     /// The switch's error message.
     pub message: String,
 }
 
 impl UpdateError {
-    /// Whether a retry is expected to fail too, because the switch has no room or does not support the update
-    /// (INVALID_ARGUMENT, RESOURCE_EXHAUSTED, OUT_OF_RANGE, UNIMPLEMENTED).
+    /// Whether a retry is expected to fail too, because the switch has no room or does not support the update.
     pub fn is_permanent(&self) -> bool {
-        matches!(self.code, 3 | 8 | 11 | 12)
+        const INVALID_ARGUMENT: i32 = 3;
+        const RESOURCE_EXHAUSTED: i32 = 8;
+        const OUT_OF_RANGE: i32 = 11;
+        const UNIMPLEMENTED: i32 = 12;
+
+        matches!(self.code, INVALID_ARGUMENT | RESOURCE_EXHAUSTED | OUT_OF_RANGE | UNIMPLEMENTED)
     }
 }
 

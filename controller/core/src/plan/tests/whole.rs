@@ -21,7 +21,7 @@ pub(super) fn reference(
         all.push(entries::return_source(&key));
     }
     for (station, port) in local.stations.iter() {
-        all.extend(entries::station(station, *port));
+        all.extend(entries::learned_mac(station, *port));
     }
     for (destination, chosen) in selection.iter() {
         for side in Side::ALL {

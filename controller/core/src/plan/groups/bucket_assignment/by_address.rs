@@ -1,14 +1,15 @@
 //! Stateless assignment of a group's buckets: it depends only on the members' addresses and weights. So a client
 //! reaches the same server through groups at several ports, and through every gateway with the same members.
 //!
-//! Rendezvous hashing with quotas. Each bucket and address have a pseudorandom score; in the order of these scores,
-//! addresses get buckets until each has its share by weight. Without quotas, three equal members would have 64 buckets
-//! with a standard deviation of a sixth.
+//! The method is rendezvous hashing with quotas. The buckets are divided into [`CLASSES`], and each pair of a class and a
+//! server has a pseudorandom score. In the order of these scores, servers take the free buckets of a class until each has
+//! its share by weight. Without quotas, three equal members would share 64 buckets with a standard deviation of a sixth.
 
-use dmux_wire::splitmix::mix;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_wire::splitmix::mix;
 
 /// Buckets whose numbers are equal modulo this have the same scores, so that clients keep their member when the table
 /// is doubled for more members. The size of the smallest table.
@@ -20,26 +21,41 @@ struct Candidate {
     weight: u64,
 }
 
-/// The member of each bucket. Members with the same address share its buckets.
+/// A candidate's claim to the buckets of a class. The lowest claim is served first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    score: u64,
+    /// The pseudorandom number behind the score.
+    random: u64,
+    class: usize,
+    /// The candidate's index.
+    candidate: usize,
+}
+
+/// The member of each bucket, for members with these weights. The buckets are first distributed over the hosts, and then
+/// those of each host over its ports.
 pub(super) fn assign_buckets(
     members: impl Iterator<Item = (SocketAddrV4, u16)>,
     buckets: usize,
 ) -> Vec<Option<SocketAddrV4>> {
-    let mut hosts: BTreeMap<Ipv4Addr, Vec<(SocketAddrV4, u64)>> = BTreeMap::new();
+    let mut ports_by_host: BTreeMap<Ipv4Addr, Vec<(SocketAddrV4, u64)>> = BTreeMap::new();
     for (member, weight) in members {
-        hosts.entry(*member.ip()).or_default().push((member, weight.into()));
+        ports_by_host.entry(*member.ip()).or_default().push((member, weight.into()));
     }
-    let host = |(address, members): (&Ipv4Addr, &Vec<(SocketAddrV4, u64)>)| Candidate {
-        seed: mix(address.to_bits().into()),
-        weight: members.iter().map(|(_, weight)| weight).sum(),
-    };
-    let candidates: Vec<_> = hosts.iter().map(host).collect();
+
+    let mut hosts = Vec::with_capacity(ports_by_host.len());
+    for (host, members) in &ports_by_host {
+        let weight = members.iter().map(|(_, weight)| weight).sum();
+        hosts.push(Candidate { seed: mix(host.to_bits().into()), weight });
+    }
+    let buckets_by_host = distribute((0..buckets).collect(), &hosts);
+
     let mut owners = vec![None; buckets];
-    for (members, share) in hosts.values().zip(distribute((0..buckets).collect(), &candidates)) {
-        let port = |&(member, weight): &(SocketAddrV4, u64)| Candidate { seed: mix(member.port().into()), weight };
-        let ports: Vec<_> = members.iter().map(port).collect();
-        for ((member, _), share) in members.iter().zip(distribute(share, &ports)) {
-            for bucket in share {
+    for (members, buckets_of_host) in ports_by_host.values().zip(buckets_by_host) {
+        let ports: Vec<_> =
+            members.iter().map(|&(member, weight)| Candidate { seed: mix(member.port().into()), weight }).collect();
+        for ((member, _), buckets_of_port) in members.iter().zip(distribute(buckets_of_host, &ports)) {
+            for bucket in buckets_of_port {
                 owners[bucket] = Some(*member);
             }
         }
@@ -52,36 +68,45 @@ fn distribute(buckets: Vec<usize>, candidates: &[Candidate]) -> Vec<Vec<usize>> 
     if candidates.len() == 1 {
         return vec![buckets];
     }
-    let mut room = quotas(buckets.len(), candidates);
-    let mut classes = vec![Vec::new(); CLASSES];
+    let mut missing = quotas(buckets.len(), candidates);
+
+    let mut free_by_class = vec![Vec::new(); CLASSES];
     for bucket in buckets {
-        classes[bucket % CLASSES].push(bucket);
+        free_by_class[bucket % CLASSES].push(bucket);
     }
-    let mut pairs = Vec::with_capacity(CLASSES * candidates.len());
-    for (class, free) in classes.iter_mut().enumerate().filter(|(_, free)| !free.is_empty()) {
+
+    let mut claims = Vec::with_capacity(CLASSES * candidates.len());
+    for (class, free) in free_by_class.iter_mut().enumerate().filter(|(_, free)| !free.is_empty()) {
         free.sort_unstable_by_key(|&bucket| position(bucket));
-        for (n, candidate) in candidates.iter().enumerate() {
-            let random = mix(candidate.seed ^ mix(class as u64 + 1));
-            pairs.push((score(random, candidate.weight), random, class, n));
+        for (candidate, &Candidate { seed, weight }) in candidates.iter().enumerate() {
+            let random = mix(seed ^ mix(class as u64 + 1));
+            claims.push(Claim { score: score(random, weight), random, class, candidate });
         }
     }
-    pairs.sort_unstable();
+    claims.sort_unstable();
+
     let mut shares = vec![Vec::new(); candidates.len()];
-    for (_, random, class, n) in pairs {
-        let free = &mut classes[class];
-        let taken = free.len().min(room[n]);
-        if taken > 0 {
-            room[n] -= taken;
-            let start = mix(random);
-            let first = free.partition_point(|&bucket| position(bucket) < start) % free.len();
-            free.rotate_left(first);
-            shares[n].extend(free.drain(..taken));
-            // Restores the order.
-            let wrapped = first.min(free.len());
-            free.rotate_right(wrapped);
+    for Claim { random, class, candidate, .. } in claims {
+        let free = &mut free_by_class[class];
+        let count = free.len().min(missing[candidate]);
+        if count > 0 {
+            missing[candidate] -= count;
+            take_adjacent(free, mix(random), count, &mut shares[candidate]);
         }
     }
     shares
+}
+
+/// Moves `count` buckets from `free` to `share`: those from the [`position`] `start` on, continued at the beginning if
+/// necessary. `free` is sorted by position, and stays so.
+fn take_adjacent(free: &mut Vec<usize>, start: u64, count: usize, share: &mut Vec<usize>) {
+    let first = free.partition_point(|&bucket| position(bucket) < start) % free.len();
+    free.rotate_left(first);
+    share.extend(free.drain(..count));
+
+    // The rotation has moved the buckets before `first` to the end. Those that are left return to the front.
+    let wrapped = first.min(free.len());
+    free.rotate_right(wrapped);
 }
 
 /// The position of a bucket within its class. The buckets of a doubled table lie between those of the smaller one, next
@@ -90,28 +115,32 @@ fn position(bucket: usize) -> u64 {
     ((bucket / CLASSES) as u64).reverse_bits()
 }
 
-/// The score of a bucket and a candidate, the lowest first: an exponentially distributed number, divided by the weight.
+/// The score of a class and a candidate, the lowest first: an exponentially distributed number, divided by the weight.
 /// Then a candidate is the first for a share of the buckets in proportion to its weight.
 fn score(random: u64, weight: u64) -> u64 {
-    // The binary logarithm with 32 fractional bits, by linear interpolation: floating-point logarithms differ between
-    // machines.
+    // This is -log2(random / 2^64) with 32 fractional bits. It is interpolated linearly, because floating-point
+    // logarithms differ between machines.
     let random = random | 1;
     let zeros = random.leading_zeros();
     let fraction = (random << zeros << 1) >> 32;
     let logarithm = (u64::from(zeros + 1) << 32) - fraction;
-    // At most 64 << 57, which is 2^63.
+
+    // The shift keeps precision in the division. The result is at most 64 << 57, which is 2^63.
     (logarithm << 25) / weight.max(1)
 }
 
 /// The number of buckets of each candidate: its share by weight, rounded down or up. The sum is `buckets`.
 fn quotas(buckets: usize, candidates: &[Candidate]) -> Vec<usize> {
-    let total = candidates.iter().map(|candidate| candidate.weight).sum::<u64>().max(1);
-    let exact = |candidate: &Candidate| buckets as u64 * candidate.weight;
-    let mut quotas: Vec<_> = candidates.iter().map(|candidate| (exact(candidate) / total) as usize).collect();
+    let total_weight = candidates.iter().map(|candidate| candidate.weight).sum::<u64>().max(1);
+    let numerator = |candidate: &Candidate| buckets as u64 * candidate.weight;
+    let mut quotas: Vec<_> =
+        candidates.iter().map(|candidate| (numerator(candidate) / total_weight) as usize).collect();
+
+    // The buckets that remain after rounding down go to the candidates with the largest remainders.
+    let remaining = buckets - quotas.iter().sum::<usize>();
     let mut by_remainder: Vec<_> = (0..candidates.len()).collect();
-    by_remainder.sort_unstable_by_key(|&n| (Reverse(exact(&candidates[n]) % total), candidates[n].seed));
-    let left = buckets - quotas.iter().sum::<usize>();
-    for n in by_remainder.into_iter().take(left) {
+    by_remainder.sort_unstable_by_key(|&n| (Reverse(numerator(&candidates[n]) % total_weight), candidates[n].seed));
+    for n in by_remainder.into_iter().take(remaining) {
         quotas[n] += 1;
     }
     quotas

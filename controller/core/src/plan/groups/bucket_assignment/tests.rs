@@ -8,20 +8,20 @@ fn at(n: u32) -> SocketAddrV4 {
 }
 
 fn weighing(ends: impl IntoIterator<Item = (u32, u16)>) -> FlowTargets {
-    ends.into_iter().map(|(n, weight)| (at(n), FlowTarget { way: ForwardingMethod::Translated, weight })).collect()
+    ends.into_iter().map(|(n, weight)| (at(n), FlowTarget { method: ForwardingMethod::Translated, weight })).collect()
 }
 
-fn dealt(serving: FlowTargets) -> BucketAssignment {
-    let mut dealt = BucketAssignment::default();
-    dealt.deal(serving, 1 << 16);
-    dealt
+fn assigned(serving: FlowTargets) -> BucketAssignment {
+    let mut assigned = BucketAssignment::default();
+    assigned.assign(serving, 1 << 16);
+    assigned
 }
 
 /// Number of buckets of each member.
 fn buckets(serving: FlowTargets) -> BTreeMap<Ipv4Addr, usize> {
     let mut buckets = BTreeMap::new();
-    for lead in dealt(serving).targets(None) {
-        *buckets.entry(*lead.to.0.ip()).or_default() += 1;
+    for lead in assigned(serving).targets(None) {
+        *buckets.entry(*lead.to.address.ip()).or_default() += 1;
     }
     buckets
 }
@@ -44,25 +44,25 @@ fn buckets_follow_the_weights() {
 #[test]
 fn gateways_with_the_same_members_agree() {
     let members = |ends: &[u32]| weighing(ends.iter().map(|&n| (n, 1)));
-    let mut changed = dealt(members(&[2]));
+    let mut changed = assigned(members(&[2]));
     for ends in [&[2, 3][..], &[2, 3, 9], &[1, 2, 3]] {
-        changed.deal(members(ends), 1 << 16);
+        changed.assign(members(ends), 1 << 16);
     }
-    assert_eq!(changed.targets(None), dealt(members(&[1, 2, 3])).targets(None));
+    assert_eq!(changed.targets(None), assigned(members(&[1, 2, 3])).targets(None));
 }
 
 #[test]
 fn a_client_reaches_the_same_server_through_several_ports() {
     // The second group's servers use direct return, so the switch has the group's number in place of their port.
     let servers = [3, 8, 9, 27, 44];
-    let group = |port: u16, way| -> FlowTargets {
-        let how = FlowTarget { way, weight: 1 };
+    let group = |port: u16, method| -> FlowTargets {
+        let how = FlowTarget { method, weight: 1 };
         servers.iter().map(|&n| (SocketAddrV4::new(*at(n).ip(), port), how)).collect()
     };
     let [web, tls] = [group(8080, ForwardingMethod::Translated), group(41_067, ForwardingMethod::Direct)]
-        .map(|members| dealt(members).targets(None));
+        .map(|members| assigned(members).targets(None));
     let server = |targets: &[BucketTarget], client: u32| {
-        *targets[usize::from(client_hash(client.into())) % targets.len()].to.0.ip()
+        *targets[usize::from(client_hash(client.into())) % targets.len()].to.address.ip()
     };
     let clients = (0..1000).map(|n| 0xc000_0200 + 7 * n);
     let differing = clients.filter(|&client| server(&web, client) != server(&tls, client)).count();
@@ -76,16 +76,20 @@ fn every_member_of_a_large_group_has_a_bucket() {
 
 #[test]
 fn a_client_never_gets_its_own_packets() {
-    let spare = (at(9), ForwardingMethod::Proxy);
-    let leads = dealt(weighing([(1, 1), (2, 1), (3, 1)])).targets(Some(spare));
-    assert!(leads.iter().all(|lead| lead.fallback.is_some_and(|or| or.0 != lead.to.0 && or != spare)));
-    let others: std::collections::BTreeSet<_> =
-        leads.iter().filter(|lead| lead.to.0 == at(1)).filter_map(|lead| lead.fallback).map(|or| or.0).collect();
+    let spare = Receiver { address: at(9), method: ForwardingMethod::Proxy };
+    let leads = assigned(weighing([(1, 1), (2, 1), (3, 1)])).targets(Some(spare));
+    assert!(leads.iter().all(|lead| lead.fallback.is_some_and(|or| or.address != lead.to.address && or != spare)));
+    let others: std::collections::BTreeSet<_> = leads
+        .iter()
+        .filter(|lead| lead.to.address == at(1))
+        .filter_map(|lead| lead.fallback)
+        .map(|or| or.address)
+        .collect();
     assert_eq!(others, [at(2), at(3)].into(), "the client's packets are distributed, too");
-    let alone = dealt(weighing([(1, 1)]));
+    let alone = assigned(weighing([(1, 1)]));
     assert_eq!(
         alone.targets(Some(spare)),
-        [BucketTarget { to: (at(1), ForwardingMethod::Translated), fallback: Some(spare) }]
+        [BucketTarget { to: Receiver { address: at(1), method: ForwardingMethod::Translated }, fallback: Some(spare) }]
     );
     assert_eq!(alone.targets(None)[0].fallback, None);
 }

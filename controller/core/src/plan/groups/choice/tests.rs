@@ -105,7 +105,7 @@ fn the_only_serving_member_is_a_client_of_the_next_best_one() {
         let policy = GroupPolicy::default();
         let shares = shares(here);
         let targets = GroupTargets::new(web(), &policy, &shares, others.to_vec()).clients;
-        spare_target(web(), &policy, &shares, others.to_vec(), &targets).map(|(end, _)| end.ip().octets()[3])
+        spare_target(web(), &policy, &shares, others.to_vec(), &targets).map(|spare| spare.address.ip().octets()[3])
     };
     let own = (1, Share::EQUAL);
     let backup = (7, Share { backup: true, ..Share::EQUAL });
@@ -167,5 +167,5 @@ fn members_with_the_group_address_get_unmodified_packets() {
     let direct = Share { direct: true, ..Share::EQUAL };
     let choice = GroupTargets::new(web(), &GroupPolicy::default(), &shares(&[(1, direct)]), Vec::new());
     let end = SocketAddrV4::new([10, 0, 0, 1].into(), tunnel_number(web()));
-    assert_eq!(choice.clients, [(end, FlowTarget { way: ForwardingMethod::Direct, weight: 1 })]);
+    assert_eq!(choice.clients, [(end, FlowTarget { method: ForwardingMethod::Direct, weight: 1 })]);
 }

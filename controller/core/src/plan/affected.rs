@@ -1,0 +1,79 @@
+//! Translates changes of the replicated state and of this gateway's observations into the parts of the plan that depend on
+//! them. The planner then plans only those parts again.
+
+use std::collections::BTreeSet;
+
+use dmux_wire::GatewayId;
+
+use super::sorted_maps::differing;
+use crate::model::{Change, GroupAddress, Mli, RegistrationKey};
+use crate::selection::LocalState;
+
+/// The parts of the plan to update.
+#[derive(Debug, Default)]
+pub(super) struct AffectedParts {
+    /// The entries of `gateway.rs`, and all anycast groups.
+    pub gateway: bool,
+    /// A port's link went down or came up, or the ARP entry of a next hop changed.
+    pub next_hops: bool,
+    /// The distance to some gateway may have changed.
+    pub distances: bool,
+    pub all_destinations: bool,
+    /// These registrations, and the destinations that they serve.
+    pub registrations: BTreeSet<RegistrationKey>,
+    /// Metalinks of this gateway.
+    pub metalinks: BTreeSet<Mli>,
+    /// An access link of this gateway has changed, which affects all its metalinks.
+    pub access_links: bool,
+    pub groups: BTreeSet<GroupAddress>,
+}
+
+impl AffectedParts {
+    /// The parts of the plan of the gateway `own` that depend on these changes of the replicated state.
+    pub(super) fn of(changes: Vec<Change>, own: GatewayId) -> Self {
+        let mut affected = Self::default();
+        for change in changes {
+            affected.add_change(change, own);
+        }
+        affected
+    }
+
+    fn add_change(&mut self, change: Change, own: GatewayId) {
+        match change {
+            Change::Registration(key) => {
+                self.registrations.insert(key);
+            }
+            Change::Gateway(_) => {
+                self.gateway = true;
+                self.distances = true;
+            }
+            Change::Config => {
+                self.gateway = true;
+                self.all_destinations = true;
+            }
+            Change::Coordinate(_) => self.distances = true,
+            Change::Latency(from, to) => self.distances |= from == own || to == own,
+            Change::SharedMlis | Change::Filters | Change::Ipv6 => self.gateway = true,
+            Change::Metalink(id) if id.gateway == own => {
+                self.metalinks.insert(id.mli);
+            }
+            Change::AccessLinks(gateway) => self.access_links |= gateway == own,
+            Change::Group(address) => {
+                self.groups.insert(address);
+            }
+            Change::Owner(_) | Change::Metalink(_) => {}
+        }
+    }
+
+    /// Adds the parts that depend on the differences between two observations.
+    pub(super) fn add_observations(&mut self, old: &LocalState, new: &LocalState) {
+        self.next_hops |= old.ports_down != new.ports_down || old.next_hops != new.next_hops;
+        self.gateway |= old.path_mtus != new.path_mtus;
+        self.distances |=
+            old.rtts != new.rtts || old.unreachable != new.unreachable || old.by_coordinates != new.by_coordinates;
+
+        self.registrations.extend(differing(&old.dead, &new.dead));
+        self.registrations.extend(old.learned.symmetric_difference(&new.learned));
+        self.registrations.extend(old.dampened.symmetric_difference(&new.dampened));
+    }
+}
