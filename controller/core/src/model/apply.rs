@@ -1,16 +1,7 @@
 //! The state machine: applies one command and returns its reply.
 
-use std::net::Ipv4Addr;
-
-use dmux_wire::GatewayId;
-
-use super::gateway::MAX_API_ADDRESS;
 use super::register::check_buckets;
-use super::{
-    Change, Command, Config, Gateway, Latency, LatencySample, Level, MAX_GATEWAY_NAME, MAX_GATEWAYS, Model, NodeId,
-    Refusal, Reply, SwitchOwner,
-};
-use crate::coordinates::Coordinate;
+use super::{Change, Command, Config, Level, Model, Refusal, Reply};
 
 impl Model {
     /// Applies the command at log index `index`. Pure, deterministic and idempotent.
@@ -92,146 +83,6 @@ impl Model {
         self.journal.push(self.state.applied, change);
     }
 
-    pub(super) fn known_gateway(&self, id: GatewayId) -> Result<&Gateway, Refusal> {
-        self.state.gateways.get(&id).ok_or(Refusal::UnknownGateway(id))
-    }
-
-    fn put_gateway(&mut self, at: u64, gateway: &Gateway) -> Result<Reply, Refusal> {
-        let id = gateway.id;
-        if self.state.gateways.get(&id) == Some(gateway) {
-            return Ok(Reply::Done);
-        }
-        if self.state.gateways.contains_key(&id) {
-            self.check_gateway_node(id, gateway.node)?;
-        }
-        check_gateway(gateway, &self.state.config)?;
-        if let Some(known) = self.anycast_prefix(gateway.unicast) {
-            let why = format!("its unicast address {} lies in the anycast prefix {}", gateway.unicast, known.prefix);
-            return Err(Refusal::BadGateway { gateway: id, why });
-        }
-        if let Some(other) = self.state.gateways.values().find(|g| g.unicast == gateway.unicast && g.id != id) {
-            return Err(Refusal::AddressTaken { address: gateway.unicast, by: other.id });
-        }
-        if self.state.gateways.len() >= MAX_GATEWAYS && !self.state.gateways.contains_key(&id) {
-            return Err(Refusal::TooManyGateways(MAX_GATEWAYS));
-        }
-        self.make_way_for(at, gateway);
-        let old = self.state.gateways.insert(id, gateway.clone());
-        self.index.move_gateway(id, old.map(|old| old.unicast), Some(gateway.unicast));
-        self.note(Change::Gateway(id));
-        self.settle_all(at);
-        Ok(Reply::Done)
-    }
-
-    /// Only a gateway's own node may change it. Before format version 16, any node could.
-    fn check_gateway_node(&self, id: GatewayId, node: NodeId) -> Result<(), Refusal> {
-        let holder = self.known_gateway(id)?.node;
-        if holder != node && self.level() >= Level::V16 {
-            return Err(Refusal::GatewayTaken { gateway: id, node: holder });
-        }
-        Ok(())
-    }
-
-    fn hand_over(&mut self, id: GatewayId, from: NodeId, to: NodeId) -> Result<Reply, Refusal> {
-        let gateway = self.state.gateways.get_mut(&id).ok_or(Refusal::UnknownGateway(id))?;
-        if gateway.node != to {
-            if gateway.node != from {
-                return Err(Refusal::GatewayTaken { gateway: id, node: gateway.node });
-            }
-            gateway.node = to;
-            self.note(Change::Gateway(id));
-        }
-        Ok(Reply::Done)
-    }
-
-    pub(super) fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
-        if self.foreign_gateway(id).is_some() {
-            return Err(Refusal::UnknownGateway(id));
-        }
-        let registrations = self.index.count_at(id);
-        if registrations > 0 {
-            return Err(Refusal::GatewayInUse { gateway: id, registrations });
-        }
-        let links = self.access_links_of(id).count();
-        if links > 0 {
-            return Err(Refusal::GatewayHasAccessLinks { gateway: id, links });
-        }
-        if let Some(removed) = self.state.gateways.remove(&id) {
-            self.index.move_gateway(id, Some(removed.unicast), None);
-            self.remove_listener(at, id);
-            self.remove_site(id);
-            self.end_certified(at);
-            self.forget_user_entries(id);
-            // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
-            self.state.latencies.retain(|&(from, to), _| from != id && to != id);
-            self.state.coordinates.remove(&id);
-            self.state.drained.remove(&id);
-            self.state.access.uplinks.remove(&id);
-            for known in self.state.prefixes.values_mut() {
-                known.gateways.remove(&id);
-            }
-            self.note(Change::Gateway(id));
-        }
-        Ok(Reply::Done)
-    }
-
-    fn drain_gateway(&mut self, id: GatewayId, draining: bool) -> Result<Reply, Refusal> {
-        self.known_gateway(id)?;
-        let drained = &mut self.state.drained;
-        if if draining { drained.insert(id) } else { drained.remove(&id) } {
-            self.note(Change::Gateway(id));
-        }
-        Ok(Reply::Done)
-    }
-
-    fn claim_switch(&mut self, gateway: GatewayId, node: NodeId, claim: u64) -> Result<Reply, Refusal> {
-        self.check_gateway_node(gateway, node)?;
-        let epoch = match self.state.owners.get(&gateway) {
-            Some(owner) if owner.node == node && owner.claim == claim => {
-                return Ok(Reply::Claimed { epoch: owner.epoch });
-            }
-            Some(owner) => owner.epoch.saturating_add(1),
-            None => 1,
-        };
-        self.state.owners.insert(gateway, SwitchOwner { node, epoch, claim });
-        self.note(Change::Owner(gateway));
-        Ok(Reply::Claimed { epoch })
-    }
-
-    fn record_latencies(&mut self, at: u64, from: GatewayId, samples: &[LatencySample]) -> Result<Reply, Refusal> {
-        self.known_gateway(from)?;
-        for sample in samples {
-            let (to, loss_permille) = (sample.to, sample.loss_permille.min(1000));
-            // A peer may have been removed since the report was sent. Accept the other samples.
-            if to == from || !self.state.gateways.contains_key(&to) {
-                continue;
-            }
-            let worth_writing = self.state.latencies.get(&(from, to)).is_none_or(|old| {
-                let late = at < old.measured_at && old.measured_at - at <= Latency::LATE_MS;
-                !late && old.is_news(sample)
-            });
-            if worth_writing {
-                self.state
-                    .latencies
-                    .insert((from, to), Latency { rtt_us: sample.rtt_us, loss_permille, measured_at: at });
-                self.note(Change::Latency(from, to));
-            }
-        }
-        Ok(Reply::Done)
-    }
-
-    fn record_coordinate(&mut self, from: GatewayId, coordinate: Coordinate) -> Result<Reply, Refusal> {
-        self.known_gateway(from)?;
-        if !coordinate.is_sane() {
-            let why = "its network coordinate is farther from the origin than anything on Earth".into();
-            return Err(Refusal::BadGateway { gateway: from, why });
-        }
-        if self.state.coordinates.insert(from, coordinate) != Some(coordinate) {
-            self.note(Change::Coordinate(from));
-        }
-        Ok(Reply::Done)
-    }
-
     fn put_config(&mut self, at: u64, config: &Config) -> Result<Reply, Refusal> {
         if self.state.config == *config {
             return Ok(Reply::Done);
@@ -254,30 +105,4 @@ impl Model {
         self.own_addresses_changed(at);
         Ok(Reply::Done)
     }
-}
-
-fn check_gateway(gateway: &Gateway, config: &Config) -> Result<(), Refusal> {
-    let bad = |why: String| Err(Refusal::BadGateway { gateway: gateway.id, why });
-    if gateway.name.len() > MAX_GATEWAY_NAME {
-        return bad(format!("its name has {} bytes; at most {MAX_GATEWAY_NAME}", gateway.name.len()));
-    }
-    if gateway.api.len() > MAX_API_ADDRESS {
-        return bad(format!("its API address has {} bytes; at most {MAX_API_ADDRESS}", gateway.api.len()));
-    }
-    if config.dmux_prefix.contains(gateway.unicast) {
-        return bad(format!(
-            "its unicast address {} lies in the dmux-prefix {}, which every gateway announces",
-            gateway.unicast, config.dmux_prefix
-        ));
-    }
-    if !is_host(gateway.unicast) {
-        return bad(format!("{} is not an address that a host can have", gateway.unicast));
-    }
-    Ok(())
-}
-
-/// Whether a packet on the Internet may come from this address (RFC 1122 §3.2.1.3).
-pub(crate) fn is_host(address: Ipv4Addr) -> bool {
-    let first = address.octets()[0];
-    first != 0 && first != 127 && first < 224
 }

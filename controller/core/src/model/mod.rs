@@ -22,6 +22,7 @@ pub mod filters;
 mod fingerprint;
 pub(crate) mod format;
 mod gateway;
+mod gateway_commands;
 mod group;
 mod id_allocator;
 mod index;
@@ -46,6 +47,7 @@ mod shared;
 mod snapshot;
 mod state;
 pub mod table_sizes;
+mod tombstones;
 pub(crate) mod uplink;
 pub(crate) mod user_entries;
 
@@ -54,7 +56,6 @@ pub use access::{
     MAX_LEASE_MS, MAX_LINK_NAME, MAX_RATE, MIN_LEASE_MS, OutOfProfile, check_link_name,
 };
 pub use anycast_prefix::{AnycastPrefix, MAX_PREFIXES};
-pub(crate) use apply::is_host;
 pub use command::{Command, MAX_RENEWALS, Reply};
 pub use config::{
     Config, DEFAULT_ALL_PAIRS, DEFAULT_BUCKETS, DEFAULT_MARGIN_MS, DrainTimers, MAX_BUCKETS, MAX_BUCKETS_PER_SET,
@@ -65,6 +66,7 @@ pub use dmux_wire::{Ipv4Prefix, PrefixError};
 pub use fingerprint::{Fingerprint, FingerprintError};
 pub use format::{FormatError, Level};
 pub use gateway::{Gateway, Latency, LatencySample, MAX_GATEWAY_NAME, MAX_GATEWAYS, NodeId, SwitchOwner, is_news};
+pub(crate) use gateway_commands::is_host;
 pub use group::{Group, GroupAddress, GroupPolicy, MAX_COPIES, MAX_GROUP_NAME, MAX_GROUPS, NoGroupAddress, Transport};
 pub(crate) use id_allocator::IdAllocator;
 pub use journal::{Change, MAX_JOURNAL};
@@ -74,7 +76,7 @@ pub use metalink::{Claim, Limit, MAX_GIVE_BACK_REASON, MAX_METALINKS, Metalink, 
 pub use metanet::{Admission, MAX_LISTED, MAX_METANET_NAME, MAX_METANETS, Metanet, MetanetUse};
 pub use numbers::{Cell, MAX_QUARANTINED_MLIS, METALINK_CELLS, MLI_QUARANTINE_MS, Mli, ReleasedMetalink};
 pub use refusal::Refusal;
-pub use register::{MAX_TOMBSTONES, MOVE_HOLD_INTERVALS, TOMBSTONE_MS};
+pub use register::MOVE_HOLD_INTERVALS;
 pub use registration::{MAX_ROUTER_CHAIN, Registration, RegistrationKey};
 pub use revocation::{MAX_REVOCATION_NOTE, MAX_REVOCATIONS, MAX_REVOKED_ROUTERS, Revocation, RevokedRouter};
 pub use scope::{MAX_SCOPES, Scopes};
@@ -82,6 +84,7 @@ pub use snapshot::{SNAPSHOT_VERSION, SnapshotError};
 pub use state::{
     Destination, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_ROUTER_NAME, Model, Registered, RouterIndex, SetId,
 };
+pub use tombstones::{MAX_TOMBSTONES, TOMBSTONE_MS};
 
 #[cfg(test)]
 mod tests;

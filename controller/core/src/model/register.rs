@@ -1,72 +1,22 @@
 //! Registrations: register, change, deregister, expire, adopt.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use dmux_wire::{GatewayId, ProviderId};
-use serde::{Deserialize, Serialize};
 
-use super::apply::is_host;
 use super::gateway::is_news;
+use super::gateway_commands::is_host;
 use super::index::first_free;
 use super::{
     Change, Config, Destination, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_ROUTER_CHAIN, MAX_ROUTER_NAME,
     Model, Refusal, Registered, Registration, RegistrationKey, Reply, RouterIndex, SetId,
 };
 
-/// Retention of a removed registration's last sequence number, in ms. Longer than any cookie is valid and any proposal
-/// is retried, so that neither a replayed datagram nor a repeated proposal restores the registration.
-pub const TOMBSTONE_MS: u64 = 600_000;
 /// In this number of keepalive intervals, a registration moves between live gateways once without a penalty. Another
 /// gateway adopts the router earlier only if the owner is dead or if it receives successive keepalives, which counts as
 /// a change ([`Dampening::change`](super::Dampening::change)). So flapping anycast routes cost the cluster one write in
 /// that time.
 pub const MOVE_HOLD_INTERVALS: u32 = 120;
-/// Maximum tombstones, enough for all routers to leave at once. Above it, the oldest are dropped.
-pub const MAX_TOMBSTONES: usize = MAX_REGISTRATIONS;
-
-/// The last sequence numbers of removed registrations.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Tombstones {
-    by_key: BTreeMap<RegistrationKey, (u64, u64)>,
-    by_age: BTreeSet<(u64, RegistrationKey)>,
-}
-
-impl Tombstones {
-    /// The highest sequence number of a removed registration, unless it has expired at `now`.
-    fn sequence(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
-        let &(sequence, at) = self.by_key.get(key)?;
-        (at.saturating_add(TOMBSTONE_MS) >= now).then_some(sequence)
-    }
-
-    fn record(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
-        self.forget(&key);
-        self.by_key.insert(key, (sequence, at));
-        self.by_age.insert((at, key));
-        while let Some(&(buried_at, oldest)) = self.by_age.first() {
-            let expired = buried_at.saturating_add(TOMBSTONE_MS) < at;
-            if !expired && self.by_key.len() <= MAX_TOMBSTONES {
-                break;
-            }
-            self.forget(&oldest);
-        }
-    }
-
-    fn forget(&mut self, key: &RegistrationKey) {
-        if let Some((_, at)) = self.by_key.remove(key) {
-            self.by_age.remove(&(at, *key));
-        }
-    }
-
-    #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
-        self.by_key.len()
-    }
-
-    pub(super) fn is_consistent(&self) -> bool {
-        self.by_key.len() == self.by_age.len()
-            && self.by_key.iter().all(|(key, &(_, at))| self.by_age.contains(&(at, *key)))
-    }
-}
 
 impl Model {
     pub(super) fn register(&mut self, at: u64, new: &Registration) -> Result<Reply, Refusal> {
@@ -202,7 +152,7 @@ impl Model {
         Ok(Reply::Registered { router })
     }
 
-    /// The number that a router must exceed after the end of its registration, for [`TOMBSTONE_MS`].
+    /// The number that a router must exceed after the end of its registration, for [`TOMBSTONE_MS`](super::TOMBSTONE_MS).
     pub(crate) fn tombstone_sequence(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
         self.state.tombstones.sequence(key, now)
     }

@@ -17,8 +17,8 @@ use super::index::Index;
 use super::journal::Journal;
 use super::machines::MachinesState;
 use super::peering::PeeringState;
-use super::register::Tombstones;
 use super::revocation::Revocations;
+use super::tombstones::Tombstones;
 use super::user_entries::UserEntries;
 use super::{
     AnycastPrefix, Change, Config, Gateway, Group, GroupAddress, Ipv4Prefix, Latency, Level, MemberSettings, NodeId,

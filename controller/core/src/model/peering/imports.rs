@@ -10,11 +10,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{ClusterId, ForeignGateway, Item, Offer, PeerCluster, PeeringRefusal, Reason, SignedRegistration};
+use super::{ClusterId, ForeignGateway, Item, Offer, PeerCluster, PeeringRefusal, Reason};
 use super::{covers, destination_text};
 use crate::model::{
-    Change, Destination, Fingerprint, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_REVOCATIONS, Model,
-    Refusal, Registration, RegistrationKey, Reply,
+    Destination, Fingerprint, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_REVOCATIONS, Model, Registration,
+    RegistrationKey,
 };
 
 /// The part of a limit up to which imports and guests are admitted. The rest is reserved for the cluster's own routers.
@@ -22,20 +22,15 @@ const fn foreign_share(limit: usize) -> usize {
     limit / 4 * 3
 }
 
-/// The destination of a router's own provider.
-fn destination_of(registration: &Registration) -> Destination {
-    Destination { protocol: registration.key.protocol, provider: registration.provider }
-}
-
 impl PeerCluster {
     /// The certificate of one of the peer's authorities, if it is trusted for a destination.
-    fn trusted(&self, destination: Destination, authority: &Fingerprint) -> Option<&[u8]> {
+    pub(super) fn trusted(&self, destination: Destination, authority: &Fingerprint) -> Option<&[u8]> {
         let mut imports = self.settings.imports_of(destination);
         let is_trusted = imports.any(|import| import.authority.is_none_or(|only| only == *authority));
         self.description.router_authorities.get(authority).filter(|_| is_trusted).map(Vec::as_slice)
     }
 
-    fn first_revoked(&self, chain: &[Fingerprint]) -> Option<Fingerprint> {
+    pub(super) fn first_revoked(&self, chain: &[Fingerprint]) -> Option<Fingerprint> {
         chain.iter().find(|key| self.revoked.contains(key)).copied()
     }
 }
@@ -86,7 +81,7 @@ impl Model {
             || homes.any(|home| home.first_revoked(&offer.chain).is_some())
     }
 
-    fn has_room_for(&self, key: &RegistrationKey, destination: Destination) -> bool {
+    pub(super) fn has_room_for(&self, key: &RegistrationKey, destination: Destination) -> bool {
         let served = [destination, Destination::any(key.protocol)];
         let needed = served.iter().filter(|destination| self.set(**destination).is_none()).count();
         let has_index =
@@ -244,94 +239,5 @@ impl Model {
         let gateways: Vec<_> = peer.gateways.keys().copied().collect();
         gateways.into_iter().for_each(|gateway| self.remove_foreign_gateway(at, id, gateway));
         self.settle_peer(at, id, &BTreeSet::new());
-    }
-
-    /// Whether routers of a peer may register here: anycast can bring them only if both announce the same prefix.
-    pub fn hosts(&self, peer: &PeerCluster, destination: Destination) -> bool {
-        peer.description.prefix == self.config().dmux_prefix && covers(&peer.description.exports, destination)
-    }
-
-    /// The authorities whose routers of a destination may register as guests, each with its peer.
-    pub fn guest_authorities(&self, destination: Destination) -> impl Iterator<Item = (ClusterId, &[u8])> {
-        self.peers().filter(move |peer| self.hosts(peer, destination)).flat_map(move |peer| {
-            let trusted =
-                peer.description.router_authorities.keys().filter_map(move |key| peer.trusted(destination, key));
-            trusted.map(|certificate| (peer.description.cluster, certificate))
-        })
-    }
-
-    fn check_guest(&self, peer: &PeerCluster, guest: &Registration, authority: &Fingerprint) -> Result<(), Refusal> {
-        if let Some(key) = peer.first_revoked(&guest.chain) {
-            return Err(Refusal::Revoked(key));
-        }
-        let destination = destination_of(guest);
-        if !self.hosts(peer, destination) || peer.trusted(destination, authority).is_none() {
-            return Err(Refusal::BadRegistration(format!("its authority of peer {} is not trusted for it", peer.name)));
-        }
-        Ok(())
-    }
-
-    /// Whether any peer gets the routers of a destination.
-    pub fn is_exported(&self, destination: Destination) -> bool {
-        self.peers().any(|peer| covers(&peer.settings.exports, destination))
-    }
-
-    fn needs_signature(&self, registration: &Registration) -> bool {
-        self.is_exported(destination_of(registration))
-            || self.peers().any(|peer| peer.guests.contains_key(&registration.key))
-    }
-
-    /// Whether a router cannot be exported until it registers again.
-    pub fn lacks_signature(&self, key: &RegistrationKey) -> bool {
-        let own = self.own_registration(key).filter(|_| self.signed_registration(key).is_none());
-        own.is_some_and(|own| self.needs_signature(&own.registration))
-    }
-
-    pub(super) fn drop_unused_signatures(&mut self) {
-        let mut signed = std::mem::take(&mut self.state.peering.signed);
-        signed.retain(|key, _| self.registration(key).is_some_and(|own| self.needs_signature(&own.registration)));
-        self.state.peering.signed = signed;
-    }
-
-    fn forget_signature(&mut self, key: &RegistrationKey) {
-        self.state.peering.signed.remove(key);
-        for peer in self.state.peering.peers.values_mut() {
-            peer.guests.remove(key);
-        }
-    }
-
-    /// Drops the signed request of a router that has registered without one. With the same chain it stays a guest.
-    pub(in crate::model) fn outdate_signature(&mut self, key: &RegistrationKey, has_same_chain: bool) {
-        match has_same_chain {
-            true => drop(self.state.peering.signed.remove(key)),
-            false => self.forget_signature(key),
-        }
-    }
-
-    pub(in crate::model) fn register_signed(
-        &mut self,
-        at: u64,
-        new: &Registration,
-        signed: &SignedRegistration,
-    ) -> Result<Reply, Refusal> {
-        let key = new.key;
-        if let Some(home) = signed.guest_of {
-            let peer = self.peer(home).ok_or_else(|| Refusal::BadRegistration("its cluster is no peer".into()))?;
-            self.check_guest(peer, new, &signed.authority)?;
-            let has_quota = peer.guests.len() < peer.settings.max_routers as usize || peer.guests.contains_key(&key);
-            if !has_quota || !self.has_room_for(&key, destination_of(new)) {
-                return Err(Refusal::TooManyRegistrations(peer.guests.len()));
-            }
-        }
-        let reply = self.register(at, new)?;
-        self.forget_signature(&key);
-        if let Some(peer) = signed.guest_of.and_then(|home| self.peer_mut(home).ok()) {
-            peer.guests.insert(key, signed.authority);
-        }
-        if signed.bytes() <= SignedRegistration::MAX_BYTES && self.needs_signature(new) {
-            self.state.peering.signed.insert(key, signed.clone());
-        }
-        self.note(Change::Registration(key));
-        Ok(reply)
     }
 }

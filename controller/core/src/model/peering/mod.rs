@@ -10,6 +10,7 @@
 mod change;
 mod description;
 mod gateways;
+mod guests;
 mod imports;
 mod peers;
 mod refusal;

@@ -1,0 +1,57 @@
+//! Tombstones: the last sequence numbers of removed registrations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_REGISTRATIONS, RegistrationKey};
+
+/// Retention of a removed registration's last sequence number, in ms. Longer than any cookie is valid and any proposal
+/// is retried, so that neither a replayed datagram nor a repeated proposal restores the registration.
+pub const TOMBSTONE_MS: u64 = 600_000;
+/// Maximum tombstones, enough for all routers to leave at once. Above it, the oldest are dropped.
+pub const MAX_TOMBSTONES: usize = MAX_REGISTRATIONS;
+
+/// The last sequence numbers of removed registrations.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct Tombstones {
+    by_key: BTreeMap<RegistrationKey, (u64, u64)>,
+    by_age: BTreeSet<(u64, RegistrationKey)>,
+}
+
+impl Tombstones {
+    /// The highest sequence number of a removed registration, unless it has expired at `now`.
+    pub(super) fn sequence(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
+        let &(sequence, at) = self.by_key.get(key)?;
+        (at.saturating_add(TOMBSTONE_MS) >= now).then_some(sequence)
+    }
+
+    pub(super) fn record(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
+        self.forget(&key);
+        self.by_key.insert(key, (sequence, at));
+        self.by_age.insert((at, key));
+        while let Some(&(buried_at, oldest)) = self.by_age.first() {
+            let expired = buried_at.saturating_add(TOMBSTONE_MS) < at;
+            if !expired && self.by_key.len() <= MAX_TOMBSTONES {
+                break;
+            }
+            self.forget(&oldest);
+        }
+    }
+
+    pub(super) fn forget(&mut self, key: &RegistrationKey) {
+        if let Some((_, at)) = self.by_key.remove(key) {
+            self.by_age.remove(&(at, *key));
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub(super) fn is_consistent(&self) -> bool {
+        self.by_key.len() == self.by_age.len()
+            && self.by_key.iter().all(|(key, &(_, at))| self.by_age.contains(&(at, *key)))
+    }
+}
