@@ -1,6 +1,9 @@
 //! Access links: the capacity that may be promised in total and to one endpoint ("Network Access in a Diversified
 //! Internet", §3.2). VLANs and ports are in the site configuration; only values that all controllers have to agree on
 //! are replicated.
+//!
+//! An access link is the part of a gateway's access LAN whose capacity is divided among metalinks, the virtual links of the
+//! LAN's endpoints. This file has the commands that add and remove access links; `metalink.rs` has the claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -109,8 +112,8 @@ pub struct AccessLink {
 
 /// Validates the name of an access link. The error is a message for the user.
 pub fn check_link_name(name: &str) -> Result<(), String> {
-    let legible = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-    if name.is_empty() || name.len() > MAX_LINK_NAME || !name.bytes().all(legible) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if name.is_empty() || name.len() > MAX_LINK_NAME || !name.bytes().all(is_allowed) {
         return Err(format!("its name has to have 1 to {MAX_LINK_NAME} letters, digits, \"-\", \"_\" or \".\""));
     }
     Ok(())
@@ -151,6 +154,7 @@ impl AccessLink {
                 self.endpoint_maximum, self.capacity
             ));
         }
+
         let leases = [("short", self.short_lease_ms), ("long", self.long_lease_ms)];
         for (kind, ms) in leases {
             if !(MIN_LEASE_MS..=MAX_LEASE_MS).contains(&ms) {
@@ -177,6 +181,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Validates the endpoint. The error is a message for the user.
     pub(super) fn check(&self) -> Result<(), String> {
         if !(1..=MAX_PORT).contains(&self.port) {
             return Err(format!("port {} is not between 1 and {MAX_PORT}", self.port));
@@ -244,14 +249,14 @@ impl Model {
 
     /// The promised capacity of an access link.
     pub fn link_use(&self, key: &LinkKey) -> LinkUse {
-        let waiting = self.state.access.waiting.get(key).into_iter().flatten().map(|w| w.rate).sum();
-        let book = self.books.link(key);
+        let waiting = self.state.access.waiting.get(key).into_iter().flatten().map(|claim| claim.rate).sum();
+        let Some(totals) = self.totals.link(key) else { return LinkUse { waiting, ..LinkUse::default() } };
         LinkUse {
-            long: book.map_or(0, |b| b.long),
-            short: book.map_or(0, |b| b.short),
-            yielding: book.map_or(0, |b| b.yielding),
+            long: totals.long,
+            short: totals.short,
+            yielding: totals.yielding,
             waiting,
-            metalinks: book.map_or(0, |b| b.metalinks),
+            metalinks: totals.metalinks,
         }
     }
 
@@ -263,7 +268,7 @@ impl Model {
 
     /// Sum of the rates of an endpoint's metalinks on an access link, in bit/s.
     pub fn promised_to(&self, link: &LinkKey, endpoint: &Endpoint) -> u64 {
-        self.books.link(link).and_then(|book| book.endpoints.get(endpoint)).copied().unwrap_or(0)
+        self.totals.link(link).and_then(|totals| totals.endpoints.get(endpoint)).copied().unwrap_or(0)
     }
 
     /// The access links of a gateway, by name.
@@ -272,22 +277,27 @@ impl Model {
         links.take_while(move |link| link.key.gateway == gateway)
     }
 
+    /// Adds or replaces an access link, unless its new limits are below what it has promised.
     pub(super) fn put_access_link(&mut self, link: &AccessLink) -> Result<Reply, Refusal> {
         let key = &link.key;
         if self.access_link(key) == Some(link) {
             return Ok(Reply::Done);
         }
+
         self.known_gateway(key.gateway)?;
         link.check().map_err(Refusal::BadAccessLink)?;
         if self.access_link(key).is_none() && self.access_links_of(key.gateway).count() >= MAX_ACCESS_LINKS {
             return Err(Refusal::TooManyAccessLinks(MAX_ACCESS_LINKS));
         }
-        if let Some(book) = self.books.link(key) {
-            let most = book.endpoints.values().copied().max().unwrap_or(0);
-            if link.capacity < book.promised() || link.endpoint_maximum < most {
-                return Err(Refusal::BelowPromised { promised: book.promised(), to_one_endpoint: most });
+        if let Some(totals) = self.totals.link(key) {
+            let promised = totals.promised();
+            let to_one_endpoint = totals.endpoints.values().copied().max().unwrap_or(0);
+            if link.capacity < promised || link.endpoint_maximum < to_one_endpoint {
+                return Err(Refusal::BelowPromised { promised, to_one_endpoint });
             }
         }
+
+        // Of a link's settings, only the treatment of frames above their rate is in the switch.
         let old = self.state.access.links.insert(key.clone(), link.clone());
         if old.is_none_or(|old| old.out_of_profile != link.out_of_profile) {
             self.note(Change::AccessLinks(key.gateway));
@@ -295,8 +305,9 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Removes an access link that has no metalinks.
     pub(super) fn remove_access_link(&mut self, key: &LinkKey) -> Result<Reply, Refusal> {
-        let metalinks = self.books.link(key).map_or(0, |book| book.metalinks);
+        let metalinks = self.totals.link(key).map_or(0, |totals| totals.metalinks);
         if metalinks > 0 {
             return Err(Refusal::AccessLinkInUse { metalinks });
         }
@@ -308,7 +319,7 @@ impl Model {
 
     /// The metalink of an endpoint to a metanet.
     pub fn metalink_of(&self, owner: &Owner) -> Option<&Metalink> {
-        let mli = self.books.mli_of(owner)?;
+        let mli = self.totals.mli_of(owner)?;
         self.state.access.metalinks.get(&MetalinkId { gateway: owner.gateway, mli })
     }
 }

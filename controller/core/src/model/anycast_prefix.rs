@@ -1,15 +1,18 @@
 //! Anycast prefixes besides the dmux-prefix. Some of the gateways announce such a prefix, and serve the groups in it
 //! ("Towards a Global IP Anycast Service", §3.4).
+//!
+//! The *dmux-prefix* is the anycast prefix of the cluster's configuration, which every gateway announces. An anycast group
+//! needs an address in it or in one of the prefixes here.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 
 use dmux_wire::GatewayId;
 use dmux_wire::internal::twin;
 use serde::{Deserialize, Serialize};
 
 use super::ipv6::Ipv6View;
-use super::{Change, Config, GroupAddress, Ipv4Prefix, Model, Refusal, Reply, Transport};
+use super::{Change, Config, GroupAddress, Ipv4Prefix, Model, Refusal, Reply};
 
 /// Maximum anycast prefixes besides the dmux-prefix.
 pub const MAX_PREFIXES: usize = 64;
@@ -52,12 +55,14 @@ impl AnycastPrefix {
         if !prefix.contains(*registration) {
             return Err(format!("registration address {registration} is outside {prefix}"));
         }
+
         if gateways.is_empty() {
             return Err("no gateway announces it; name at least one".into());
         }
         if let Some(unknown) = gateways.iter().find(|&&gateway| model.gateway(gateway).is_none()) {
             return Err(format!("there is no gateway {unknown}; `dmux get gateways` lists all"));
         }
+
         if let Some(inside) = model.gateways().find(|gateway| prefix.contains(gateway.unicast)) {
             return Err(format!("{prefix} holds {}, the unicast address of gateway {}", inside.unicast, inside.id));
         }
@@ -69,8 +74,8 @@ impl AnycastPrefix {
 
     /// Checks that the prefix contains no address of the configuration, because every gateway serves those.
     fn check_common_addresses(&self, config: &Config) -> Result<(), String> {
-        let mut everybodys = config.services.values().chain([&config.registration]);
-        match everybodys.find(|address| self.prefix.contains(**address)) {
+        let mut common = config.services.values().chain([&config.registration]);
+        match common.find(|address| self.prefix.contains(**address)) {
             Some(address) => Err(format!("{} holds {address}, which every gateway serves", self.prefix)),
             None => Ok(()),
         }
@@ -90,9 +95,11 @@ impl Model {
 
     /// Whether groups may use the address.
     pub fn is_for_groups(&self, address: Ipv4Addr) -> bool {
-        self.config().dmux_prefix.contains(address)
-            || self.anycast_prefix(address).is_some()
-            || twin::HIDDEN.contains(address) && Ipv6View(self).announced_prefix().is_some()
+        if self.config().dmux_prefix.contains(address) || self.anycast_prefix(address).is_some() {
+            return true;
+        }
+        // A group that has only an IPv6 address is stored under an IPv4 address from this reserved range.
+        twin::HIDDEN.contains(address) && Ipv6View(self).announced_prefix().is_some()
     }
 
     /// Whether the gateway announces the address.
@@ -112,28 +119,35 @@ impl Model {
         }
     }
 
+    /// Adds an anycast prefix, or replaces it.
     pub(super) fn put_prefix(&mut self, at: u64, wanted: &AnycastPrefix) -> Result<Reply, Refusal> {
         wanted.check(self).map_err(Refusal::BadPrefix)?;
         let prefixes = &mut self.state.prefixes;
         if prefixes.len() >= MAX_PREFIXES && !prefixes.contains_key(&wanted.prefix) {
             return Err(Refusal::BadPrefix(format!("there are {MAX_PREFIXES} already; delete one first")));
         }
-        if prefixes.insert(wanted.prefix, wanted.clone()).as_ref() != Some(wanted) {
+
+        let old = prefixes.insert(wanted.prefix, wanted.clone());
+        if old.as_ref() != Some(wanted) {
             self.note(Change::Config);
             self.own_addresses_changed(at);
         }
         Ok(Reply::Done)
     }
 
+    /// Removes an anycast prefix, unless a group would be left without a prefix.
     pub(super) fn remove_prefix(&mut self, prefix: Ipv4Prefix) -> Result<Reply, Refusal> {
         let Some(removed) = self.state.prefixes.remove(&prefix) else { return Ok(Reply::Done) };
-        let first = SocketAddrV4::new(prefix.address(), 0);
-        let first = GroupAddress { address: first, transport: Transport::Tcp };
-        let mut groups = self.state.groups.range(first..).map(|(group, _)| *group.address.ip());
-        if let Some(left) = groups.next().filter(|left| prefix.contains(*left) && !self.is_for_groups(*left)) {
+
+        // The prefix is removed on trial, to see whether another prefix covers its first group.
+        if let Some(address) = self.first_group_address_from(prefix.address())
+            && prefix.contains(address)
+            && !self.is_for_groups(address)
+        {
             self.state.prefixes.insert(prefix, removed);
-            return Err(Refusal::BadPrefix(format!("{prefix} has groups, as at {left}; delete them first")));
+            return Err(Refusal::BadPrefix(format!("{prefix} has groups, as at {address}; delete them first")));
         }
+
         self.note(Change::Config);
         Ok(Reply::Done)
     }

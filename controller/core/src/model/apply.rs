@@ -1,67 +1,89 @@
 //! The state machine: applies one command and returns its reply.
+//!
+//! The Raft store calls [`Model::apply_command`] for each committed log entry, on every controller. It dispatches to a method
+//! in the file of the command's subject, which returns a reply or a refusal. `at` is the proposer's time in ms since the
+//! Unix epoch.
 
-use super::register::check_buckets;
+use super::register::{Blame, check_buckets};
 use super::{Change, Command, Config, Level, Model, Refusal, Reply};
 
 impl Model {
     /// Applies the command at log index `index`. Pure, deterministic and idempotent.
     pub fn apply_command(&mut self, index: u64, command: &Command) -> Reply {
         self.state.applied = self.state.applied.max(index);
+
         let outcome = match command {
+            // The cluster as a whole.
+            Command::PutConfig { at, config } => self.put_config(*at, config),
+            Command::RaiseLevel { level } => self.raise_level(*level),
+            Command::Peering { at, change } => self.change_peering(*at, change),
+
+            // Gateways.
             Command::PutGateway { at, gateway } => self.put_gateway(*at, gateway),
             Command::RemoveGateway { at, gateway } => self.remove_gateway(*at, *gateway),
+            Command::HandOver { gateway, from, to, .. } => self.hand_over(*gateway, *from, *to),
+            Command::DrainGateway { gateway, draining, .. } => self.drain_gateway(*gateway, *draining),
             Command::ClaimSwitch { gateway, node, claim, .. } => self.claim_switch(*gateway, *node, *claim),
-            Command::Register { at, registration } => self.register(*at, registration),
-            Command::Deregister { at, key, sequence } => self.deregister(*at, key, *sequence),
-            Command::Expire { at, key, gateway, sequence } => self.expire(*at, key, *gateway, *sequence, false),
-            Command::Adopt { at, key, gateway, sequence } => self.adopt(*at, key, *gateway, *sequence, false),
             Command::RecordLatencies { at, from, samples } => self.record_latencies(*at, *from, samples),
-            Command::PutConfig { at, config } => self.put_config(*at, config),
-            Command::RecordRouterRtts { gateway, samples, .. } => self.record_router_rtts(*gateway, samples),
             Command::RecordCoordinate { from, coordinate, .. } => self.record_coordinate(*from, *coordinate),
+            Command::PutGatewayHost { gateway, host, .. } => self.put_gateway_host(*gateway, host),
+
+            // Protocol routers.
+            Command::Register { at, registration } => self.register(*at, registration),
+            Command::RegisterSigned { at, registration, signed } => self.register_signed(*at, registration, signed),
+            Command::Deregister { at, key, sequence } => self.deregister(*at, key, *sequence),
+            Command::Expire { at, key, gateway, sequence } => self.expire(*at, key, *gateway, *sequence, Blame::Router),
+            Command::ExpireExcused { at, key, gateway, sequence } => {
+                self.expire(*at, key, *gateway, *sequence, Blame::Excused)
+            }
+            Command::Adopt { at, key, gateway, sequence } => self.adopt(*at, key, *gateway, *sequence, Blame::Router),
+            Command::AdoptExcused { at, key, gateway, sequence } => {
+                self.adopt(*at, key, *gateway, *sequence, Blame::Excused)
+            }
+            Command::Drain { at, key, draining } => self.drain(*at, key, *draining),
+            Command::RecordRouterRtts { gateway, samples, .. } => self.record_router_rtts(*gateway, samples),
+            Command::ClearPenalty { key, .. } => self.clear_penalty(key),
+
+            // Certificates and joined machines.
+            Command::Certified { at, authority, change } => self.apply_certified(*at, *authority, change),
             Command::Revoke { at, fingerprint, note } => self.revoke(*at, *fingerprint, note),
             Command::Unrevoke { at, fingerprint } => self.unrevoke(*at, fingerprint),
-            Command::Drain { at, key, draining } => self.drain(*at, key, *draining),
+            Command::Machines { at, change } => self.change_machines(*at, change),
+            Command::InviteMachine { at, id, invitation, maker } => self.invite_machine(*at, *id, invitation, maker),
+            Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
+            Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
+
+            // Access LANs.
             Command::PutMetanet { metanet, .. } => self.put_metanet(metanet),
             Command::RemoveMetanet { metanet, .. } => self.remove_metanet(*metanet),
             Command::PutAccessLink { link, .. } => self.put_access_link(link),
             Command::RemoveAccessLink { link, .. } => self.remove_access_link(link),
+            Command::SetUplinkCapacity { gateway, capacity, .. } => self.set_uplink_capacity(*gateway, *capacity),
             Command::ClaimMetalink { at, claim } => self.claim_metalink(*at, claim),
             Command::RenewMetalinks { at, metalinks } => self.renew_metalinks(*at, metalinks),
             Command::AdjustMetalink { at, metalink, rate } => self.adjust_metalink(*at, *metalink, *rate),
             Command::ReleaseMetalink { at, metalink } => self.release_metalink(*at, *metalink),
             Command::EndLeases { at, gateway } => self.end_leases(*at, *gateway),
             Command::GiveMetalinkBack { at, metalink, request, rate, held, why } => {
-                self.roll_back_metalink(*at, *metalink, (*request, *rate), *held, why)
+                self.roll_back_metalink(*at, *metalink, *request, *rate, *held, why)
             }
-            Command::RaiseLevel { level } => self.raise_level(*level),
-            Command::HandOver { gateway, from, to, .. } => self.hand_over(*gateway, *from, *to),
-            Command::ClearPenalty { key, .. } => self.clear_penalty(key),
-            Command::ExpireExcused { at, key, gateway, sequence } => self.expire(*at, key, *gateway, *sequence, true),
-            Command::AdoptExcused { at, key, gateway, sequence } => self.adopt(*at, key, *gateway, *sequence, true),
+
+            // Anycast groups, their addresses and their clients.
             Command::PutGroup { group, .. } => self.put_group(group),
             Command::RemoveGroup { group, .. } => self.remove_group(*group),
-            Command::PutScope { group, clients, to, .. } => self.put_scope(*group, *clients, *to),
-            Command::RemoveScope { group, clients, .. } => self.remove_scope(*group, *clients),
-            Command::PutPrefix { at, prefix } => self.put_prefix(*at, prefix),
-            Command::RemovePrefix { prefix, .. } => self.remove_prefix(*prefix),
-            Command::DrainGateway { gateway, draining, .. } => self.drain_gateway(*gateway, *draining),
+            Command::SetLastPort { group, last_port, .. } => self.set_last_port(*group, *last_port),
             Command::DrainMember { group, member, draining, .. } => self.drain_member(*group, *member, *draining),
             Command::SetMemberWeight { group, member, weight, .. } => self.set_member_weight(*group, *member, *weight),
-            Command::RegisterSigned { at, registration, signed } => self.register_signed(*at, registration, signed),
-            Command::Peering { at, change } => self.change_peering(*at, change),
-            Command::Machines { at, change } => self.change_machines(*at, change),
-            Command::SetFilter { service, clients, is_allowed, .. } => self.set_filter(*service, *clients, *is_allowed),
-            Command::SetLastPort { group, last_port, .. } => self.set_last_port(*group, *last_port),
+            Command::PutPrefix { at, prefix } => self.put_prefix(*at, prefix),
+            Command::RemovePrefix { prefix, .. } => self.remove_prefix(*prefix),
             Command::SetIpv6Prefix { prefix, .. } => self.set_ipv6_prefix(*prefix),
             Command::SetIpv6Address { twin, address, .. } => self.set_ipv6_address(*twin, *address),
+            Command::PutScope { group, clients, to, .. } => self.put_scope(*group, *clients, *to),
+            Command::RemoveScope { group, clients, .. } => self.remove_scope(*group, *clients),
             Command::SetIpv6Scope { group, clients, to, .. } => self.set_ipv6_scope(*group, *clients, *to),
-            Command::InviteMachine { at, id, invitation, maker } => self.invite_machine(*at, *id, invitation, maker),
-            Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
-            Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
-            Command::SetUplinkCapacity { gateway, capacity, .. } => self.set_uplink_capacity(*gateway, *capacity),
-            Command::Certified { at, authority, change } => self.apply_certified(*at, *authority, change),
-            Command::PutGatewayHost { gateway, host, .. } => self.put_gateway_host(*gateway, host),
+            Command::SetFilter { service, clients, is_allowed, .. } => self.set_filter(*service, *clients, *is_allowed),
+
+            // Users' tables.
             Command::PutUserEntry { id, entry } => self.put_user_entry(id, entry),
             Command::RemoveUserEntry { id } => self.remove_user_entry(id),
             Command::ConfirmEmptied { gateway, resource, revision } => {
@@ -79,6 +101,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Records a change in the journal, from which the planner learns what to plan again.
     pub(super) fn note(&mut self, change: Change) {
         self.journal.push(self.state.applied, change);
     }
@@ -91,15 +114,18 @@ impl Model {
         if have.checked_add(1) != Some(config.version) {
             return Err(Refusal::ConfigVersion { have, got: config.version });
         }
+
         config.check().map_err(Refusal::BadConfig)?;
         check_buckets(self.buckets(config))?;
-        if let Some(inside) = self.state.gateways.values().find(|g| config.dmux_prefix.contains(g.unicast)) {
+        if let Some(inside) = self.state.gateways.values().find(|gateway| config.dmux_prefix.contains(gateway.unicast))
+        {
             return Err(Refusal::BadConfig(format!(
                 "dmux_prefix {} holds {}, the unicast address of gateway {}",
                 config.dmux_prefix, inside.unicast, inside.id.0
             )));
         }
         self.check_prefixes(config)?;
+
         self.state.config = config.clone();
         self.note(Change::Config);
         self.own_addresses_changed(at);

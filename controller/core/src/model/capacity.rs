@@ -1,11 +1,14 @@
 //! Capacity totals of access links, derived from the metalinks: not in snapshots, rebuilt on restore. The cost of a
 //! claim is logarithmic in the number of metalinks.
+//!
+//! `metalink.rs` adds and removes each metalink here, and `lease.rs` reads the totals for admission control. A short-term
+//! lease *yields* when a long-term claim needs its capacity: it runs to its end, but is not renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_wire::{GatewayId, PROVISIONED_MLI_MAX};
 
-use super::access::{Access, Endpoint, LinkKey};
+use super::access::{Access, AccessLink, Endpoint, LinkKey};
 use super::id_allocator::IdAllocator;
 use super::metalink::{Metalink, Owner};
 use super::metanet::MetanetUse;
@@ -15,20 +18,66 @@ use super::{Destination, LeaseKind};
 /// The promised capacity of one access link, in bit/s.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct LinkTotals {
+    /// By long-term leases.
     pub(super) long: u64,
+    /// By short-term leases.
     pub(super) short: u64,
     /// The part of `short` that is not renewed.
     pub(super) yielding: u64,
     pub(super) metalinks: usize,
-    /// By endpoint.
+    /// The sum of the rates of each endpoint that has a metalink.
     pub(super) endpoints: BTreeMap<Endpoint, u64>,
-    /// Short-term leases that do not yield, the oldest first.
+    /// Short-term leases that do not yield, by the time of their grant.
     pub(super) unyielding: BTreeSet<(u64, Mli)>,
 }
 
 impl LinkTotals {
+    /// The sum of all promised rates.
     pub(super) fn promised(&self) -> u64 {
         self.long.saturating_add(self.short)
+    }
+
+    fn add(&mut self, metalink: &Metalink) {
+        let &Metalink { mli, endpoint, rate, lease, granted_at, yields, .. } = metalink;
+        self.metalinks += 1;
+        let promised = self.rate_of(lease);
+        *promised = promised.saturating_add(rate);
+        let of_endpoint = self.endpoints.entry(endpoint).or_default();
+        *of_endpoint = of_endpoint.saturating_add(rate);
+
+        match lease {
+            LeaseKind::Long => {}
+            LeaseKind::Short if yields => self.yielding = self.yielding.saturating_add(rate),
+            LeaseKind::Short => {
+                self.unyielding.insert((granted_at, mli));
+            }
+        }
+    }
+
+    fn remove(&mut self, metalink: &Metalink) {
+        let &Metalink { mli, endpoint, rate, lease, granted_at, yields, .. } = metalink;
+        self.metalinks -= 1;
+        *self.rate_of(lease) -= rate;
+        if let Some(of_endpoint) = self.endpoints.get_mut(&endpoint) {
+            *of_endpoint -= rate;
+            // Rates are never 0, so a sum of 0 means that the endpoint has no metalink.
+            if *of_endpoint == 0 {
+                self.endpoints.remove(&endpoint);
+            }
+        }
+
+        match lease {
+            LeaseKind::Long => {}
+            LeaseKind::Short if yields => self.yielding -= rate,
+            LeaseKind::Short => {
+                self.unyielding.remove(&(granted_at, mli));
+            }
+        }
+    }
+
+    /// Whether the promises are within the limits of the access link.
+    fn fit(&self, link: &AccessLink) -> bool {
+        self.promised() <= link.capacity && self.endpoints.values().all(|&rate| rate <= link.endpoint_maximum)
     }
 
     fn rate_of(&mut self, kind: LeaseKind) -> &mut u64 {
@@ -66,11 +115,12 @@ pub(super) struct CapacityTotals {
 }
 
 impl CapacityTotals {
+    /// The MLI of an endpoint's metalink to a metanet.
     pub(super) fn mli_of(&self, owner: &Owner) -> Option<Mli> {
         self.owners.get(owner).copied()
     }
 
-    /// `None` for an access link without metalinks.
+    /// The totals of an access link; `None` for one without metalinks.
     pub(super) fn link(&self, key: &LinkKey) -> Option<&LinkTotals> {
         self.links.get(key)
     }
@@ -81,10 +131,12 @@ impl CapacityTotals {
         links.take_while(move |(key, _)| key.gateway == gateway).map(|(_, totals)| totals)
     }
 
+    /// The number of a metanet's metalinks, and the sum of their rates.
     pub(super) fn metanet(&self, id: Destination) -> MetanetUse {
         self.metanets.get(&id).copied().unwrap_or_default()
     }
 
+    /// The free MLIs and counter cells of a gateway.
     pub(super) fn numbers(&mut self, gateway: GatewayId) -> &mut FreeMetalinkNumbers {
         self.numbers.entry(gateway).or_default()
     }
@@ -94,123 +146,118 @@ impl CapacityTotals {
         self.ends.get(&gateway)?.first().copied()
     }
 
+    /// Counts a metalink, and takes its numbers.
     pub(super) fn add(&mut self, metalink: &Metalink) {
-        let Metalink { mli, cell, link, rate, lease, until, granted_at, yields, .. } = metalink;
-        self.owners.insert(metalink.owner(), *mli);
-        let numbers = self.numbers.entry(link.gateway).or_default();
-        numbers.mlis.take(mli.0);
-        numbers.cells.take(u32::from(cell.0) + 1);
-        self.ends.entry(link.gateway).or_default().insert((*until, *mli));
+        let gateway = metalink.link.gateway;
+        self.owners.insert(metalink.owner(), metalink.mli);
+        self.ends.entry(gateway).or_default().insert((metalink.until, metalink.mli));
+
+        let numbers = self.numbers(gateway);
+        numbers.mlis.take(metalink.mli.0);
+        numbers.cells.take(u32::from(metalink.cell.0) + 1);
+
         let metanet = self.metanets.entry(metalink.metanet).or_default();
         metanet.metalinks += 1;
-        metanet.rate = metanet.rate.saturating_add(*rate);
+        metanet.rate = metanet.rate.saturating_add(metalink.rate);
 
-        let book = self.links.entry(link.clone()).or_default();
-        book.metalinks += 1;
-        let promised = book.rate_of(*lease);
-        *promised = promised.saturating_add(*rate);
-        let of_endpoint = book.endpoints.entry(metalink.endpoint).or_default();
-        *of_endpoint = of_endpoint.saturating_add(*rate);
-        match (lease, yields) {
-            (LeaseKind::Long, _) => {}
-            (LeaseKind::Short, true) => book.yielding = book.yielding.saturating_add(*rate),
-            (LeaseKind::Short, false) => {
-                book.unyielding.insert((*granted_at, *mli));
-            }
-        }
+        self.links.entry(metalink.link.clone()).or_default().add(metalink);
     }
 
     /// The inverse of [`Self::add`], except that the MLI stays in use, for its quarantine.
     pub(super) fn remove(&mut self, metalink: &Metalink) {
-        let Metalink { mli, cell, link, rate, lease, until, granted_at, yields, .. } = metalink;
+        let gateway = metalink.link.gateway;
         self.owners.remove(&metalink.owner());
-        self.numbers(link.gateway).cells.give(u32::from(cell.0) + 1);
-        if let Some(ends) = self.ends.get_mut(&link.gateway) {
-            ends.remove(&(*until, *mli));
+        if let Some(ends) = self.ends.get_mut(&gateway) {
+            ends.remove(&(metalink.until, metalink.mli));
             if ends.is_empty() {
-                self.ends.remove(&link.gateway);
+                self.ends.remove(&gateway);
             }
         }
+
+        self.numbers(gateway).cells.release(u32::from(metalink.cell.0) + 1);
+
         if let Some(metanet) = self.metanets.get_mut(&metalink.metanet) {
             metanet.metalinks -= 1;
-            metanet.rate -= rate;
+            metanet.rate -= metalink.rate;
             if metanet.metalinks == 0 {
                 self.metanets.remove(&metalink.metanet);
             }
         }
-        let Some(book) = self.links.get_mut(link) else { return };
-        book.metalinks -= 1;
-        *book.rate_of(*lease) -= rate;
-        if let Some(of_endpoint) = book.endpoints.get_mut(&metalink.endpoint) {
-            *of_endpoint -= rate;
-            // Rates are never 0, so a sum of 0 means that the endpoint has no metalink.
-            if *of_endpoint == 0 {
-                book.endpoints.remove(&metalink.endpoint);
+
+        if let Some(link) = self.links.get_mut(&metalink.link) {
+            link.remove(metalink);
+            if link.metalinks == 0 {
+                self.links.remove(&metalink.link);
             }
-        }
-        match (lease, yields) {
-            (LeaseKind::Long, _) => {}
-            (LeaseKind::Short, true) => book.yielding -= rate,
-            (LeaseKind::Short, false) => {
-                book.unyielding.remove(&(*granted_at, *mli));
-            }
-        }
-        if book.metalinks == 0 {
-            self.links.remove(link);
         }
     }
 
-    /// Computes the totals of a state.
+    /// Computes the totals of a state that was read from a snapshot.
     ///
     /// # Errors
     /// The inconsistency, if no sequence of commands leads to the state.
     pub(super) fn of(access: &Access) -> Result<Self, &'static str> {
-        let mut books = Self::default();
-        let mut cells = BTreeSet::new();
-        for (id, metalink) in &access.metalinks {
-            let Metalink { mli, cell, link, rate, .. } = metalink;
-            if (id.gateway, id.mli) != (link.gateway, *mli) {
-                return Err("a metalink is stored under a wrong number");
-            }
-            if !access.links.contains_key(link) || !access.metanets.contains_key(&metalink.metanet) {
-                return Err("a metalink's access link or metanet does not exist");
-            }
-            if !(1..=PROVISIONED_MLI_MAX).contains(&mli.0)
-                || cell.0 >= METALINK_CELLS
-                || !cells.insert((link.gateway, *cell))
-            {
-                return Err("a metalink's number is out of range or used twice");
-            }
-            if *rate == 0 || books.owners.contains_key(&metalink.owner()) {
-                return Err("a metalink has no rate, or its endpoint has two to one metanet");
-            }
-            books.add(metalink);
-        }
-        for (key, book) in &books.links {
-            let fits = access.links.get(key).is_some_and(|link| {
-                book.promised() <= link.capacity && book.endpoints.values().all(|&rate| rate <= link.endpoint_maximum)
-            });
-            if !fits {
+        let mut totals = Self::of_metalinks(access)?;
+        for (key, link_totals) in &totals.links {
+            if !access.links.get(key).is_some_and(|link| link_totals.fit(link)) {
                 return Err("an access link promises more than it has");
             }
         }
+
+        // Quarantined MLIs belong to no metalink, but are not free.
         for (&gateway, numbers) in &access.numbers {
-            let free = books.numbers(gateway);
+            let free = totals.numbers(gateway);
             for (_, mli) in numbers.resting.keys() {
                 free.mlis.take(mli.0);
             }
         }
-        let multipoint = access.metanets.values().filter(|metanet| metanet.multipoint).map(|metanet| metanet.id);
-        if !access.shared.is_consistent() || !access.shared.metanets().eq(multipoint) {
-            return Err("the shared MLIs are not those of the metanets that have one");
-        }
-        let all_known = access.metalinks.keys().all(|id| access.numbers.contains_key(&id.gateway));
-        if !all_known || access.waiting.iter().any(|(key, list)| list.is_empty() || !access.links.contains_key(key)) {
-            return Err("the quarantined numbers or the waiting claims do not match the metalinks");
-        }
-        if access.automatic.iter().any(|id| !access.metalinks.contains_key(id)) {
-            return Err("a metalink that does not exist is automatic");
-        }
-        Ok(books)
+
+        check_references(access)?;
+        Ok(totals)
     }
+
+    /// Checks and adds each metalink.
+    fn of_metalinks(access: &Access) -> Result<Self, &'static str> {
+        let mut totals = Self::default();
+        let mut used_cells = BTreeSet::new();
+        for (id, metalink) in &access.metalinks {
+            if *id != metalink.id() {
+                return Err("a metalink is stored under a wrong number");
+            }
+            if !access.links.contains_key(&metalink.link) || !access.metanets.contains_key(&metalink.metanet) {
+                return Err("a metalink's access link or metanet does not exist");
+            }
+
+            let is_in_range = (1..=PROVISIONED_MLI_MAX).contains(&metalink.mli.0) && metalink.cell.0 < METALINK_CELLS;
+            let is_cell_unused = used_cells.insert((id.gateway, metalink.cell));
+            if !is_in_range || !is_cell_unused {
+                return Err("a metalink's number is out of range or used twice");
+            }
+            if metalink.rate == 0 || totals.owners.contains_key(&metalink.owner()) {
+                return Err("a metalink has no rate, or its endpoint has two to one metanet");
+            }
+
+            totals.add(metalink);
+        }
+        Ok(totals)
+    }
+}
+
+/// Checks that the other parts of the state refer only to metanets, access links and metalinks that exist.
+fn check_references(access: &Access) -> Result<(), &'static str> {
+    let multipoint = access.metanets.values().filter(|metanet| metanet.multipoint).map(|metanet| metanet.id);
+    if !access.shared.is_consistent() || !access.shared.metanets().eq(multipoint) {
+        return Err("the shared MLIs are not those of the metanets that have one");
+    }
+
+    let have_numbers = access.metalinks.keys().all(|id| access.numbers.contains_key(&id.gateway));
+    let are_waiting_valid = access.waiting.iter().all(|(key, list)| !list.is_empty() && access.links.contains_key(key));
+    if !have_numbers || !are_waiting_valid {
+        return Err("the quarantined numbers or the waiting claims do not match the metalinks");
+    }
+
+    if access.automatic.iter().any(|id| !access.metalinks.contains_key(id)) {
+        return Err("a metalink that does not exist is automatic");
+    }
+    Ok(())
 }

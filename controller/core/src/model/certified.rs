@@ -53,6 +53,7 @@ pub(super) struct Ended {
 }
 
 impl Model {
+    /// The CA that has certified a router.
     pub(crate) fn authority_of_router(&self, key: &RegistrationKey) -> AuthorityRecord {
         let is_guest = self.signed_registration(key).is_some_and(|signed| signed.guest_of.is_some());
         match self.state.certifiers.routers.get(key) {
@@ -62,10 +63,12 @@ impl Model {
         }
     }
 
+    /// The CA that has certified a metalink's endpoint, if it is recorded.
     pub(crate) fn authority_of_metalink(&self, id: MetalinkId) -> Option<Fingerprint> {
         self.state.certifiers.metalinks.get(&id).copied()
     }
 
+    /// Applies a change and records its CA, unless that CA has ended meanwhile.
     pub(super) fn apply_certified(
         &mut self,
         at: u64,

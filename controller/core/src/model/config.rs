@@ -1,4 +1,7 @@
 //! The configuration that the whole cluster shares.
+//!
+//! It is a part of the replicated state, and [`Command::PutConfig`](super::Command::PutConfig) replaces it as a whole. The
+//! file of one controller is read by [`crate::config`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -189,6 +192,28 @@ impl Config {
 
     /// Validates the configuration. The error begins with the key, as below `[dmux]` in a file.
     pub fn check(&self) -> Result<(), String> {
+        self.check_addresses()?;
+        if usize::from(self.all_pairs_up_to) > MAX_GATEWAYS {
+            return Err(format!(
+                "all_pairs_up_to is {}; there are at most {MAX_GATEWAYS} gateways",
+                self.all_pairs_up_to
+            ));
+        }
+
+        self.dampening.check()?;
+        self.timers.check()?;
+        self.draining.check()?;
+
+        if self.protocols.len() > MAX_PROTOCOLS {
+            return Err(format!("protocols has {} entries; at most {MAX_PROTOCOLS} fit", self.protocols.len()));
+        }
+        for (protocol, config) in &self.protocols {
+            config.check().map_err(|why| format!("protocols.{}.{why}", protocol.0))?;
+        }
+        Ok(())
+    }
+
+    fn check_addresses(&self) -> Result<(), String> {
         let prefix = self.dmux_prefix;
         if prefix.length() < 8 {
             return Err(format!("prefix {prefix} is wider than a /8; announce only addresses that are yours"));
@@ -196,6 +221,7 @@ impl Config {
         if !prefix.contains(self.registration) {
             return Err(format!("registration {} is outside prefix {prefix}", self.registration));
         }
+
         if self.services.is_empty() {
             return Err("services is empty; give at least one service address".into());
         }
@@ -211,14 +237,13 @@ impl Config {
                 return Err(format!("services.{} at {address} is a second use of that address", index.0));
             }
         }
-        if usize::from(self.all_pairs_up_to) > MAX_GATEWAYS {
-            return Err(format!(
-                "all_pairs_up_to is {}; there are at most {MAX_GATEWAYS} gateways",
-                self.all_pairs_up_to
-            ));
-        }
-        self.dampening.check()?;
-        let Timers { keepalive_ms, expire_after_ms } = self.timers;
+        Ok(())
+    }
+}
+
+impl Timers {
+    fn check(&self) -> Result<(), String> {
+        let Self { keepalive_ms, expire_after_ms } = *self;
         if keepalive_ms < 100 {
             return Err(format!("keepalive_ms is {keepalive_ms}; at least 100, or keepalives are a flood"));
         }
@@ -227,17 +252,17 @@ impl Config {
                 "expire_after_ms is {expire_after_ms}; at least two and a half times keepalive_ms ({keepalive_ms})"
             ));
         }
-        let DrainTimers { learn_ms, idle_ms } = self.draining;
+        Ok(())
+    }
+}
+
+impl DrainTimers {
+    fn check(&self) -> Result<(), String> {
+        let Self { learn_ms, idle_ms } = *self;
         if learn_ms > MAX_DRAIN_MS || !(MIN_IDLE_MS..=MAX_DRAIN_MS).contains(&idle_ms) {
             return Err(format!(
                 "drain_learn_ms is {learn_ms} and drain_idle_ms {idle_ms}; at most {MAX_DRAIN_MS}, and drain_idle_ms at least {MIN_IDLE_MS}"
             ));
-        }
-        if self.protocols.len() > MAX_PROTOCOLS {
-            return Err(format!("protocols has {} entries; at most {MAX_PROTOCOLS} fit", self.protocols.len()));
-        }
-        for (protocol, config) in &self.protocols {
-            config.check().map_err(|why| format!("protocols.{}.{why}", protocol.0))?;
         }
         Ok(())
     }

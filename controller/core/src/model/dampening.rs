@@ -82,9 +82,9 @@ impl Dampening {
 
     /// The maximum penalty: it decays to `reuse` within the maximum suppress time (RFC 2439 §4.2).
     fn ceiling(&self) -> u64 {
-        // The penalty that decays to 1 in that time; the ceiling is `reuse` times this.
-        let unit = decayed(1 << 32, u64::from(self.max_suppress_s) * 1000, self.half_life_ms()).max(1);
-        u64::try_from((u128::from(self.reuse) << 32) / u128::from(unit)).unwrap_or(u64::MAX)
+        // The share of a penalty that is left after that time, in units of 2^-32. The ceiling is `reuse` divided by it.
+        let share_left = decayed(1 << 32, self.max_suppress_ms(), self.half_life_ms()).max(1);
+        u64::try_from((u128::from(self.reuse) << 32) / u128::from(share_left)).unwrap_or(u64::MAX)
     }
 
     fn half_life_ms(&self) -> u64 {
@@ -95,9 +95,10 @@ impl Dampening {
         u64::from(self.max_suppress_s) * 1000
     }
 
-    /// Time in ms until a penalty falls below `reuse`.
+    /// Time in ms until a penalty falls below `reuse`. A binary search, because [`decayed`] has no exact inverse.
     fn until_reuse_ms(&self, penalty: u64) -> u64 {
-        let (mut low, mut high) = (0, self.max_suppress_ms());
+        let mut low = 0;
+        let mut high = self.max_suppress_ms();
         while low < high {
             let middle = low + (high - low) / 2;
             if decayed(penalty, middle, self.half_life_ms()) < u64::from(self.reuse) {
@@ -138,11 +139,15 @@ fn decayed(penalty: u64, elapsed_ms: u64, half_life_ms: u64) -> u64 {
     if halvings >= 64 {
         return 0;
     }
-    let rest = u128::from(elapsed_ms % half_life_ms);
-    // Position in sixteenths of the half-life, with 16 fractional bits; less than 16.
-    let position = ((rest << 20) / u128::from(half_life_ms)) as u64;
-    let (step, within) = ((position >> 16) as usize & 15, position & 0xffff);
-    let factor = SIXTEENTHS[step] - (((SIXTEENTHS[step] - SIXTEENTHS[step + 1]) * within) >> 16);
+
+    // The rest of the time in sixteenths of the half-life, with 16 fractional bits. It is less than 16.
+    let rest_ms = u128::from(elapsed_ms % half_life_ms);
+    let position = ((rest_ms << 20) / u128::from(half_life_ms)) as u64;
+    let step = (position >> 16) as usize & 15;
+    let fraction = position & 0xffff;
+
+    let drop_in_step = SIXTEENTHS[step] - SIXTEENTHS[step + 1];
+    let factor = SIXTEENTHS[step] - ((drop_in_step * fraction) >> 16);
     ((u128::from(penalty) * u128::from(factor)) >> 32 >> halvings) as u64
 }
 
@@ -163,7 +168,9 @@ pub struct Flap {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Flaps {
     by_key: BTreeMap<RegistrationKey, Flap>,
+    /// The same keys by the time of their last flap.
     by_age: BTreeSet<(u64, RegistrationKey)>,
+    /// The keys that have been suppressed, by the end of their suppression.
     by_reuse: BTreeSet<(u64, RegistrationKey)>,
 }
 
@@ -172,21 +179,38 @@ impl Flaps {
         if config.suppress == 0 || penalty == 0 {
             return;
         }
-        let old = self.forget(&key);
-        let at = old.map_or(at, |old| old.at.max(at));
-        let before = old.map_or(0, |old| decayed(old.penalty, at - old.at, config.half_life_ms()));
-        let penalty = before.saturating_add(penalty.into()).min(config.ceiling());
-        let held = old.and_then(|old| old.reuse_at).is_some_and(|reuse_at| at < reuse_at);
-        let suppressed = held || penalty >= u64::from(config.suppress);
-        let reuse_at = suppressed.then(|| at.saturating_add(config.until_reuse_ms(penalty)));
-        let count = old.map_or(0, |old| old.count).saturating_add(1);
-        self.by_key.insert(key, Flap { penalty, at, reuse_at, count });
-        self.by_age.insert((at, key));
-        self.by_reuse.extend(reuse_at.map(|reuse_at| (reuse_at, key)));
-        // A penalty below half of `reuse` is dropped (RFC 2439 §4.4.3).
-        let memory = config.max_suppress_ms().saturating_add(config.half_life_ms());
+
+        // The clocks of two proposers may differ, but the time of a record never goes back.
+        let old = self.forget(&key).unwrap_or(Flap { penalty: 0, at, reuse_at: None, count: 0 });
+        let at = at.max(old.at);
+        let remaining = decayed(old.penalty, at - old.at, config.half_life_ms());
+        let penalty = remaining.saturating_add(penalty.into()).min(config.ceiling());
+
+        let is_still_suppressed = old.reuse_at.is_some_and(|reuse_at| at < reuse_at);
+        let mut reuse_at = None;
+        if is_still_suppressed || penalty >= u64::from(config.suppress) {
+            reuse_at = Some(at.saturating_add(config.until_reuse_ms(penalty)));
+        }
+
+        self.insert(key, Flap { penalty, at, reuse_at, count: old.count.saturating_add(1) });
+        self.drop_oldest(at, config);
+    }
+
+    fn insert(&mut self, key: RegistrationKey, flap: Flap) {
+        self.by_key.insert(key, flap);
+        self.by_age.insert((flap.at, key));
+        if let Some(reuse_at) = flap.reuse_at {
+            self.by_reuse.insert((reuse_at, key));
+        }
+    }
+
+    /// Drops the records above [`MAX_FLAPPING`], and those whose penalty must be below half of `reuse` by now (RFC 2439
+    /// §4.4.3).
+    fn drop_oldest(&mut self, now: u64, config: &Dampening) {
+        let retention_ms = config.max_suppress_ms().saturating_add(config.half_life_ms());
         while let Some(&(flapped_at, oldest)) = self.by_age.first() {
-            if flapped_at.saturating_add(memory) >= at && self.by_key.len() <= MAX_FLAPPING {
+            let is_expired = flapped_at.saturating_add(retention_ms) < now;
+            if !is_expired && self.by_key.len() <= MAX_FLAPPING {
                 break;
             }
             self.forget(&oldest);
@@ -202,11 +226,12 @@ impl Flaps {
         Some(old)
     }
 
+    /// Whether the three collections describe the same records.
     pub(super) fn is_consistent(&self) -> bool {
-        let held = self.by_key.iter().filter_map(|(key, flap)| Some((flap.reuse_at?, *key)));
+        let suppressed = self.by_key.iter().filter_map(|(key, flap)| Some((flap.reuse_at?, *key)));
         self.by_key.len() == self.by_age.len()
             && self.by_key.iter().all(|(key, flap)| self.by_age.contains(&(flap.at, *key)))
-            && held.collect::<BTreeSet<_>>() == self.by_reuse
+            && suppressed.collect::<BTreeSet<_>>() == self.by_reuse
     }
 
     #[cfg(test)]
@@ -227,6 +252,7 @@ pub struct Penalty {
 }
 
 impl Model {
+    /// Adds a penalty to a router's key. `penalty` picks its amount from the configuration.
     pub(super) fn flapped(&mut self, at: u64, key: RegistrationKey, penalty: impl Fn(&Dampening) -> u32) {
         let config = self.state.config.dampening;
         self.state.flaps.add(at, key, penalty(&config), &config);
@@ -243,13 +269,15 @@ impl Model {
     /// End of a router's suppression; `None` if it is not suppressed. Times in ms since the Unix epoch.
     pub fn suppressed_until(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
         let reuse_at = self.state.flaps.by_key.get(key)?.reuse_at?;
-        self.is_held(reuse_at, now).then_some(reuse_at)
+        self.is_in_effect(reuse_at, now).then_some(reuse_at)
     }
 
     /// The suppressed keys, registered or not, with the end of their suppression; the earliest first.
     pub fn suppressed(&self, now: u64) -> impl Iterator<Item = (RegistrationKey, u64)> {
-        let held = self.state.flaps.by_reuse.iter().skip_while(move |(reuse_at, _)| *reuse_at <= now);
-        held.filter(move |(reuse_at, _)| self.is_held(*reuse_at, now)).map(|&(reuse_at, key)| (key, reuse_at))
+        let suppressed = self.state.flaps.by_reuse.iter().skip_while(move |(reuse_at, _)| *reuse_at <= now);
+        suppressed
+            .filter(move |(reuse_at, _)| self.is_in_effect(*reuse_at, now))
+            .map(|&(reuse_at, key)| (key, reuse_at))
     }
 
     /// The penalty of a key; `None` if no flaps are recorded.
@@ -262,7 +290,7 @@ impl Model {
 
     /// Whether the suppression is in effect. It never exceeds the maximum, even if a time stamp came from a fast clock,
     /// or the configured maximum was lowered since.
-    fn is_held(&self, reuse_at: u64, now: u64) -> bool {
+    fn is_in_effect(&self, reuse_at: u64, now: u64) -> bool {
         let dampening = &self.state.config.dampening;
         dampening.suppress > 0 && now < reuse_at && reuse_at - now <= dampening.max_suppress_ms() + CLOCK_SLACK_MS
     }

@@ -1,4 +1,7 @@
 //! The allowed and denied clients of groups and protocols, and the ranges of ports of groups.
+//!
+//! A filter allows or denies the clients in one prefix. The longest matching prefix decides, and a client without one is
+//! allowed. A group with a range of ports is stored under its first port, and its last port is stored here.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,10 +38,13 @@ impl FromStr for Service {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let protocol = text.parse().ok().filter(|number| *number > 0).map(|number| Self::Protocol(ProtocolId(number)));
-        protocol
-            .or_else(|| text.parse().ok().map(Self::Group))
-            .ok_or_else(|| "give the number of a protocol, or the address of a group".to_owned())
+        if let Ok(number @ 1..) = text.parse() {
+            return Ok(Self::Protocol(ProtocolId(number)));
+        }
+        match text.parse() {
+            Ok(group) => Ok(Self::Group(group)),
+            Err(_) => Err("give the number of a protocol, or the address of a group".to_owned()),
+        }
     }
 }
 
@@ -47,18 +53,22 @@ pub type Filters = BTreeMap<(Service, AnyPrefix), bool>;
 
 #[doc(hidden)]
 impl Model {
+    /// The filters of all services.
     pub fn filters(&self) -> &Filters {
         &self.state.filters
     }
 
     /// The prefix by which a service denies a client.
     pub fn denied_by(&self, service: Service, client: IpAddr) -> Option<AnyPrefix> {
-        let around = |address| (0..=128).rev().map(move |length| AnyPrefix::containing(address, length));
+        let longest_first = (0..=128).rev().map(|length| AnyPrefix::containing(client, length));
         // 0.0.0.0/0 also applies to the IPv6 clients that no prefix of their own family matches.
-        let mut prefixes = around(client).chain([AnyPrefix::containing(IpAddr::from([0; 4]), 0)]);
-        let (prefix, is_allowed) =
-            prefixes.find_map(|prefix| Some((prefix, *self.filters().get(&(service, prefix))?)))?;
-        (!is_allowed).then_some(prefix)
+        let everybody = AnyPrefix::containing(IpAddr::from([0; 4]), 0);
+        for prefix in longest_first.chain([everybody]) {
+            if let Some(&is_allowed) = self.filters().get(&(service, prefix)) {
+                return if is_allowed { None } else { Some(prefix) };
+            }
+        }
+        None
     }
 
     /// The last ports of the groups that have a range.
@@ -76,6 +86,7 @@ impl Model {
         self.last_ports().iter().find(|(group, last)| is_further_port(**group, **last, inner)).map(|(group, _)| *group)
     }
 
+    /// Allows or denies some clients of a service. `None` removes the filter.
     pub(super) fn set_filter(
         &mut self,
         service: Service,
@@ -85,6 +96,7 @@ impl Model {
         if matches!(service, Service::Group(group) if self.group(group).is_none()) {
             return Err(Refusal::NoSuchGroup);
         }
+
         let filters = &mut self.state.filters;
         match is_allowed {
             Some(_) if filters.len() >= MAX_FILTERS && !filters.contains_key(&(service, clients)) => {
@@ -97,43 +109,60 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Checks that a group may have the ports from its own to `last`.
     pub fn check_last_port(&self, group: GroupAddress, last: u16) -> Result<(), Refusal> {
+        let refuse = |why| Err(Refusal::BadGroup(why));
         let first = group.address.port();
-        let mut later = self.state.groups.range(group..).map(|(other, _)| *other);
-        let why = match later.find(|other| *other != group && other.transport == group.transport) {
-            _ if last < first => format!("its last port {last} is below its first"),
-            _ if group.transport == Transport::Udp && (first..=last).contains(&DMUX_PORT) => {
-                format!(
-                    "UDP port {DMUX_PORT} cannot be used for groups, because gateways take it for dmux's own packets at all \
-                     their addresses; make one group below that port and one above it"
-                )
-            }
-            Some(other) if is_further_port(group, last, other) => format!("its ports include that of {other}"),
-            _ if last > first && self.last_ports().len() >= MAX_RANGES && !self.last_ports().contains_key(&group) => {
-                format!("{MAX_RANGES} groups have a range of ports already")
-            }
-            _ => return Ok(()),
-        };
-        Err(Refusal::BadGroup(why))
+        if last < first {
+            return refuse(format!("its last port {last} is below its first"));
+        }
+        if group.transport == Transport::Udp && (first..=last).contains(&DMUX_PORT) {
+            return refuse(format!(
+                "UDP port {DMUX_PORT} cannot be used for groups, because gateways take it for dmux's own packets at all \
+                 their addresses; make one group below that port and one above it"
+            ));
+        }
+
+        // Groups are sorted by address and port, so only the next group of the same transport can be in the range.
+        let mut later_groups = self.state.groups.range(group..).map(|(other, _)| *other);
+        if let Some(next) = later_groups.find(|other| *other != group && other.transport == group.transport)
+            && is_further_port(group, last, next)
+        {
+            return refuse(format!("its ports include that of {next}"));
+        }
+
+        let is_new_range = last > first && !self.last_ports().contains_key(&group);
+        if is_new_range && self.last_ports().len() >= MAX_RANGES {
+            return refuse(format!("{MAX_RANGES} groups have a range of ports already"));
+        }
+        Ok(())
     }
 
+    /// Gives a group a range of ports. Its own port as the last one removes the range.
     pub(super) fn set_last_port(&mut self, group: GroupAddress, last: u16) -> Result<Reply, Refusal> {
         self.group(group).ok_or(Refusal::NoSuchGroup)?;
         self.check_last_port(group, last)?;
-        self.state.last_ports.remove(&group);
-        self.state.last_ports.extend((last > group.address.port()).then_some((group, last)));
+
+        if last > group.address.port() {
+            self.state.last_ports.insert(group, last);
+        } else {
+            self.state.last_ports.remove(&group);
+        }
         self.note(Change::Filters);
         Ok(Reply::Done)
     }
 
+    /// Removes the filters and the range of a removed group.
     pub(super) fn forget_filters(&mut self, gone: GroupAddress) {
         let removed = self.state.filters.extract_if(.., |(service, _), _| *service == Service::Group(gone)).count();
-        if self.state.last_ports.remove(&gone).is_some() || removed > 0 {
+        let had_range = self.state.last_ports.remove(&gone).is_some();
+        if had_range || removed > 0 {
             self.note(Change::Filters);
         }
     }
 }
 
+/// Whether `other` is one of the ports after the first in a group's range, which ends at `last`.
 fn is_further_port(group: GroupAddress, last: u16, other: GroupAddress) -> bool {
     (group.address.ip(), group.transport) == (other.address.ip(), other.transport)
         && group.address.port() < other.address.port()

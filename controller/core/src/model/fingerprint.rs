@@ -43,19 +43,17 @@ impl FromStr for Fingerprint {
     /// Accepts 64 hexadecimal digits, with optional colons as in OpenSSL's output.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let error = || FingerprintError(text.chars().take(80).collect());
-        let digits: Vec<u32> = text
-            .chars()
-            .filter(|c| *c != ':')
-            .take(65)
-            .map(|c| c.to_digit(16))
-            .collect::<Option<_>>()
-            .ok_or_else(error)?;
-        let mut bytes = [0; 32];
+
+        // One digit more than needed shows that the text is too long, however long it is.
+        let digits = text.chars().filter(|c| *c != ':').take(65);
+        let digits: Vec<u32> = digits.map(|c| c.to_digit(16)).collect::<Option<_>>().ok_or_else(error)?;
         if digits.len() != 64 {
             return Err(error());
         }
+
+        let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-            *byte = pair.iter().fold(0, |value, &digit| value << 4 | digit as u8);
+            *byte = (pair[0] << 4 | pair[1]) as u8;
         }
         Ok(Self(bytes))
     }

@@ -1,4 +1,7 @@
-//! The commands about gateways.
+//! The commands about gateways: adding, removing, draining and handing over a gateway, claiming its switch, and recording its
+//! measurements. `apply.rs` calls them, and `gateway.rs` has the types.
+//!
+//! A gateway is a switch with its controller, and a *node* is that controller's membership in Raft.
 
 use std::net::Ipv4Addr;
 
@@ -12,16 +15,20 @@ use super::{
 use crate::coordinates::Coordinate;
 
 impl Model {
+    /// The gateway, or the refusal of a command that names an unknown one.
     pub(super) fn known_gateway(&self, id: GatewayId) -> Result<&Gateway, Refusal> {
         self.state.gateways.get(&id).ok_or(Refusal::UnknownGateway(id))
     }
 
+    /// Adds a gateway, or replaces it.
     pub(super) fn put_gateway(&mut self, at: u64, gateway: &Gateway) -> Result<Reply, Refusal> {
         let id = gateway.id;
         if self.state.gateways.get(&id) == Some(gateway) {
             return Ok(Reply::Done);
         }
-        if self.state.gateways.contains_key(&id) {
+
+        let is_new = !self.state.gateways.contains_key(&id);
+        if !is_new {
             self.check_gateway_node(id, gateway.node)?;
         }
         check_gateway(gateway, &self.state.config)?;
@@ -29,12 +36,14 @@ impl Model {
             let why = format!("its unicast address {} lies in the anycast prefix {}", gateway.unicast, known.prefix);
             return Err(Refusal::BadGateway { gateway: id, why });
         }
-        if let Some(other) = self.state.gateways.values().find(|g| g.unicast == gateway.unicast && g.id != id) {
+        if let Some(other) = self.gateways().find(|other| other.unicast == gateway.unicast && other.id != id) {
             return Err(Refusal::AddressTaken { address: gateway.unicast, by: other.id });
         }
-        if self.state.gateways.len() >= MAX_GATEWAYS && !self.state.gateways.contains_key(&id) {
+        if is_new && self.state.gateways.len() >= MAX_GATEWAYS {
             return Err(Refusal::TooManyGateways(MAX_GATEWAYS));
         }
+
+        // A peer's gateway or router may have had the id or the address so far.
         self.make_way_for(at, gateway);
         let old = self.state.gateways.insert(id, gateway.clone());
         self.index.move_gateway(id, old.map(|old| old.unicast), Some(gateway.unicast));
@@ -52,18 +61,22 @@ impl Model {
         Ok(())
     }
 
+    /// Transfers a gateway from one node to another.
     pub(super) fn hand_over(&mut self, id: GatewayId, from: NodeId, to: NodeId) -> Result<Reply, Refusal> {
         let gateway = self.state.gateways.get_mut(&id).ok_or(Refusal::UnknownGateway(id))?;
-        if gateway.node != to {
-            if gateway.node != from {
-                return Err(Refusal::GatewayTaken { gateway: id, node: gateway.node });
-            }
-            gateway.node = to;
-            self.note(Change::Gateway(id));
+        if gateway.node == to {
+            return Ok(Reply::Done);
         }
+        if gateway.node != from {
+            return Err(Refusal::GatewayTaken { gateway: id, node: gateway.node });
+        }
+
+        gateway.node = to;
+        self.note(Change::Gateway(id));
         Ok(Reply::Done)
     }
 
+    /// Removes a gateway that has neither registrations nor access links, with all that refers to it.
     pub(super) fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
         if self.foreign_gateway(id).is_some() {
             return Err(Refusal::UnknownGateway(id));
@@ -76,34 +89,39 @@ impl Model {
         if links > 0 {
             return Err(Refusal::GatewayHasAccessLinks { gateway: id, links });
         }
-        if let Some(removed) = self.state.gateways.remove(&id) {
-            self.index.move_gateway(id, Some(removed.unicast), None);
-            self.remove_listener(at, id);
-            self.remove_site(id);
-            self.end_certified(at);
-            self.forget_user_entries(id);
-            // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
-            self.state.latencies.retain(|&(from, to), _| from != id && to != id);
-            self.state.coordinates.remove(&id);
-            self.state.drained.remove(&id);
-            self.state.access.uplinks.remove(&id);
-            for known in self.state.prefixes.values_mut() {
-                known.gateways.remove(&id);
-            }
-            self.note(Change::Gateway(id));
+
+        let Some(removed) = self.state.gateways.remove(&id) else { return Ok(Reply::Done) };
+        self.index.move_gateway(id, Some(removed.unicast), None);
+        self.remove_listener(at, id);
+        self.remove_site(id);
+        self.end_certified(at);
+        self.forget_user_entries(id);
+
+        // The switch's owner stays: if epochs restarted, a deposed controller could write again.
+        self.state.latencies.retain(|&(from, to), _| from != id && to != id);
+        self.state.coordinates.remove(&id);
+        self.state.drained.remove(&id);
+        self.state.access.uplinks.remove(&id);
+        for known in self.state.prefixes.values_mut() {
+            known.gateways.remove(&id);
         }
+
+        self.note(Change::Gateway(id));
         Ok(Reply::Done)
     }
 
+    /// Starts or ends an operator's draining of a gateway.
     pub(super) fn drain_gateway(&mut self, id: GatewayId, draining: bool) -> Result<Reply, Refusal> {
         self.known_gateway(id)?;
         let drained = &mut self.state.drained;
-        if if draining { drained.insert(id) } else { drained.remove(&id) } {
+        let has_changed = if draining { drained.insert(id) } else { drained.remove(&id) };
+        if has_changed {
             self.note(Change::Gateway(id));
         }
         Ok(Reply::Done)
     }
 
+    /// Makes a node the only writer of a gateway's switch, under a new epoch. A repeated claim gets the same epoch again.
     pub(super) fn claim_switch(&mut self, gateway: GatewayId, node: NodeId, claim: u64) -> Result<Reply, Refusal> {
         self.check_gateway_node(gateway, node)?;
         let epoch = match self.state.owners.get(&gateway) {
@@ -118,6 +136,7 @@ impl Model {
         Ok(Reply::Claimed { epoch })
     }
 
+    /// Records those of a gateway's measurements that differ significantly from the recorded ones.
     pub(super) fn record_latencies(
         &mut self,
         at: u64,
@@ -126,25 +145,26 @@ impl Model {
     ) -> Result<Reply, Refusal> {
         self.known_gateway(from)?;
         for sample in samples {
-            let (to, loss_permille) = (sample.to, sample.loss_permille.min(1000));
-            // A peer may have been removed since the report was sent. Accept the other samples.
+            // A gateway may have been removed since the report was sent. The other samples still count.
+            let to = sample.to;
             if to == from || !self.state.gateways.contains_key(&to) {
                 continue;
             }
-            let worth_writing = self.state.latencies.get(&(from, to)).is_none_or(|old| {
-                let late = at < old.measured_at && old.measured_at - at <= Latency::LATE_MS;
-                !late && old.is_news(sample)
-            });
-            if worth_writing {
-                self.state
-                    .latencies
-                    .insert((from, to), Latency { rtt_us: sample.rtt_us, loss_permille, measured_at: at });
-                self.note(Change::Latency(from, to));
+            if let Some(old) = self.state.latencies.get(&(from, to)) {
+                let is_late_retry = at < old.measured_at && old.measured_at - at <= Latency::LATE_MS;
+                if is_late_retry || !old.is_news(sample) {
+                    continue;
+                }
             }
+
+            let loss_permille = sample.loss_permille.min(1000);
+            self.state.latencies.insert((from, to), Latency { rtt_us: sample.rtt_us, loss_permille, measured_at: at });
+            self.note(Change::Latency(from, to));
         }
         Ok(Reply::Done)
     }
 
+    /// Records a gateway's network coordinate.
     pub(super) fn record_coordinate(&mut self, from: GatewayId, coordinate: Coordinate) -> Result<Reply, Refusal> {
         self.known_gateway(from)?;
         if !coordinate.is_sane() {
@@ -180,6 +200,8 @@ fn check_gateway(gateway: &Gateway, config: &Config) -> Result<(), Refusal> {
 
 /// Whether a packet on the Internet may come from this address (RFC 1122 §3.2.1.3).
 pub(crate) fn is_host(address: Ipv4Addr) -> bool {
-    let first = address.octets()[0];
-    first != 0 && first != 127 && first < 224
+    let [first, ..] = address.octets();
+    let is_this_network = first == 0;
+    let is_multicast_or_reserved = first >= 224;
+    !is_this_network && !address.is_loopback() && !is_multicast_or_reserved
 }

@@ -4,7 +4,7 @@
 //! The replicated state has the groups. Their members are known only to the gateways at which they joined.
 
 use std::fmt;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Bound;
 use std::str::FromStr;
 
@@ -75,19 +75,18 @@ impl FromStr for GroupAddress {
     type Err = NoGroupAddress;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parts = text.split_once('/').and_then(|(address, transport)| {
-            let transport = match transport.to_ascii_lowercase().as_str() {
-                "tcp" => Transport::Tcp,
-                "udp" => Transport::Udp,
-                _ => return None,
-            };
-            let address = match address.parse().ok()? {
-                SocketAddr::V4(address) => address,
-                SocketAddr::V6(address) => SocketAddrV4::new(twin::hidden(*address.ip()), address.port()),
-            };
-            Some(Self { address, transport })
-        });
-        parts.ok_or_else(|| NoGroupAddress(text.to_owned()))
+        let invalid = || NoGroupAddress(text.to_owned());
+        let (address, transport) = text.split_once('/').ok_or_else(invalid)?;
+        let transport = match transport.to_ascii_lowercase().as_str() {
+            "tcp" => Transport::Tcp,
+            "udp" => Transport::Udp,
+            _ => return Err(invalid()),
+        };
+        let address = match address.parse().map_err(|_| invalid())? {
+            SocketAddr::V4(address) => address,
+            SocketAddr::V6(address) => SocketAddrV4::new(twin::hidden(*address.ip()), address.port()),
+        };
+        Ok(Self { address, transport })
     }
 }
 
@@ -142,10 +141,18 @@ impl Group {
         if let Some(other) = model.group_around(self.address) {
             return Err(format!("its port is in the range of {other}"));
         }
+
         if self.name.is_empty() || self.name.len() > MAX_GROUP_NAME {
             return Err(format!("its name has {} bytes; give 1 to {MAX_GROUP_NAME}", self.name.len()));
         }
-        let GroupPolicy { by, margin_ms, copies, .. } = self.policy;
+        self.policy.check(transport)
+    }
+}
+
+impl GroupPolicy {
+    /// Validates the policy of a group with this transport. The error is a message for the user.
+    fn check(&self, transport: Transport) -> Result<(), String> {
+        let Self { by, margin_ms, copies, .. } = *self;
         if !(1..=MAX_COPIES).contains(&copies) {
             return Err(format!("{copies} copies of a packet; use 1 to {MAX_COPIES}"));
         }
@@ -168,20 +175,31 @@ impl Model {
         self.state.groups.range((from, Bound::Unbounded)).map(|(_, group)| group)
     }
 
+    /// Whether there is any group.
     pub fn has_groups(&self) -> bool {
         !self.state.groups.is_empty()
     }
 
+    /// The group at an address.
     pub fn group(&self, address: GroupAddress) -> Option<&Group> {
         self.state.groups.get(&address)
     }
 
+    /// The lowest address of a group that is not below `from`.
+    pub(super) fn first_group_address_from(&self, from: Ipv4Addr) -> Option<Ipv4Addr> {
+        let first_key = GroupAddress { address: SocketAddrV4::new(from, 0), transport: Transport::Tcp };
+        self.state.groups.range(first_key..).next().map(|(group, _)| *group.address.ip())
+    }
+
+    /// Adds a group, or replaces its name and policy.
     pub(super) fn put_group(&mut self, group: &Group) -> Result<Reply, Refusal> {
         group.check(self).map_err(Refusal::BadGroup)?;
         let groups = &mut self.state.groups;
         if groups.len() >= MAX_GROUPS && !groups.contains_key(&group.address) {
             return Err(Refusal::TooManyGroups(MAX_GROUPS));
         }
+
+        // A group's name is not in the switch, so only a new policy needs planning.
         let before = groups.insert(group.address, group.clone());
         if before.is_none_or(|before| before.policy != group.policy) {
             self.note(Change::Group(group.address));
@@ -189,6 +207,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Removes a group with its scopes, filters and members' settings.
     pub(super) fn remove_group(&mut self, address: GroupAddress) -> Result<Reply, Refusal> {
         if self.state.groups.remove(&address).is_some() {
             self.forget_scopes(address);

@@ -1,4 +1,7 @@
-//! Allocation of free numbers.
+//! Allocation of free numbers: router indices, MLIs, counter cells and the numbers of endpoints.
+//!
+//! Callers search [`after`](IdAllocator::after) the number that they assigned last, so a released number is reused as late as
+//! possible.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +15,27 @@ pub(crate) struct IdAllocator {
 impl IdAllocator {
     /// All of `1..=limit` free.
     pub(crate) fn new(limit: u32) -> Self {
-        Self { runs: (limit > 0).then_some((1, limit)).into_iter().collect() }
+        let mut runs = BTreeMap::new();
+        if limit > 0 {
+            runs.insert(1, limit);
+        }
+        Self { runs }
     }
 
     /// Whether a number is free.
     pub(crate) fn is_free(&self, number: u32) -> bool {
-        self.runs.range(..=number).next_back().is_some_and(|(_, last)| *last >= number)
+        self.run_containing(number).is_some()
+    }
+
+    /// The first and the last number of the run that has this number.
+    fn run_containing(&self, number: u32) -> Option<(u32, u32)> {
+        let (&first, &last) = self.runs.range(..=number).next_back()?;
+        if number <= last { Some((first, last)) } else { None }
     }
 
     /// Marks a number as used; no effect if it is.
     pub(crate) fn take(&mut self, number: u32) {
-        let Some((&first, &last)) = self.runs.range(..=number).next_back().filter(|(_, last)| **last >= number) else {
-            return;
-        };
+        let Some((first, last)) = self.run_containing(number) else { return };
         self.runs.remove(&first);
         if first < number {
             self.runs.insert(first, number - 1);
@@ -35,11 +46,11 @@ impl IdAllocator {
     }
 
     /// Marks a number as free; no effect if it is.
-    pub(crate) fn give(&mut self, number: u32) {
-        let before = self.runs.range(..=number).next_back().map(|(&first, &last)| (first, last));
-        let first = match before {
-            Some((_, last)) if last >= number => return,
-            Some((first, last)) if last + 1 == number => first,
+    pub(crate) fn release(&mut self, number: u32) {
+        // The number joins the runs that end directly before it and begin directly after it.
+        let first = match self.runs.range(..=number).next_back() {
+            Some((_, &last)) if last >= number => return,
+            Some((&first, &last)) if last + 1 == number => first,
             _ => number,
         };
         let last = number.checked_add(1).and_then(|next| self.runs.remove(&next)).unwrap_or(number);
@@ -49,9 +60,11 @@ impl IdAllocator {
     /// The first free number after `last`, with wrap-around; `None` if there is none.
     pub(crate) fn after(&self, last: u32) -> Option<u32> {
         let next = last.saturating_add(1);
-        let within = self.runs.range(..=next).next_back().filter(|(_, last)| **last >= next).map(|_| next);
-        within
-            .or_else(|| self.runs.range(next..).next().or_else(|| self.runs.first_key_value()).map(|(&first, _)| first))
+        if self.is_free(next) {
+            return Some(next);
+        }
+        let (&first, _) = self.runs.range(next..).next().or_else(|| self.runs.first_key_value())?;
+        Some(first)
     }
 }
 
@@ -72,7 +85,7 @@ mod tests {
                     free.take(number);
                     taken.insert(number);
                 } else {
-                    free.give(number);
+                    free.release(number);
                     taken.remove(&number);
                 }
             }

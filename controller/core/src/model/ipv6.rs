@@ -1,23 +1,37 @@
-//! The IPv6 prefix of the gateways, the IPv6 addresses in it with their [twins](twin), and the scopes of IPv6 clients.
+//! The IPv6 prefix of the gateways, the IPv6 addresses in it, and the scopes of IPv6 clients.
+//!
+//! Services and groups are stored under IPv4 addresses. An IPv6 address is attached to one of these, its [*twin*](twin):
+//!
+//! | IPv6 address | twin |
+//! | --- | --- |
+//! | *fixed*: it comes with the prefix | the first service address, or the address of public groups |
+//! | *given* by an operator to groups that have an IPv4 address | that address |
+//! | given to groups without an IPv4 address | a *hidden* address: a hash of the IPv6 address, in a reserved range |
+//!
+//! A scope sends the clients from one prefix that visit a group to the members of another group.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use dmux_wire::internal::{AnyPrefix, Ipv6Prefix, twin};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Command, GroupAddress, Model, Refusal, Reply, Transport};
+use super::{Change, Command, GroupAddress, Model, Refusal, Reply};
 
+/// Maximum IPv6 addresses that operators give to groups.
 const MAX_ADDRESSES: usize = 16_384;
+/// The allowed lengths of the IPv6 prefix.
 const LENGTHS: std::ops::RangeInclusive<u8> = 19..=124;
 /// The prefix of a network of `dmux up` without one of its own. It stays between agents and switches.
 const INNER_PREFIX: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0xfd64, 0x6d75, 0x7801, 0, 0, 0, 0, 0), 48);
 
+/// This module's part of the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ipv6State {
     prefix: Option<Ipv6Prefix>,
     /// The addresses of groups, by their twins.
     addresses: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// The group that serves the clients of a group from a prefix.
     pub(super) scopes: BTreeMap<(GroupAddress, Ipv6Prefix), GroupAddress>,
 }
 
@@ -31,22 +45,34 @@ impl<'a> Ipv6View<'a> {
         self.0.state.ipv6.prefix
     }
 
+    /// The prefix in use: the announced one, or else a private one if public groups need it.
     pub fn prefix(self) -> Option<Ipv6Prefix> {
-        self.announced_prefix().or(self.has_public_groups().then_some(INNER_PREFIX))
+        match self.announced_prefix() {
+            None if self.has_public_groups() => Some(INNER_PREFIX),
+            announced => announced,
+        }
     }
 
+    /// Whether some gateway offers groups at the public address of its machine, instead of by anycast.
     fn has_public_groups(self) -> bool {
         self.0.issuers().any(|(_, issuer)| issuer.has_one_address)
     }
 
-    /// The addresses that come with the prefix.
+    /// The addresses that come with the prefix, each after its twin.
     fn fixed(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
-        let service = self.0.config().services.values().next().map(|service| (*service, twin::SERVICE));
-        let groups = self.has_public_groups().then(|| (self.0.public_group_address(), twin::PUBLIC_GROUPS));
-        service.into_iter().chain(groups).filter_map(move |(twin, number)| Some((twin, self.prefix()?.nth(number))))
+        let mut service = None;
+        let mut public_groups = None;
+        if let Some(prefix) = self.prefix() {
+            let first_service = self.0.config().services.values().next();
+            service = first_service.map(|address| (*address, prefix.nth(twin::SERVICE)));
+            if self.has_public_groups() {
+                public_groups = Some((self.0.public_group_address(), prefix.nth(twin::PUBLIC_GROUPS)));
+            }
+        }
+        service.into_iter().chain(public_groups)
     }
 
-    /// All addresses, after their twins.
+    /// All IPv6 addresses, each after its twin.
     pub fn addresses(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
         self.given().iter().map(|(twin, address)| (*twin, *address)).chain(self.fixed())
     }
@@ -56,67 +82,105 @@ impl<'a> Ipv6View<'a> {
         &self.0.state.ipv6.addresses
     }
 
+    /// The IPv6 address of a twin.
     pub fn address_of(self, twin: Ipv4Addr) -> Option<Ipv6Addr> {
-        let fixed = self.fixed().find_map(|(known, address)| (known == twin).then_some(address));
-        fixed.or_else(|| self.given().get(&twin).copied())
+        match self.fixed().find(|(known, _)| *known == twin) {
+            Some((_, address)) => Some(address),
+            None => self.given().get(&twin).copied(),
+        }
     }
 
+    /// The twin of an IPv6 address.
     pub fn twin_of(self, address: Ipv6Addr) -> Option<Ipv4Addr> {
-        self.addresses().find_map(|(twin, known)| (known == address).then_some(twin))
+        self.addresses().find(|(_, known)| *known == address).map(|(twin, _)| twin)
     }
 
-    /// A text for users: without hidden twins.
+    /// A text for users, in which IPv6 addresses replace their hidden twins.
     pub fn revealed(self, text: impl ToString) -> String {
         twin::revealed(&text.to_string(), |twin| self.address_of(twin))
     }
 
+    /// The IPv6 scopes of a group: the clients, and the group that serves them.
     pub fn scopes(self, group: GroupAddress) -> impl Iterator<Item = (Ipv6Prefix, GroupAddress)> {
-        let later = self.0.state.ipv6.scopes.range((group, Ipv6Prefix::ALL)..);
-        later.map_while(move |((of, clients), to)| (*of == group).then_some((*clients, *to)))
+        let from_group = self.0.state.ipv6.scopes.range((group, Ipv6Prefix::ALL)..);
+        let of_group = from_group.take_while(move |((visited, _), _)| *visited == group);
+        of_group.map(|((_, clients), to)| (*clients, *to))
     }
 
     /// The scopes of both families: the group, its clients, and the group that serves them.
     pub fn all_scopes(self) -> impl Iterator<Item = (GroupAddress, AnyPrefix, GroupAddress)> {
-        let of_ipv4 = self
-            .0
+        let model = self.0;
+        let of_ipv4 = model
             .scoped_groups()
             .flat_map(|(group, scopes)| scopes.iter().map(move |(clients, to)| (group, AnyPrefix::V4(*clients), *to)));
-        of_ipv4
-            .chain(self.0.state.ipv6.scopes.iter().map(|((group, clients), to)| (*group, AnyPrefix::V6(*clients), *to)))
+        let of_ipv6 =
+            model.state.ipv6.scopes.iter().map(|((group, clients), to)| (*group, AnyPrefix::V6(*clients), *to));
+        of_ipv4.chain(of_ipv6)
     }
 
+    /// Checks that the groups at `twin` may get this IPv6 address, or may lose theirs if it is `None`.
     pub fn check_address(self, twin: Ipv4Addr, address: Option<Ipv6Addr>) -> Result<(), Refusal> {
-        let is_hidden = twin::HIDDEN.contains(twin);
-        let why = match (address, self.announced_prefix()) {
-            _ if address == self.address_of(twin) => return Ok(()),
-            _ if self.fixed().any(|(known, _)| known == twin) => {
-                format!("the IPv6 address of {twin} comes with the prefix")
+        if address == self.address_of(twin) {
+            return Ok(());
+        }
+        if self.fixed().any(|(known, _)| known == twin) {
+            return refuse(format!("the IPv6 address of {twin} comes with the prefix"));
+        }
+
+        match address {
+            Some(address) => {
+                self.check_available(address)?;
+                self.check_twin(twin, address)
             }
-            (None, _) if is_hidden => "it has only its IPv6 address; remove the group".to_owned(),
-            (None, _) => return Ok(()),
-            (_, None) => "there is no IPv6 prefix; begin with `dmux prefix create 2001:db8::/48`".to_owned(),
-            (Some(new), Some(prefix)) if !prefix.contains(new) => format!("{new} is not in the IPv6 prefix {prefix}"),
-            (Some(new), _) if let Some(other) = self.twin_of(new) => match twin::HIDDEN.contains(other) {
-                true => format!("{new} belongs to groups without an IPv4 address; give another one"),
-                false => format!("{new} belongs to {other}; create the group at that address, and it has both"),
-            },
-            (Some(new), Some(prefix)) if new <= prefix.nth(twin::PUBLIC_GROUPS) => {
-                format!("{new} is reserved; give a later one")
-            }
-            (Some(new), _) if is_hidden && twin::hidden(new) != twin => {
-                "it has only its IPv6 address, which cannot change".to_owned()
-            }
-            (Some(new), _) if is_hidden && let Some(other) = self.address_of(twin) => {
-                format!("{new} has the same hash as {other}; give another address")
-            }
-            _ if self.0.anycast_prefix(twin).is_some() => {
-                format!("only some gateways serve {twin}, but all announce the IPv6 prefix")
-            }
-            _ if self.given().len() >= MAX_ADDRESSES => format!("there are {MAX_ADDRESSES} IPv6 addresses already"),
-            _ => return Ok(()),
-        };
-        Err(Refusal::BadGroup(why))
+            None if twin::HIDDEN.contains(twin) => refuse("it has only its IPv6 address; remove the group"),
+            None => Ok(()),
+        }
     }
+
+    /// Checks that an address is in the prefix, and neither in use nor reserved.
+    fn check_available(self, new: Ipv6Addr) -> Result<(), Refusal> {
+        let Some(prefix) = self.announced_prefix() else {
+            return refuse("there is no IPv6 prefix; begin with `dmux prefix create 2001:db8::/48`");
+        };
+        if !prefix.contains(new) {
+            return refuse(format!("{new} is not in the IPv6 prefix {prefix}"));
+        }
+
+        if let Some(other) = self.twin_of(new) {
+            if twin::HIDDEN.contains(other) {
+                return refuse(format!("{new} belongs to groups without an IPv4 address; give another one"));
+            }
+            return refuse(format!("{new} belongs to {other}; create the group at that address, and it has both"));
+        }
+        if new <= prefix.nth(twin::PUBLIC_GROUPS) {
+            return refuse(format!("{new} is reserved; give a later one"));
+        }
+        Ok(())
+    }
+
+    /// Checks that `twin` can stand for a new address.
+    fn check_twin(self, twin: Ipv4Addr, new: Ipv6Addr) -> Result<(), Refusal> {
+        if twin::HIDDEN.contains(twin) {
+            if twin::hidden(new) != twin {
+                return refuse("it has only its IPv6 address, which cannot change");
+            }
+            if let Some(other) = self.address_of(twin) {
+                return refuse(format!("{new} has the same hash as {other}; give another address"));
+            }
+        }
+
+        if self.0.anycast_prefix(twin).is_some() {
+            return refuse(format!("only some gateways serve {twin}, but all announce the IPv6 prefix"));
+        }
+        if self.given().len() >= MAX_ADDRESSES {
+            return refuse(format!("there are {MAX_ADDRESSES} IPv6 addresses already"));
+        }
+        Ok(())
+    }
+}
+
+fn refuse(why: impl Into<String>) -> Result<(), Refusal> {
+    Err(Refusal::BadGroup(why.into()))
 }
 
 /// The command that sets a scope of either family, or removes it.
@@ -130,13 +194,20 @@ pub fn scope_command(at: u64, group: GroupAddress, clients: AnyPrefix, to: Optio
 
 /// Whether an address is a global or a unique local one.
 pub(crate) fn is_routable(address: Ipv6Addr) -> bool {
-    address.segments()[0] >> 13 == 1 || address.is_unique_local()
+    const GLOBAL_UNICAST: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
+    GLOBAL_UNICAST.contains(address) || address.is_unique_local()
+}
+
+/// Whether operators may give an address to groups: it is in the prefix, and after the fixed addresses.
+fn is_for_groups(prefix: Ipv6Prefix, address: Ipv6Addr) -> bool {
+    prefix.contains(address) && address > prefix.nth(twin::PUBLIC_GROUPS)
 }
 
 impl Model {
+    /// Sets or removes the IPv6 prefix, unless a group would lose its address.
     pub(super) fn set_ipv6_prefix(&mut self, prefix: Option<Ipv6Prefix>) -> Result<Reply, Refusal> {
-        if let Some(prefix) =
-            prefix.filter(|prefix| !is_routable(prefix.address()) || !LENGTHS.contains(&prefix.length()))
+        if let Some(prefix) = prefix
+            && (!is_routable(prefix.address()) || !LENGTHS.contains(&prefix.length()))
         {
             let why = format!(
                 "{prefix}: give a global or unique local prefix, from /{} to /{}",
@@ -145,45 +216,53 @@ impl Model {
             );
             return Err(Refusal::BadPrefix(why));
         }
-        let stays = |address: Ipv6Addr| {
-            prefix.is_some_and(|prefix| prefix.contains(address) && address > prefix.nth(twin::PUBLIC_GROUPS))
-        };
-        if let Some(left) = self.state.ipv6.addresses.values().find(|address| !stays(**address)) {
-            return Err(Refusal::BadPrefix(format!(
-                "the IPv6 prefix has groups, as at {left}; remove their IPv6 addresses first"
-            )));
+
+        for &address in self.state.ipv6.addresses.values() {
+            if !prefix.is_some_and(|prefix| is_for_groups(prefix, address)) {
+                return Err(Refusal::BadPrefix(format!(
+                    "the IPv6 prefix has groups, as at {address}; remove their IPv6 addresses first"
+                )));
+            }
         }
+
         self.state.ipv6.prefix = prefix;
         self.note(Change::Ipv6);
         Ok(Reply::Done)
     }
 
+    /// Gives the groups at `twin` an IPv6 address, or removes it.
     pub(super) fn set_ipv6_address(&mut self, twin: Ipv4Addr, address: Option<Ipv6Addr>) -> Result<Reply, Refusal> {
         Ipv6View(self).check_address(twin, address)?;
         if !self.has_groups_at(twin) {
             return Err(Refusal::NoSuchGroup);
         }
-        if address != Ipv6View(self).address_of(twin) {
-            self.state.ipv6.addresses.remove(&twin);
-            self.state.ipv6.addresses.extend(address.map(|address| (twin, address)));
-            self.note(Change::Ipv6);
+        if address == Ipv6View(self).address_of(twin) {
+            return Ok(Reply::Done);
         }
+
+        match address {
+            Some(address) => self.state.ipv6.addresses.insert(twin, address),
+            None => self.state.ipv6.addresses.remove(&twin),
+        };
+        self.note(Change::Ipv6);
         Ok(Reply::Done)
     }
 
-    /// An IPv6 address ends with its last group.
+    /// Removes the IPv6 scopes from and to a removed group, and its IPv6 address if no other group has that.
     pub(super) fn forget_ipv6(&mut self, gone: GroupAddress) {
-        let scopes = self.state.ipv6.scopes.extract_if(.., |(group, _), to| [*group, *to].contains(&gone));
-        for ((group, _), _) in Vec::from_iter(scopes) {
+        let removed = self.state.ipv6.scopes.extract_if(.., |(group, _), to| *group == gone || *to == gone);
+        let changed_groups: Vec<_> = removed.map(|((group, _), _)| group).collect();
+        for group in changed_groups {
             self.note(Change::Group(group));
         }
-        if !self.has_groups_at(*gone.address.ip()) && self.state.ipv6.addresses.remove(gone.address.ip()).is_some() {
+
+        let twin = *gone.address.ip();
+        if !self.has_groups_at(twin) && self.state.ipv6.addresses.remove(&twin).is_some() {
             self.note(Change::Ipv6);
         }
     }
 
     fn has_groups_at(&self, address: Ipv4Addr) -> bool {
-        let first = GroupAddress { address: SocketAddrV4::new(address, 0), transport: Transport::Tcp };
-        self.state.groups.range(first..).next().is_some_and(|(group, _)| *group.address.ip() == address)
+        self.first_group_address_from(address) == Some(address)
     }
 }

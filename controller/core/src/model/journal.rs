@@ -52,6 +52,7 @@ impl Journal {
         Self { floor, entries: VecDeque::new() }
     }
 
+    /// Records a change by the command at a log index, and drops the oldest change if the journal is full.
     pub(super) fn push(&mut self, index: u64, change: Change) {
         self.entries.push_back((index, change));
         while self.entries.len() > MAX_JOURNAL {
@@ -62,6 +63,7 @@ impl Journal {
         }
     }
 
+    /// The changes after a log index; `None` if some of them are no longer in the journal.
     pub(super) fn since(&self, index: u64) -> Option<Vec<Change>> {
         if index < self.floor {
             return None;

@@ -74,7 +74,7 @@ impl Model {
     /// Capacity reserved on an access link for claims that arrived before this owner's.
     pub(super) fn reserved_before(&self, link: &LinkKey, owner: &Owner) -> u64 {
         let waiting = self.state.access.waiting.get(link).into_iter().flatten();
-        waiting.take_while(|w| w.owner != *owner).map(|w| w.rate).sum()
+        waiting.take_while(|claim| claim.owner != *owner).map(|claim| claim.rate).sum()
     }
 
     /// The waiting claims of all access links of a gateway.
@@ -98,13 +98,13 @@ impl Model {
             links.extend(self.waiting_at(link.gateway).map(|(other, _)| other.clone()));
         }
         for link in links {
-            self.retain_waiting(&link, |w| at <= w.from.saturating_add(WAIT_GRACE_MS));
+            self.retain_waiting(&link, |claim| at <= claim.from.saturating_add(WAIT_GRACE_MS));
         }
     }
 
     /// Removes the owner's waiting claim, because it is granted.
     pub(super) fn remove_waiting(&mut self, link: &LinkKey, owner: &Owner) {
-        self.retain_waiting(link, |w| w.owner != *owner);
+        self.retain_waiting(link, |claim| claim.owner != *owner);
     }
 
     fn retain_waiting(&mut self, link: &LinkKey, keep: impl Fn(&Waiting) -> bool) {
@@ -131,14 +131,15 @@ impl Model {
         let from = at.saturating_add(self.longest_yield_ms(link));
         let from = self.add_waiting(&link.key, Waiting { owner, rate, from })?;
 
+        // The youngest leases yield, first for the access link and then for the uplink.
         while self.is_link_overbooked(link)
-            && let Some(mli) = youngest_unyielding(self.books.link(&link.key), own_mli)
+            && let Some(mli) = youngest_unyielding(self.totals.link(&link.key), own_mli)
             && let Some(metalink) = self.metalink(MetalinkId { gateway: owner.gateway, mli })
         {
             self.put_metalink(Metalink { yields: true, ..metalink.clone() });
         }
         while self.is_uplink_overbooked(owner.gateway)
-            && let Some(mli) = youngest_unyielding(self.books.links_of(owner.gateway), own_mli)
+            && let Some(mli) = youngest_unyielding(self.totals.links_of(owner.gateway), own_mli)
             && let Some(metalink) = self.metalink(MetalinkId { gateway: owner.gateway, mli })
         {
             self.put_metalink(Metalink { yields: true, ..metalink.clone() });
@@ -152,14 +153,14 @@ impl Model {
         let own = self.metalink_of(&owner).filter(|own| own.link == link.key && own.lease == LeaseKind::Long);
         let own_rate = own.map_or(0, |own| own.rate);
 
-        let others_on_link = self.books.link(&link.key).map_or(0, |book| book.long) - own_rate;
+        let others_on_link = self.totals.link(&link.key).map_or(0, |totals| totals.long) - own_rate;
         let taken_on_link = others_on_link.saturating_add(self.reserved_before(&link.key, &owner));
         if taken_on_link.saturating_add(claim.rate) > link.capacity {
             return false;
         }
 
         let Some(uplink) = UplinkUse::of(self, owner.gateway) else { return true };
-        let others_on_uplink = self.total_at(owner.gateway, |book| book.long) - own_rate;
+        let others_on_uplink = self.total_at(owner.gateway, |totals| totals.long) - own_rate;
         let taken_on_uplink = others_on_uplink.saturating_add(self.reserved_on_uplink(&link.key, &owner));
         taken_on_uplink.saturating_add(claim.rate) <= uplink.capacity
     }
@@ -199,10 +200,10 @@ impl Model {
         used.long + used.short - used.yielding + used.waiting > link.capacity
     }
 
-    /// The same for a gateway's uplink.
+    /// Whether the leases that do not yield leave too little of a gateway's uplink for the waiting claims.
     fn is_uplink_overbooked(&self, gateway: GatewayId) -> bool {
         let Some(uplink) = UplinkUse::of(self, gateway) else { return false };
-        let retained = uplink.promised - self.total_at(gateway, |book| book.yielding);
+        let retained = uplink.promised - self.total_at(gateway, |totals| totals.yielding);
         retained.saturating_add(uplink.waiting) > uplink.capacity
     }
 }

@@ -37,6 +37,7 @@ impl Model {
         self.state.members.iter().map(|(group, members)| (*group, members))
     }
 
+    /// Starts or ends the draining of a member.
     pub(super) fn drain_member(
         &mut self,
         group: GroupAddress,
@@ -46,6 +47,7 @@ impl Model {
         self.change_member(group, member, |settings| settings.draining = draining)
     }
 
+    /// Sets a member's weight. `None` or 0 restores the server's own weight.
     pub(super) fn set_member_weight(
         &mut self,
         group: GroupAddress,
@@ -64,18 +66,22 @@ impl Model {
         if self.group(group).is_none() {
             return Err(Refusal::NoSuchGroup);
         }
+
         let before = self.member_settings(group).get(&member).copied();
         let mut settings = before.unwrap_or_default();
         change(&mut settings);
         if settings == before.unwrap_or_default() {
             return Ok(Reply::Done);
         }
+
         let count: usize = self.state.members.values().map(BTreeMap::len).sum();
         if before.is_none() && count >= MAX_MEMBER_SETTINGS {
             return Err(Refusal::BadGroup(format!(
                 "{MAX_MEMBER_SETTINGS} members are drained or have a weight from an operator already; undo one first"
             )));
         }
+
+        // Default settings and groups without settings are not stored.
         let members = self.state.members.entry(group).or_default();
         if settings == MemberSettings::default() {
             members.remove(&member);

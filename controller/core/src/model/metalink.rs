@@ -1,5 +1,12 @@
-//! Metalinks. One command claims capacity, numbers and lease together, so that concurrent claims by several controllers
-//! never promise the same capacity twice.
+//! Metalinks, and the commands that claim, renew, adjust and remove them.
+//!
+//! A metalink is a virtual link with a promised rate, from an endpoint on an access LAN to a *metanet*: a protocol's network.
+//! The endpoint and the metanet together are its *owner*, and its *MLI* identifies it in frames. It has a lease, which
+//! *yields* if a long-term claim needs its capacity (`lease.rs`).
+//!
+//! One command claims capacity, numbers and lease together, so that concurrent claims by several controllers never promise
+//! the same capacity twice. A rate has to be within four limits: the metanet's policy, the maximum for one endpoint, the rest
+//! of the access link, and the rest of the gateway's uplink.
 
 use std::fmt;
 use std::ops::Bound;
@@ -115,8 +122,12 @@ impl Metalink {
 
     /// Whether both need the same entries and meters in a switch.
     fn needs_same_entries(&self, other: &Self) -> bool {
-        let of = |m: &Self| (m.mli, m.cell, m.endpoint, m.metanet, m.rate);
-        of(self) == of(other) && self.link == other.link
+        self.mli == other.mli
+            && self.cell == other.cell
+            && self.link == other.link
+            && self.endpoint == other.endpoint
+            && self.metanet == other.metanet
+            && self.rate == other.rate
     }
 
     fn reply(&self) -> Reply {
@@ -199,6 +210,7 @@ impl Model {
         self.metalinks_from(Bound::Included(first)).take_while(move |metalink| metalink.link.gateway == gateway)
     }
 
+    /// The metalink with this key.
     pub fn metalink(&self, id: MetalinkId) -> Option<&Metalink> {
         self.state.access.metalinks.get(&id)
     }
@@ -206,45 +218,74 @@ impl Model {
     /// End of the gateway's next lease to end, in ms since the Unix epoch. [`Command::EndLeases`](super::Command) is
     /// due then.
     pub fn next_lease_end(&self, gateway: GatewayId) -> Option<u64> {
-        self.books.first_end(gateway).map(|(until, _)| until)
+        self.totals.first_end(gateway).map(|(until, _)| until)
     }
 
+    /// Grants a claim, or refuses it. A refused long-term claim may still reserve capacity for its repetition.
     pub(super) fn claim_metalink(&mut self, at: u64, claim: &Claim) -> Result<Reply, Refusal> {
         let owner = claim.owner();
         let old = self.metalink_of(&owner).cloned();
-        if let Some(same) = old.as_ref().filter(|old| old.request == claim.request) {
-            return same.check_lease(at).map(|()| same.reply());
+        match &old {
+            // A retry gets the same metalink again.
+            Some(old) if claim.request == old.request => {
+                old.check_lease(at)?;
+                return Ok(old.reply());
+            }
+            Some(old) if claim.request < old.request => {
+                return Err(Refusal::StaleSequence { have: old.request, got: claim.request });
+            }
+            Some(_) => {}
+            None => self.check_newer_than_removed(at, claim)?,
         }
-        let gone = || self.state.access.numbers.get(&owner.gateway)?.recently_removed(&owner, at);
-        let (have, why) = match &old {
-            Some(old) => (Some(old.request), None),
-            None => gone().map_or((None, None), |gone| (Some(gone.request), gone.why.as_ref())),
-        };
-        if let Some(have) = have.filter(|&have| claim.request <= have) {
-            return Err(match why.filter(|_| claim.request == have) {
-                Some(why) => Refusal::NotProgrammed(why.clone()),
-                None => Refusal::StaleSequence { have, got: claim.request },
-            });
-        }
+
         let link = self.access_link(&claim.link).cloned().ok_or(Refusal::NoSuchAccessLink)?;
+        let max_by_policy = self.check_admission(claim)?;
+        if let Some(old) = &old
+            && old.yields
+            && claim.lease == LeaseKind::Short
+        {
+            return Err(Refusal::Yields { until: old.until });
+        }
+
+        self.drop_expired_claims(at, &link.key);
+        let available = self.available(&link, &owner, max_by_policy);
+        if claim.rate > available.rate() {
+            let retry_at = if available.may_wait(claim, self.level()) { self.reserve(at, &link, claim) } else { None };
+            return Err(available.refusal(retry_at));
+        }
+
+        self.grant(at, claim, link, old)
+    }
+
+    /// Refuses a delayed duplicate of the claim of a metalink that has been removed since.
+    fn check_newer_than_removed(&self, at: u64, claim: &Claim) -> Result<(), Refusal> {
+        let Some(numbers) = self.state.access.numbers.get(&claim.link.gateway) else { return Ok(()) };
+        let Some(removed) = numbers.recently_removed(&claim.owner(), at) else { return Ok(()) };
+        if claim.request > removed.request {
+            return Ok(());
+        }
+
+        match &removed.why {
+            Some(why) if claim.request == removed.request => Err(Refusal::NotProgrammed(why.clone())),
+            _ => Err(Refusal::StaleSequence { have: removed.request, got: claim.request }),
+        }
+    }
+
+    /// Checks that a claim is valid, and that its metanet admits the endpoint. Returns the policy's maximum rate.
+    fn check_admission(&self, claim: &Claim) -> Result<u64, Refusal> {
         let metanet = self.metanet(claim.metanet).ok_or(Refusal::NoSuchMetanet)?;
         claim.endpoint.check().map_err(Refusal::BadClaim)?;
         if let Some(&revoked) = self.revoked(&claim.chain) {
             return Err(Refusal::Revoked(revoked));
         }
         check_rate(claim.rate)?;
-        let policy = if claim.by_operator { u64::MAX } else { metanet.admits(claim.endpoint.mac)? };
-        if let Some(old) = old.as_ref().filter(|old| old.yields && claim.lease == LeaseKind::Short) {
-            return Err(Refusal::Yields { until: old.until });
-        }
 
-        self.drop_expired_claims(at, &link.key);
-        let available = self.available(&link, &owner, policy);
-        if claim.rate > available.rate() {
-            let retry_at = if available.may_wait(claim, self.level()) { self.reserve(at, &link, claim) } else { None };
-            return Err(available.refusal(retry_at));
-        }
+        if claim.by_operator { Ok(u64::MAX) } else { metanet.admits(claim.endpoint.mac) }
+    }
 
+    /// Grants a claim that fits. The owner's `old` metalink, if any, keeps its numbers.
+    fn grant(&mut self, at: u64, claim: &Claim, link: AccessLink, old: Option<Metalink>) -> Result<Reply, Refusal> {
+        let owner = claim.owner();
         let (mli, cell, granted_at) = match &old {
             Some(old) => (old.mli, old.cell, old.granted_at),
             None if self.state.access.metalinks.len() >= MAX_METALINKS => {
@@ -256,6 +297,7 @@ impl Model {
             }
         };
         self.remove_waiting(&link.key, &owner);
+
         let chain = match old {
             Some(old) if claim.chain.is_empty() => old.chain,
             _ => claim.chain.clone(),
@@ -280,6 +322,7 @@ impl Model {
         Ok(reply)
     }
 
+    /// Renews each lease independently of the others.
     pub(super) fn renew_metalinks(&mut self, at: u64, ids: &[MetalinkId]) -> Result<Reply, Refusal> {
         if ids.len() > MAX_RENEWALS {
             return Err(Refusal::BadClaim(format!("{} renewals in one command; at most {MAX_RENEWALS}", ids.len())));
@@ -304,6 +347,7 @@ impl Model {
         Ok(reply)
     }
 
+    /// Changes a metalink's rate. The metanet's policy does not apply, because its owner asks.
     pub(super) fn adjust_metalink(&mut self, at: u64, id: MetalinkId, rate: u64) -> Result<Reply, Refusal> {
         let mut metalink = self.metalink(id).ok_or(Refusal::NoSuchMetalink)?.clone();
         check_rate(rate)?;
@@ -331,40 +375,48 @@ impl Model {
         Ok(reply)
     }
 
+    /// Removes a metalink, if it exists.
     pub(super) fn release_metalink(&mut self, at: u64, id: MetalinkId) -> Result<Reply, Refusal> {
         self.remove_metalink(at, id, None);
         Ok(Reply::Done)
     }
 
-    /// Ignored after a later claim or adjustment, which the switch may accept.
+    /// Undoes the claim or adjustment with this request number and rate, which the switch has refused. The metalink gets
+    /// the rate that the switch has `held`, or is removed.
     pub(super) fn roll_back_metalink(
         &mut self,
         at: u64,
         id: MetalinkId,
-        (request, rate): (u64, u64),
+        request: u64,
+        rate: u64,
         held: Option<u64>,
         why: &str,
     ) -> Result<Reply, Refusal> {
-        let current = self.metalink(id).filter(|metalink| (metalink.request, metalink.rate) == (request, rate));
-        let Some(mut metalink) = current.cloned() else { return Ok(Reply::Done) };
+        let Some(metalink) = self.metalink(id) else { return Ok(Reply::Done) };
+        // The switch may accept a later claim or adjustment.
+        if metalink.request != request || metalink.rate != rate {
+            return Ok(Reply::Done);
+        }
+
         // Capacity that the adjustment released may have been claimed since.
         let link = self.access_link(&metalink.link);
-        let fits = link.map_or(0, |link| self.available(link, &metalink.owner(), u64::MAX).rate());
-        match held.map(|held| held.min(fits)).filter(|&held| held > 0 && held != rate) {
-            Some(held) => {
-                metalink.rate = held;
-                self.put_metalink(metalink);
-            }
-            None => {
-                let end = (0..=MAX_GIVE_BACK_REASON).rev().find(|&end| why.is_char_boundary(end)).unwrap_or(0);
-                self.remove_metalink(at, id, Some(why.get(..end).unwrap_or(why).to_owned()));
-            }
+        let available = link.map_or(0, |link| self.available(link, &metalink.owner(), u64::MAX).rate());
+        let restored_rate = held.unwrap_or(0).min(available);
+
+        if restored_rate > 0 && restored_rate != rate {
+            self.put_metalink(Metalink { rate: restored_rate, ..metalink.clone() });
+        } else {
+            let why = &why[..why.floor_char_boundary(MAX_GIVE_BACK_REASON)];
+            self.remove_metalink(at, id, Some(why.to_owned()));
         }
         Ok(Reply::Done)
     }
 
+    /// Removes the metalinks of a gateway whose leases have ended by `at`.
     pub(super) fn end_leases(&mut self, at: u64, gateway: GatewayId) -> Result<Reply, Refusal> {
-        while let Some((_, mli)) = self.books.first_end(gateway).filter(|(until, _)| *until <= at) {
+        while let Some((until, mli)) = self.totals.first_end(gateway)
+            && until <= at
+        {
             self.remove_metalink(at, MetalinkId { gateway, mli }, None);
         }
         Ok(Reply::Done)
@@ -377,13 +429,14 @@ impl Model {
         let own_rate = own.map_or(0, |own| own.rate);
         let retained = own.map_or(0, Metalink::retained_rate);
 
-        let book = self.books.link(&link.key);
-        let free = link.capacity - book.map_or(0, |book| book.promised());
-        let to_endpoint = book.and_then(|book| book.endpoints.get(&owner.endpoint)).map_or(0, |rate| rate - own_rate);
+        let totals = self.totals.link(&link.key);
+        let free = link.capacity - totals.map_or(0, |totals| totals.promised());
+        let of_endpoint = totals.and_then(|totals| totals.endpoints.get(&owner.endpoint));
+        let to_other_metanets = of_endpoint.map_or(0, |rate| rate - own_rate);
         let reserved = self.reserved_before(&link.key, owner);
         Available {
             by_policy,
-            for_endpoint: link.endpoint_maximum.saturating_sub(to_endpoint),
+            for_endpoint: link.endpoint_maximum.saturating_sub(to_other_metanets),
             on_link: retained + (free + own_rate - retained).saturating_sub(reserved),
             on_uplink: self.available_on_uplink(&link.key, owner).unwrap_or(u64::MAX),
         }
@@ -392,27 +445,32 @@ impl Model {
     /// Inserts or replaces a metalink, and updates the capacity totals.
     pub(super) fn put_metalink(&mut self, metalink: Metalink) {
         let old = self.state.access.metalinks.get(&metalink.id());
-        if !old.is_some_and(|old| old.needs_same_entries(&metalink) && old.yields == metalink.yields) {
+        let is_only_renewed = old.is_some_and(|old| old.needs_same_entries(&metalink) && old.yields == metalink.yields);
+        if !is_only_renewed {
             self.note(Change::Metalink(metalink.id()));
         }
+
         if let Some(old) = self.state.access.metalinks.get(&metalink.id()) {
-            self.books.remove(old);
+            self.totals.remove(old);
         }
-        self.books.add(&metalink);
+        self.totals.add(&metalink);
         self.state.access.metalinks.insert(metalink.id(), metalink);
     }
 
     /// Removes the metalinks that depend on a key. Returns their number.
     pub(super) fn revoke_metalinks(&mut self, at: u64, fingerprint: &Fingerprint) -> usize {
-        let rests = |metalink: &&Metalink| metalink.chain.contains(fingerprint);
-        let gone: Vec<_> = self.state.access.metalinks.values().filter(rests).map(Metalink::id).collect();
-        gone.iter().for_each(|&id| self.remove_metalink(at, id, None));
+        let dependent = self.state.access.metalinks.values().filter(|metalink| metalink.chain.contains(fingerprint));
+        let gone: Vec<_> = dependent.map(Metalink::id).collect();
+        for &id in &gone {
+            self.remove_metalink(at, id, None);
+        }
         gone.len()
     }
 
+    /// Removes a metalink, and quarantines its MLI. `why` is the reason of a rollback.
     pub(super) fn remove_metalink(&mut self, at: u64, id: MetalinkId, why: Option<String>) {
         if let Some(old) = self.state.access.metalinks.remove(&id) {
-            self.books.remove(&old);
+            self.totals.remove(&old);
             self.set_automatic(id, false);
             self.state.certifiers.metalinks.remove(&id);
             let numbers = self.state.access.numbers.entry(id.gateway).or_default();

@@ -56,11 +56,13 @@ impl Metanet {
     /// [`Refusal::NotAdmitted`] if the endpoint is not admitted.
     pub(crate) fn admits(&self, mac: MacAddr) -> Result<u64, Refusal> {
         let refused = |why: &str| Err(Refusal::NotAdmitted(why.to_owned()));
+        if self.deny.contains(&mac) {
+            return refused("its deny list has the endpoint");
+        }
+        if !self.allow.is_empty() && !self.allow.contains(&mac) {
+            return refused("its allow list does not have the endpoint");
+        }
         match self.admission {
-            _ if self.deny.contains(&mac) => refused("its deny list has the endpoint"),
-            _ if !self.allow.is_empty() && !self.allow.contains(&mac) => {
-                refused("its allow list does not have the endpoint")
-            }
             Admission::ByOperator => refused("the owner of the metanet has to decide"),
             Admission::Automatic { up_to } => Ok(up_to),
         }
@@ -79,6 +81,7 @@ impl Metanet {
         {
             return Err(format!("{up_to} bit/s for an endpoint is not between 1 and {MAX_RATE}"));
         }
+
         for (list, addresses) in [("allow", &self.allow), ("deny", &self.deny)] {
             if addresses.len() > MAX_LISTED {
                 return Err(format!("its {list} list has {} addresses; at most {MAX_LISTED}", addresses.len()));
@@ -111,16 +114,17 @@ impl Model {
         self.state.access.metanets.range((from, Bound::Unbounded)).map(|(_, metanet)| metanet)
     }
 
+    /// The metanet of a protocol and provider.
     pub fn metanet(&self, id: Destination) -> Option<&Metanet> {
         self.state.access.metanets.get(&id)
     }
 
     /// The capacity that a metanet uses.
     pub fn metanet_use(&self, id: Destination) -> MetanetUse {
-        self.books.metanet(id)
+        self.totals.metanet(id)
     }
 
-    /// Existing metalinks meet the policy at their next renewal.
+    /// Adds a metanet, or replaces it. Existing metalinks meet the policy at their next renewal.
     pub(super) fn put_metanet(&mut self, metanet: &Metanet) -> Result<Reply, Refusal> {
         metanet.check().map_err(Refusal::BadMetanet)?;
         let metanets = &mut self.state.access.metanets;
@@ -132,15 +136,17 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Removes a metanet that has no metalinks, with the claims that wait for one.
     pub(super) fn remove_metanet(&mut self, id: Destination) -> Result<Reply, Refusal> {
-        let MetanetUse { metalinks, .. } = self.books.metanet(id);
+        let MetanetUse { metalinks, .. } = self.totals.metanet(id);
         if metalinks > 0 {
             return Err(Refusal::MetanetInUse { metalinks });
         }
+
         self.state.access.metanets.remove(&id);
         self.set_shared(id, false);
         self.state.access.waiting.retain(|_, waiting| {
-            waiting.retain(|w| w.owner.metanet != id);
+            waiting.retain(|claim| claim.owner.metanet != id);
             !waiting.is_empty()
         });
         Ok(Reply::Done)

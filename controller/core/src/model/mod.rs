@@ -8,6 +8,15 @@
 //! Command ──apply──▶ State (in snapshots) ──▶ Index, CapacityTotals (derived, rebuilt on restore)
 //!                      └──▶ Journal (recent changes; not part of the state) ──▶ plan::Planner
 //! ```
+//!
+//! | subject | files |
+//! | --- | --- |
+//! | the state, its commands and its stored form | `state.rs`, `command.rs`, `refusal.rs`, `apply.rs`, `snapshot.rs`, `format/` |
+//! | gateways, and the cluster's configuration | `gateway.rs`, `gateway_commands.rs`, `config.rs` |
+//! | protocol routers | `registration.rs`, `register.rs`, `tombstones.rs`, `dampening.rs`, `revocation.rs`, `certified.rs` |
+//! | access LANs | `access.rs`, `metanet.rs`, `metalink.rs`, `lease.rs`, `policy.rs`, `uplink.rs`, `numbers.rs`, `shared.rs` |
+//! | anycast groups | `group.rs`, `scope.rs`, `filters.rs`, `member_settings.rs`, `anycast_prefix.rs`, `ipv6.rs` |
+//! | other clusters, joined machines, users' tables | `peering/`, `machines/`, `user_entries.rs` |
 
 mod access;
 mod anycast_prefix;

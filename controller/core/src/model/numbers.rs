@@ -1,4 +1,7 @@
 //! The numbers of a gateway's metalinks: MLIs, which are quarantined after use, and counter cells.
+//!
+//! An MLI identifies a metalink in frames. After the metalink's removal it is not reused for [`MLI_QUARANTINE_MS`], so that
+//! late answers to the old owner do not reach a new one. A counter cell is free at once.
 
 use std::collections::BTreeMap;
 
@@ -66,10 +69,15 @@ impl Numbers {
         self.gone.insert(owner, QuarantinedMli { request, until, why });
     }
 
-    /// Releases an MLI after its quarantine.
+    /// Releases the oldest quarantined MLI, if its quarantine has ended.
     fn release_quarantined(&mut self, now: u64) -> Option<Mli> {
-        let (&(until, mli), &owner) = self.resting.first_key_value().filter(|((until, _), _)| *until <= now)?;
+        let (&(until, mli), &owner) = self.resting.first_key_value()?;
+        if until > now {
+            return None;
+        }
+
         self.resting.remove(&(until, mli));
+        // The owner's record may be that of a later metalink, whose quarantine goes on.
         if self.gone.get(&owner).is_some_and(|gone| gone.until <= now) {
             self.gone.remove(&owner);
         }
@@ -103,16 +111,18 @@ impl Model {
     /// Assigns an MLI and a cell to a new metalink. Changes nothing if either has run out.
     pub(super) fn allocate_numbers(&mut self, at: u64, gateway: GatewayId) -> Result<(Mli, Cell), Refusal> {
         let numbers = self.state.access.numbers.entry(gateway).or_default();
-        let free = self.books.numbers(gateway);
+        let free = self.totals.numbers(gateway);
+
         for _ in 0..MAX_RELEASED_PER_CLAIM {
             let Some(mli) = numbers.release_quarantined(at) else { break };
-            free.mlis.give(mli.0);
+            free.mlis.release(mli.0);
         }
         if let Some((&(until, _), _)) = numbers.resting.first_key_value()
             && numbers.resting.len() >= MAX_QUARANTINED_MLIS
         {
             return Err(Refusal::MlisRest { retry_at: until });
         }
+
         let cell = free.cells.after(numbers.last_cell).ok_or(Refusal::TooManyMetalinks(METALINK_CELLS.into()))?;
         let mli = free.mlis.after(numbers.last_mli).ok_or(Refusal::TooManyMetalinks(PROVISIONED_MLI_MAX as usize))?;
         numbers.last_mli = mli;

@@ -1,4 +1,12 @@
-//! Registrations: register, change, deregister, expire, adopt.
+//! The commands about protocol routers: register, deregister, expire, adopt and drain. `apply.rs` calls them.
+//!
+//! A registration is *owned* by the gateway that receives the router's keepalives. If they arrive at another gateway, that
+//! one *adopts* the router. A router signs each request with a rising sequence number, and a command with an old number is
+//! refused as a replay. A router that *flaps*, by leaving or changing, gets a penalty (`dampening.rs`). An *imported*
+//! registration is that of a peer's router (`peering/`).
+//!
+//! Each registration has a router index, and each pair of protocol and provider that it serves has a set id. All switches use
+//! these numbers in their tables.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +16,8 @@ use super::gateway::is_news;
 use super::gateway_commands::is_host;
 use super::index::first_free;
 use super::{
-    Change, Config, Destination, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_ROUTER_CHAIN, MAX_ROUTER_NAME,
-    Model, Refusal, Registered, Registration, RegistrationKey, Reply, RouterIndex, SetId,
+    Change, Config, Destination, Level, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_ROUTER_CHAIN,
+    MAX_ROUTER_NAME, Model, Refusal, Registered, Registration, RegistrationKey, Reply, RouterIndex, SetId,
 };
 
 /// In this number of keepalive intervals, a registration moves between live gateways once without a penalty. Another
@@ -18,68 +26,112 @@ use super::{
 /// that time.
 pub const MOVE_HOLD_INTERVALS: u32 = 120;
 
+/// Whether a router is held responsible for its expiry or its move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blame {
+    Router,
+    /// A gateway or the network may be the cause, so the router gets no penalty.
+    Excused,
+}
+
 impl Model {
-    pub(super) fn register(&mut self, at: u64, new: &Registration) -> Result<Reply, Refusal> {
-        let key = new.key;
-        let old = self.state.registrations.get(&key);
-        let drained = self.state.drains.contains(&key).then_some(at);
-        let since = old.and_then(|old| old.registration.draining);
-        let draining = new.draining.or(drained).map(|from| since.unwrap_or(from));
-        let new = &Registration { draining, ..new.clone() };
-        if let Some(old) = old.filter(|old| old.registration == *new) {
-            return Ok(Reply::Registered { router: old.router });
+    /// Adds a registration, or replaces one that has a lower sequence number.
+    pub(super) fn register(&mut self, at: u64, requested: &Registration) -> Result<Reply, Refusal> {
+        let key = requested.key;
+        let old = self.registration(&key);
+        let old_router = old.map(|old| old.router);
+        let old = old.map(|old| &old.registration);
+        let new = Registration { draining: self.draining_since(at, old, requested), ..requested.clone() };
+
+        // A repeated command changes nothing.
+        if let Some(router) = old_router
+            && old == Some(&new)
+        {
+            return Ok(Reply::Registered { router });
         }
+
         self.known_gateway(new.gateway)?;
-        check_registration(new, self.config())?;
+        check_registration(&new, self.config())?;
         if let Some(&revoked) = self.revoked(&new.chain) {
             return Err(Refusal::Revoked(revoked));
         }
-        let was_imported = old.is_some_and(|old| self.is_imported(&old.registration));
-        // The sequence number of an import counts only if this router has signed it, because a peer could lock it out.
-        let have = match old.filter(|old| !was_imported || old.registration.public_key == new.public_key) {
-            Some(old) => Some(old.registration.sequence),
-            None => self.state.tombstones.sequence(&key, at),
-        };
-        if let Some(have) = have.filter(|&have| new.sequence <= have) {
-            return Err(Refusal::StaleSequence { have, got: new.sequence });
-        }
-        let kept = old.map(|old| old.router);
-        let moved = old.is_some_and(|old| old.registration.gateway != new.gateway);
-        let says_the_same = match was_imported {
-            // As an adoption: only a further move within the hold time is a change.
-            true => !self.moved_recently(&key, at),
-            false => old.map(|old| &old.registration).is_none_or(|old| {
-                let is_renewed = self.level() >= super::Level::V23 && new.not_after > old.not_after;
-                old.has_same_attributes(new)
-                    || is_renewed && old.has_same_attributes(&Registration { not_after: old.not_after, ..new.clone() })
-            }),
-        };
-        let has_same_chain = old.is_some_and(|old| old.registration.chain == new.chain);
-        let needed = Destination::served_by(new).iter().filter(|d| !self.state.sets.contains_key(d)).count();
-        if self.state.sets.len() + needed > MAX_DESTINATIONS {
-            return Err(Refusal::TooManyDestinations(MAX_DESTINATIONS));
-        }
-        if needed > 0 {
-            let config = &self.state.config;
-            check_buckets(self.buckets(config) + needed * config.buckets(key.protocol))?;
-        }
-        let router = match kept {
+        self.check_sequence(at, old, &new)?;
+        self.check_room_for_sets(&new)?;
+
+        let has_moved = old.is_some_and(|old| old.gateway != new.gateway);
+        let has_same_chain = old.is_some_and(|old| old.chain == new.chain);
+        let is_penalised = old.is_some_and(|old| self.is_penalised_change(at, old, &new));
+
+        let router = match old_router {
             Some(router) => router,
             None => self.allocate_router()?,
         };
-        self.replace(key, Some(Registered { router, registration: new.clone() }));
+        self.replace(key, Some(Registered { router, registration: new }));
         self.state.certifiers.routers.remove(&key);
         self.outdate_signature(&key, has_same_chain);
         self.state.tombstones.forget(&key);
-        if moved {
+
+        if has_moved {
             self.state.moves.insert(key, at);
         }
-        if !says_the_same {
+        if is_penalised {
             self.flapped(at, key, |dampening| dampening.change);
         }
         Ok(Reply::Registered { router })
     }
 
+    /// Since when a router drains after its request. It drains if it asks for that, or if an operator does.
+    fn draining_since(&self, at: u64, old: Option<&Registration>, requested: &Registration) -> Option<u64> {
+        if requested.draining.is_none() && !self.is_drained(&requested.key) {
+            return None;
+        }
+        let already_since = old.and_then(|old| old.draining);
+        already_since.or(requested.draining).or(Some(at))
+    }
+
+    /// Refuses a replay of a request that is older than the registration, or than its removal.
+    fn check_sequence(&self, at: u64, old: Option<&Registration>, new: &Registration) -> Result<(), Refusal> {
+        let last_sequence = match old {
+            // The number of an import counts only if this router has signed it, because a peer could lock the router out.
+            Some(old) if !self.is_imported(old) || old.public_key == new.public_key => Some(old.sequence),
+            _ => self.state.tombstones.sequence(&new.key, at),
+        };
+        match last_sequence {
+            Some(have) if new.sequence <= have => Err(Refusal::StaleSequence { have, got: new.sequence }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that there are set ids and buckets for the destinations that the registration is the first to serve.
+    fn check_room_for_sets(&self, new: &Registration) -> Result<(), Refusal> {
+        let served = Destination::served_by(new);
+        let new_sets = served.iter().filter(|destination| !self.state.sets.contains_key(destination)).count();
+        if self.state.sets.len() + new_sets > MAX_DESTINATIONS {
+            return Err(Refusal::TooManyDestinations(MAX_DESTINATIONS));
+        }
+        if new_sets > 0 {
+            let config = self.config();
+            check_buckets(self.buckets(config) + new_sets * config.buckets(new.key.protocol))?;
+        }
+        Ok(())
+    }
+
+    /// Whether dampening counts the replacement of a registration as a change.
+    fn is_penalised_change(&self, at: u64, old: &Registration, new: &Registration) -> bool {
+        // The router comes from a peer. As with an adoption, only a further move within the hold time is a change.
+        if self.is_imported(old) {
+            return self.moved_recently(&new.key, at);
+        }
+        if old.has_same_attributes(new) {
+            return false;
+        }
+
+        // A renewed certificate alone is no change.
+        let is_renewed = self.level() >= Level::V23 && new.not_after > old.not_after;
+        !(is_renewed && old.has_same_attributes(&Registration { not_after: old.not_after, ..new.clone() }))
+    }
+
+    /// Removes a registration at its router's request.
     pub(super) fn deregister(&mut self, at: u64, key: &RegistrationKey, sequence: u64) -> Result<Reply, Refusal> {
         let Some(old) = self.own_registration(key) else {
             return Ok(Reply::Done);
@@ -88,68 +140,78 @@ impl Model {
         if sequence <= have {
             return Err(Refusal::StaleSequence { have, got: sequence });
         }
+
         self.remove_registration(at, *key, sequence);
         self.flapped(at, *key, |dampening| dampening.flap);
         Ok(Reply::Done)
     }
 
+    /// Removes a registration because its owner, `gateway`, receives no more keepalives.
     pub(super) fn expire(
         &mut self,
         at: u64,
         key: &RegistrationKey,
         gateway: GatewayId,
         sequence: u64,
-        excused: bool,
+        blame: Blame,
     ) -> Result<Reply, Refusal> {
         let Some(old) = self.own_registration(key) else {
             return Ok(Reply::Done);
         };
-        let (owner, have) = (old.registration.gateway, old.registration.sequence);
+        let Registration { gateway: owner, sequence: have, .. } = old.registration;
         if owner != gateway {
             return Err(Refusal::NotOwner(owner));
         }
         if sequence < have {
             return Err(Refusal::StaleSequence { have, got: sequence });
         }
+
         // The gateway may have received higher numbers than it recorded; none of them may be replayed.
         self.remove_registration(at, *key, sequence);
-        if !excused {
+        if blame == Blame::Router {
             self.flapped(at, *key, |dampening| dampening.flap);
         }
         Ok(Reply::Done)
     }
 
+    /// Moves a registration to the gateway that has received the keepalive with this sequence number.
     pub(super) fn adopt(
         &mut self,
         at: u64,
         key: &RegistrationKey,
         gateway: GatewayId,
         sequence: u64,
-        excused: bool,
+        blame: Blame,
     ) -> Result<Reply, Refusal> {
         self.known_gateway(gateway)?;
         let old = self.own_registration(key).ok_or(Refusal::NoSuchRegistration)?;
-        let (owner, have) = (old.registration.gateway, old.registration.sequence);
+        let router = old.router;
+        let Registration { gateway: owner, sequence: have, .. } = old.registration;
         if owner == gateway && sequence == have {
-            return Ok(Reply::Registered { router: old.router });
+            return Ok(Reply::Registered { router });
         }
         if sequence <= have {
             return Err(Refusal::StaleSequence { have, got: sequence });
         }
-        let mut adopted = old.clone();
-        adopted.registration.gateway = gateway;
-        adopted.registration.sequence = sequence;
-        let router = adopted.router;
-        self.replace(*key, Some(adopted));
-        if owner != gateway && excused {
-            self.state.moves.remove(key);
-        } else if owner != gateway {
-            if self.moved_recently(key, at) {
-                self.flapped(at, *key, |dampening| dampening.change);
-            }
-            self.state.moves.insert(*key, at);
+
+        let registration = Registration { gateway, sequence, ..old.registration.clone() };
+        self.replace(*key, Some(Registered { router, registration }));
+        if owner != gateway {
+            self.record_move(at, *key, blame);
         }
         Ok(Reply::Registered { router })
+    }
+
+    /// A second move within the hold time costs a penalty. After an excused move, the next one counts as the first.
+    fn record_move(&mut self, at: u64, key: RegistrationKey, blame: Blame) {
+        if blame == Blame::Excused {
+            self.state.moves.remove(&key);
+            return;
+        }
+        if self.moved_recently(&key, at) {
+            self.flapped(at, key, |dampening| dampening.change);
+        }
+        self.state.moves.insert(key, at);
     }
 
     /// The number that a router must exceed after the end of its registration, for [`TOMBSTONE_MS`](super::TOMBSTONE_MS).
@@ -169,17 +231,19 @@ impl Model {
         self.moved_at(key).is_some_and(|moved_at| now.abs_diff(moved_at) < hold)
     }
 
+    /// Starts or ends an operator's draining of a router.
     pub(super) fn drain(&mut self, at: u64, key: &RegistrationKey, draining: bool) -> Result<Reply, Refusal> {
         let mut changed = self.registration(key).ok_or(Refusal::NoSuchRegistration)?.clone();
         let since = changed.registration.draining;
-        let wanted = draining.then(|| since.unwrap_or(at));
+        let wanted = if draining { Some(since.unwrap_or(at)) } else { None };
         if draining {
             self.state.drains.insert(*key);
         } else {
             self.state.drains.remove(key);
         }
+
         if self.is_imported(&changed.registration) {
-            // The peer's draining stays.
+            // The registration is derived from the peer's offer again, so that the peer's own draining stays.
             self.settle(at, *key);
         } else if since != wanted {
             changed.registration.draining = wanted;
@@ -188,6 +252,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Records the significantly changed round trips between a gateway and the routers that it owns.
     pub(super) fn record_router_rtts(
         &mut self,
         gateway: GatewayId,
@@ -195,13 +260,12 @@ impl Model {
     ) -> Result<Reply, Refusal> {
         self.known_gateway(gateway)?;
         for &(key, rtt_us) in samples {
-            let heard_there = self.state.registrations.get(&key).is_some_and(|r| r.registration.gateway == gateway);
-            let known = self.state.router_rtts.get(&key);
-            if heard_there && known.is_none_or(|&known| is_news(known, rtt_us)) {
-                let old = self.state.router_rtts.insert(key, rtt_us);
-                if let Some(registered) = self.state.registrations.get(&key) {
-                    self.index.measured(registered, old, Some(rtt_us));
-                }
+            let Some(registered) = self.state.registrations.get(&key) else { continue };
+            let is_owner = registered.registration.gateway == gateway;
+            let old = self.state.router_rtts.get(&key).copied();
+            if is_owner && old.is_none_or(|old| is_news(old, rtt_us)) {
+                self.state.router_rtts.insert(key, rtt_us);
+                self.index.update_rtt(registered, old, Some(rtt_us));
                 self.note(Change::Registration(key));
             }
         }
@@ -213,7 +277,8 @@ impl Model {
         self.state.sets.keys().map(|destination| config.buckets(destination.protocol)).sum()
     }
 
-    /// `sequence`: the registration's highest known number.
+    /// Removes a registration; a peer's offer of the same router takes its place. `sequence` is the registration's highest
+    /// known number.
     pub(super) fn remove_registration(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
         let is_own = self.own_registration(&key).is_some();
         self.state.certifiers.routers.remove(&key);
@@ -227,15 +292,16 @@ impl Model {
     pub(super) fn replace_import(&mut self, key: RegistrationKey, new: Option<(Registration, Option<u32>)>) {
         let Some((registration, rtt_us)) = new else { return self.replace(key, None) };
         let kept = self.registration(&key).map(|old| old.router);
-        // Imports leave indices free.
+        // Imports never use the last indices, so one is free.
         let Some(router) = kept.or_else(|| self.allocate_router().ok()) else { return };
         let registered = Registered { router, registration };
         self.replace(key, Some(registered.clone()));
+
         let old = match rtt_us {
             Some(rtt_us) => self.state.router_rtts.insert(key, rtt_us),
             None => self.state.router_rtts.remove(&key),
         };
-        self.index.measured(&registered, old, rtt_us);
+        self.index.update_rtt(&registered, old, rtt_us);
     }
 
     /// Inserts or removes a registration, and updates the index, the sets and the journal.
@@ -244,11 +310,13 @@ impl Model {
         if let Some(old) = &old {
             self.index.remove(old, self.state.router_rtts.get(&key).copied());
         }
-        let gateway = |registered: &Option<Registered>| registered.as_ref().map(|r| r.registration.gateway);
+
+        let gateway = |registered: &Option<Registered>| registered.as_ref().map(|known| known.registration.gateway);
         if gateway(&old) != gateway(&new) {
             // The round trip was measured from the previous gateway.
             self.state.router_rtts.remove(&key);
         }
+
         if let Some(new) = &new {
             self.index.insert(new, self.state.router_rtts.get(&key).copied());
             self.state.registrations.insert(key, Box::new(new.clone()));
@@ -256,6 +324,7 @@ impl Model {
             self.state.drains.remove(&key);
             self.state.moves.remove(&key);
         }
+
         for registered in [&old, &new].into_iter().flatten() {
             for destination in Destination::served_by(&registered.registration) {
                 self.sync_set(destination);
@@ -287,6 +356,7 @@ impl Model {
     }
 }
 
+/// Checks that the buckets of all destinations together fit the switches' tables.
 pub(super) fn check_buckets(buckets: usize) -> Result<(), Refusal> {
     if buckets > MAX_BUCKETS { Err(Refusal::TooManyBuckets(buckets)) } else { Ok(()) }
 }

@@ -40,6 +40,7 @@ pub struct Revocation {
     pub routers: Vec<RevokedRouter>,
 }
 
+/// The revoked keys.
 pub(super) type Revocations = BTreeMap<Fingerprint, Revocation>;
 
 impl Model {
@@ -85,13 +86,17 @@ impl Model {
             .collect()
     }
 
+    /// Records the routers that a revocation is about to remove, for `dmux explain`.
     fn remember_revoked(&mut self, fingerprint: &Fingerprint, gone: &[(RegistrationKey, u64)]) {
-        let kept: usize = self.state.revocations.values().map(|revocation| revocation.routers.len()).sum();
-        let routers = gone.iter().take(MAX_REVOKED_ROUTERS.saturating_sub(kept)).filter_map(|(key, _)| {
-            let Registration { key, provider, gateway, name, .. } = &self.registration(key)?.registration;
-            Some(RevokedRouter { key: *key, provider: *provider, gateway: *gateway, name: name.clone() })
-        });
-        let routers: Vec<_> = routers.collect();
+        let recorded: usize = self.state.revocations.values().map(|revocation| revocation.routers.len()).sum();
+        let room = MAX_REVOKED_ROUTERS.saturating_sub(recorded);
+
+        let mut routers = Vec::new();
+        for (key, _) in gone.iter().take(room) {
+            let Some(registered) = self.registration(key) else { continue };
+            let Registration { provider, gateway, name, .. } = &registered.registration;
+            routers.push(RevokedRouter { key: *key, provider: *provider, gateway: *gateway, name: name.clone() });
+        }
         if let Some(revocation) = self.state.revocations.get_mut(fingerprint) {
             revocation.routers.extend(routers);
         }

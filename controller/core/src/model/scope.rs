@@ -1,9 +1,14 @@
 //! Scopes of anycast groups: the members of one group serve some clients of another.
+//!
+//! An operator uses a scope to send the clients from one prefix to particular servers. The IPv4 scopes are stored by group;
+//! the IPv6 scopes are in the state of `ipv6.rs`. Each family has its own limit.
 
-use dmux_wire::internal::Ipv6Prefix;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use dmux_wire::internal::Ipv6Prefix;
+
+use super::ipv6::Ipv6View;
 use super::{Change, GroupAddress, Ipv4Prefix, Model, Refusal, Reply};
 
 /// Maximum scopes of all groups. Each has an entry in every switch that serves the group.
@@ -43,22 +48,28 @@ impl Model {
         Ok(())
     }
 
+    /// Sends some IPv6 clients of a group to the members of `to`. `None` removes the scope.
     pub(super) fn set_ipv6_scope(
         &mut self,
         group: GroupAddress,
         clients: Ipv6Prefix,
         to: Option<GroupAddress>,
     ) -> Result<Reply, Refusal> {
-        to.map_or(Ok(()), |to| self.check_scope(group, to))?;
-        let scopes = &mut self.state.ipv6.scopes;
-        if scopes.remove(&(group, clients)).is_none() && to.is_some() && scopes.len() >= MAX_SCOPES {
-            return Err(Refusal::BadGroup(format!("there are {MAX_SCOPES} scopes already; remove one first")));
+        if let Some(to) = to {
+            self.check_scope(group, to)?;
+            let scopes = &mut self.state.ipv6.scopes;
+            if scopes.len() >= MAX_SCOPES && !scopes.contains_key(&(group, clients)) {
+                return Err(too_many_scopes());
+            }
+            scopes.insert((group, clients), to);
+        } else {
+            self.state.ipv6.scopes.remove(&(group, clients));
         }
-        scopes.extend(to.map(|to| ((group, clients), to)));
         self.note(Change::Group(group));
         Ok(Reply::Done)
     }
 
+    /// Sends some IPv4 clients of a group to the members of `to`.
     pub(super) fn put_scope(
         &mut self,
         group: GroupAddress,
@@ -69,16 +80,18 @@ impl Model {
         let count: usize = self.state.scopes.values().map(BTreeMap::len).sum();
         let scopes = self.state.scopes.entry(group).or_default();
         if count >= MAX_SCOPES && !scopes.contains_key(&clients) {
-            return Err(Refusal::BadGroup(format!("there are {MAX_SCOPES} scopes already; remove one first")));
+            return Err(too_many_scopes());
         }
+
         if scopes.insert(clients, to) != Some(to) {
             self.note(Change::Group(group));
         }
         Ok(Reply::Done)
     }
 
+    /// Removes an IPv4 scope, if it exists.
     pub(super) fn remove_scope(&mut self, group: GroupAddress, clients: Ipv4Prefix) -> Result<Reply, Refusal> {
-        self.retain_scopes(|of, scope, _| of != group || *scope != clients);
+        self.retain_scopes(|visited, prefix, _| visited != group || *prefix != clients);
         Ok(Reply::Done)
     }
 
@@ -87,6 +100,7 @@ impl Model {
         self.retain_scopes(|group, _, to| group != gone && *to != gone);
     }
 
+    /// Keeps the IPv4 scopes for which `stays` holds. It gets the group, the clients, and the group that serves them.
     fn retain_scopes(&mut self, stays: impl Fn(GroupAddress, &Ipv4Prefix, &GroupAddress) -> bool) {
         let mut changed = Vec::new();
         self.state.scopes.retain(|group, scopes| {
@@ -97,11 +111,18 @@ impl Model {
             }
             !scopes.is_empty()
         });
-        changed.into_iter().for_each(|group| self.note(Change::Group(group)));
+
+        for group in changed {
+            self.note(Change::Group(group));
+        }
     }
 
     /// Whether scopes of other groups refer to this one.
     pub fn is_scope(&self, group: GroupAddress) -> bool {
-        super::ipv6::Ipv6View(self).all_scopes().any(|(_, _, to)| to == group)
+        Ipv6View(self).all_scopes().any(|(_, _, to)| to == group)
     }
+}
+
+fn too_many_scopes() -> Refusal {
+    Refusal::BadGroup(format!("there are {MAX_SCOPES} scopes already; remove one first"))
 }

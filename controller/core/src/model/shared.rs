@@ -1,5 +1,8 @@
 //! Shared MLIs: they identify metanets on multipoint VLANs ("shared mode"; "Network Access in a Diversified Internet",
 //! §3.2), the same at every gateway and for every endpoint.
+//!
+//! An MLI is the number in a frame's header that normally identifies one endpoint's metalink. On a multipoint VLAN, endpoints
+//! exchange frames directly, so all of them need the same number for a metanet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +24,12 @@ pub(super) struct SharedMlis {
 }
 
 impl SharedMlis {
-    fn give(&mut self, metanet: Destination) {
+    /// Assigns the next free MLI to a metanet.
+    fn assign(&mut self, metanet: Destination) {
         let taken: BTreeSet<u32> = self.of.values().map(|mli| mli.0).collect();
         let after = self.last.saturating_add(1).max(*SHARED_MLIS.start());
-        let mut round = (after..=*SHARED_MLIS.end()).chain(SHARED_MLIS);
-        if let Some(free) = round.find(|mli| !taken.contains(mli)) {
+        let mut candidates = (after..=*SHARED_MLIS.end()).chain(SHARED_MLIS);
+        if let Some(free) = candidates.find(|mli| !taken.contains(mli)) {
             self.last = free;
             self.of.insert(metanet, Mli(free));
         }
@@ -58,7 +62,7 @@ impl Model {
     pub(super) fn set_shared(&mut self, metanet: Destination, wanted: bool) {
         let shared = &mut self.state.access.shared;
         match (wanted, shared.of.contains_key(&metanet)) {
-            (true, false) => shared.give(metanet),
+            (true, false) => shared.assign(metanet),
             (false, true) => {
                 shared.of.remove(&metanet);
             }

@@ -1,8 +1,11 @@
-//! Snapshots: the serialised state.
+//! Snapshots: the serialised state, which the Raft store keeps on disk and sends to controllers that are far behind.
+//! Restoring one checks it for contradictions, and rebuilds the indexes.
 //!
 //! ```text
 //! format version (1) | CRC-32 of the body (4, big-endian) | body: State in that version
 //! ```
+
+use std::collections::BTreeSet;
 
 use thiserror::Error;
 
@@ -15,6 +18,7 @@ use super::{Destination, Level, MAX_DESTINATIONS, MAX_REGISTRATIONS, Model};
 
 /// The newest snapshot version that this program supports. Written once all controllers of the cluster support it.
 pub const SNAPSHOT_VERSION: u8 = Level::NEWEST.0;
+/// Length of the version and the checksum, in bytes.
 const HEADER: usize = 5;
 
 /// The error for bytes that are not a valid snapshot.
@@ -62,6 +66,7 @@ impl Model {
             left_out.is_none() || format::encode(&self.state, level, Vec::new()).is_ok(),
             "`apply` wrote what the cluster's level lacks ({left_out:?}), and a restart loses it: ask `self.level()` first"
         );
+
         let crc = crc32fast::hash(&bytes[HEADER..]).to_be_bytes();
         bytes[1..HEADER].copy_from_slice(&crc);
         Ok(bytes)
@@ -69,79 +74,103 @@ impl Model {
 
     /// Restores a model from a snapshot. Its journal starts there, so readers of an earlier state plan from scratch.
     pub fn restore(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let Some((&[version, a, b, c, d], body)) = bytes.split_first_chunk::<HEADER>() else {
+        let Some((&[version, ref checksum @ ..], body)) = bytes.split_first_chunk::<HEADER>() else {
             return Err(SnapshotError::Truncated(bytes.len()));
         };
         let level = Level(version);
         if !level.is_known() {
             return Err(SnapshotError::Version { found: version });
         }
-        let (expected, found) = (u32::from_be_bytes([a, b, c, d]), crc32fast::hash(body));
+        let expected = u32::from_be_bytes(*checksum);
+        let found = crc32fast::hash(body);
         if expected != found {
             return Err(SnapshotError::Checksum { found, expected });
         }
+
         let state = format::decode(body, level).map_err(|e| SnapshotError::Decode(e.to_string()))?;
         let state = State { level, ..state };
-        let index = index_of(&state)?;
-        let books = CapacityTotals::of(&state.access).map_err(SnapshotError::Inconsistent)?;
+
+        let index = index_of(&state).map_err(SnapshotError::Inconsistent)?;
+        let totals = CapacityTotals::of(&state.access).map_err(SnapshotError::Inconsistent)?;
         if state.access.links.keys().any(|key| !state.gateways.contains_key(&key.gateway)) {
             return Err(SnapshotError::Inconsistent("an access link is at a gateway that does not exist"));
         }
+
         let journal = Journal::starting_at(state.applied);
-        Ok(Self { state, index, books, journal })
+        Ok(Self { state, index, totals, journal })
     }
 }
 
-fn index_of(state: &State) -> Result<Index, SnapshotError> {
-    let inconsistent = |what| Err(SnapshotError::Inconsistent(what));
+/// Builds the index of a state. The error is the first contradiction in the state.
+fn index_of(state: &State) -> Result<Index, &'static str> {
     let mut index = Index::default();
-    let mut routers = std::collections::BTreeSet::new();
-    let mut served = std::collections::BTreeSet::new();
+    let mut routers = BTreeSet::new();
+    let mut served = BTreeSet::new();
     for (key, registered) in &state.registrations {
         if registered.registration.key != *key {
-            return inconsistent("a registration is stored under a wrong key");
+            return Err("a registration is stored under a wrong key");
         }
         let gateway = &registered.registration.gateway;
         if !state.gateways.contains_key(gateway) && !state.peering.foreign().contains_key(gateway) {
-            return inconsistent("a registration is at a gateway that does not exist");
+            return Err("a registration is at a gateway that does not exist");
         }
-        if !(1..=MAX_REGISTRATIONS as u32).contains(&registered.router.0) || !routers.insert(registered.router) {
-            return inconsistent("a router index is out of range or used twice");
+        let is_in_range = (1..=MAX_REGISTRATIONS as u32).contains(&registered.router.0);
+        if !is_in_range || !routers.insert(registered.router) {
+            return Err("a router index is out of range or used twice");
         }
+
         served.extend(Destination::served_by(&registered.registration));
         index.insert(registered, state.router_rtts.get(key).copied());
     }
-    let ids: std::collections::BTreeSet<_> = state.sets.values().collect();
-    if ids.len() != state.sets.len() || ids.iter().any(|id| !(1..=MAX_DESTINATIONS as u32).contains(&id.0)) {
-        return inconsistent("a set id is out of range or used twice");
+
+    check_sets(state, &served)?;
+    check_records(state)?;
+
+    for gateway in state.gateways.values() {
+        index.move_gateway(gateway.id, None, Some(gateway.unicast));
     }
-    if !served.iter().eq(state.sets.keys()) {
-        return inconsistent("the sets are not those of the registrations");
-    }
-    if state.gateways.iter().any(|(id, gateway)| gateway.id != *id) {
-        return inconsistent("a gateway is stored under a wrong id");
-    }
-    if state.drains.iter().any(|key| !state.registrations.contains_key(key)) {
-        return inconsistent("a registration that does not exist is drained");
-    }
-    if state.router_rtts.keys().any(|key| !state.registrations.contains_key(key)) {
-        return inconsistent("a round trip is of a router that is not registered");
-    }
-    if state.moves.keys().any(|key| !state.registrations.contains_key(key)) {
-        return inconsistent("a registration that does not exist has moved");
-    }
-    if !state.flaps.is_consistent() {
-        return inconsistent("the records of flaps are inconsistent");
-    }
-    if !state.tombstones.is_consistent() {
-        return inconsistent("the records of removed registrations are inconsistent");
-    }
-    if !state.peering.is_consistent() || state.gateways.keys().any(|id| state.peering.foreign().contains_key(id)) {
-        return inconsistent("the gateways of peers are inconsistent");
-    }
-    let foreign = state.peering.foreign().iter().map(|(alias, gateway)| (*alias, gateway.unicast));
-    for (id, unicast) in state.gateways.values().map(|gateway| (gateway.id, gateway.unicast)).chain(foreign) {
-        index.move_gateway(id, None, Some(unicast));
+    for (&alias, gateway) in state.peering.foreign() {
+        index.move_gateway(alias, None, Some(gateway.unicast));
     }
     Ok(index)
+}
+
+/// Checks that exactly the `served` destinations have a set id, and each a different one.
+fn check_sets(state: &State, served: &BTreeSet<Destination>) -> Result<(), &'static str> {
+    let ids: BTreeSet<_> = state.sets.values().collect();
+    if ids.len() != state.sets.len() || ids.iter().any(|id| !(1..=MAX_DESTINATIONS as u32).contains(&id.0)) {
+        return Err("a set id is out of range or used twice");
+    }
+    if !served.iter().eq(state.sets.keys()) {
+        return Err("the sets are not those of the registrations");
+    }
+    Ok(())
+}
+
+/// Checks the gateways, and the records that are kept about registrations.
+fn check_records(state: &State) -> Result<(), &'static str> {
+    if state.gateways.iter().any(|(id, gateway)| gateway.id != *id) {
+        return Err("a gateway is stored under a wrong id");
+    }
+
+    if state.drains.iter().any(|key| !state.registrations.contains_key(key)) {
+        return Err("a registration that does not exist is drained");
+    }
+    if state.router_rtts.keys().any(|key| !state.registrations.contains_key(key)) {
+        return Err("a round trip is of a router that is not registered");
+    }
+    if state.moves.keys().any(|key| !state.registrations.contains_key(key)) {
+        return Err("a registration that does not exist has moved");
+    }
+
+    if !state.flaps.is_consistent() {
+        return Err("the records of flaps are inconsistent");
+    }
+    if !state.tombstones.is_consistent() {
+        return Err("the records of removed registrations are inconsistent");
+    }
+    if !state.peering.is_consistent() || state.gateways.keys().any(|id| state.peering.foreign().contains_key(id)) {
+        return Err("the gateways of peers are inconsistent");
+    }
+    Ok(())
 }

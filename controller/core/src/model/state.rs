@@ -1,4 +1,7 @@
 //! The replicated state and its queries.
+//!
+//! [`State`] is what a snapshot contains. [`Model`] adds the indexes, and is what the rest of the controller reads. This file
+//! has its queries about gateways and registrations; each other subject has its queries in its own file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -151,7 +154,7 @@ pub(super) struct State {
 pub struct Model {
     pub(super) state: State,
     pub(super) index: Index,
-    pub(super) books: CapacityTotals,
+    pub(super) totals: CapacityTotals,
     pub(super) journal: Journal,
 }
 
@@ -185,6 +188,7 @@ impl Model {
         self.journal.since(index)
     }
 
+    /// The cluster's configuration.
     pub fn config(&self) -> &Config {
         &self.state.config
     }
@@ -194,6 +198,7 @@ impl Model {
         self.state.gateways.values()
     }
 
+    /// A gateway of this cluster.
     pub fn gateway(&self, id: GatewayId) -> Option<&Gateway> {
         self.state.gateways.get(&id)
     }
@@ -223,6 +228,7 @@ impl Model {
         self.state.registrations.range((from, Bound::Unbounded)).map(|(_, registered)| &**registered)
     }
 
+    /// The registration with this key, own or imported from a peer.
     pub fn registration(&self, key: &RegistrationKey) -> Option<&Registered> {
         self.state.registrations.get(key).map(Box::as_ref)
     }

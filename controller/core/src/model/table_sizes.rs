@@ -1,4 +1,7 @@
 //! Limits of registrations from the sizes of the switches' tables, which may be below those of the replicated state.
+//!
+//! The controller checks a new registration against the smallest switch before it proposes it. `router` has an entry for each
+//! registration, and `bucket` has the hash buckets of each destination (a pair of protocol and provider) with several routers.
 
 use super::{Destination, MAX_BUCKETS, Model, Refusal, Registration};
 
@@ -10,6 +13,7 @@ pub struct TableSizes {
 }
 
 impl TableSizes {
+    /// The sizes that refuse nothing.
     pub const UNLIMITED: Self = Self { routers: usize::MAX, buckets: usize::MAX };
 
     /// The sizes that both switches have.
@@ -29,14 +33,22 @@ impl TableSizes {
 
         // A destination needs buckets from its second router on: an active set, and a standby.
         let limit = self.buckets / 2;
-        let routers = |destination| model.serving_counts(destination).take(2).map(|(_, count)| count).sum::<usize>();
-        let further = Destination::served_by(new).into_iter().filter(|destination| routers(*destination) == 1).count();
-        if further == 0 || limit >= MAX_BUCKETS {
+        let served = Destination::served_by(new).into_iter();
+        let new_sets = served.filter(|destination| routers_up_to_two(model, *destination) == 1).count();
+        // The replicated state enforces its own limit.
+        if new_sets == 0 || limit >= MAX_BUCKETS {
             return Ok(());
         }
-        let with_sets = model.destinations().filter(|(destination, _)| routers(*destination) > 1);
+
+        let with_sets = model.destinations().filter(|(destination, _)| routers_up_to_two(model, *destination) == 2);
         let used: usize = with_sets.map(|(destination, _)| model.config().buckets(destination.protocol)).sum();
-        let needed = used + further * model.config().buckets(new.key.protocol);
+        let needed = used + new_sets * model.config().buckets(new.key.protocol);
         if needed > limit { Err(Refusal::TooManyBuckets(needed)) } else { Ok(()) }
     }
+}
+
+/// The number of a destination's routers, or 2 if there are more. It needs a look at two gateways at most.
+fn routers_up_to_two(model: &Model, destination: Destination) -> usize {
+    let at_two_gateways: usize = model.serving_counts(destination).take(2).map(|(_, count)| count).sum();
+    at_two_gateways.min(2)
 }

@@ -42,6 +42,7 @@ impl UplinkUse {
 }
 
 impl Model {
+    /// Sets the capacity of a gateway's uplink in bit/s, or removes the limit.
     pub(super) fn set_uplink_capacity(&mut self, gateway: GatewayId, capacity: Option<u64>) -> Result<Reply, Refusal> {
         self.known_gateway(gateway)?;
         match capacity {
@@ -53,7 +54,7 @@ impl Model {
 
     /// The sum of one total over all access links of a gateway.
     pub(super) fn total_at(&self, gateway: GatewayId, total: impl Fn(&LinkTotals) -> u64) -> u64 {
-        self.books.links_of(gateway).map(total).fold(0, u64::saturating_add)
+        self.totals.links_of(gateway).map(total).fold(0, u64::saturating_add)
     }
 
     /// The highest rate that the uplink has for an owner on this access link, in bit/s; `None` without a limit. The

@@ -191,6 +191,7 @@ pub fn user_entries(model: &Model) -> &UserEntries {
 }
 
 impl Model {
+    /// Adds an entry, or replaces the one with the same id.
     pub(super) fn put_user_entry(&mut self, id: &EntryId, entry: &UserEntry) -> Result<Reply, Refusal> {
         if let Some(gateway) = id.gateway {
             self.known_gateway(gateway)?;
@@ -211,6 +212,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Removes an entry, and notes the gateways whose switches still have to delete it.
     pub(super) fn remove_user_entry(&mut self, id: &EntryId) -> Result<Reply, Refusal> {
         let stored = &mut self.state.user_entries;
         if stored.entries.remove(id).is_none() {
@@ -245,6 +247,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Removes the entries and the leftovers of a removed gateway.
     pub(super) fn forget_user_entries(&mut self, gone: GatewayId) {
         let stored = &mut self.state.user_entries;
         let removed = stored.entries.extract_if(.., |id, _| id.gateway == Some(gone));

@@ -70,7 +70,7 @@ impl EndpointNumbers {
     pub(super) fn release(&mut self, endpoint: &Endpoint) {
         if let Some(number) = self.numbers.remove(endpoint) {
             self.owners.remove(&number);
-            self.free.give(number);
+            self.free.release(number);
         }
     }
 

@@ -124,8 +124,8 @@ pub enum FormatError {
     Custom(String),
 }
 
-/// Appends a value to `out` in a format version. Omits what that version lacks, and also returns an error if an omitted
-/// field is not zero.
+/// Appends a value to `out` in a format version. Omits the fields that this version lacks. If one of them is not zero,
+/// the bytes come with an error that names it, and the caller decides whether the loss matters.
 pub(super) fn write<T: Serialize>(
     value: &T,
     level: Level,
@@ -134,7 +134,7 @@ pub(super) fn write<T: Serialize>(
     match types::older_types(level) {
         None if level == Level::NEWEST => Ok((postcard::to_extend(value, out)?, None)),
         None => Err(FormatError::Unknown(level)),
-        Some(lacking) => Writer::write(value, lacking, out),
+        Some(older) => Writer::write(value, older, out),
     }
 }
 
@@ -157,7 +157,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], level: Level) -> Result<T, Form
     let (value, rest) = match types::older_types(level) {
         None if level == Level::NEWEST => postcard::take_from_bytes(bytes)?,
         None => return Err(FormatError::Unknown(level)),
-        Some(lacking) => Reader::read(bytes, lacking)?,
+        Some(older) => Reader::read(bytes, older)?,
     };
     if rest.is_empty() { Ok(value) } else { Err(FormatError::LeftOver(rest.len())) }
 }

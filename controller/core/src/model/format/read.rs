@@ -1,4 +1,9 @@
 //! Reads data of an older format version.
+//!
+//! postcard writes no names: a struct is its fields in order. So an older struct is read by giving the derived code only as
+//! many fields as that version had, and the rest get their `#[serde(default)]`. [`Reader`] has to wrap every compound type,
+//! because a grown struct may be nested in it. Plain values go to postcard unchanged. [`decode`](super::decode) is the only
+//! caller.
 
 use serde::de::value::U32Deserializer;
 use serde::de::{
@@ -14,25 +19,27 @@ type Error = postcard::Error;
 /// code uses the defaults for fields missing at the end.
 pub(super) struct Reader<'de> {
     bytes: postcard::Deserializer<'de, postcard::de_flavors::Slice<'de>>,
-    lacking: &'static OlderTypes,
+    older: &'static OlderTypes,
 }
 
 impl<'de> Reader<'de> {
     /// The value, and the remaining bytes.
     pub(super) fn read<T: DeserializeOwned>(
         bytes: &'de [u8],
-        lacking: &'static OlderTypes,
+        older: &'static OlderTypes,
     ) -> Result<(T, &'de [u8]), Error> {
-        let mut reader = Self { bytes: postcard::Deserializer::from_bytes(bytes), lacking };
+        let mut reader = Self { bytes: postcard::Deserializer::from_bytes(bytes), older };
         let value = T::deserialize(&mut reader)?;
         Ok((value, reader.bytes.finalize()?))
     }
 
+    /// Reads a tag, a length or the number of a variant.
     fn next<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {
         T::deserialize(&mut self.bytes)
     }
 }
 
+/// Methods for plain values, which every version encodes alike.
 macro_rules! as_postcard {
     ($($method:ident)*) => { $(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -73,26 +80,26 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let left = self.next()?;
-        visitor.visit_seq(Items { reader: self, left })
+        let remaining = self.next()?;
+        visitor.visit_seq(Items { reader: self, remaining })
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Items { reader: self, left })
+    fn deserialize_tuple<V: Visitor<'de>>(self, remaining: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Items { reader: self, remaining })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _name: &'static str,
-        left: usize,
+        remaining: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Items { reader: self, left })
+        visitor.visit_seq(Items { reader: self, remaining })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let left = self.next()?;
-        visitor.visit_map(Items { reader: self, left })
+        let remaining = self.next()?;
+        visitor.visit_map(Items { reader: self, remaining })
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -101,8 +108,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let left = self.lacking.has(name, "", fields.len());
-        visitor.visit_seq(Items { reader: self, left })
+        let remaining = self.older.part_count(name, "", fields.len());
+        visitor.visit_seq(Items { reader: self, remaining })
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -118,20 +125,20 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 /// A fixed number of elements, entries or fields.
 struct Items<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'de> SeqAccess<'de> for Items<'_, 'de> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left)
+        Some(self.remaining)
     }
 }
 
@@ -147,15 +154,18 @@ impl<'de> MapAccess<'de> for Items<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left)
+        Some(self.remaining)
     }
 }
 
 /// A variant of an enum.
 struct Variant<'a, 'de> {
     reader: &'a mut Reader<'de>,
+    /// The enum's name.
     name: &'static str,
+    /// The names of its variants in the newest version.
     variants: &'static [&'static str],
+    /// The name of the variant in the data; empty until its number is read.
     variant: &'static str,
 }
 
@@ -165,8 +175,8 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
 
     fn variant_seed<V: DeserializeSeed<'de>>(mut self, seed: V) -> Result<(V::Value, Self), Error> {
         let number: u32 = self.reader.next()?;
-        let has = self.reader.lacking.has(self.name, "", self.variants.len());
-        let known = self.variants.get(..has).unwrap_or(self.variants);
+        let count = self.reader.older.part_count(self.name, "", self.variants.len());
+        let known = self.variants.get(..count).unwrap_or(self.variants);
         self.variant = known.get(number as usize).ok_or(Error::DeserializeBadEnum)?;
         let number: U32Deserializer<Error> = number.into_deserializer();
         Ok((seed.deserialize(number)?, self))
@@ -184,12 +194,12 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         seed.deserialize(self.reader)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Items { reader: self.reader, left })
+    fn tuple_variant<V: Visitor<'de>>(self, remaining: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Items { reader: self.reader, remaining })
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
-        let left = self.reader.lacking.has(self.name, self.variant, fields.len());
-        visitor.visit_seq(Items { reader: self.reader, left })
+        let remaining = self.reader.older.part_count(self.name, self.variant, fields.len());
+        visitor.visit_seq(Items { reader: self.reader, remaining })
     }
 }

@@ -20,7 +20,7 @@ pub(super) type Parts = Vec<(String, String)>;
 pub(super) struct Trace {
     pub(super) types: BTreeMap<String, Parts>,
     /// The older format version to trace, if any.
-    lacking: Option<&'static OlderTypes>,
+    older: Option<&'static OlderTypes>,
     /// Number of visited variants of each enum, and the total.
     met: BTreeMap<&'static str, (usize, usize)>,
     /// The current field.
@@ -32,8 +32,8 @@ pub(super) struct Trace {
 
 impl Trace {
     /// Traces the newest format version, or an older one.
-    pub(super) fn new(lacking: Option<&'static OlderTypes>) -> Self {
-        Self { lacking, ..Self::default() }
+    pub(super) fn new(older: Option<&'static OlderTypes>) -> Self {
+        Self { older, ..Self::default() }
     }
 
     /// Adds a type and all types that it contains.
@@ -55,8 +55,8 @@ impl Trace {
         }
     }
 
-    fn has(&self, name: &str, variant: &str, all: usize) -> usize {
-        self.lacking.map_or(all, |lacking| lacking.has(name, variant, all))
+    fn part_count(&self, name: &str, variant: &str, all: usize) -> usize {
+        self.older.map_or(all, |older| older.part_count(name, variant, all))
     }
 
     fn is_made_of(&mut self, name: String, parts: Parts) {
@@ -215,7 +215,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let Tracer { trace, is } = self;
-        let has = trace.has(name, "", fields.len());
+        let has = trace.part_count(name, "", fields.len());
         let (value, parts) = Tracer { trace, is: &mut String::new() }.parts((name, fields), has, visitor)?;
         trace.is_made_of(name.to_owned(), named(fields, parts));
         name.clone_into(is);
@@ -229,7 +229,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         name.clone_into(self.is);
-        let all = self.trace.has(name, "", variants.len());
+        let all = self.trace.part_count(name, "", variants.len());
         let (met, _) = self.trace.met.entry(name).or_insert((0, all));
         // Cycles through the variants, so that types inside a single variant are visited again, and recursive enums
         // terminate.
@@ -330,7 +330,7 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
-        let has = self.trace.has(self.name, self.variant, fields.len());
+        let has = self.trace.part_count(self.name, self.variant, fields.len());
         let tracer = Tracer { trace: self.trace, is: &mut String::new() };
         let (value, parts) = tracer.parts((self.variant, fields), has, visitor)?;
         self.trace.is_made_of(format!("{}::{}", self.name, self.variant), named(fields, parts));

@@ -1,4 +1,17 @@
 //! The fields and variants of each format version, as listed in `types.txt`.
+//!
+//! Types grow only at their end, so an older version of a type is described by the number of its *parts*: the fields of a
+//! struct, or the variants of an enum. `read.rs` and `write.rs` ask for these numbers. In `types.txt`, a line with a type's
+//! name is followed by an indented line for each part, which begins with the version that added it:
+//!
+//! ```text
+//! Group
+//!   17 address GroupAddress
+//!   17 name text
+//!   18 policy GroupPolicy
+//! ```
+//!
+//! The fields of an enum's variant are listed under the name `Enum::Variant`.
 
 use std::sync::LazyLock;
 
@@ -19,41 +32,48 @@ struct GrownType {
     name: &'static str,
     /// The variant whose fields are counted; empty for the type itself.
     variant: &'static str,
-    /// Number of fields or variants in the older version.
-    has: usize,
-    /// Number of fields or variants in the newest version.
-    all: usize,
+    /// Number of parts in the older version.
+    older_parts: usize,
+    /// Number of parts in the newest version.
+    newest_parts: usize,
 }
 
 impl OlderTypes {
     /// From a list of types in the syntax of `types.txt`.
     pub(super) fn of(types: &'static str, level: Level) -> Self {
-        let mut grown: Vec<GrownType> = Vec::new();
+        let mut all: Vec<GrownType> = Vec::new();
         for line in types.lines().filter(|line| !line.starts_with('#')) {
-            match (line.strip_prefix("  "), grown.last_mut()) {
-                (Some(part), Some(last)) => {
-                    let since = part.split(' ').next().and_then(|since| since.parse().ok());
-                    last.all += 1;
-                    last.has += usize::from(since.is_some_and(|since| Level(since) <= level));
+            if let Some(part) = line.strip_prefix("  ")
+                && let Some(current) = all.last_mut()
+            {
+                current.newest_parts += 1;
+                if added_in(part).is_some_and(|added| added <= level) {
+                    current.older_parts += 1;
                 }
-                _ => {
-                    let (name, variant) = line.split_once("::").unwrap_or((line, ""));
-                    grown.push(GrownType { name, variant, has: 0, all: 0 });
-                }
+            } else {
+                let (name, variant) = line.split_once("::").unwrap_or((line, ""));
+                all.push(GrownType { name, variant, older_parts: 0, newest_parts: 0 });
             }
         }
-        // An older version never contains a type that was added later.
-        grown.retain(|grown| 0 < grown.has && grown.has < grown.all);
-        Self { level, grown }
+
+        // A type without parts in the older version was added later, so data of that version never contains it.
+        all.retain(|known| 0 < known.older_parts && known.older_parts < known.newest_parts);
+        Self { level, grown: all }
     }
 
-    /// Number of fields or variants of a type, or of fields of a variant, in this version. `all` is the number in the
-    /// newest version.
-    pub(super) fn has(&self, name: &str, variant: &str, all: usize) -> usize {
+    /// Number of parts that a type has in this version, or of fields if `variant` is not empty. `newest` is the number in
+    /// the newest version.
+    pub(super) fn part_count(&self, name: &str, variant: &str, newest: usize) -> usize {
         // Few types grow between releases, so a linear search is fast.
         let grown = self.grown.iter().find(|grown| grown.name == name && grown.variant == variant);
-        grown.map_or(all, |grown| grown.has)
+        grown.map_or(newest, |grown| grown.older_parts)
     }
+}
+
+/// The version at the beginning of a part's line.
+fn added_in(part: &str) -> Option<Level> {
+    let number = part.split(' ').next()?;
+    number.parse().ok().map(Level)
 }
 
 /// The differences of an older version from the newest; `None` for the newest version, and for versions that this

@@ -1,4 +1,9 @@
 //! Writes data in an older format version.
+//!
+//! postcard writes no names: a struct is its fields in order, and an enum is the number of its variant. So [`Writer`] leaves
+//! out the last fields of a struct that has grown, and refuses a variant that the older version lacks. It has to wrap every
+//! compound type, because a grown type may be nested in it. Plain values go to postcard unchanged. [`write`](super::write()) is
+//! the only caller.
 
 use serde::ser::{
     SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple, SerializeTupleStruct,
@@ -14,7 +19,8 @@ use super::types::OlderTypes;
 /// postcard's serializer, except that structs and enums are written with the fields and variants of the older version.
 pub(super) struct Writer {
     bytes: postcard::Serializer<ExtendFlavor<Vec<u8>>>,
-    lacking: &'static OlderTypes,
+    older: &'static OlderTypes,
+    /// The last omitted field that was not zero.
     left_out: Option<Error>,
 }
 
@@ -28,29 +34,32 @@ impl Writer {
     /// Appends a value to `out`. Also returns an error if a field was omitted that is not zero.
     pub(super) fn write<T: Serialize>(
         value: &T,
-        lacking: &'static OlderTypes,
+        older: &'static OlderTypes,
         out: Vec<u8>,
     ) -> Result<(Vec<u8>, Option<Error>), Error> {
         let bytes = postcard::Serializer { output: ExtendFlavor::new(out) };
-        let mut writer = Self { bytes, lacking, left_out: None };
+        let mut writer = Self { bytes, older, left_out: None };
         value.serialize(&mut writer)?;
         Ok((writer.bytes.output.finalize()?, writer.left_out))
     }
 
+    /// Writes the length of a sequence or a map.
     fn count(&mut self, count: Option<usize>) -> Result<(), Error> {
         let count = count.ok_or(postcard::Error::SerializeSeqLengthUnknown)?;
         Ok(count.serialize(&mut self.bytes)?)
     }
 
+    /// Writes the number of a variant, if the older version has that variant.
     fn variant(&mut self, name: &'static str, number: u32, variant: &'static str) -> Result<(), Error> {
-        let has = self.lacking.has(name, "", usize::MAX);
-        if number as usize >= has {
-            return Err(Error::Lacks { what: format!("{name}::{variant}"), level: self.lacking.level });
+        let known_variants = self.older.part_count(name, "", usize::MAX);
+        if number as usize >= known_variants {
+            return Err(Error::Lacks { what: format!("{name}::{variant}"), level: self.older.level });
         }
         Ok(number.serialize(&mut self.bytes)?)
     }
 }
 
+/// Methods for plain values, which every version encodes alike.
 macro_rules! as_postcard {
     ($($method:ident($type:ty))*) => { $(
         fn $method(self, value: $type) -> Result<(), Error> {
@@ -147,8 +156,8 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_struct(self, name: &'static str, len: usize) -> Result<Fields<'a>, Error> {
-        let left = self.lacking.has(name, "", len);
-        Ok(Fields { writer: self, name, left })
+        let remaining = self.older.part_count(name, "", len);
+        Ok(Fields { writer: self, name, remaining })
     }
 
     fn serialize_struct_variant(
@@ -159,11 +168,12 @@ impl<'a> Serializer for &'a mut Writer {
         len: usize,
     ) -> Result<Fields<'a>, Error> {
         self.variant(name, number, variant)?;
-        let left = self.lacking.has(name, variant, len);
-        Ok(Fields { writer: self, name: variant, left })
+        let remaining = self.older.part_count(name, variant, len);
+        Ok(Fields { writer: self, name: variant, remaining })
     }
 }
 
+/// The elements of sequences and tuples, which are all written.
 macro_rules! items {
     ($($trait:ident $method:ident)*) => { $(
         impl $trait for &mut Writer {
@@ -209,9 +219,11 @@ impl SerializeMap for &mut Writer {
 pub(super) struct Fields<'a> {
     writer: &'a mut Writer,
     name: &'static str,
-    left: usize,
+    /// Number of fields that are still to be written.
+    remaining: usize,
 }
 
+/// Writes the fields that the older version has, and notes a further field whose value would be lost.
 macro_rules! fields {
     ($($trait:ident)*) => { $(
         impl $trait for Fields<'_> {
@@ -219,13 +231,13 @@ macro_rules! fields {
             type Error = Error;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Result<(), Error> {
-                if let Some(left) = self.left.checked_sub(1) {
-                    self.left = left;
+                if let Some(remaining) = self.remaining.checked_sub(1) {
+                    self.remaining = remaining;
                     return value.serialize(&mut *self.writer);
                 }
                 if postcard::serialize_with_flavor(value, Zeros).is_err() {
                     let what = format!("{}.{field}", self.name);
-                    self.writer.left_out = Some(Error::Lacks { what, level: self.writer.lacking.level });
+                    self.writer.left_out = Some(Error::Lacks { what, level: self.writer.older.level });
                 }
                 Ok(())
             }

@@ -1,4 +1,7 @@
-//! The IPv6 addresses of the gateways' machines. Each gateway publishes its own, so that all IPv6 routers can close them.
+//! The IPv6 addresses of the gateways' machines. Each gateway publishes those of its own machine, so that all IPv6 routers can
+//! keep their clients away from these addresses, except from the open ports.
+
+use std::collections::BTreeSet;
 
 use dmux_wire::GatewayId;
 use dmux_wire::internal::{GatewayHost, MAX_PUBLIC_PORTS, RouterNotice};
@@ -10,6 +13,7 @@ use crate::model::{Model, Refusal, Reply};
 pub const MAX_SUBNETS: usize = 64;
 
 impl Model {
+    /// Records the IPv6 subnets and the open ports of a gateway's machine.
     pub(in crate::model) fn put_gateway_host(
         &mut self,
         gateway: GatewayId,
@@ -33,8 +37,8 @@ impl<'a> MachinesView<'a> {
 
     /// What the IPv6 router of a joined machine has to know.
     pub fn router_notice(self) -> RouterNotice {
-        let mut removed: std::collections::BTreeSet<_> = self.removed().values().map(|gone| gone.address()).collect();
-        // An inner address is used again in the end.
+        let mut removed: BTreeSet<_> = self.removed().values().map(|gone| gone.address()).collect();
+        // A later machine may have got the inner address of a removed one.
         for machine in self.0.machines().values() {
             removed.remove(&machine.address());
         }

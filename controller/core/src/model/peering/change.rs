@@ -1,4 +1,7 @@
-//! The commands of peering.
+//! The commands of peering: the variants of [`PeeringChange`], and their dispatch to the other files of this module.
+//!
+//! A *peer* is another operator's cluster. One cluster makes a token (`Invite`), the other presents it, and each then adds the
+//! other (`Redeem`, `Accept`). From then on each *imports* the routers that the other *exports*.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,63 +18,27 @@ use crate::model::{Change, Fingerprint, Model, Refusal, RegistrationKey, Reply};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeeringChange {
     /// Publishes a controller's listener, or withdraws it. The first random `nonce` becomes the cluster's id.
-    PutListener {
-        gateway: GatewayId,
-        listener: Option<Listener>,
-        nonce: u64,
-    },
+    PutListener { gateway: GatewayId, listener: Option<Listener>, nonce: u64 },
     /// Records the SHA-256 of a token's secret.
-    Invite {
-        invitation: Fingerprint,
-        expires_at: u64,
-        name: Option<String>,
-    },
+    Invite { invitation: Fingerprint, expires_at: u64, name: Option<String> },
     /// Adds the peer that presents this cluster's token, with a certificate of `authority`.
-    Redeem {
-        invitation: Fingerprint,
-        description: Description,
-        authority: Fingerprint,
-    },
+    Redeem { invitation: Fingerprint, description: Description, authority: Fingerprint },
     /// Adds the peer whose token this cluster has presented.
-    Accept {
-        invitation: Fingerprint,
-        description: Description,
-        authority: Fingerprint,
-        name: Option<String>,
-    },
+    Accept { invitation: Fingerprint, description: Description, authority: Fingerprint, name: Option<String> },
     /// Removes a peer with its imports and guests.
-    Remove {
-        peer: ClusterId,
-    },
-    Configure {
-        peer: ClusterId,
-        settings: PeerSettings,
-    },
+    Remove { peer: ClusterId },
+    /// Replaces an operator's settings of a peer.
+    Configure { peer: ClusterId, settings: PeerSettings },
     /// Records a peer's changed description.
-    Describe {
-        description: Description,
-    },
+    Describe { description: Description },
     /// Records changes of a peer's exports, if its revision is still `revision`. `applied` is the peer's log index.
-    Import {
-        peer: ClusterId,
-        revision: u64,
-        applied: u64,
-        items: Vec<Item>,
-    },
+    Import { peer: ClusterId, revision: u64, applied: u64, items: Vec<Item> },
     /// Records why the peer's exports do not arrive, or that they do.
-    SetLost {
-        peer: ClusterId,
-        why: Option<String>,
-    },
+    SetLost { peer: ClusterId, why: Option<String> },
     /// Removes the imports and guests of a peer that stays.
-    Expire {
-        peer: ClusterId,
-    },
+    Expire { peer: ClusterId },
     /// Raises the counts of refusals to these.
-    Count {
-        peer: ClusterId,
-        refusals: BTreeMap<String, RefusalCount>,
-    },
+    Count { peer: ClusterId, refusals: BTreeMap<String, RefusalCount> },
 }
 
 /// A change of a peer's exports. Gateways have the peer's ids.
@@ -85,16 +52,20 @@ pub enum Item {
 }
 
 impl Model {
+    /// Applies a change.
     pub(in crate::model) fn change_peering(&mut self, at: u64, change: &PeeringChange) -> Result<Reply, Refusal> {
         match change {
             PeeringChange::PutListener { gateway, listener, nonce } => {
                 self.known_gateway(*gateway)?;
-                match listener {
-                    Some(listener) => self.put_listener(*gateway, listener, *nonce)?,
-                    None => drop(self.state.peering.listeners.remove(gateway)),
+                if let Some(listener) = listener {
+                    self.put_listener(*gateway, listener, *nonce)?;
+                } else {
+                    self.state.peering.listeners.remove(gateway);
                 }
                 self.settle_all(at);
             }
+
+            // The beginning and the end of a peering.
             PeeringChange::Invite { invitation, expires_at, name } => {
                 self.invite(at, *invitation, *expires_at, name)?
             }
@@ -105,30 +76,21 @@ impl Model {
                 self.add_peer(at, *invitation, description, *authority, name.as_deref())?;
             }
             PeeringChange::Remove { peer } => self.remove_peer(at, *peer),
+
+            // Changes of an existing peer.
             PeeringChange::Configure { peer, settings } => self.configure_peer(at, *peer, settings)?,
             PeeringChange::Describe { description } => self.describe_peer(at, description)?,
             PeeringChange::Import { peer, revision, applied, items } => {
                 self.import(at, *peer, *revision, *applied, items)?;
             }
-            PeeringChange::SetLost { peer, why } => {
-                let peer = self.peer_mut(*peer)?;
-                let since = peer.lost.as_ref().map_or(at, |lost| lost.since);
-                peer.lost = why.clone().map(|why| Lost { since, why });
-                peer.is_confirmed |= why.is_none();
-            }
+            PeeringChange::SetLost { peer, why } => self.peer_mut(*peer)?.set_lost(at, why.as_deref()),
             PeeringChange::Expire { peer } => self.drop_imports(at, *peer),
-            PeeringChange::Count { peer, refusals } => {
-                let known = &mut self.peer_mut(*peer)?.refusals;
-                for (code, new) in refusals {
-                    if known.get(code).is_none_or(|old| old.count < new.count) {
-                        known.insert(code.clone(), new.clone());
-                    }
-                }
-            }
+            PeeringChange::Count { peer, refusals } => self.peer_mut(*peer)?.raise_counts(refusals),
         }
         Ok(Reply::Done)
     }
 
+    /// The peer, or the refusal of a command that names an unknown one.
     pub(super) fn peer_mut(&mut self, id: ClusterId) -> Result<&mut PeerCluster, PeeringRefusal> {
         let unknown = || Reason::NotPeer.because("there is no such peer; `dmux get peers` lists all");
         self.state.peering.peers.get_mut(&id).ok_or_else(unknown)
@@ -138,12 +100,35 @@ impl Model {
         settings.check().map_err(Refusal::BadConfig)?;
         let peer = self.peer_mut(id)?;
         peer.settings = settings.clone();
-        // The margin is a part of the distances.
+
+        // The margin is a part of the distances, and any changed gateway makes the planner compute all of them again.
         if let Some(alias) = peer.gateways.values().next().copied() {
             self.note(Change::Gateway(alias));
         }
         self.settle_all(at);
         self.drop_unused_signatures();
         Ok(())
+    }
+}
+
+impl PeerCluster {
+    /// Records why the peer's exports do not arrive, or with `None` that they do.
+    fn set_lost(&mut self, at: u64, why: Option<&str>) {
+        if let Some(why) = why {
+            let since = self.lost.as_ref().map_or(at, |lost| lost.since);
+            self.lost = Some(Lost { since, why: why.to_owned() });
+        } else {
+            self.lost = None;
+            self.is_confirmed = true;
+        }
+    }
+
+    /// Counts never fall, so a repeated or late command changes nothing.
+    fn raise_counts(&mut self, refusals: &BTreeMap<String, RefusalCount>) {
+        for (code, new) in refusals {
+            if self.refusals.get(code).is_none_or(|old| old.count < new.count) {
+                self.refusals.insert(code.clone(), new.clone());
+            }
+        }
     }
 }

@@ -1,4 +1,7 @@
 //! How a cluster describes itself to a peer, and the listeners from which the description is made.
+//!
+//! Each controller that accepts connections from peers publishes a [`Listener`]. The [`Description`] combines them. It tells a
+//! peer where to connect, which CAs (*authorities*) certify this cluster's controllers and routers, and what it may import.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,24 +78,35 @@ pub struct Description {
 impl Description {
     /// Checks all bounds, because the description is replicated.
     pub fn check(&self) -> Result<(), PeeringRefusal> {
-        let is_address =
-            |address: &String| address.len() <= MAX_ADDRESS && address.chars().all(|c| c.is_ascii_graphic());
-        let faults = [
-            (!(1..=MAX_LISTENERS).contains(&self.addresses.len()), "number of addresses"),
-            (!self.addresses.iter().all(is_address), "address"),
-            (!(1..=MAX_AUTHORITIES).contains(&self.controller_authorities.len()), "number of authorities"),
-            (self.router_authorities.len() > MAX_AUTHORITIES, "number of authorities"),
-            (self.router_authorities.values().any(|der| der.len() > MAX_CERTIFICATE), "size of a certificate"),
-            (self.exports.len() > MAX_DESTINATIONS, "number of exports"),
-            (self.probe_stride == 0, "stride of probes"),
-            (check_name(&self.name).is_err(), "name"),
-        ];
-        match faults.into_iter().find(|(is_wrong, _)| *is_wrong) {
-            Some((_, what)) => {
-                Err(Reason::Malformed.because(format!("the cluster's description has an invalid {what}")))
-            }
-            None => Ok(()),
+        let invalid = |what| Err(Reason::Malformed.because(format!("the cluster's description has an invalid {what}")));
+        if !(1..=MAX_LISTENERS).contains(&self.addresses.len()) {
+            return invalid("number of addresses");
         }
+        for address in &self.addresses {
+            if address.len() > MAX_ADDRESS || !address.chars().all(|c| c.is_ascii_graphic()) {
+                return invalid("address");
+            }
+        }
+
+        if !(1..=MAX_AUTHORITIES).contains(&self.controller_authorities.len())
+            || self.router_authorities.len() > MAX_AUTHORITIES
+        {
+            return invalid("number of authorities");
+        }
+        if self.router_authorities.values().any(|der| der.len() > MAX_CERTIFICATE) {
+            return invalid("size of a certificate");
+        }
+
+        if self.exports.len() > MAX_DESTINATIONS {
+            return invalid("number of exports");
+        }
+        if self.probe_stride == 0 {
+            return invalid("stride of probes");
+        }
+        if check_name(&self.name).is_err() {
+            return invalid("name");
+        }
+        Ok(())
     }
 }
 
@@ -109,6 +123,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 
 #[doc(hidden)]
 impl Model {
+    /// The listeners of this cluster's controllers, by gateway.
     pub fn listeners(&self) -> &BTreeMap<GatewayId, Listener> {
         &self.state.peering.listeners
     }
@@ -123,8 +138,10 @@ impl Model {
                 "no controller of this cluster listens for peers; add [peering] to the files of the voters, and restart them",
             ));
         };
+
         let controllers: BTreeSet<_> = listeners.clone().flat_map(|own| &own.controller_authorities).collect();
         let routers: BTreeMap<_, _> = listeners.clone().flat_map(|own| &own.router_authorities).collect();
+        let peer = to.and_then(|id| self.peer(id));
         Ok(Description {
             cluster,
             history: peering.history,
@@ -137,15 +154,17 @@ impl Model {
                 .take(MAX_AUTHORITIES)
                 .map(|(key, der)| (*key, der.clone()))
                 .collect(),
-            exports: to.and_then(|peer| self.peer(peer)).map(|peer| peer.settings.exports.clone()).unwrap_or_default(),
+            exports: peer.map(|peer| peer.settings.exports.clone()).unwrap_or_default(),
             probe_stride: self.probe_stride(),
         })
     }
 
+    /// The certificate of one of this cluster's CAs for routers, in DER.
     pub(super) fn own_router_authority(&self, authority: &Fingerprint) -> Option<&[u8]> {
         self.listeners().values().find_map(|own| own.router_authorities.get(authority)).map(Vec::as_slice)
     }
 
+    /// Publishes a controller's listener. With the cluster's first listener, `nonce` becomes the cluster's id.
     pub(super) fn put_listener(
         &mut self,
         gateway: GatewayId,

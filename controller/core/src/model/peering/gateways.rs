@@ -1,5 +1,12 @@
 //! The gateways of peers: their aliases, and which of them exchange probes with this cluster's.
+//!
+//! A peer's gateway is *foreign*. Its id may be in use here too, so it gets an *alias*: a gateway id that is free in this
+//! cluster. The routers that are imported from it are registered at that alias.
+//!
+//! A switch *reflects* the probes of only a limited number of gateways. With more foreign gateways than that, it reflects one
+//! in every *stride*. A hash of both addresses chooses the pairs, so both clusters know them without further messages.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dmux_wire::GatewayId;
@@ -27,13 +34,14 @@ fn pair_hash(prober: Ipv4Addr, reflector: Ipv4Addr) -> u64 {
     mix(u64::from(prober.to_bits()) << 32 | u64::from(reflector.to_bits()))
 }
 
+/// Whether the switch at `reflector` answers the probes from `prober`.
 fn is_reflected(prober: Ipv4Addr, reflector: Ipv4Addr, stride: u32) -> bool {
     pair_hash(prober, reflector).is_multiple_of(stride.into())
 }
 
 #[doc(hidden)]
 impl Model {
-    /// A power of two, so that a larger stride keeps a part of the pairs.
+    /// The stride with which the switches of this cluster reflect. A power of two, so that a larger stride keeps a part of the pairs.
     pub(super) fn probe_stride(&self) -> u32 {
         self.state.peering.foreign.len().div_ceil(MAX_REFLECTED).next_power_of_two() as u32
     }
@@ -50,24 +58,31 @@ impl Model {
 
     /// The foreign gateways with imported routers, by alias.
     pub fn foreign_sites(&self) -> impl Iterator<Item = (GatewayId, &ForeignGateway)> {
-        let with_peers = self.index.gateways().take_while(|_| !self.state.peering.foreign.is_empty());
-        with_peers.filter_map(|alias| Some((alias, self.foreign_gateway(alias)?)))
+        // Without peers there is no need to look at each gateway.
+        let has_foreign = !self.state.peering.foreign.is_empty();
+        let with_routers = self.index.gateways().take_while(move |_| has_foreign);
+        with_routers.filter_map(|alias| Some((alias, self.foreign_gateway(alias)?)))
     }
 
     /// The foreign gateways that the gateway at this address probes. Peers have equal shares of the limit.
     pub fn probed_gateways(&self, own: Ipv4Addr) -> Vec<(GatewayId, Ipv4Addr)> {
-        let answers = |gateway: &ForeignGateway| {
-            self.peer(gateway.peer)
-                .is_some_and(|peer| is_reflected(own, gateway.unicast, peer.description.probe_stride))
-        };
-        let sites = self.foreign_sites().filter(|(_, gateway)| answers(gateway));
-        let mut sites: Vec<_> =
-            sites.map(|(alias, at)| (at.peer, pair_hash(at.unicast, own), alias, at.unicast)).collect();
-        sites.sort_unstable();
-        let of_peers = sites.chunk_by(|a, b| a.0 == b.0);
-        let mut in_turns: Vec<_> = of_peers.flat_map(|of_peer| of_peer.iter().enumerate()).collect();
-        in_turns.sort_unstable();
-        in_turns.into_iter().take(MAX_PROBED).map(|(_, &(_, _, alias, unicast))| (alias, unicast)).collect()
+        let mut by_peer: BTreeMap<ClusterId, Vec<(GatewayId, Ipv4Addr)>> = BTreeMap::new();
+        for (alias, gateway) in self.foreign_sites() {
+            let Some(peer) = self.peer(gateway.peer) else { continue };
+            if is_reflected(own, gateway.unicast, peer.description.probe_stride) {
+                by_peer.entry(gateway.peer).or_default().push((alias, gateway.unicast));
+            }
+        }
+
+        // The order is pseudorandom, so that the gateways of this cluster do not all probe the same ones.
+        for gateways in by_peer.values_mut() {
+            gateways.sort_unstable_by_key(|&(alias, unicast)| (pair_hash(unicast, own), alias));
+        }
+
+        // The peers take turns: the first gateway of each, then the second of each.
+        let turns = by_peer.values().map(Vec::len).max().unwrap_or(0);
+        let in_turns = (0..turns).flat_map(|turn| by_peer.values().filter_map(move |gateways| gateways.get(turn)));
+        in_turns.take(MAX_PROBED).copied().collect()
     }
 
     /// Refuses an address of a peer's gateway or router that belongs to this cluster.
@@ -98,13 +113,16 @@ impl Model {
         Ok(())
     }
 
-    /// Adds or changes a gateway. The caller settles the peer's offers.
+    /// Adds or changes a peer's gateway, unless it is invalid or exceeds the limit. The caller then settles the peer's
+    /// offers, which updates their registrations.
     pub(super) fn put_foreign_gateway(&mut self, gateway: ForeignGateway) {
         let Some(peer) = self.peer(gateway.peer) else { return };
         let known = peer.gateways.get(&gateway.id).copied();
-        if self.check_foreign_gateway(&gateway).is_err() || (known.is_none() && peer.gateways.len() >= MAX_GATEWAYS) {
+        let has_room = known.is_some() || peer.gateways.len() < MAX_GATEWAYS;
+        if !has_room || self.check_foreign_gateway(&gateway).is_err() {
             return;
         }
+
         let alias = known.unwrap_or_else(|| self.free_alias());
         self.insert_foreign(alias, gateway);
     }
@@ -119,8 +137,10 @@ impl Model {
         self.note(Change::Gateway(alias));
     }
 
+    /// Removes a peer's gateway, by the peer's id of it, and the routers that were imported from it.
     pub(super) fn remove_foreign_gateway(&mut self, at: u64, peer: ClusterId, id: GatewayId) {
-        if let Some(alias) = self.peer_mut(peer).ok().and_then(|peer| peer.gateways.remove(&id)) {
+        let Ok(peer) = self.peer_mut(peer) else { return };
+        if let Some(alias) = peer.gateways.remove(&id) {
             self.release_alias(at, alias);
         }
     }
@@ -128,12 +148,16 @@ impl Model {
     /// Releases an alias that its peer no longer has. The routers leave first, because they would count as own ones.
     fn release_alias(&mut self, at: u64, alias: GatewayId) {
         let keys: Vec<_> = self.index.keys_at(alias).copied().collect();
-        keys.into_iter().for_each(|key| self.settle(at, key));
+        for key in keys {
+            self.settle(at, key);
+        }
+
         let old = self.state.peering.foreign.remove(&alias);
         self.index.move_gateway(alias, old.map(|old| old.unicast), None);
         self.note(Change::Gateway(alias));
     }
 
+    /// The next free alias. Aliases descend from 65,535, because operators number their gateways from 1.
     fn free_alias(&mut self) -> GatewayId {
         loop {
             let alias = GatewayId(self.state.peering.last_alias.wrapping_sub(1));
@@ -150,6 +174,8 @@ impl Model {
         if let Some(&ForeignGateway { peer, id, .. }) = holder {
             self.remove_foreign_gateway(at, peer, id);
         }
+
+        // A foreign gateway whose alias is the new id moves to another alias.
         if let Some(foreign) = self.foreign_gateway(own.id).cloned() {
             let alias = self.free_alias();
             self.insert_foreign(alias, foreign);
@@ -162,10 +188,13 @@ impl Model {
         let foreign = self.state.peering.foreign.values();
         let lost = foreign.filter(|gateway| self.check_foreign_address(gateway.unicast).is_err());
         let lost: Vec<_> = lost.map(|gateway| (gateway.peer, gateway.id)).collect();
-        lost.into_iter().for_each(|(peer, id)| self.remove_foreign_gateway(at, peer, id));
+        for (peer, id) in lost {
+            self.remove_foreign_gateway(at, peer, id);
+        }
         self.settle_all(at);
     }
 
+    /// Withdraws the listener of a removed gateway. Offers may have depended on its CAs.
     pub(in crate::model) fn remove_listener(&mut self, at: u64, gateway: GatewayId) {
         if self.state.peering.listeners.remove(&gateway).is_some() {
             self.settle_all(at);

@@ -1,4 +1,10 @@
 //! Guests, and the signed requests of exported routers.
+//!
+//! If two clusters announce the same prefix, anycast may bring a peer's router to a gateway of this cluster. It registers here
+//! as a *guest*, with a certificate of the peer's CA (its *authority*).
+//!
+//! A peer verifies each router that it imports. So the replicated state keeps the router's signed request for as long as some
+//! peer may get that router: because its destination is exported, or because it is a guest.
 
 use super::{ClusterId, PeerCluster, SignedRegistration, covers};
 use crate::model::{Change, Destination, Fingerprint, Model, Refusal, Registration, RegistrationKey, Reply};
@@ -18,12 +24,13 @@ impl Model {
     /// The authorities whose routers of a destination may register as guests, each with its peer.
     pub fn guest_authorities(&self, destination: Destination) -> impl Iterator<Item = (ClusterId, &[u8])> {
         self.peers().filter(move |peer| self.hosts(peer, destination)).flat_map(move |peer| {
-            let trusted =
-                peer.description.router_authorities.keys().filter_map(move |key| peer.trusted(destination, key));
+            let authorities = peer.description.router_authorities.keys();
+            let trusted = authorities.filter_map(move |authority| peer.trusted(destination, authority));
             trusted.map(|certificate| (peer.description.cluster, certificate))
         })
     }
 
+    /// Checks that a router with a certificate of this authority may be a guest from a peer.
     pub(super) fn check_guest(
         &self,
         peer: &PeerCluster,
@@ -52,16 +59,18 @@ impl Model {
 
     /// Whether a router cannot be exported until it registers again.
     pub fn lacks_signature(&self, key: &RegistrationKey) -> bool {
-        let own = self.own_registration(key).filter(|_| self.signed_registration(key).is_none());
-        own.is_some_and(|own| self.needs_signature(&own.registration))
+        let Some(own) = self.own_registration(key) else { return false };
+        self.signed_registration(key).is_none() && self.needs_signature(&own.registration)
     }
 
+    /// Drops the signed requests of the routers that no peer gets any more.
     pub(super) fn drop_unused_signatures(&mut self) {
         let mut signed = std::mem::take(&mut self.state.peering.signed);
         signed.retain(|key, _| self.registration(key).is_some_and(|own| self.needs_signature(&own.registration)));
         self.state.peering.signed = signed;
     }
 
+    /// Drops a router's signed request, and its status as a guest.
     pub(super) fn forget_signature(&mut self, key: &RegistrationKey) {
         self.state.peering.signed.remove(key);
         for peer in self.state.peering.peers.values_mut() {
@@ -71,12 +80,14 @@ impl Model {
 
     /// Drops the signed request of a router that has registered without one. With the same chain it stays a guest.
     pub(in crate::model) fn outdate_signature(&mut self, key: &RegistrationKey, has_same_chain: bool) {
-        match has_same_chain {
-            true => drop(self.state.peering.signed.remove(key)),
-            false => self.forget_signature(key),
+        if has_same_chain {
+            self.state.peering.signed.remove(key);
+        } else {
+            self.forget_signature(key);
         }
     }
 
+    /// Registers a router, and keeps its signed request if a peer needs it.
     pub(in crate::model) fn register_signed(
         &mut self,
         at: u64,
@@ -92,9 +103,12 @@ impl Model {
                 return Err(Refusal::TooManyRegistrations(peer.guests.len()));
             }
         }
+
         let reply = self.register(at, new)?;
         self.forget_signature(&key);
-        if let Some(peer) = signed.guest_of.and_then(|home| self.peer_mut(home).ok()) {
+        if let Some(home) = signed.guest_of
+            && let Ok(peer) = self.peer_mut(home)
+        {
             peer.guests.insert(key, signed.authority);
         }
         if signed.bytes() <= SignedRegistration::MAX_BYTES && self.needs_signature(new) {

@@ -1,12 +1,14 @@
-//! Offers become registrations, and routers of peers register as guests.
+//! Turns the routers that peers export into registrations of this cluster.
 //!
-//! [`Model::settle`] decides who has a router's key:
+//! Each exported router is stored as an *offer* of its peer. To *settle* a router's key is to make its registration follow
+//! from the offers for that key. It is done whenever an offer, a revocation or a CA (an *authority*) changes:
 //!
 //! | the key has | outcome |
 //! | --- | --- |
 //! | an own registration, and an offer that the same router has signed later | the offer: the router has moved to the peer |
 //! | an own registration otherwise | it stays |
 //! | several offers | the router that has it already; of the same router, the latest |
+//! | neither an own registration nor an admissible offer | no registration |
 
 use std::collections::BTreeSet;
 
@@ -27,9 +29,13 @@ impl PeerCluster {
     pub(super) fn trusted(&self, destination: Destination, authority: &Fingerprint) -> Option<&[u8]> {
         let mut imports = self.settings.imports_of(destination);
         let is_trusted = imports.any(|import| import.authority.is_none_or(|only| only == *authority));
-        self.description.router_authorities.get(authority).filter(|_| is_trusted).map(Vec::as_slice)
+        if !is_trusted {
+            return None;
+        }
+        self.description.router_authorities.get(authority).map(Vec::as_slice)
     }
 
+    /// The first key of a chain that this peer has revoked.
     pub(super) fn first_revoked(&self, chain: &[Fingerprint]) -> Option<Fingerprint> {
         chain.iter().find(|key| self.revoked.contains(key)).copied()
     }
@@ -54,6 +60,7 @@ impl Model {
         if let Err(refusal) = self.check_foreign_address(*key.router.ip()) {
             return refuse(refusal.reason, &refusal.text);
         }
+
         let is_imported = peer.settings.imports_of(destination).next().is_some();
         if let Some(own) = self.own_router_authority(authority)
             && (is_imported || covers(&peer.settings.exports, destination))
@@ -63,50 +70,64 @@ impl Model {
         if !is_imported {
             return refuse(Reason::NotImported, "it is not imported from this peer");
         }
+
         match [peer].into_iter().chain(self.peers()).find_map(|any| any.trusted(destination, authority)) {
             Some(certificate) => Ok(certificate),
             None => refuse(Reason::Untrusted, &format!("authority {authority} is not trusted for it")),
         }
     }
 
-    /// A peer's revocations count for its own exports. They count for those of another peer only if that one lacks the
-    /// authority, because any peer can announce any authority.
+    /// Whether a key of an offer's chain is revoked by this cluster, by the exporting peer, or by the router's home.
     fn is_revoked(&self, peer: &PeerCluster, destination: Destination, offer: &Offer) -> bool {
+        if self.revoked(&offer.chain).is_some() || peer.first_revoked(&offer.chain).is_some() {
+            return true;
+        }
+
+        // Any peer can announce any authority. So the revocations of a further peer count only for an authority that
+        // neither the exporting peer nor this cluster has.
         let is_third_party = !peer.description.router_authorities.contains_key(&offer.authority)
             && self.own_router_authority(&offer.authority).is_none();
-        let mut homes =
-            self.peers().filter(|home| is_third_party && home.trusted(destination, &offer.authority).is_some());
-        self.revoked(&offer.chain).is_some()
-            || peer.first_revoked(&offer.chain).is_some()
-            || homes.any(|home| home.first_revoked(&offer.chain).is_some())
+        if !is_third_party {
+            return false;
+        }
+        let mut homes = self.peers().filter(|home| home.trusted(destination, &offer.authority).is_some());
+        homes.any(|home| home.first_revoked(&offer.chain).is_some())
     }
 
+    /// Whether a peer's router stays within the [`foreign_share`] of router indices, set ids and buckets.
     pub(super) fn has_room_for(&self, key: &RegistrationKey, destination: Destination) -> bool {
+        let needs_index = self.registration(key).is_none();
+        if needs_index && self.registrations().len() >= foreign_share(MAX_REGISTRATIONS) {
+            return false;
+        }
+
         let served = [destination, Destination::any(key.protocol)];
-        let needed = served.iter().filter(|destination| self.set(**destination).is_none()).count();
-        let has_index =
-            self.registration(key).is_some() || self.registrations().len() < foreign_share(MAX_REGISTRATIONS);
-        let has_sets = || {
-            let buckets = self.buckets(self.config()) + needed * self.config().buckets(key.protocol);
-            self.state.sets.len() + needed <= foreign_share(MAX_DESTINATIONS) && buckets <= foreign_share(MAX_BUCKETS)
-        };
-        has_index && (needed == 0 || has_sets())
+        let new_sets = served.iter().filter(|destination| self.set(**destination).is_none()).count();
+        if new_sets == 0 {
+            return true;
+        }
+        let buckets = self.buckets(self.config()) + new_sets * self.config().buckets(key.protocol);
+        self.state.sets.len() + new_sets <= foreign_share(MAX_DESTINATIONS) && buckets <= foreign_share(MAX_BUCKETS)
     }
 
-    /// The admissible offer that comes first for a key.
+    fn is_admissible(&self, peer: &PeerCluster, key: &RegistrationKey, offer: &Offer) -> bool {
+        let destination = Destination { protocol: key.protocol, provider: offer.provider };
+        peer.gateways.contains_key(&offer.gateway)
+            && self.check_export(peer, key, destination, &offer.authority).is_ok()
+            && !self.is_revoked(peer, destination, offer)
+            && self.has_room_for(key, destination)
+    }
+
+    /// The admissible offer that comes first for a key: that of the router which has the key now, then the latest, then
+    /// that of the router's home.
     fn best_offer(&self, key: &RegistrationKey) -> Option<(&PeerCluster, &Offer)> {
         let holder = self.registration(key).map(|known| known.registration.public_key);
         let offers = self.peers().filter_map(|peer| Some((peer, peer.offers.get(key)?)));
-        let admissible = offers.filter(|(peer, offer)| {
-            let destination = Destination { protocol: key.protocol, provider: offer.provider };
-            peer.gateways.contains_key(&offer.gateway)
-                && self.check_export(peer, key, destination, &offer.authority).is_ok()
-                && !self.is_revoked(peer, destination, offer)
-                && self.has_room_for(key, destination)
-        });
+        let admissible = offers.filter(|(peer, offer)| self.is_admissible(peer, key, offer));
         admissible.max_by_key(|(peer, offer)| {
+            let is_holder = Some(offer.public_key) == holder;
             let is_home = peer.description.router_authorities.contains_key(&offer.authority);
-            (Some(offer.public_key) == holder, offer.sequence, is_home)
+            (is_holder, offer.sequence, is_home)
         })
     }
 
@@ -129,48 +150,72 @@ impl Model {
 
     /// Gives a key to its best offer, or removes its registration. The router index stays, so no packet is lost.
     pub(in crate::model) fn replace_by_offer(&mut self, at: u64, key: RegistrationKey) {
-        let old = self.registration(&key).map(|known| &known.registration);
-        let new = self.best_offer(&key).and_then(|(peer, offer)| {
-            let is_draining = offer.draining || self.is_drained(&key);
-            let registration = Registration {
-                key,
-                provider: offer.provider,
-                weight: offer.weight,
-                gateway: *peer.gateways.get(&offer.gateway)?,
-                public_key: offer.public_key,
-                sequence: offer.sequence,
-                name: offer.name.clone(),
-                registered_at: old.map_or(at, |old| old.registered_at),
-                not_after: offer.not_after,
-                draining: is_draining.then(|| old.and_then(|old| old.draining).unwrap_or(at)),
-                chain: offer.chain.clone(),
-            };
-            Some((registration, offer.rtt_us))
-        });
-        if old.map(|old| (old, self.router_rtt(&key))) != new.as_ref().map(|(new, rtt_us)| (new, *rtt_us)) {
+        let new = self.registration_from_best_offer(at, key);
+
+        let old_state = self.registration(&key).map(|old| (&old.registration, self.router_rtt(&key)));
+        let new_state = new.as_ref().map(|(registration, rtt_us)| (registration, *rtt_us));
+        if old_state != new_state {
             self.forget_signature(&key);
             self.replace_import(key, new);
         }
     }
 
+    /// The registration that the best offer for a key stands for, with the router's round trip in µs.
+    fn registration_from_best_offer(&self, at: u64, key: RegistrationKey) -> Option<(Registration, Option<u32>)> {
+        let (peer, offer) = self.best_offer(&key)?;
+        let old = self.registration(&key).map(|known| &known.registration);
+
+        let mut draining = None;
+        if offer.draining || self.is_drained(&key) {
+            draining = Some(old.and_then(|old| old.draining).unwrap_or(at));
+        }
+        let registration = Registration {
+            key,
+            provider: offer.provider,
+            weight: offer.weight,
+            gateway: *peer.gateways.get(&offer.gateway)?,
+            public_key: offer.public_key,
+            sequence: offer.sequence,
+            name: offer.name.clone(),
+            registered_at: old.map_or(at, |old| old.registered_at),
+            not_after: offer.not_after,
+            draining,
+            chain: offer.chain.clone(),
+        };
+        Some((registration, offer.rtt_us))
+    }
+
+    /// Removes the affected guests that are no longer welcome, and settles the affected offers. `is_affected` gets the peer
+    /// and the authority of each.
     fn settle_where(&mut self, at: u64, is_affected: impl Fn(ClusterId, &Fingerprint) -> bool) {
         let mut offered = BTreeSet::new();
         let mut unwelcome = Vec::new();
         for peer in self.peers() {
             let id = peer.description.cluster;
-            offered
-                .extend(peer.offers.iter().filter(|(_, offer)| is_affected(id, &offer.authority)).map(|(key, _)| *key));
-            let guests = peer.guests.iter().filter(|(_, authority)| is_affected(id, authority));
-            for (key, authority) in guests {
-                let guest = self.registration(key).map(|known| &known.registration);
-                let guest = guest.filter(|guest| self.check_guest(peer, guest, authority).is_err());
-                unwelcome.extend(guest.map(|guest| (*key, guest.sequence)));
+            for (key, offer) in &peer.offers {
+                if is_affected(id, &offer.authority) {
+                    offered.insert(*key);
+                }
+            }
+            for (key, authority) in &peer.guests {
+                if is_affected(id, authority)
+                    && let Some(guest) = self.registration(key)
+                    && self.check_guest(peer, &guest.registration, authority).is_err()
+                {
+                    unwelcome.push((*key, guest.registration.sequence));
+                }
             }
         }
-        unwelcome.into_iter().for_each(|(key, sequence)| self.remove_registration(at, key, sequence));
-        offered.into_iter().for_each(|key| self.settle(at, key));
+
+        for (key, sequence) in unwelcome {
+            self.remove_registration(at, key, sequence);
+        }
+        for key in offered {
+            self.settle(at, key);
+        }
     }
 
+    /// Settles the offers and guests of all peers.
     pub(in crate::model) fn settle_all(&mut self, at: u64) {
         self.settle_where(at, |_, _| true);
     }
@@ -180,6 +225,7 @@ impl Model {
         self.settle_where(at, |peer, authority| peer == id || authorities.contains(authority));
     }
 
+    /// Applies changes of a peer's exports, if the imports still have this `revision`. `applied` is the peer's log index.
     pub(super) fn import(
         &mut self,
         at: u64,
@@ -194,40 +240,57 @@ impl Model {
         }
         peer.revision += 1;
         peer.applied = peer.applied.max(applied);
-        let mut keys = Vec::new();
-        let mut affects_all = false;
+
+        let mut changed_offers = Vec::new();
         for item in items {
-            let peer = self.peer_mut(id)?;
-            affects_all |= matches!(item, Item::Revocation { .. } | Item::Gateway { .. });
-            match item {
-                Item::Revocation { key, is_revoked: false } => drop(peer.revoked.remove(key)),
-                Item::Revocation { key, .. } if peer.revoked.len() < MAX_REVOCATIONS => drop(peer.revoked.insert(*key)),
-                Item::Revocation { .. } => {}
-                Item::Gateway { id: gateway, name, unicast } => {
-                    self.put_foreign_gateway(ForeignGateway {
-                        peer: id,
-                        id: *gateway,
-                        name: name.clone(),
-                        unicast: *unicast,
-                    });
-                }
-                Item::NoGateway { id: gateway } => self.remove_foreign_gateway(at, id, *gateway),
-                Item::Router { key, offer } => {
-                    if peer.offers.len() < peer.settings.max_routers as usize || peer.offers.contains_key(key) {
-                        peer.offers.insert(*key, offer.clone());
-                        keys.push(*key);
-                    }
-                }
-                Item::NoRouter { key } => keys.extend(peer.offers.remove(key).map(|_| *key)),
-            }
+            changed_offers.extend(self.import_item(at, id, item)?);
         }
+
         // New routers come first, so that a destination whose routers are replaced keeps its set.
-        keys.into_iter().rev().for_each(|key| self.settle(at, key));
-        if affects_all {
+        for key in changed_offers.into_iter().rev() {
+            self.settle(at, key);
+        }
+
+        let affects_other_offers =
+            items.iter().any(|item| matches!(item, Item::Revocation { .. } | Item::Gateway { .. }));
+        if affects_other_offers {
             let authorities = self.peer_mut(id)?.description.router_authorities.keys().copied().collect();
             self.settle_peer(at, id, &authorities);
         }
         Ok(())
+    }
+
+    /// Records one change of a peer's exports, unless it exceeds a limit. Returns the key of a changed offer.
+    fn import_item(&mut self, at: u64, id: ClusterId, item: &Item) -> Result<Option<RegistrationKey>, PeeringRefusal> {
+        let peer = self.peer_mut(id)?;
+        match item {
+            Item::Revocation { key, is_revoked } => {
+                if !is_revoked {
+                    peer.revoked.remove(key);
+                } else if peer.revoked.len() < MAX_REVOCATIONS {
+                    peer.revoked.insert(*key);
+                }
+            }
+
+            Item::Gateway { id: gateway, name, unicast } => {
+                let gateway = ForeignGateway { peer: id, id: *gateway, name: name.clone(), unicast: *unicast };
+                self.put_foreign_gateway(gateway);
+            }
+            Item::NoGateway { id: gateway } => self.remove_foreign_gateway(at, id, *gateway),
+
+            Item::Router { key, offer } => {
+                if peer.offers.len() < peer.settings.max_routers as usize || peer.offers.contains_key(key) {
+                    peer.offers.insert(*key, offer.clone());
+                    return Ok(Some(*key));
+                }
+            }
+            Item::NoRouter { key } => {
+                if peer.offers.remove(key).is_some() {
+                    return Ok(Some(*key));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Removes a peer's gateways, offers and guests. Its revocations stay.
@@ -236,8 +299,11 @@ impl Model {
         peer.revision += 1;
         peer.offers.clear();
         peer.description.exports.clear();
+
         let gateways: Vec<_> = peer.gateways.keys().copied().collect();
-        gateways.into_iter().for_each(|gateway| self.remove_foreign_gateway(at, id, gateway));
+        for gateway in gateways {
+            self.remove_foreign_gateway(at, id, gateway);
+        }
         self.settle_peer(at, id, &BTreeSet::new());
     }
 }

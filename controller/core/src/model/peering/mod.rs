@@ -36,6 +36,7 @@ use super::{Fingerprint, Model, Registered, Registration, RegistrationKey};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 
+/// This module's part of the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PeeringState {
     /// `None` until the first listener is published.
@@ -54,6 +55,7 @@ pub(super) struct PeeringState {
     signed: BTreeMap<RegistrationKey, SignedRegistration>,
 }
 
+/// A token that this cluster has made for a future peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Invitation {
     /// Ms since the Unix epoch.
@@ -82,6 +84,7 @@ pub struct PeerCluster {
     pub applied: u64,
     /// The alias of each gateway, by the peer's id.
     pub gateways: BTreeMap<GatewayId, GatewayId>,
+    /// The routers that the peer exports.
     pub offers: BTreeMap<RegistrationKey, Offer>,
     /// The keys that the peer has revoked.
     pub revoked: BTreeSet<Fingerprint>,
@@ -156,6 +159,7 @@ impl SignedRegistration {
     /// Maximum size in bytes. A datagram has 1,200 at most; only calls of the API can bring more.
     pub const MAX_BYTES: usize = 8 << 10;
 
+    /// Its size in bytes.
     pub fn bytes(&self) -> usize {
         self.body.len() + self.signature.len() + self.chain.iter().map(Vec::len).sum::<usize>()
     }
@@ -163,14 +167,17 @@ impl SignedRegistration {
 
 #[doc(hidden)]
 impl Model {
+    /// All peers, by their ids.
     pub fn peers(&self) -> impl ExactSizeIterator<Item = &PeerCluster> {
         self.state.peering.peers.values()
     }
 
+    /// The peer with this id.
     pub fn peer(&self, id: ClusterId) -> Option<&PeerCluster> {
         self.state.peering.peers.get(&id)
     }
 
+    /// The peer with this name in this cluster's commands.
     pub fn peer_named(&self, name: &str) -> Option<&PeerCluster> {
         self.peers().find(|peer| peer.name == name)
     }
@@ -180,10 +187,12 @@ impl Model {
         self.peer(self.foreign_gateway(alias)?.peer)
     }
 
+    /// The peer's gateway with this alias.
     pub fn foreign_gateway(&self, alias: GatewayId) -> Option<&ForeignGateway> {
         self.state.peering.foreign.get(&alias)
     }
 
+    /// Whether a registration is that of a peer's router, at one of the peer's gateways.
     pub fn is_imported(&self, registration: &Registration) -> bool {
         self.state.peering.foreign.contains_key(&registration.gateway)
     }
@@ -198,6 +207,7 @@ impl Model {
         peer.gateways.values().map(|alias| self.index.count_at(*alias)).sum()
     }
 
+    /// The signed request of an own router, if a peer needs it.
     pub fn signed_registration(&self, key: &RegistrationKey) -> Option<&SignedRegistration> {
         self.state.peering.signed.get(key)
     }

@@ -1,4 +1,12 @@
-//! Invitations, and the begin and end of a peering.
+//! Invitations, and the beginning and the end of a peering with another operator's cluster.
+//!
+//! ```text
+//!  inviting cluster:   invite ──┐                        ┌──▶ redeem, add_peer ──┐
+//!  accepting cluster:           └──▶ presents the token ─┘                       └──▶ add_peer
+//! ```
+//!
+//! The state has only the hash of a token's secret, the *invitation*. An *authority* here is the CA that has certified the
+//! other cluster's controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +21,7 @@ pub const MAX_INVITATIONS: usize = 256;
 
 #[doc(hidden)]
 impl Model {
+    /// Records an invitation. `name` is the name that the invited cluster will get here.
     pub(super) fn invite(
         &mut self,
         at: u64,
@@ -20,8 +29,12 @@ impl Model {
         expires_at: u64,
         name: &Option<String>,
     ) -> Result<(), PeeringRefusal> {
+        // A token is useless while no controller listens for peers.
         self.description(None)?;
-        name.as_deref().map_or(Ok(()), check_name).map_err(|why| Reason::Malformed.because(why))?;
+        if let Some(name) = name {
+            check_name(name).map_err(|why| Reason::Malformed.because(why))?;
+        }
+
         let invitations = &mut self.state.peering.invitations;
         invitations.retain(|_, known| known.expires_at > at);
         if invitations.len() >= MAX_INVITATIONS {
@@ -47,6 +60,7 @@ impl Model {
         let Some(known) = self.state.peering.invitations.get(invitation) else {
             return Err(Reason::TokenInvalid.because(format!("the token is unknown, or has expired; {REMEDY}")));
         };
+
         let is_retry = self.peer(cluster).is_some_and(|peer| {
             let has_authority = peer.description.controller_authorities.contains(&authority);
             peer.invitation == *invitation && !peer.is_confirmed && has_authority
@@ -74,6 +88,7 @@ impl Model {
         if self.state.peering.cluster == Some(cluster) {
             return Err(Reason::Oneself.because("the token is this cluster's own; accept it at the other cluster"));
         }
+
         let known = self.peer(cluster);
         if let Some(PeerCluster { name, description, .. }) = known
             && !authorities.is_subset(&description.controller_authorities)
@@ -83,6 +98,7 @@ impl Model {
                 "the cluster claims to be peer {name}, and has another authority; if that is right, add `--name {name}`"
             )));
         }
+
         let name = given.or(known.map(|peer| peer.name.as_str())).unwrap_or(announced);
         check_name(name).map_err(|why| Reason::Malformed.because(why))?;
         if self.peer_named(name).is_some_and(|other| other.description.cluster != cluster) {
@@ -90,12 +106,14 @@ impl Model {
                 "another peer has the name {name}; choose one with `--name`, or `dmux peer remove {name}` first"
             )));
         }
+
         if known.is_none() && self.peers().len() >= MAX_PEERS {
             return Err(Reason::Quota.because(format!("the cluster has {MAX_PEERS} peers already; remove one first")));
         }
         Ok(name.to_owned())
     }
 
+    /// Adds the peer that presents one of this cluster's tokens, and marks the token as used.
     pub(super) fn redeem(
         &mut self,
         at: u64,
@@ -111,7 +129,7 @@ impl Model {
         Ok(())
     }
 
-    /// A known peer keeps its settings and imports.
+    /// Adds a peer, or renews the peering with a known one.
     pub(super) fn add_peer(
         &mut self,
         at: u64,
@@ -137,8 +155,11 @@ impl Model {
             guests: BTreeMap::new(),
             refusals: BTreeMap::new(),
         };
+
         let peer = match self.state.peering.peers.remove(&description.cluster) {
+            // The command is repeated.
             Some(old) if old.invitation == invitation => old,
+            // A renewed peering keeps its settings and imports.
             Some(PeerCluster { settings, revision, gateways, offers, revoked, guests, refusals, .. }) => {
                 PeerCluster { settings, revision: revision + 1, gateways, offers, revoked, guests, refusals, ..new }
             }
@@ -149,6 +170,7 @@ impl Model {
         Ok(())
     }
 
+    /// Replaces a peer's description, and reconsiders the routers that depend on its old or new CAs.
     pub(super) fn describe_peer(&mut self, at: u64, new: &Description) -> Result<(), PeeringRefusal> {
         new.check()?;
         let peer = self.peer_mut(new.cluster)?;
@@ -159,6 +181,7 @@ impl Model {
         Ok(())
     }
 
+    /// Removes a peer with its imports and guests.
     pub(super) fn remove_peer(&mut self, at: u64, id: ClusterId) {
         self.drop_imports(at, id);
         self.state.peering.peers.remove(&id);

@@ -1,4 +1,6 @@
 //! Refusals of tokens, of peers and of their messages.
+//!
+//! A refusal has a text for the operator, and a [`Reason`] by which refusals are counted. It is sent to the peer, too.
 
 use dmux_wire::text::escaped;
 use serde::{Deserialize, Serialize};
@@ -10,27 +12,34 @@ const MAX_TEXT: usize = 400;
 /// The kind of a refusal, by which refusals are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
+    /// The token is unknown to the cluster.
     TokenInvalid,
     TokenUsed,
     TokenExpired,
+    /// The token is the accepting cluster's own.
     Oneself,
     /// The name or the cluster id belongs to another peer.
     Conflict,
+    /// The cluster is not a peer.
     NotPeer,
-    /// A controller's certificate.
+    /// A controller's certificate is not accepted.
     Certificate,
+    /// The message is from a later release.
     LaterRelease,
+    /// The peer was restored from a backup, and may have lost revocations.
     Restored,
     /// No connection, no answer, or no quorum.
     Unavailable,
     /// A gap or a repeat in the numbers of updates.
     Numbering,
     Malformed,
+    /// A limit is reached.
     Quota,
     /// A destination that is not imported from this peer.
     NotImported,
-    /// A router's authority, chain or signature.
+    /// A router's CA, chain or signature is not accepted.
     Untrusted,
+    /// The address of a peer's gateway or router cannot be used here.
     Address,
 }
 

@@ -1,4 +1,6 @@
-//! What an operator sets for one peer.
+//! What an operator sets for one peer, which is another operator's cluster: the routers that the two exchange, and the limits.
+//!
+//! A *destination* is a protocol, of one provider or of any. An *authority* is a CA that certifies routers.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,6 +22,7 @@ const EXPIRE_AFTER_MS: std::ops::RangeInclusive<u32> = 1_000..=30 * 86_400_000;
 pub struct PeerSettings {
     /// The destinations whose routers the peer gets.
     pub exports: BTreeSet<Destination>,
+    /// The destinations whose routers are taken from the peer.
     pub imports: BTreeSet<Import>,
     /// Added to the distances of the peer's gateways, so that own routers are preferred.
     pub margin_ms: u32,
@@ -49,13 +52,16 @@ impl PeerSettings {
 
     /// The imports that include a provider's routers.
     pub(super) fn imports_of(&self, destination: Destination) -> impl Iterator<Item = &Import> {
-        let starting_at = move |destination| {
-            let from = self.imports.range(Import { destination, authority: None }..);
-            from.take_while(move |import| import.destination == destination)
-        };
-        starting_at(destination).chain(starting_at(Destination::any(destination.protocol)))
+        self.imports_naming(destination).chain(self.imports_naming(Destination::any(destination.protocol)))
     }
 
+    /// The imports with exactly this destination.
+    fn imports_naming(&self, destination: Destination) -> impl Iterator<Item = &Import> {
+        let from_first = self.imports.range(Import { destination, authority: None }..);
+        from_first.take_while(move |import| import.destination == destination)
+    }
+
+    /// Validates the settings. The error is a message for the user.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.exports.len().max(self.imports.len()) > MAX_DESTINATIONS {
             return Err(format!("a peer has at most {MAX_DESTINATIONS} exports and imports; list whole protocols"));
@@ -104,12 +110,16 @@ impl FromStr for Import {
 impl fmt::Display for Import {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&destination_text(self.destination))?;
-        self.authority.map_or(Ok(()), |authority| write!(f, "@{authority}"))
+        if let Some(authority) = self.authority {
+            write!(f, "@{authority}")?;
+        }
+        Ok(())
     }
 }
 
 /// Reads `41` or `41:7`.
 pub fn parse_destination(text: &str) -> Result<Destination, String> {
+    // Provider 1 is any provider.
     let (protocol, provider) = text.trim().split_once(':').unwrap_or((text.trim(), "1"));
     match (protocol.parse(), provider.parse()) {
         (Ok(protocol @ 1..), Ok(provider @ 1..)) => {

@@ -1,5 +1,8 @@
-//! Groups in a prefix that a peer announces, too. Its gateways would refuse their clients. Requests are checked, and
-//! commands are not, because the logs of earlier releases have such groups.
+//! Checks against anycast groups in a prefix that a peer announces, too.
+//!
+//! Anycast would bring some of such a group's clients to the peer's gateways, which do not know the group and refuse them. The
+//! API and the handshake with a new peer call these checks before they propose a command. The commands themselves are not
+//! checked, because the logs of earlier releases have such groups.
 
 use std::ops::Bound;
 
@@ -10,6 +13,7 @@ const REMEDY: &str = "give it a prefix of its own with `dmux prefix create`, whi
 
 #[doc(hidden)]
 impl Model {
+    /// Whether a peer's prefix covers a group's address, and this cluster announces no longer prefix for it.
     fn is_announced_by(&self, group: GroupAddress, peer: &Description) -> bool {
         let address = *group.address.ip();
         let is_more_specific =
@@ -22,9 +26,12 @@ impl Model {
         self.peers().find(|peer| self.is_announced_by(group, &peer.description)).map(|peer| (peer, REMEDY))
     }
 
-    /// The error is a message for the user.
+    /// Refuses a new group whose clients a peer would get. The error is a message for the user.
     pub fn check_new_group(&self, group: GroupAddress) -> Result<(), String> {
-        let Some((peer, _)) = self.peer_at_group(group).filter(|_| self.group(group).is_none()) else { return Ok(()) };
+        if self.group(group).is_some() {
+            return Ok(());
+        }
+        let Some((peer, _)) = self.peer_at_group(group) else { return Ok(()) };
         Err(format!(
             "peer {} announces {}, too, and would refuse the clients of {group}; {REMEDY}",
             peer.name, peer.description.prefix
@@ -33,8 +40,11 @@ impl Model {
 
     /// Refuses a new peer that would get the clients of a group.
     pub(crate) fn check_prefix_of(&self, new: &Description) -> Result<(), PeeringRefusal> {
+        if self.peer(new.cluster).is_some() {
+            return Ok(());
+        }
         let shared = self.groups_from(Bound::Unbounded).find(|group| self.is_announced_by(group.address, new));
-        let Some(group) = shared.filter(|_| self.peer(new.cluster).is_none()) else { return Ok(()) };
+        let Some(group) = shared else { return Ok(()) };
         Err(Reason::Conflict.because(format!(
             "{} announces {}, too, and would refuse the clients of {}; {REMEDY}",
             new.name, new.prefix, group.address

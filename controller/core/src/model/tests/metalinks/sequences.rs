@@ -127,7 +127,7 @@ impl Log {
         for id in resting {
             assert!(!mlis.contains(&id), "{id:?} is not quarantined");
         }
-        assert_eq!(CapacityTotals::of(access).as_ref(), Ok(&self.model.books), "the totals match the metalinks");
+        assert_eq!(CapacityTotals::of(access).as_ref(), Ok(&self.model.totals), "the totals match the metalinks");
     }
 
     /// Checks the reported `fits`: that rate is granted, and one more bit/s is not.
@@ -225,6 +225,6 @@ proptest! {
         }
         let restored = Model::restore(&log.model.snapshot().unwrap()).unwrap();
         prop_assert_eq!(&restored, &log.model);
-        prop_assert_eq!(&restored.books, &log.model.books);
+        prop_assert_eq!(&restored.totals, &log.model.totals);
     }
 }
