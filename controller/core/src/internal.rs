@@ -1,4 +1,8 @@
 //! For the crates of dmux: any release may change it.
+//!
+//! `dmux-controller` re-exports this crate's public modules to users, so whatever is public in them has to stay for ever. Items
+//! that only dmux's own crates need are private there, and are reached through this module. [`explain`], [`model`] and
+//! [`plan`] are here in their current form, while users get the released form from [`compat`](crate::compat).
 
 use std::collections::BTreeSet;
 
@@ -23,15 +27,18 @@ pub use crate::site::next_hop_cells::{Reachability, own_cells, routes_by};
 pub use crate::{explain, model, plan};
 pub use dmux_controller_routing::Ipv6Announcement;
 
+/// Counts of the flows of anycast groups in the switch.
 pub mod census {
     pub use crate::groups::census::*;
     pub use crate::groups::flow_owners::*;
 }
 
+/// The limit on log lines about the members of anycast groups.
 pub mod change_log {
     pub use crate::groups::change_log::*;
 }
 
+/// Machines that have joined by a token.
 pub mod machines {
     pub use crate::model::machines::hosts::MAX_SUBNETS;
     pub use crate::model::machines::invitations::TokenMaker;
@@ -50,35 +57,43 @@ pub fn is_authority_removed(before: &Authorities, after: &Authorities) -> bool {
     !after.include(before)
 }
 
+/// Messages between controllers about anycast groups.
 pub mod messages {
     pub use crate::groups::messages::*;
 }
 
+/// Checks of routers and members on the path of their clients.
 pub mod path_checks {
     pub use crate::path_checks::*;
 }
 
+/// The members of anycast groups.
 pub mod members {
     pub use crate::groups::member_state::{IDLE_LEASE, ServerReport};
     pub use crate::groups::remote::{Contact, RemoteMembers};
 }
 
+/// Statistics of anycast groups.
 pub mod statistics {
     pub use crate::groups::statistics::*;
 }
 
+/// The rates of a site's links.
 pub mod lines {
     pub use crate::site::lines::*;
 }
 
+/// The kernel's queue in front of a slow switch.
 pub mod switch_input {
     pub use crate::site::switch_input::*;
 }
 
+/// ICMPv6 errors for punted packets.
 pub mod icmpv6 {
     pub use crate::arp_icmp::icmpv6::*;
 }
 
+/// The entries of the tables that users have added to the P4 program.
 pub mod user_tables {
     pub use crate::model::user_entries::*;
     pub use crate::user_tables::*;

@@ -1,4 +1,7 @@
 //! This controller's own observations, which are not replicated.
+//!
+//! The actor fills a [`LocalState`] from probes, keepalives, the switch and the site's configuration. Together with the
+//! replicated state it is the input of `selection/` and `plan/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -98,7 +101,10 @@ impl LocalState {
     /// The source of the checks of members: the first address at which they see their clients.
     #[doc(hidden)]
     pub fn check_source(&self, gateway: Ipv4Addr) -> Ipv4Addr {
-        self.flow_addresses.filter(|_| self.choices).map_or(gateway, |prefix| prefix.address())
+        match self.flow_addresses {
+            Some(prefix) if self.choices => prefix.address(),
+            _ => gateway,
+        }
     }
 
     /// Whether the router is neither dead nor suppressed. Others get clients only as a destination's last resort.

@@ -4,6 +4,14 @@
 //! Sequence numbers order them against everything that other gateways have recorded meanwhile, so a late proposal
 //! undoes nothing.
 //!
+//! ```text
+//! replica: the state that the cluster has committed ──rebase──▶ copy: the replica and the waiting requests ──▶ plan
+//!    ▲                                                            ▲
+//!    └── the cluster commits ◀──due── waiting requests ───accept──┘
+//! ```
+//!
+//! To *adopt* a router is to move its registration to the gateway that now receives its keepalives.
+//!
 //! Removals are never provisional. A router that falls silent here may have moved to another gateway, so it stays in
 //! the replica, where the [rounds of checks](crate::path_checks::rounds) find it.
 
@@ -23,14 +31,13 @@ const MAX_PROPOSALS: usize = 256;
 /// What a router has requested.
 #[derive(Debug, Clone)]
 enum Request {
+    /// A registration, with the signed request if peers need that.
     Register(Box<Registration>, Option<Box<SignedRegistration>>),
     /// Only its keepalives have arrived, so the cluster's attributes hold.
-    Adopt {
-        gateway: GatewayId,
-        sequence: u64,
-    },
+    Adopt { gateway: GatewayId, sequence: u64 },
 }
 
+/// A request that the replica does not have yet.
 #[derive(Debug)]
 struct Waiting {
     request: Request,
@@ -50,10 +57,12 @@ impl Provisional {
         Request::of(command).is_some()
     }
 
+    /// The keys of the provisional registrations.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = RegistrationKey> {
         self.waiting.keys().copied()
     }
 
+    /// Whether there are no provisional registrations.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -73,7 +82,10 @@ impl Provisional {
     /// replica has the router at this gateway, because the router may return without registering again.
     pub fn withdraw(&mut self, replica: &Model, own: GatewayId, key: &RegistrationKey) -> bool {
         let is_recorded_here = replica.registration(key).is_some_and(|known| known.registration.gateway == own);
-        !is_recorded_here && self.waiting.remove(key).is_some()
+        if is_recorded_here {
+            return false;
+        }
+        self.waiting.remove(key).is_some()
     }
 
     /// Drops the registrations that the replica has or refuses, and returns a copy of it with the others. `None` if none
@@ -85,19 +97,21 @@ impl Provisional {
         if self.waiting.is_empty() {
             return None;
         }
+
         let mut copy = replica.clone();
         self.waiting.retain(|key, waiting| waiting.request.apply_to(&mut copy, *key, at).refusal().is_none());
-        Some(copy).filter(|_| !self.waiting.is_empty())
+        if self.waiting.is_empty() { None } else { Some(copy) }
     }
 
     /// The commands to propose now. Their outcomes are not needed: the replica shows them.
     pub fn due(&mut self, replica: &Model, now: Duration, at: u64) -> Vec<Command> {
         let due = self.waiting.iter_mut().filter(|(_, waiting)| waiting.not_before <= now).take(MAX_PROPOSALS);
-        due.map(|(key, waiting)| {
+        let mut commands = Vec::new();
+        for (key, waiting) in due {
             waiting.not_before = now + PROPOSE_AGAIN_AFTER;
-            waiting.request.command(replica, *key, at)
-        })
-        .collect()
+            commands.push(waiting.request.command(replica, *key, at));
+        }
+        commands
     }
 }
 
@@ -126,31 +140,38 @@ impl Request {
 
     /// Applies all of the request's commands to a copy, which keeps the replica's log index.
     fn apply_to(&self, copy: &mut Model, key: RegistrationKey, at: u64) -> Reply {
-        if matches!(self, Self::Register(wanted, _) if is_only_moved(copy, wanted)) {
+        // A router that has only moved needs two commands: its adoption, and then its registration.
+        if let Self::Register(wanted, _) = self
+            && is_only_moved(copy, wanted)
+        {
             copy.apply_command(copy.applied(), &self.command(copy, key, at));
         }
         copy.apply_command(copy.applied(), &self.command(copy, key, at))
     }
 
-    /// The next command for a state. A move costs no penalty, because the cluster's fault may have caused it.
+    /// The next command for a state.
     fn command(&self, model: &Model, key: RegistrationKey, at: u64) -> Command {
-        let (gateway, sequence) = match self {
-            Self::Adopt { gateway, sequence } => (*gateway, *sequence),
+        match self {
+            Self::Adopt { gateway, sequence } => adoption(model, at, key, *gateway, *sequence),
             // The registration follows its adoption, because the previous gateway may record other attributes first.
-            Self::Register(wanted, _) if is_only_moved(model, wanted) => (wanted.gateway, wanted.sequence - 1),
-            Self::Register(wanted, None) => return Command::Register { at, registration: Registration::clone(wanted) },
-            Self::Register(wanted, Some(signed)) => {
-                return Command::RegisterSigned {
-                    at,
-                    registration: Registration::clone(wanted),
-                    signed: signed.clone(),
-                };
+            Self::Register(wanted, _) if is_only_moved(model, wanted) => {
+                adoption(model, at, key, wanted.gateway, wanted.sequence - 1)
             }
-        };
-        match model.level() >= Level::V16 {
-            true => Command::AdoptExcused { at, key, gateway, sequence },
-            false => Command::Adopt { at, key, gateway, sequence },
+            Self::Register(wanted, None) => Command::Register { at, registration: Registration::clone(wanted) },
+            Self::Register(wanted, Some(signed)) => {
+                Command::RegisterSigned { at, registration: Registration::clone(wanted), signed: signed.clone() }
+            }
         }
+    }
+}
+
+/// The command that adopts a router. The move is excused from a penalty where the cluster's format allows that, because
+/// the cluster's fault may have caused it.
+fn adoption(model: &Model, at: u64, key: RegistrationKey, gateway: GatewayId, sequence: u64) -> Command {
+    if model.level() >= Level::V16 {
+        Command::AdoptExcused { at, key, gateway, sequence }
+    } else {
+        Command::Adopt { at, key, gateway, sequence }
     }
 }
 
@@ -158,9 +179,12 @@ impl Request {
 /// free for its adoption.
 fn is_only_moved(model: &Model, wanted: &Registration) -> bool {
     let Some(known) = model.own_registration(&wanted.key).map(|known| &known.registration) else { return false };
+    let has_free_number = known.sequence < wanted.sequence.saturating_sub(1);
+    if known.gateway == wanted.gateway || !has_free_number {
+        return false;
+    }
+
     // An operator's draining is no attribute of the request.
     let draining = if model.is_drained(&wanted.key) { known.draining } else { wanted.draining };
-    let there = Registration { gateway: known.gateway, draining, ..wanted.clone() };
-    let has_free_number = known.sequence < wanted.sequence.saturating_sub(1);
-    known.gateway != wanted.gateway && has_free_number && known.has_same_attributes(&there)
+    known.has_same_attributes(&Registration { gateway: known.gateway, draining, ..wanted.clone() })
 }

@@ -1,6 +1,9 @@
 //! Explains where the packets of a client go (`dmux explain`). [`explain`] gives a reason for each router. [`Walk`]
 //! finds the entries that a packet hits; it misses in the tables that [`Entry`] lacks.
 
+// This is the released form of `crate::explain`. It re-exports that module, and the types that are defined here hide the
+// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -29,6 +32,7 @@ twin! {
 twin! { DropReason, internal::DropReason, |reason| reason.into(), |reason| DropReason::from_code(reason.code()) }
 
 impl Outcome {
+    /// The egress port, if the packet is sent.
     pub fn port(&self) -> Option<u16> {
         Twin::<inner::Outcome>::inner(*self).port()
     }
@@ -51,22 +55,27 @@ impl Lookup {
         Self { keys: lookup.keys.into_iter().filter_map(Key::released).collect() }
     }
 
+    /// A lookup by exact match.
     pub fn one(key: impl Into<Key>) -> Self {
         Self { keys: vec![key.into()] }
     }
 
+    /// A longest-prefix match of an address. `key` makes the key of each prefix.
     pub fn longest(address: Ipv4Addr, key: impl Fn(Prefix<Ipv4Addr>) -> Key) -> Self {
         Self::of(inner::Lookup::longest(address, |prefix| key(prefix).into()))
     }
 
+    /// The keys, by descending precedence.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
 
+    /// The table's name.
     pub fn table(&self) -> &'static str {
         self.keys.first().map_or("", Key::table_name)
     }
 
+    /// The matching entry with the highest precedence.
     pub fn best(&self, entry: impl FnMut(&Key) -> Option<Entry>) -> Option<Entry> {
         self.keys.iter().find_map(entry)
     }
@@ -99,51 +108,70 @@ impl Walk {
     }
 
     fn of(mut walk: inner::Walk) -> Self {
-        while let Some(later) = walk.next().filter(|lookup| lookup.keys.iter().all(|key| key.released().is_none())) {
-            walk.found(later, None);
+        // The caller cannot look up keys of tables that were added after the release, so those lookups miss.
+        while let Some(lookup) = walk.next()
+            && lookup.keys.iter().all(|key| key.released().is_none())
+        {
+            walk.found(lookup, None);
         }
-        let hops = walk.hops().iter().cloned();
-        let hops = hops.map(|hop| Hop { lookup: Lookup::of(hop.lookup), hit: hop.hit.and_then(Entry::released) });
-        Self { hops: hops.filter(|hop| !hop.lookup.keys.is_empty()).collect(), walk }
+
+        let mut hops = Vec::new();
+        for hop in walk.hops() {
+            let lookup = Lookup::of(hop.lookup.clone());
+            if !lookup.keys.is_empty() {
+                hops.push(Hop { lookup, hit: hop.hit.and_then(Entry::released) });
+            }
+        }
+        Self { walk, hops }
     }
 
+    /// Advances the inner walk, and converts its hops again.
     fn step(&mut self, step: impl FnOnce(&mut inner::Walk)) {
         step(&mut self.walk);
         *self = Self::of(self.walk.clone());
     }
 
+    /// Starts at the packet's arrival.
     pub fn new(question: Question) -> Self {
         Self::of(inner::Walk::new(question))
     }
 
+    /// Runs a complete walk with this source of entries and the client's state at a draining router.
     pub fn through(question: Question, presence: Presence, entry: impl Fn(&Key) -> Option<Entry>) -> Self {
         Self::new(question).finish(presence, entry)
     }
 
+    /// Completes a walk in the same way.
     pub fn finish(self, presence: Presence, entry: impl Fn(&Key) -> Option<Entry>) -> Self {
         Self::of(self.walk.finish(presence, |key| entry(&key.released()?).map(Into::into)))
     }
 
+    /// The walk of a router's answer to a packet from a metalink. `None` for other packets.
     pub fn back(&self) -> Option<Self> {
         self.walk.back().map(Self::of)
     }
 
+    /// Provides the client's state at the draining router of [`awaited_presence`](Self::awaited_presence).
     pub fn set_presence(&mut self, presence: Presence) {
         self.step(|walk| walk.set_presence(presence));
     }
 
+    /// Provides that state, as read from this cell.
     pub fn set_presence_of_cell(&mut self, cell: u32, presence: Presence) {
         self.step(|walk| walk.set_presence_of_cell(cell, presence));
     }
 
+    /// The next lookup; `None` at the end, and while the client's state at a draining router is needed.
     pub fn next(&self) -> Option<Lookup> {
         self.walk.next().map(Lookup::of)
     }
 
+    /// Provides the result of [`next`](Self::next).
     pub fn found(&mut self, lookup: Lookup, hit: Option<Entry>) {
         self.step(|walk| walk.found(inner::Lookup { keys: inner_all(&lookup.keys) }, hit.map(Into::into)));
     }
 
+    /// The stages so far.
     pub fn hops(&self) -> &[Hop] {
         &self.hops
     }

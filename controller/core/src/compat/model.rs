@@ -1,6 +1,9 @@
 //! The replicated state, on which all controllers agree. [`Model::apply`] is a pure function of it. A refusal that
 //! [`Refusal`] lacks becomes [`Refusal::BadConfig`] with its text.
 
+// This is the released form of `crate::model`. It re-exports that module, and the types that are defined here hide the
+// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -62,10 +65,14 @@ twin! { Vec<Reply>, Vec<inner::Reply>, |all| inner_all(&all), |all| Some(all.int
 
 impl From<inner::Reply> for Reply {
     fn from(reply: inner::Reply) -> Self {
-        Twin::released(reply.clone()).unwrap_or_else(|| match reply.refusal() {
-            Some(later) => Self::Refused(Refusal::BadConfig(later.to_string())),
+        if let Some(released) = Twin::released(reply.clone()) {
+            return released;
+        }
+        // The reply, or its refusal, was added after the release.
+        match reply.refusal() {
+            Some(refusal) => Self::Refused(Refusal::BadConfig(refusal.to_string())),
             None => Self::Done,
-        })
+        }
     }
 }
 
@@ -76,10 +83,12 @@ impl From<Reply> for inner::Reply {
 }
 
 impl Reply {
+    /// The refusal, if the reply is one.
     pub fn refusal(&self) -> Option<&Refusal> {
         if let Self::Refused(refusal) = self { Some(refusal) } else { None }
     }
 
+    /// Converts the reply to one that a format version supports.
     pub fn downgraded_to(self, level: Level) -> Self {
         inner::Reply::from(self).downgraded_to(level).into()
     }
@@ -100,10 +109,13 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl Model {
+    /// Applies the command at log index `index`. Pure, deterministic and idempotent.
     pub fn apply(&mut self, index: u64, command: &Command) -> Reply {
         self.apply_command(index, command).into()
     }
 
+    /// The changes after log index `index`, without the kinds that [`Change`] lacks. `None` if the journal does not
+    /// reach back that far.
     pub fn changes_since(&self, index: u64) -> Option<Vec<Change>> {
         Some(self.changes_after(index)?.into_iter().filter_map(Change::released).collect())
     }
@@ -112,12 +124,14 @@ impl Model {
 type Outcome = Result<Reply, ProposalFailed>;
 
 impl Registrar {
+    /// Takes the outcome of a proposal.
     pub fn committed(&mut self, now: Now, token: registration::Token, reply: Outcome) -> Vec<registration::Effect> {
         self.on_committed(now, token, reply.map(Twin::inner))
     }
 }
 
 impl Attachments {
+    /// Takes the outcome of a proposal.
     pub fn committed(
         &mut self,
         now: Now,

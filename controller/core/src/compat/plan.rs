@@ -1,6 +1,9 @@
 //! The plan: the entries of a switch as a pure function of the replicated state, of this gateway's own observations,
 //! and of the site's cabling. Entries of tables that [`Entry`] lacks are neither shown nor written.
 
+// This is the released form of `crate::plan`. It re-exports that module, and the types that are defined here hide the
+// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -65,6 +68,7 @@ twin! {
     |read| read.map(Twin::inner), |read| read.map(Twin::released).transpose()
 }
 
+/// The inner form of a map with released keys.
 fn pairs<V: Twin<I>, I>(released: BTreeMap<Key, V>) -> BTreeMap<inner::Key, I> {
     released.into_iter().map(|(key, value)| (key.into(), value.inner())).collect()
 }
@@ -77,16 +81,20 @@ pub fn diff(read: ReadBack, plan: &Plan, batch: usize) -> Vec<Vec<Update>> {
 }
 
 impl Plan {
+    /// The entries, by key.
     pub fn entries(&self) -> &BTreeMap<Key, Entry> {
         self.entries.view(released_pairs)
     }
 
+    /// The meter rates of the entries that have a meter.
     pub fn meters(&self) -> &BTreeMap<Key, MeterRate> {
         self.meters.view(released_pairs)
     }
 
+    /// The keys that differ in `to`, and how.
     pub fn changes<'a>(&'a self, to: &'a Self) -> impl Iterator<Item = (Difference, &'a Key)> {
         self.changed_keys(to).filter_map(move |(how, key)| {
+            // The result refers to the released key, which is stored in the plan that has the entry.
             let plan = if how == Difference::Missing { to } else { self };
             Some((how, plan.entries().get_key_value(&key.released()?)?.0))
         })
@@ -94,48 +102,57 @@ impl Plan {
 }
 
 impl Delta {
+    /// The keys of the changed entries.
     pub fn keys(&self) -> &BTreeSet<Key> {
         self.keys.view(|keys| keys.iter().filter_map(|key| key.released()).collect())
     }
 }
 
 impl Planner {
+    /// Plans from scratch, starting from the entries found in a switch.
     pub fn restore<'a>(&mut self, model: &Model, held: impl Iterator<Item = &'a Entry>) -> Delta {
         self.adopt_entries(model, inner_all(held).iter())
     }
 
+    /// The keys of the entries of one of this gateway's metalinks; empty if it is not planned.
     pub fn metalink_keys(&self, mli: Mli) -> Vec<Key> {
         self.keys_of_metalink(mli).into_iter().filter_map(Key::released).collect()
     }
 
+    /// The keys of the entries that admit an endpoint's frames on the control MLI.
     pub fn endpoint_keys(&self, endpoint: &Endpoint) -> Vec<Key> {
         self.keys_of_endpoint(endpoint).into_iter().filter_map(Key::released).collect()
     }
 
+    /// The metalinks that need this entry.
     pub fn metalinks_of(&self, key: &Key) -> Vec<Mli> {
         self.metalinks_with(&(*key).into())
     }
 }
 
 impl MacTable {
+    /// Restores the learned addresses from the entries found in a switch.
     pub fn restore<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a Entry> + Clone) {
         self.adopt_entries(now, inner_all(held).iter());
     }
 }
 
 impl Members {
+    /// Restores the members from the entries found in a switch.
     pub fn adopt<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a Entry>) {
         self.adopt_entries(now, inner_all(held).iter());
     }
 }
 
 impl IngressProxy {
+    /// Restores the members at other gateways from the entries found in a switch. `id` finds a gateway by its address.
     pub fn adopt<'a>(&mut self, held: impl Iterator<Item = &'a Entry>, id: impl Fn(Ipv4Addr) -> Option<GatewayId>) {
         self.adopt_entries(inner_all(held).iter(), id);
     }
 }
 
 impl Proxies {
+    /// Restores the members at other gateways from the entries found in a switch. `id` finds a gateway by its address.
     pub fn adopt<'a>(&mut self, held: impl Iterator<Item = &'a Entry>, id: impl Fn(Ipv4Addr) -> Option<GatewayId>) {
         self.adopt_entries(inner_all(held).iter(), id);
     }

@@ -1,6 +1,9 @@
 //! Events for operators (`dmux watch`), computed as differences between two states. Pure.
+//!
+//! The actor calls [`Follower::follow`] for changes of the replicated state, [`observation_events`] for those of its own
+//! observations, and [`choice_events`] for those of the selection. It creates the remaining kinds of events itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_wire::GatewayId;
 
@@ -88,6 +91,7 @@ pub enum ClusterEvent {
 pub struct Follower {
     registrations: BTreeMap<RegistrationKey, Registered>,
     gateways: BTreeMap<GatewayId, Gateway>,
+    /// The version of the configuration.
     config: u64,
     applied: u64,
 }
@@ -96,8 +100,8 @@ impl Follower {
     /// Starts at this state.
     pub fn new(model: &Model) -> Self {
         Self {
-            registrations: model.registrations().map(|r| (r.registration.key, r.clone())).collect(),
-            gateways: model.gateways().map(|g| (g.id, g.clone())).collect(),
+            registrations: model.registrations().map(|known| (known.registration.key, known.clone())).collect(),
+            gateways: model.gateways().map(|gateway| (gateway.id, gateway.clone())).collect(),
             config: model.config().version,
             applied: model.applied(),
         }
@@ -116,56 +120,65 @@ impl Follower {
     /// The events since the last state. The cost depends on the number of changes, unless the journal does not reach
     /// back that far.
     pub fn follow(&mut self, model: &Model) -> Vec<ClusterEvent> {
-        let mut happened = Vec::new();
-        match model.changes_after(self.applied) {
+        let changes = match model.changes_after(self.applied) {
             Some(mut changes) => {
-                // One event for several changes of the same item.
+                // Several changes of the same item give one event.
                 changes.sort_unstable();
                 changes.dedup();
-                for change in changes {
-                    match change {
-                        Change::Registration(key) => happened.extend(self.registration(model, key)),
-                        Change::Gateway(id) => happened.extend(self.gateway(model, id)),
-                        Change::Config => happened.extend(self.configuration(model)),
-                        _ => {}
-                    }
-                }
+                changes
             }
-            None => {
-                let ids = self.gateways.keys().copied().chain(model.gateways().map(|g| g.id));
-                for id in ids.collect::<std::collections::BTreeSet<_>>() {
-                    happened.extend(self.gateway(model, id));
-                }
-                let keys = self.registrations.keys().copied().chain(model.registrations().map(|r| r.registration.key));
-                for key in keys.collect::<std::collections::BTreeSet<_>>() {
-                    happened.extend(self.registration(model, key));
-                }
-                happened.extend(self.configuration(model));
+            None => self.all_items(model),
+        };
+
+        let mut events = Vec::new();
+        for change in changes {
+            match change {
+                Change::Registration(key) => events.extend(self.registration(model, key)),
+                Change::Gateway(id) => events.extend(self.gateway(model, id)),
+                Change::Config => events.extend(self.configuration(model)),
+                _ => {}
             }
         }
         self.applied = model.applied();
-        happened
+        events
     }
 
+    /// Every item of the last state and of the new one, as if all had changed.
+    fn all_items(&self, model: &Model) -> Vec<Change> {
+        let mut gateways: BTreeSet<_> = self.gateways.keys().copied().collect();
+        gateways.extend(model.gateways().map(|gateway| gateway.id));
+        let mut registrations: BTreeSet<_> = self.registrations.keys().copied().collect();
+        registrations.extend(model.registrations().map(|known| known.registration.key));
+
+        let gateways = gateways.into_iter().map(Change::Gateway);
+        let registrations = registrations.into_iter().map(Change::Registration);
+        gateways.chain(registrations).chain([Change::Config]).collect()
+    }
+
+    /// Updates the copy of a registration. Returns the event, if it has changed.
     fn registration(&mut self, model: &Model, key: RegistrationKey) -> Option<ClusterEvent> {
-        let Some(now) = model.registration(&key) else {
+        let Some(now) = model.registration(&key).cloned() else {
             return self.registrations.remove(&key).map(ClusterEvent::Gone);
         };
-        let before = self.registrations.insert(key, now.clone());
-        let now = now.clone();
-        match before {
-            None => Some(ClusterEvent::Registered(now)),
-            Some(before) if before == now => None,
-            Some(before) if before.registration.gateway != now.registration.gateway => {
-                Some(ClusterEvent::Adopted { from: before.registration.gateway, now })
-            }
-            Some(before) => Some(match changed_attributes(&before, &now) {
-                terms if terms.is_empty() => ClusterEvent::Renewed(now),
-                terms => ClusterEvent::Changed(now, terms.join(", ")),
-            }),
+        let Some(before) = self.registrations.insert(key, now.clone()) else {
+            return Some(ClusterEvent::Registered(now));
+        };
+
+        if before == now {
+            return None;
+        }
+        if before.registration.gateway != now.registration.gateway {
+            return Some(ClusterEvent::Adopted { from: before.registration.gateway, now });
+        }
+        let changes = changed_attributes(&before, &now);
+        if changes.is_empty() {
+            Some(ClusterEvent::Renewed(now))
+        } else {
+            Some(ClusterEvent::Changed(now, changes.join(", ")))
         }
     }
 
+    /// Updates the copy of a gateway. Returns the event, if it has changed.
     fn gateway(&mut self, model: &Model, id: GatewayId) -> Option<ClusterEvent> {
         let Some(now) = model.gateway(id) else {
             return self.gateways.remove(&id).map(ClusterEvent::GatewayRemoved);
@@ -179,41 +192,47 @@ impl Follower {
 
     fn configuration(&mut self, model: &Model) -> Option<ClusterEvent> {
         let version = model.config().version;
-        (std::mem::replace(&mut self.config, version) != version).then_some(ClusterEvent::Config(version))
+        if version == self.config {
+            return None;
+        }
+        self.config = version;
+        Some(ClusterEvent::Config(version))
     }
 }
 
 /// The changed attributes of a registration, apart from its time stamps.
 fn changed_attributes(before: &Registered, now: &Registered) -> Vec<String> {
-    let (old, new) = (&before.registration, &now.registration);
-    let mut terms = Vec::new();
+    let old = &before.registration;
+    let new = &now.registration;
+
+    let mut changes = Vec::new();
     if old.weight != new.weight {
-        terms.push(format!("weight {} instead of {}", new.weight, old.weight));
+        changes.push(format!("weight {} instead of {}", new.weight, old.weight));
     }
     if old.provider != new.provider {
-        terms.push(format!("provider {} instead of {}", new.provider, old.provider));
+        changes.push(format!("provider {} instead of {}", new.provider, old.provider));
     }
     if old.public_key != new.public_key {
-        terms.push("another key".into());
+        changes.push("another key".into());
     }
     match (old.draining, new.draining) {
-        (None, Some(_)) => terms.push("it drains: no new clients".into()),
-        (Some(_), None) => terms.push("it stopped draining".into()),
+        (None, Some(_)) => changes.push("it drains: no new clients".into()),
+        (Some(_), None) => changes.push("it stopped draining".into()),
         _ => {}
     }
     if before.router != now.router {
-        terms.push(format!("router index {} instead of {}", now.router, before.router));
+        changes.push(format!("router index {} instead of {}", now.router, before.router));
     }
-    terms
+    changes
 }
 
 /// Events for gateways whose reachability changed, and for routers whose suppression did.
 pub fn observation_events(before: &LocalState, now: &LocalState) -> Vec<ClusterEvent> {
     let gone = now.unreachable.difference(&before.unreachable).map(|&id| ClusterEvent::Reachable(id, false));
     let back = before.unreachable.difference(&now.unreachable).map(|&id| ClusterEvent::Reachable(id, true));
-    let held = now.dampened.difference(&before.dampened).map(|&key| ClusterEvent::Dampened(key, true));
+    let suppressed = now.dampened.difference(&before.dampened).map(|&key| ClusterEvent::Dampened(key, true));
     let reused = before.dampened.difference(&now.dampened).map(|&key| ClusterEvent::Dampened(key, false));
-    gone.chain(back).chain(held).chain(reused).collect()
+    gone.chain(back).chain(suppressed).chain(reused).collect()
 }
 
 /// The choice for each destination.
@@ -226,12 +245,16 @@ pub fn choices(selection: &Selection) -> Choices {
 
 /// Events for destinations with a changed choice.
 pub fn choice_events(before: &Choices, now: &Choices) -> Vec<ClusterEvent> {
-    let changed = |destination: &Destination| {
-        let (before, now) = (before.get(destination).cloned(), now.get(destination).cloned());
-        (before != now).then_some(ClusterEvent::Choice { destination: *destination, before, now })
-    };
     let gone = before.keys().filter(|&destination| !now.contains_key(destination));
-    gone.chain(now.keys()).filter_map(changed).collect()
+    let mut events = Vec::new();
+    for &destination in gone.chain(now.keys()) {
+        let before = before.get(&destination);
+        let now = now.get(&destination);
+        if before != now {
+            events.push(ClusterEvent::Choice { destination, before: before.cloned(), now: now.cloned() });
+        }
+    }
+    events
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! [`Question`]s about packets that arrive by a metalink, and whether the switch has the metalink.
+//!
+//! A metalink is the virtual link of an endpoint on an access LAN. Its frames are *metaframes*, in whose header the *MLI*
+//! identifies the metalink. The operator API uses this file for `dmux explain`, and for the state in lists of metalinks.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -30,12 +33,17 @@ impl Question {
     pub fn by_metalink(metalink: &Metalink, site: &SiteConfig, own: Ipv4Addr) -> Option<Self> {
         let port = metalink.endpoint.port;
         let link = site.access_links.iter().find(|link| link.ports.contains(&port));
+        let vid = match link {
+            Some(link) => link.provisioned()?,
+            None => VlanId::new(0)?,
+        };
         let metaframe = Metaframe {
             port: PortId::new(port)?,
             src: metalink.endpoint.mac,
-            vid: link.map_or(VlanId::new(0), |link| link.provisioned())?,
+            vid,
             mli: dmux_tables::Mli::new(metalink.mli.0)?,
         };
+
         let client = address(metaframe.mli, metalink.link.gateway);
         Some(Self {
             client: *client.ip(),
@@ -57,25 +65,31 @@ pub fn not_programmed(planner: &Planner, reconciler: &Reconciler, mli: Mli) -> O
     all_not_programmed(planner, reconciler, [mli]).remove(&mli)
 }
 
-/// The same for several metalinks; lists only those that are not in the switch as planned.
+/// As [`not_programmed`], for several metalinks; lists only those that are not in the switch as planned.
 pub fn all_not_programmed(
     planner: &Planner,
     reconciler: &Reconciler,
     metalinks: impl IntoIterator<Item = Mli>,
 ) -> BTreeMap<Mli, String> {
-    let is_programmed = |mli: &Mli| {
-        let keys = planner.keys_of_metalink(*mli);
-        !keys.is_empty() && reconciler.has_as_planned(planner.plan(), &keys)
-    };
-    let missing: Vec<_> = metalinks.into_iter().filter(|mli| !is_programmed(mli)).collect();
+    let missing: Vec<_> = metalinks.into_iter().filter(|&mli| !is_programmed(planner, reconciler, mli)).collect();
     if missing.is_empty() {
         return BTreeMap::new();
     }
-    let mut hopeless = unprogrammable(planner, reconciler);
+
+    let mut unprogrammable = unprogrammable(planner, reconciler);
     let state = reconciler.status().state.to_string();
-    let mut why = |mli| match hopeless.remove(&mli) {
-        Some(why) => format!("{why}; the claim is rolled back"),
-        None => format!("the switch does not have it as planned yet; the state of the switch is {state:?}"),
-    };
-    missing.into_iter().map(|mli| (mli, why(mli))).collect()
+    let mut reasons = BTreeMap::new();
+    for mli in missing {
+        let why = match unprogrammable.remove(&mli) {
+            Some(why) => format!("{why}; the claim is rolled back"),
+            None => format!("the switch does not have it as planned yet; the state of the switch is {state:?}"),
+        };
+        reasons.insert(mli, why);
+    }
+    reasons
+}
+
+fn is_programmed(planner: &Planner, reconciler: &Reconciler, mli: Mli) -> bool {
+    let keys = planner.keys_of_metalink(mli);
+    !keys.is_empty() && reconciler.has_as_planned(planner.plan(), &keys)
 }

@@ -4,7 +4,9 @@
 //! observations and its selection. [`Walk`] finds the entries that a packet of the client hits, in a plan or in the
 //! contents of a switch.
 
+mod lookup;
 mod metalink;
+mod outcome;
 mod presence;
 mod walk;
 
@@ -12,11 +14,13 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_wire::{GatewayId, ProviderId};
+use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 
+pub use lookup::{Hop, Lookup};
 pub use metalink::{Metaframe, all_not_programmed, not_programmed};
+pub use outcome::Outcome;
 pub use presence::{ClientSeen, Leaving, Presence};
-pub use walk::{Hop, Lookup, Outcome, Walk};
+pub use walk::Walk;
 
 use crate::model::{Destination, Fingerprint, Model, Policy, Registered, RegistrationKey, RevokedRouter};
 use crate::selection::{Choice, Distance, Distances, LocalState, Members, margin_us, members};
@@ -163,8 +167,8 @@ pub struct Explanation {
     pub revoked: Vec<(RevokedRouter, Fingerprint)>,
 }
 
-/// Gives a reason for every router of the protocol. `planned` is the router that the plan uses for the client's
-/// packets, `choice` the selection for the destination.
+/// Gives a reason for every router of the protocol. `planned` is the walk of the client's packet through the plan, and
+/// `choice` the selection for the destination.
 pub fn explain(
     model: &Model,
     local: &LocalState,
@@ -172,44 +176,60 @@ pub fn explain(
     choice: Option<&Choice>,
     planned: &Walk,
 ) -> Explanation {
+    let protocol = destination.protocol;
+    let policy = model.config().protocol(protocol).policy;
     let distances = Distances::new(model, local);
-    let of_protocol = Destination::any(destination.protocol);
-    let mut gateways: Vec<GatewayId> = model.gateways_serving(of_protocol).collect();
-    gateways.sort_by_key(|&gateway| {
-        let chosen = choice.is_some_and(|choice| choice.pool.contains(&gateway));
-        (!chosen, distances.to(gateway), gateway)
-    });
-    let mut all: Vec<&Registered> =
-        gateways.into_iter().flat_map(|gateway| model.serving(of_protocol, gateway)).collect();
-    let chosen = planned.router().and_then(|index| all.iter().position(|registered| registered.router == index));
-    let chosen = chosen.map(|at| all.remove(at));
-    let policy = model.config().protocol(destination.protocol).policy;
-    let judge = RouterReasons {
-        model,
-        local,
-        distances: &distances,
-        destination,
+
+    let mut routers = routers_by_distance(model, protocol, choice, &distances);
+    let planned_router = planned.router();
+    let chosen_position = routers.iter().position(|registered| Some(registered.router) == planned_router);
+    let chosen = chosen_position.map(|position| routers.remove(position));
+
+    let members = choice.map(|choice| members(model, local, destination, &choice.pool)).unwrap_or_default();
+    let reasons =
+        RouterReasons { model, local, distances: &distances, destination, policy, choice, members, chosen, planned };
+    let mut rejected = Vec::new();
+    for &registered in routers.iter().take(MAX_REJECTED) {
+        rejected.push(Rejected { registered: registered.clone(), reason: reasons.reason(registered) });
+    }
+
+    let is_held_out = |key: &&RegistrationKey| key.protocol == protocol && model.registration(key).is_none();
+    let revoked = model.revoked_routers(protocol).take(MAX_REJECTED);
+    Explanation {
+        chosen: chosen.cloned(),
         policy,
-        choice,
-        members: choice.map(|choice| members(model, local, destination, &choice.pool)).unwrap_or_default(),
-        chosen,
-        planned,
-    };
-    let left_out = all.len().saturating_sub(MAX_REJECTED);
-    all.truncate(MAX_REJECTED);
-    let rejected = all
-        .into_iter()
-        .map(|registered| Rejected { registered: registered.clone(), reason: judge.reason(registered) })
-        .collect();
-    let distance = choice.and_then(|choice| {
-        let margin = Duration::from_micros(margin_us(model, choice.gateway));
-        Some(measured(distances.to(choice.gateway))?.saturating_sub(margin))
+        distance: choice.and_then(|choice| round_trip(model, &distances, choice.gateway)),
+        rejected,
+        left_out: routers.len().saturating_sub(MAX_REJECTED),
+        held_out: local.dampened.iter().filter(is_held_out).take(MAX_REJECTED).copied().collect(),
+        revoked: revoked.map(|(key, router)| (router.clone(), *key)).collect(),
+    }
+}
+
+/// All routers of a protocol: first those at the chosen gateways, then by the distance of their gateways.
+fn routers_by_distance<'a>(
+    model: &'a Model,
+    protocol: ProtocolId,
+    choice: Option<&Choice>,
+    distances: &Distances,
+) -> Vec<&'a Registered> {
+    let any_provider = Destination::any(protocol);
+    let mut gateways: Vec<GatewayId> = model.gateways_serving(any_provider).collect();
+    gateways.sort_by_key(|&gateway| {
+        let is_chosen = choice.is_some_and(|choice| choice.pool.contains(&gateway));
+        (!is_chosen, distances.to(gateway), gateway)
     });
-    let gone = |key: &&RegistrationKey| key.protocol == destination.protocol && model.registration(key).is_none();
-    let held_out = local.dampened.iter().filter(gone).take(MAX_REJECTED).copied().collect();
-    let revoked = model.revoked_routers(destination.protocol).take(MAX_REJECTED);
-    let revoked = revoked.map(|(key, router)| (router.clone(), *key)).collect();
-    Explanation { chosen: chosen.cloned(), policy, distance, rejected, left_out, held_out, revoked }
+    gateways.into_iter().flat_map(|gateway| model.serving(any_provider, gateway)).collect()
+}
+
+/// The distance to a gateway without the margin that is added for a peer. `None` for this gateway, and if it is unknown.
+fn round_trip(model: &Model, distances: &Distances, gateway: GatewayId) -> Option<Duration> {
+    match distances.to(gateway) {
+        Distance::Measured(us) | Distance::Suspect(us) if us != u64::MAX => {
+            Some(Duration::from_micros(us.saturating_sub(margin_us(model, gateway))))
+        }
+        _ => None,
+    }
 }
 
 /// Inputs for the search of a reason.
@@ -238,39 +258,42 @@ impl RouterReasons<'_> {
         if !self.local.is_live(registration) {
             return Reason::Silent;
         }
+
         let reason = match self.choice {
             None => Reason::NotPlannedYet,
-            Some(_) if self.members.get(&registration.key).is_some() => {
-                match (self.planned.leaving(), self.planned.bucket()) {
-                    (Some(leaving), _) if leaving.heir == registered.router => Reason::KeptByDraining,
-                    (_, Some(bucket)) => Reason::OtherBucket { bucket },
-                    (_, None) => Reason::NotPlannedYet,
-                }
-            }
-            // The policy's distance decides between members of the pool, and between gateways.
-            Some(choice) => match self.chosen {
-                Some(chosen) if self.policy == Policy::ClosestRouter => {
-                    compare(self.total_distance(registered), self.total_distance(chosen))
-                }
-                _ => compare(self.distances.to(registration.gateway), self.distances.to(choice.gateway)),
-            },
+            Some(_) if self.members.get(&registration.key).is_some() => self.reason_by_bucket(registered),
+            Some(choice) => self.reason_by_distance(registered, choice),
         };
-        match reason {
-            Reason::OtherBucket { .. } | Reason::NotPlannedYet if registration.draining.is_some() => Reason::Draining,
-            reason => reason,
+        let lacks_only_bucket = matches!(reason, Reason::OtherBucket { .. } | Reason::NotPlannedYet);
+        if lacks_only_bucket && registration.draining.is_some() { Reason::Draining } else { reason }
+    }
+
+    /// The reason for a router that shares the destination's clients, but does not get this client.
+    fn reason_by_bucket(&self, registered: &Registered) -> Reason {
+        if self.planned.leaving().is_some_and(|leaving| leaving.heir == registered.router) {
+            return Reason::KeptByDraining;
+        }
+        match self.planned.bucket() {
+            Some(bucket) => Reason::OtherBucket { bucket },
+            None => Reason::NotPlannedYet,
+        }
+    }
+
+    /// The reason for a live router that gets none of the destination's clients, by the distance that the policy compares.
+    fn reason_by_distance(&self, registered: &Registered, choice: &Choice) -> Reason {
+        match self.chosen {
+            Some(chosen) if self.policy == Policy::ClosestRouter => {
+                compare(self.total_distance(registered), self.total_distance(chosen))
+            }
+            _ => compare(self.distances.to(registered.registration.gateway), self.distances.to(choice.gateway)),
         }
     }
 
     /// The total distance to a router through its gateway, as in [`Policy::ClosestRouter`].
     fn total_distance(&self, registered: &Registered) -> Distance {
         let registration = &registered.registration;
-        let on = self.model.router_rtt(&registration.key).map(u64::from);
-        match (self.distances.to(registration.gateway), on) {
-            (Distance::Own, Some(on)) => Distance::Measured(on),
-            (Distance::Measured(way), Some(on)) => Distance::Measured(way.saturating_add(on)),
-            (Distance::Suspect(way), on) => Distance::Suspect(way.saturating_add(on.unwrap_or(0))),
-            (Distance::Own | Distance::Measured(_) | Distance::Unknown, _) => Distance::Unknown,
-        }
+        let rtt_us = self.model.router_rtt(&registration.key).map(u64::from);
+        self.distances.to(registration.gateway).plus_router(rtt_us)
     }
 }
 
@@ -290,13 +313,6 @@ fn compare(rejected: Distance, chosen: Distance) -> Reason {
         (Distance::Unknown, _) => Reason::Unmeasured,
         // Selection prefers such a distance without hysteresis, so the plan is not updated yet.
         (Distance::Own | Distance::Measured(_), _) => Reason::NotPlannedYet,
-    }
-}
-
-fn measured(distance: Distance) -> Option<Duration> {
-    match distance {
-        Distance::Measured(us) | Distance::Suspect(us) if us != u64::MAX => Some(Duration::from_micros(us)),
-        _ => None,
     }
 }
 

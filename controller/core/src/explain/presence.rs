@@ -1,4 +1,8 @@
 //! Whether a client still belongs to a draining router, according to the switch (p4src/demux.p4).
+//!
+//! A draining router keeps its clients and gets no new ones. The switch tells them apart by the register `client_seen`: a hash
+//! of client and router selects a *cell*, which holds the time of the client's last packet, in *ticks* of about a second. This
+//! file interprets a cell as the P4 program does, for `dmux explain`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -46,7 +50,8 @@ impl ClientSeen {
         client_and_router_hash(client, leaving) & self.cells.saturating_sub(1)
     }
 
-    /// Interprets a cell's value as p4src does (`ClientPresence`). `now_us` is the switch's clock.
+    /// Interprets the value `seen` of a cell as p4src does (`ClientPresence`). `idle` is the time in ticks after which a
+    /// client counts as gone, and `now_us` is the switch's clock.
     pub fn presence(self, seen: u32, idle: u32, now_us: Option<u64>) -> Presence {
         if !self.readable {
             return Presence::Unknown;
@@ -55,18 +60,32 @@ impl ClientSeen {
             return Presence::New;
         }
         let Some(now_us) = now_us else { return Presence::Unknown };
-        // A tick is 2^20 µs or 2^30 ns. The remaining bits of the 48 fit.
-        let (now, tick) = match self.clock {
-            ClockUnit::Micros => ((now_us & STAMP_MASK) >> 20, Duration::from_micros(1 << 20)),
-            ClockUnit::Nanos => ((now_us.wrapping_mul(1000) & STAMP_MASK) >> 30, Duration::from_nanos(1 << 30)),
-        };
-        let now = now as u32 + self.first;
+
         // A value written after the clock was read counts as current. On Tofino, so does one from before the clock
         // wrapped.
-        let ago = now.wrapping_sub(seen);
-        let ago = if ago >> 31 == 0 { ago } else { 0 };
-        let silent = tick.saturating_mul(ago);
-        if ago <= idle { Presence::Present { silent } } else { Presence::Idle { silent } }
+        let elapsed = self.cell_value_at(now_us).wrapping_sub(seen);
+        let is_in_future = elapsed.cast_signed() < 0;
+        let silent_ticks = if is_in_future { 0 } else { elapsed };
+
+        let silent = self.tick().saturating_mul(silent_ticks);
+        if silent_ticks <= idle { Presence::Present { silent } } else { Presence::Idle { silent } }
+    }
+
+    /// The value that the switch writes into a cell at this time.
+    fn cell_value_at(self, now_us: u64) -> u32 {
+        // The switch's clock has 48 bits, so the ticks fit 32.
+        let ticks = match self.clock {
+            ClockUnit::Micros => (now_us & STAMP_MASK) >> 20,
+            ClockUnit::Nanos => (now_us.wrapping_mul(1000) & STAMP_MASK) >> 30,
+        };
+        ticks as u32 + self.first
+    }
+
+    fn tick(self) -> Duration {
+        match self.clock {
+            ClockUnit::Micros => Duration::from_micros(1 << 20),
+            ClockUnit::Nanos => Duration::from_nanos(1 << 30),
+        }
     }
 }
 
@@ -83,6 +102,16 @@ pub struct Leaving {
     pub cell: u32,
     /// The client's state there.
     pub presence: Presence,
+}
+
+impl Leaving {
+    /// The router that gets the client's packets.
+    pub(super) fn router_of_client(self) -> RouterIndex {
+        match self.presence {
+            Presence::Learning | Presence::Present { .. } => self.router,
+            Presence::Idle { .. } | Presence::New | Presence::Unknown => self.heir,
+        }
+    }
 }
 
 /// State of a client at a draining router, according to the switch.
@@ -110,11 +139,6 @@ impl Presence {
     /// Interprets a v1model cell; [`ClientSeen::presence`] supports both programs.
     pub fn of(cell: u32, idle: u32, now_us: Option<u64>) -> Self {
         ClientSeen::v1model(0).presence(cell, idle, now_us)
-    }
-
-    /// Whether the client's packets go to the draining router.
-    pub(super) fn stays(self) -> bool {
-        matches!(self, Self::Learning | Self::Present { .. })
     }
 
     /// A stable identifier for programs.

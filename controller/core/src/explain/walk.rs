@@ -16,138 +16,28 @@
 //! in the switch ([`Walk::awaited_presence`]). It ignores conditions that are in no table: a client's port and its role, rates, TTL
 //! and MTU.
 
-use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
 
 use dmux_tables::internal::{
     AccessLinkIndex, AccessPortAction, AccessPortKey, AccessVlanAction, AccessVlanKey, BucketAction, BucketKey,
     DemuxAction, DemuxKey, EndpointAction, EndpointIndex, EndpointKey, Ipv4RouteAction, Ipv4RouteKey,
     LocalServiceAction, LocalServiceKey, MetalinkRxAction, MetalinkRxKey, MetalinkTxAction, MetalinkTxKey,
-    NexthopAction, NexthopIndex, NexthopKey, PortRole, PortRoleAction, PortRoleKey, Prefix, Priority8,
-    ReturnSourceAction, ReturnSourceKey, RouterAction, RouterKey, SourceGuardAction, SourceGuardKey, VlanId,
+    NexthopAction, NexthopIndex, NexthopKey, PortRole, PortRoleAction, PortRoleKey, ReturnSourceAction,
+    ReturnSourceKey, RouterAction, RouterKey, SourceGuardAction, SourceGuardKey,
 };
-use dmux_wire::internal::{DropReason, Ipv6Prefix};
-use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, PuntReason};
+use dmux_wire::internal::DropReason;
+use dmux_wire::{DMUX_PORT, GatewayId, PuntReason};
 
+use self::Position::{Done, Next};
 use super::presence::{Leaving, Presence};
-use super::{Ingress, Metaframe, Question, metalink};
+use super::{Hop, Ingress, Lookup, Metaframe, Outcome, Question, metalink};
 use crate::model::{Destination, RouterIndex};
 use crate::plan::{Entry, Key};
 use crate::selection::{client_cell, client_hash, flow_hash};
 
 const IP_PROTOCOL_UDP: u8 = 17;
 
-/// The result for the packet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// Sent to a router.
-    Sent {
-        /// The router's index.
-        router: RouterIndex,
-        /// The tunnel's destination.
-        to: SocketAddrV4,
-        /// The egress port.
-        port: u16,
-        /// The next hop's MAC address.
-        neighbour: MacAddr,
-    },
-    /// Sent to the endpoint of a metalink.
-    Delivered {
-        endpoint: MacAddr,
-        /// The egress port.
-        port: u16,
-        /// The VLAN id.
-        vid: VlanId,
-        /// The priority code point.
-        pcp: Priority8,
-        /// The egress queue.
-        queue: Priority8,
-    },
-    /// Sent to the controller.
-    Punted(PuntReason),
-    /// Dropped, and counted under this reason.
-    Dropped(DropReason),
-}
-
-impl Outcome {
-    /// The egress port, if the packet is sent.
-    pub fn port(&self) -> Option<u16> {
-        match self {
-            Self::Sent { port, .. } | Self::Delivered { port, .. } => Some(*port),
-            Self::Punted(_) | Self::Dropped(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Sent { router, to, port, neighbour } => {
-                write!(f, "to router {router} at {to}, by port {port} and neighbour {neighbour}")
-            }
-            Self::Delivered { endpoint, port, vid, pcp, queue } => {
-                write!(
-                    f,
-                    "to endpoint {endpoint} by port {port}, on VLAN {vid} with priority {pcp}, from queue {queue}"
-                )
-            }
-            Self::Punted(reason) => write!(f, "to the controller: {reason}"),
-            Self::Dropped(reason) => write!(f, "dropped: {reason}"),
-        }
-    }
-}
-
-/// A lookup in one table: the keys that match the packet, by descending precedence.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lookup {
-    pub(crate) keys: Vec<Key>,
-}
-
-impl Lookup {
-    pub fn one(key: impl Into<Key>) -> Self {
-        Self { keys: vec![key.into()] }
-    }
-
-    pub fn longest(address: Ipv4Addr, key: impl Fn(Prefix<Ipv4Addr>) -> Key) -> Self {
-        let prefix = |length| {
-            let masked = crate::model::Ipv4Prefix::containing(address, length).address();
-            Prefix::new(masked, length)
-        };
-        Self { keys: (0..=32).rev().filter_map(prefix).map(key).collect() }
-    }
-
-    #[doc(hidden)]
-    pub fn longest_ipv6(address: Ipv6Addr, key: impl Fn(Prefix<Ipv6Addr>) -> Key) -> Self {
-        let prefix = |length| Prefix::new(Ipv6Prefix::containing(address, length).address(), length);
-        Self { keys: (0..=128).rev().filter_map(prefix).map(key).collect() }
-    }
-
-    /// The keys, by descending precedence.
-    pub fn keys(&self) -> &[Key] {
-        &self.keys
-    }
-
-    /// The table's name.
-    pub fn table(&self) -> &'static str {
-        self.keys.first().map_or("", Key::table_name)
-    }
-
-    /// The matching entry with the highest precedence.
-    pub fn best(&self, entry: impl FnMut(&Key) -> Option<Entry>) -> Option<Entry> {
-        self.keys.iter().find_map(entry)
-    }
-}
-
-/// A stage that the packet passed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hop {
-    /// The lookup.
-    pub lookup: Lookup,
-    /// The matching entry; `None` for a miss.
-    pub hit: Option<Entry>,
-}
-
-/// The next stage.
+/// The table in which a packet is looked up next, with the results of earlier tables that the rest of the walk needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     PortRole(Metaframe),
@@ -171,14 +61,20 @@ enum Stage {
     MetalinkTx(Option<RouterIndex>, MetalinkTxKey),
 }
 
+/// How far a walk has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Next(Stage),
+    Done(Outcome),
+}
+
 /// A walk, in progress or complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Walk {
     question: Question,
     hops: Vec<Hop>,
     leaving: Option<Leaving>,
-    /// The next stage, or the result.
-    at: Result<Stage, Outcome>,
+    at: Position,
 }
 
 impl Walk {
@@ -189,7 +85,7 @@ impl Walk {
             Ingress::Controller => Stage::LocalService,
             Ingress::Metalink(metaframe) => Stage::PortRole(metaframe),
         };
-        Self { question, hops: Vec::new(), leaving: None, at: Ok(first) }
+        Self { question, hops: Vec::new(), leaving: None, at: Next(first) }
     }
 
     /// Runs a complete walk with this source of entries and the client's state at a draining router.
@@ -219,13 +115,13 @@ impl Walk {
             Some(Outcome::Sent { to, .. }) => Stage::ReturnSource(to, key),
             _ => Stage::MetalinkTx(None, key),
         };
-        Some(Self { question: self.question, hops: Vec::new(), leaving: None, at: Ok(first) })
+        Some(Self { question: self.question, hops: Vec::new(), leaving: None, at: Next(first) })
     }
 
     /// The draining router for which the client's state is needed. No lookup is possible until then.
     pub fn awaited_presence(&self) -> Option<Leaving> {
         match self.at {
-            Ok(Stage::Leaving(leaving)) => Some(leaving),
+            Next(Stage::Leaving(leaving)) => Some(leaving),
             _ => None,
         }
     }
@@ -246,7 +142,7 @@ impl Walk {
 
     fn leave(&mut self, leaving: Leaving) {
         self.leaving = Some(leaving);
-        self.at = Ok(Stage::Router(if leaving.presence.stays() { leaving.router } else { leaving.heir }));
+        self.at = Next(Stage::Router(leaving.router_of_client()));
     }
 
     /// The draining router in the client's bucket, if any.
@@ -257,7 +153,8 @@ impl Walk {
     /// The next lookup; `None` at the end, and while [`Walk::awaited_presence`] returns a router.
     pub fn next(&self) -> Option<Lookup> {
         let question = &self.question;
-        Some(match self.at.ok()? {
+        let Next(stage) = self.at else { return None };
+        Some(match stage {
             Stage::PortRole(Metaframe { port, .. }) => Lookup::one(PortRoleKey { port }),
             Stage::AccessPort(Metaframe { port, .. }) => Lookup::one(AccessPortKey { port }),
             Stage::AccessVlan(link, Metaframe { vid, .. }) => Lookup::one(AccessVlanKey { link, vid }),
@@ -265,8 +162,7 @@ impl Walk {
             Stage::MetalinkRx(endpoint, Metaframe { mli, .. }) => Lookup::one(MetalinkRxKey { endpoint, mli }),
             Stage::SourceGuard => Lookup::longest(question.client, |src| SourceGuardKey { src }.into()),
             Stage::LocalService => {
-                let (protocol, dst_port) = (IP_PROTOCOL_UDP, DMUX_PORT);
-                Lookup::one(LocalServiceKey { dst: question.service, protocol, dst_port })
+                Lookup::one(LocalServiceKey { dst: question.service, protocol: IP_PROTOCOL_UDP, dst_port: DMUX_PORT })
             }
             Stage::Demux => {
                 let Destination { protocol, provider } = question.destination;
@@ -286,75 +182,68 @@ impl Walk {
 
     /// Provides the result of [`Walk::next`].
     pub fn found(&mut self, lookup: Lookup, hit: Option<Entry>) {
-        if let Ok(stage) = self.at {
+        if let Next(stage) = self.at {
             self.at = self.next_step(stage, hit);
         }
-        if let Some(leaving) = self.awaited_presence().filter(|leaving| leaving.presence == Presence::Learning) {
+        // While the switch learns, every client stays at the draining router, so no register has to be read.
+        if let Some(leaving) = self.awaited_presence()
+            && leaving.presence == Presence::Learning
+        {
             self.leave(leaving);
         }
         self.hops.push(Hop { lookup, hit });
     }
 
-    /// The next step after a hit or a miss, as in p4src. An entry of a different table counts as a miss.
-    fn next_step(&mut self, stage: Stage, hit: Option<Entry>) -> Result<Stage, Outcome> {
-        let dropped = |reason| Err(Outcome::Dropped(reason));
-        match (stage, hit) {
-            (Stage::PortRole(metaframe), Some(Entry::PortRole(_, PortRoleAction::SetRole { role, .. }))) => {
-                match role {
-                    PortRole::Access => Ok(Stage::AccessPort(metaframe)),
-                    PortRole::Wan => dropped(DropReason::UnsupportedEthertype),
-                    PortRole::Cpu => dropped(DropReason::NoPortRole),
-                }
+    /// The position after a hit or a miss, as in p4src. An entry of a different table counts as a miss.
+    fn next_step(&mut self, stage: Stage, hit: Option<Entry>) -> Position {
+        match stage {
+            Stage::PortRole(metaframe) => after_port_role(metaframe, hit),
+            Stage::AccessPort(metaframe) => self.after_access_port(metaframe, hit),
+            Stage::AccessVlan(_, metaframe) => after_access_vlan(metaframe, hit),
+            Stage::Endpoint(metaframe) => after_endpoint(metaframe, hit),
+            Stage::MetalinkRx(..) => self.after_metalink_rx(hit),
+
+            Stage::SourceGuard => after_source_guard(hit),
+            Stage::LocalService => after_local_service(hit),
+
+            Stage::Demux => after_demux(hit),
+            Stage::Bucket(..) => self.after_bucket(hit),
+            // This stage has no lookup.
+            Stage::Leaving(_) => Next(stage),
+            Stage::Router(router) => self.after_router(router, hit),
+            Stage::Route(router, to) => self.after_route(router, to, hit),
+            Stage::Nexthop(router, to, _) => after_nexthop(router, to, hit),
+
+            Stage::ReturnSource(_, key) => after_return_source(key, hit),
+            Stage::MetalinkTx(router, key) => after_metalink_tx(router, key, hit),
+        }
+    }
+
+    fn after_access_port(&mut self, metaframe: Metaframe, hit: Option<Entry>) -> Position {
+        let Some(Entry::AccessPort(_, action)) = hit else { return dropped(DropReason::NoPortRole) };
+        let AccessPortAction::SetAccessLink { link, gateway, gateway_addr, .. } = action;
+        self.question.client_port = gateway.0;
+        self.question.service = gateway_addr;
+        Next(Stage::AccessVlan(link, metaframe))
+    }
+
+    fn after_metalink_rx(&mut self, hit: Option<Entry>) -> Position {
+        let Some(Entry::MetalinkRx(_, action)) = hit else { return dropped(DropReason::UnknownMetalink) };
+        match action {
+            MetalinkRxAction::Metalink { protocol, provider, .. } => {
+                self.question.destination = Destination { protocol, provider };
+                Next(Stage::Demux)
             }
-            (Stage::PortRole(_), _) => dropped(DropReason::NoPortRole),
-            (Stage::AccessPort(metaframe), Some(Entry::AccessPort(_, action))) => {
-                let AccessPortAction::SetAccessLink { link, gateway, gateway_addr, .. } = action;
-                (self.question.client_port, self.question.service) = (gateway.0, gateway_addr);
-                Ok(Stage::AccessVlan(link, metaframe))
-            }
-            (Stage::AccessPort(_), _) => dropped(DropReason::NoPortRole),
-            (Stage::AccessVlan(_, metaframe), Some(Entry::AccessVlan(_, AccessVlanAction::Provisioned))) => {
-                Ok(Stage::Endpoint(metaframe))
-            }
-            // Metalinks use provisioned VLANs only.
-            (Stage::AccessVlan(..), Some(_)) => dropped(DropReason::UnknownMetalink),
-            (Stage::AccessVlan(..), None) => dropped(DropReason::WrongVlan),
-            (Stage::Endpoint(metaframe), Some(Entry::Endpoint(_, EndpointAction::SetEndpoint { endpoint }))) => {
-                Ok(Stage::MetalinkRx(endpoint, metaframe))
-            }
-            (Stage::Endpoint(_), _) => dropped(DropReason::UnknownEndpoint),
-            (Stage::MetalinkRx(..), Some(Entry::MetalinkRx(_, action))) => match action {
-                MetalinkRxAction::Metalink { protocol, provider, .. } => {
-                    self.question.destination = Destination { protocol, provider };
-                    Ok(Stage::Demux)
-                }
-                MetalinkRxAction::MetalinkControl { .. } => Err(Outcome::Punted(PuntReason::MetalinkControl)),
-            },
-            (Stage::MetalinkRx(..), _) => dropped(DropReason::UnknownMetalink),
-            (Stage::SourceGuard, Some(Entry::SourceGuard(_, SourceGuardAction::Deny))) => {
-                dropped(DropReason::SpoofedSource)
-            }
-            (Stage::SourceGuard, _) => Ok(Stage::LocalService),
-            (Stage::LocalService, Some(Entry::LocalService(_, LocalServiceAction::ShimService { .. }))) => {
-                Ok(Stage::Demux)
-            }
-            (Stage::LocalService, Some(_)) => dropped(DropReason::BadShimKind),
-            // Routed like any other destination, into the dmux-prefix, where the address is unused.
-            (Stage::LocalService, None) => dropped(DropReason::NoService),
-            (Stage::Demux, Some(Entry::Demux(_, DemuxAction::ToRouter { router }))) => {
-                Ok(Stage::Router(RouterIndex(router.0)))
-            }
-            (Stage::Demux, Some(Entry::Demux(_, DemuxAction::ToSet { set, mask }))) => Ok(Stage::Bucket(set, mask)),
-            (Stage::Demux, _) => dropped(DropReason::NoRoute),
-            (Stage::Bucket(..), Some(Entry::Bucket(_, BucketAction::ToRouter { router }))) => {
-                Ok(Stage::Router(RouterIndex(router.0)))
-            }
-            (
-                Stage::Bucket(..),
-                Some(Entry::Bucket(_, BucketAction::ToDraining { leaving, router, idle, learning })),
-            ) => {
+            MetalinkRxAction::MetalinkControl { .. } => Done(Outcome::Punted(PuntReason::MetalinkControl)),
+        }
+    }
+
+    fn after_bucket(&self, hit: Option<Entry>) -> Position {
+        match hit {
+            Some(Entry::Bucket(_, BucketAction::ToRouter { router })) => Next(Stage::Router(RouterIndex(router.0))),
+            Some(Entry::Bucket(_, BucketAction::ToDraining { leaving, router, idle, learning })) => {
                 let leaving = RouterIndex(leaving.0);
-                Ok(Stage::Leaving(Leaving {
+                Next(Stage::Leaving(Leaving {
                     router: leaving,
                     heir: RouterIndex(router.0),
                     idle,
@@ -362,46 +251,33 @@ impl Walk {
                     presence: if learning != 0 { Presence::Learning } else { Presence::Unknown },
                 }))
             }
-            (Stage::Bucket(..), _) => dropped(DropReason::NoBucket),
-            (Stage::Router(router), Some(Entry::Router(_, RouterAction::Tunnel { dst, dst_port }))) => {
-                Ok(Stage::Route(router, SocketAddrV4::new(dst, dst_port)))
+            _ => dropped(DropReason::NoBucket),
+        }
+    }
+
+    fn after_router(&self, router: RouterIndex, hit: Option<Entry>) -> Position {
+        match hit {
+            Some(Entry::Router(_, RouterAction::Tunnel { dst, dst_port })) => {
+                Next(Stage::Route(router, SocketAddrV4::new(dst, dst_port)))
             }
-            (Stage::Router(router), Some(Entry::Router(_, RouterAction::ToMetalink { mli, gateway }))) => {
+            Some(Entry::Router(_, RouterAction::ToMetalink { mli, gateway })) => {
                 let protocol = self.question.destination.protocol;
-                Ok(Stage::MetalinkTx(Some(router), MetalinkTxKey { gateway, mli, protocol }))
+                Next(Stage::MetalinkTx(Some(router), MetalinkTxKey { gateway, mli, protocol }))
             }
-            (Stage::Router(_), _) => dropped(DropReason::NoRouter),
-            (Stage::Route(router, to), Some(Entry::Ipv4Route(_, Ipv4RouteAction::Via { nexthop }))) => {
-                Ok(Stage::Nexthop(router, to, nexthop))
-            }
-            (Stage::Route(router, to), Some(Entry::Ipv4Route(_, Ipv4RouteAction::ViaGroup { first, mask }))) => {
+            _ => dropped(DropReason::NoRouter),
+        }
+    }
+
+    fn after_route(&self, router: RouterIndex, to: SocketAddrV4, hit: Option<Entry>) -> Position {
+        match hit {
+            Some(Entry::Ipv4Route(_, Ipv4RouteAction::Via { nexthop })) => Next(Stage::Nexthop(router, to, nexthop)),
+            Some(Entry::Ipv4Route(_, Ipv4RouteAction::ViaGroup { first, mask })) => {
                 let member = first.0.wrapping_add(self.flow_hash() & mask);
-                Ok(Stage::Nexthop(router, to, NexthopIndex(member)))
+                Next(Stage::Nexthop(router, to, NexthopIndex(member)))
             }
-            (Stage::Route(..), Some(_)) => dropped(DropReason::NoService),
-            (Stage::Route(..), None) => dropped(DropReason::NoIpv4Route),
-            (Stage::Nexthop(router, to, _), Some(Entry::Nexthop(_, action))) => {
-                let NexthopAction::SetNexthop { port, dst_mac, .. } = action;
-                Err(Outcome::Sent { router, to, port: port.get(), neighbour: dst_mac })
-            }
-            (Stage::Nexthop(..), _) => dropped(DropReason::NoNexthop),
-            (Stage::ReturnSource(_, key), Some(Entry::ReturnSource(_, ReturnSourceAction::AcceptReturn))) => {
-                Ok(Stage::MetalinkTx(None, key))
-            }
-            (Stage::ReturnSource(..), _) => dropped(DropReason::UnregisteredReturner),
-            (Stage::MetalinkTx(router, key), Some(Entry::MetalinkTx(_, action))) => {
-                let MetalinkTxAction::SendMetalink { port, dst_mac, vid, pcp, queue, .. } = action;
-                let port = port.get();
-                Err(match router {
-                    Some(router) => {
-                        Outcome::Sent { router, to: metalink::address(key.mli, key.gateway), port, neighbour: dst_mac }
-                    }
-                    None => Outcome::Delivered { endpoint: dst_mac, port, vid, pcp, queue },
-                })
-            }
-            (Stage::MetalinkTx(..), _) => dropped(DropReason::UnknownMetalink),
-            // This stage has no lookup.
-            (stage @ Stage::Leaving(_), _) => Ok(stage),
+            // The router's address is in a prefix of the gateway itself.
+            Some(_) => dropped(DropReason::NoService),
+            None => dropped(DropReason::NoIpv4Route),
         }
     }
 
@@ -424,7 +300,10 @@ impl Walk {
 
     /// The result; `None` while lookups remain.
     pub fn outcome(&self) -> Option<Outcome> {
-        self.at.err()
+        match self.at {
+            Next(_) => None,
+            Done(outcome) => Some(outcome),
+        }
     }
 
     /// The client's bucket, if one was looked up.
@@ -439,12 +318,89 @@ impl Walk {
     pub fn router(&self) -> Option<RouterIndex> {
         self.hops.iter().rev().find_map(|hop| match hop.hit {
             Some(Entry::Bucket(_, BucketAction::ToRouter { router })) => Some(RouterIndex(router.0)),
-            Some(Entry::Bucket(_, BucketAction::ToDraining { .. })) => {
-                let leaving = self.leaving?;
-                Some(if leaving.presence.stays() { leaving.router } else { leaving.heir })
-            }
+            Some(Entry::Bucket(_, BucketAction::ToDraining { .. })) => self.leaving.map(Leaving::router_of_client),
             Some(Entry::Demux(_, DemuxAction::ToRouter { router })) => Some(RouterIndex(router.0)),
             _ => None,
         })
     }
+}
+
+fn dropped(reason: DropReason) -> Position {
+    Done(Outcome::Dropped(reason))
+}
+
+fn after_port_role(metaframe: Metaframe, hit: Option<Entry>) -> Position {
+    let Some(Entry::PortRole(_, PortRoleAction::SetRole { role, .. })) = hit else {
+        return dropped(DropReason::NoPortRole);
+    };
+    match role {
+        PortRole::Access => Next(Stage::AccessPort(metaframe)),
+        PortRole::Wan => dropped(DropReason::UnsupportedEthertype),
+        PortRole::Cpu => dropped(DropReason::NoPortRole),
+    }
+}
+
+fn after_access_vlan(metaframe: Metaframe, hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::AccessVlan(_, AccessVlanAction::Provisioned)) => Next(Stage::Endpoint(metaframe)),
+        // Metalinks use provisioned VLANs only.
+        Some(_) => dropped(DropReason::UnknownMetalink),
+        None => dropped(DropReason::WrongVlan),
+    }
+}
+
+fn after_endpoint(metaframe: Metaframe, hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::Endpoint(_, EndpointAction::SetEndpoint { endpoint })) => {
+            Next(Stage::MetalinkRx(endpoint, metaframe))
+        }
+        _ => dropped(DropReason::UnknownEndpoint),
+    }
+}
+
+fn after_source_guard(hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::SourceGuard(_, SourceGuardAction::Deny)) => dropped(DropReason::SpoofedSource),
+        _ => Next(Stage::LocalService),
+    }
+}
+
+fn after_local_service(hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::LocalService(_, LocalServiceAction::ShimService { .. })) => Next(Stage::Demux),
+        Some(_) => dropped(DropReason::BadShimKind),
+        // Routed like any other destination, into the dmux-prefix, where the address is unused.
+        None => dropped(DropReason::NoService),
+    }
+}
+
+fn after_demux(hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::Demux(_, DemuxAction::ToRouter { router })) => Next(Stage::Router(RouterIndex(router.0))),
+        Some(Entry::Demux(_, DemuxAction::ToSet { set, mask })) => Next(Stage::Bucket(set, mask)),
+        _ => dropped(DropReason::NoRoute),
+    }
+}
+
+fn after_nexthop(router: RouterIndex, to: SocketAddrV4, hit: Option<Entry>) -> Position {
+    let Some(Entry::Nexthop(_, action)) = hit else { return dropped(DropReason::NoNexthop) };
+    let NexthopAction::SetNexthop { port, dst_mac, .. } = action;
+    Done(Outcome::Sent { router, to, port: port.get(), neighbour: dst_mac })
+}
+
+fn after_return_source(key: MetalinkTxKey, hit: Option<Entry>) -> Position {
+    match hit {
+        Some(Entry::ReturnSource(_, ReturnSourceAction::AcceptReturn)) => Next(Stage::MetalinkTx(None, key)),
+        _ => dropped(DropReason::UnregisteredReturner),
+    }
+}
+
+fn after_metalink_tx(router: Option<RouterIndex>, key: MetalinkTxKey, hit: Option<Entry>) -> Position {
+    let Some(Entry::MetalinkTx(_, action)) = hit else { return dropped(DropReason::UnknownMetalink) };
+    let MetalinkTxAction::SendMetalink { port, dst_mac, vid, pcp, queue, .. } = action;
+    let port = port.get();
+    Done(match router {
+        Some(router) => Outcome::Sent { router, to: metalink::address(key.mli, key.gateway), port, neighbour: dst_mac },
+        None => Outcome::Delivered { endpoint: dst_mac, port, vid, pcp, queue },
+    })
 }

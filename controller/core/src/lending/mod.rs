@@ -67,6 +67,7 @@ pub struct Lending {
     gateway: GatewayId,
     /// Time of the next reading of the counters; `None` while one is pending.
     next: Option<Duration>,
+    /// The recent use of each short-term metalink on the access links that lend.
     records: BTreeMap<Mli, UsageHistory>,
     /// Metalinks with a loan that the switch refused.
     refused: BTreeSet<Mli>,
@@ -93,8 +94,8 @@ impl Lending {
     /// Starts a period: returns the metalinks whose counters have to be read for [`end_period`](Self::end_period).
     /// If there are none, there are no loans, and nothing to read before the next period.
     pub fn start_period(&mut self, now: Duration, model: &Model) -> Vec<Mli> {
-        let metalinks: Vec<Mli> =
-            self.lending_links(model).into_iter().flat_map(|(_, metalinks)| metalinks).map(|m| m.mli).collect();
+        let links = self.lending_links(model);
+        let metalinks: Vec<Mli> = metalinks_on(&links).map(|metalink| metalink.mli).collect();
         self.next = None;
         if metalinks.is_empty() {
             self.end_period(now, model, Some(ByteCounters::new()));
@@ -106,11 +107,28 @@ impl Lending {
     pub fn end_period(&mut self, now: Duration, model: &Model, counted: Option<ByteCounters>) {
         self.next = Some(now + PERIOD);
         let Some(counted) = counted else { return };
-        let lenders = self.lending_links(model);
-        let mut records = std::mem::take(&mut self.records);
-        for metalink in lenders.iter().flat_map(|(_, metalinks)| metalinks) {
+        let links = self.lending_links(model);
+        self.record_readings(now, &links, &counted);
+
+        let mut offers: Vec<_> = links.iter().flat_map(|link| self.offers_on_link(model, link)).collect();
+        if let Some(uplink) = UplinkUse::of(model, self.gateway) {
+            let idle: u64 = metalinks_on(&links).map(|metalink| metalink.rate - self.demand(metalink)).sum();
+            cut_to(uplink.capacity.saturating_sub(uplink.promised - idle), &mut offers);
+        }
+
+        let loans = offers.iter().map(|offer| (offer.to.mli, self.significant_loan(offer.to, offer.loan)));
+        let loans: Loans = loans.filter(|(_, loan)| *loan > 0).collect();
+        if loans != *self.loans {
+            self.loans = Arc::new(loans);
+        }
+    }
+
+    /// Adds the readings to the records, and forgets the metalinks without a reading.
+    fn record_readings(&mut self, now: Duration, links: &[LendingLink<'_>], counted: &ByteCounters) {
+        let mut old_records = std::mem::take(&mut self.records);
+        for metalink in metalinks_on(links) {
             let Some(&bytes) = counted.get(&metalink.mli) else { continue };
-            let record = match records.remove(&metalink.mli) {
+            let record = match old_records.remove(&metalink.mli) {
                 Some(mut record) => {
                     record.add_reading(now, bytes, metalink.rate.saturating_add(self.loan(metalink.mli)));
                     record
@@ -120,20 +138,6 @@ impl Lending {
             self.records.insert(metalink.mli, record);
         }
         self.refused.retain(|mli| self.records.contains_key(mli));
-
-        let mut offers: Vec<_> =
-            lenders.iter().flat_map(|(link, metalinks)| self.offers_on_link(model, link, metalinks)).collect();
-        if let Some(uplink) = UplinkUse::of(model, self.gateway) {
-            let lenders = lenders.iter().flat_map(|(_, metalinks)| metalinks);
-            let idle: u64 = lenders.map(|metalink| metalink.rate - self.demand(metalink)).sum();
-            cut_to(uplink.capacity.saturating_sub(uplink.promised - idle), &mut offers);
-        }
-
-        let loans = offers.iter().map(|offer| (offer.to.mli, self.significant_loan(offer.to, offer.loan)));
-        let loans: Loans = loans.filter(|(_, loan)| *loan > 0).collect();
-        if loans != *self.loans {
-            self.loans = Arc::new(loans);
-        }
     }
 
     /// Withdraws the loans that the switch refused. These metalinks get no further ones.
@@ -146,19 +150,26 @@ impl Lending {
         self.loans.get(&mli).copied().unwrap_or(0)
     }
 
-    /// The access links with lending enabled, with their short-term metalinks.
-    fn lending_links<'a>(&self, model: &'a Model) -> Vec<(&'a AccessLink, Vec<&'a Metalink>)> {
-        let lends = |link: &&AccessLink| link.lend_unused && model.link_use(&link.key).short > 0;
-        let mut lenders: BTreeMap<_, _> =
-            model.access_links_of(self.gateway).filter(lends).map(|link| (&link.key, (link, Vec::new()))).collect();
-        if !lenders.is_empty() {
-            for metalink in model.metalinks_of(self.gateway).filter(|m| m.lease == LeaseKind::Short) {
-                if let Some((_, metalinks)) = lenders.get_mut(&metalink.link) {
-                    metalinks.push(metalink);
-                }
+    /// The access links with lending enabled that have short-term metalinks.
+    fn lending_links<'a>(&self, model: &'a Model) -> Vec<LendingLink<'a>> {
+        let mut links = BTreeMap::new();
+        for link in model.access_links_of(self.gateway) {
+            if link.lend_unused && model.link_use(&link.key).short > 0 {
+                links.insert(&link.key, LendingLink { link, metalinks: Vec::new() });
             }
         }
-        lenders.into_values().collect()
+        if links.is_empty() {
+            return Vec::new();
+        }
+
+        for metalink in model.metalinks_of(self.gateway) {
+            if metalink.lease == LeaseKind::Short
+                && let Some(link) = links.get_mut(&metalink.link)
+            {
+                link.metalinks.push(metalink);
+            }
+        }
+        links.into_values().collect()
     }
 
     /// The part of its promised rate that a metalink needs, in bit/s.
@@ -168,37 +179,56 @@ impl Lending {
     }
 
     /// The loans that one access link has room for.
-    fn offers_on_link<'a>(&self, model: &Model, link: &AccessLink, metalinks: &[&'a Metalink]) -> Vec<Offer<'a>> {
+    fn offers_on_link<'a>(&self, model: &Model, LendingLink { link, metalinks }: &LendingLink<'a>) -> Vec<Offer<'a>> {
         let needed: u64 = metalinks.iter().map(|metalink| self.demand(metalink)).sum();
         let pool = link.capacity.saturating_sub(model.link_use(&link.key).long).saturating_sub(needed);
 
-        let mut borrowers: BTreeMap<Endpoint, Vec<(&'a Metalink, Borrower)>> = BTreeMap::new();
-        for &metalink in metalinks.iter().filter(|m| !m.yields && !self.refused.contains(&m.mli)) {
-            let wish = self.records.get(&metalink.mli).map_or(0, |record| record.extra_demand(metalink.rate));
-            let most = wish.min(admitted(model, metalink).saturating_sub(metalink.rate));
-            if most > 0 {
-                let borrower = Borrower { promise: metalink.rate, most };
-                borrowers.entry(metalink.endpoint).or_default().push((metalink, borrower));
+        let mut by_endpoint: BTreeMap<Endpoint, Vec<(&'a Metalink, Borrower)>> = BTreeMap::new();
+        for &metalink in metalinks {
+            let max_loan = self.max_loan(model, metalink);
+            if max_loan > 0 {
+                let borrower = Borrower { promise: metalink.rate, max_loan };
+                by_endpoint.entry(metalink.endpoint).or_default().push((metalink, borrower));
             }
         }
-        let room = |endpoint| link.endpoint_maximum.saturating_sub(model.promised_to(&link.key, endpoint));
-        let households: Vec<EndpointShare> = borrowers
-            .iter()
-            .map(|(endpoint, of)| EndpointShare {
-                room: room(endpoint),
-                borrowers: of.iter().map(|(_, b)| *b).collect(),
-            })
-            .collect();
-        let metalinks = borrowers.values().flatten().map(|(metalink, _)| *metalink);
-        metalinks.zip(share(pool, &households)).map(|(to, loan)| Offer { to, loan }).collect()
+
+        // The access link's maximum for one endpoint holds for promises and loans together.
+        let mut endpoints = Vec::new();
+        for (endpoint, borrowers) in &by_endpoint {
+            let room = link.endpoint_maximum.saturating_sub(model.promised_to(&link.key, endpoint));
+            endpoints
+                .push(EndpointShare { room, borrowers: borrowers.iter().map(|(_, borrower)| *borrower).collect() });
+        }
+
+        let borrowers = by_endpoint.values().flatten().map(|(metalink, _)| *metalink);
+        borrowers.zip(share(pool, &endpoints)).map(|(to, loan)| Offer { to, loan }).collect()
+    }
+
+    /// The highest loan that a metalink needs and may get, in bit/s.
+    fn max_loan(&self, model: &Model, metalink: &Metalink) -> u64 {
+        if metalink.yields || self.refused.contains(&metalink.mli) {
+            return 0;
+        }
+        let needed = self.records.get(&metalink.mli).map_or(0, |record| record.extra_demand(metalink.rate));
+        needed.min(admitted(model, metalink).saturating_sub(metalink.rate))
     }
 
     /// The new loan, or the current one if the increase is insignificant.
     fn significant_loan(&self, metalink: &Metalink, loan: u64) -> u64 {
         let before = self.loan(metalink.mli);
-        let little = metalink.rate.saturating_add(before) / MIN_RAISE;
-        if loan > before && loan - before < little { before } else { loan }
+        let min_increase = metalink.rate.saturating_add(before) / MIN_RAISE;
+        if loan > before && loan - before < min_increase { before } else { loan }
     }
+}
+
+/// An access link that lends, with its short-term metalinks.
+struct LendingLink<'a> {
+    link: &'a AccessLink,
+    metalinks: Vec<&'a Metalink>,
+}
+
+fn metalinks_on<'a>(links: &[LendingLink<'a>]) -> impl Iterator<Item = &'a Metalink> {
+    links.iter().flat_map(|link| &link.metalinks).copied()
 }
 
 /// A possible loan.
@@ -210,7 +240,7 @@ struct Offer<'a> {
 
 /// Reduces loans, in proportion to the promised rates, until their sum is at most `pool`.
 fn cut_to(pool: u64, offers: &mut [Offer<'_>]) {
-    let borrowers = offers.iter().map(|offer| Borrower { promise: offer.to.rate, most: offer.loan }).collect();
+    let borrowers = offers.iter().map(|offer| Borrower { promise: offer.to.rate, max_loan: offer.loan }).collect();
     let all = [EndpointShare { room: pool, borrowers }];
     for (offer, loan) in offers.iter_mut().zip(share(pool, &all)) {
         offer.loan = loan;

@@ -1,4 +1,7 @@
 //! Recent use of a metalink, from the switch's counters.
+//!
+//! [`Lending`](super::Lending) keeps one [`UsageHistory`] for each short-term metalink. It asks how much of its *promised* rate
+//! the metalink needs, because the rest can be lent, and how much it needs beyond that rate, as a loan.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +15,7 @@ pub const PERIODS_COUNTED: usize = 3;
 struct UsagePeriod {
     /// Rate in the busier direction, in bit/s.
     used: u64,
-    /// Nearly the whole allowed rate was used.
+    /// Nine tenths or more of the allowed rate was used.
     full: bool,
     /// The allowed rate, in bit/s.
     allowed: u64,
@@ -21,55 +24,68 @@ struct UsagePeriod {
 /// Recent periods of one metalink.
 #[derive(Debug)]
 pub(super) struct UsageHistory {
+    /// Time of the last reading.
     at: Duration,
+    /// The counters at that time, from and to the endpoint.
     bytes: [u64; 2],
-    windows: VecDeque<UsagePeriod>,
+    /// The last [`PERIODS_COUNTED`] periods, the oldest first.
+    periods: VecDeque<UsagePeriod>,
 }
 
 impl UsageHistory {
     /// Starts with the first reading of the counters.
     pub(super) fn new(at: Duration, bytes: [u64; 2]) -> Self {
-        Self { at, bytes, windows: VecDeque::with_capacity(PERIODS_COUNTED) }
+        Self { at, bytes, periods: VecDeque::with_capacity(PERIODS_COUNTED) }
     }
 
-    /// Adds a reading. `may`: the allowed rate since the previous one, in bit/s.
-    pub(super) fn add_reading(&mut self, now: Duration, bytes: [u64; 2], may: u64) {
-        let nanos = now.saturating_sub(self.at).as_nanos().max(1);
-        let directions = bytes.iter().zip(&self.bytes);
-        let Some(grown) = directions.map(|(now, before)| now.checked_sub(*before)).collect::<Option<Vec<_>>>() else {
+    /// Adds a reading. `allowed` is the promised rate plus the loan since the previous reading, in bit/s.
+    pub(super) fn add_reading(&mut self, now: Duration, bytes: [u64; 2], allowed: u64) {
+        let [received, sent] = bytes;
+        let [received_before, sent_before] = self.bytes;
+        if received < received_before || sent < sent_before {
             // The switch's counters restarted, so the use in this period is unknown.
             *self = Self::new(now, bytes);
             return;
-        };
-        let busier = u128::from(grown.into_iter().max().unwrap_or(0));
-        let used = u64::try_from(busier * 8 * 1_000_000_000 / nanos).unwrap_or(u64::MAX);
-        if self.windows.len() == PERIODS_COUNTED {
-            self.windows.pop_front();
         }
-        self.windows.push_back(UsagePeriod { used, full: used >= may - may / 10, allowed: may });
-        (self.at, self.bytes) = (now, bytes);
+
+        let busier_bytes = u128::max((received - received_before).into(), (sent - sent_before).into());
+        let nanos = now.saturating_sub(self.at).as_nanos().max(1);
+        let used = u64::try_from(busier_bytes * 8 * 1_000_000_000 / nanos).unwrap_or(u64::MAX);
+
+        if self.periods.len() == PERIODS_COUNTED {
+            self.periods.pop_front();
+        }
+        self.periods.push_back(UsagePeriod { used, full: used >= allowed - allowed / 10, allowed });
+        self.at = now;
+        self.bytes = bytes;
     }
 
     fn peak(&self) -> u64 {
-        self.windows.iter().map(|window| window.used).max().unwrap_or(0)
+        self.periods.iter().map(|period| period.used).max().unwrap_or(0)
     }
 
     /// The part of its promised rate that it needs, in bit/s: all of it while too little is known, or if it needs more.
     pub(super) fn promised_demand(&self, promise: u64) -> u64 {
-        if self.windows.len() < PERIODS_COUNTED || self.extra_demand(promise) > 0 { promise } else { self.peak() }
+        if self.periods.len() < PERIODS_COUNTED || self.extra_demand(promise) > 0 { promise } else { self.peak() }
     }
 
-    /// The rate that it needs beyond its promised rate, in bit/s: unlimited if it used all that was allowed. Otherwise
-    /// its use plus a quarter, because with less headroom it would soon use all of it again. A borrower that
-    /// uses half of its limit keeps it: one on a busy machine misses a part of any limit, and would lose its loan step by step.
+    /// The rate that it needs beyond its promised rate, in bit/s: unlimited if it used all that was allowed.
     pub(super) fn extra_demand(&self, promise: u64) -> u64 {
-        if self.windows.iter().any(|window| window.full) {
+        if self.periods.iter().any(|period| period.full) {
             return u64::MAX;
         }
+
+        // With less headroom than a quarter, it would soon use all of its rate again.
         let peak = self.peak();
-        let allowed = self.windows.back().map_or(0, |window| window.allowed);
-        let kept = if peak >= allowed / 2 { allowed } else { 0 };
-        peak.saturating_add(peak / 4).max(kept).saturating_sub(promise)
+        let mut needed = peak.saturating_add(peak / 4);
+
+        // A borrower that uses half of its allowed rate keeps that rate. A sender on a busy machine misses a part of any
+        // limit, and would otherwise lose its loan step by step.
+        let allowed = self.periods.back().map_or(0, |period| period.allowed);
+        if peak >= allowed / 2 {
+            needed = needed.max(allowed);
+        }
+        needed.saturating_sub(promise)
     }
 }
 

@@ -7,7 +7,9 @@
 //!               └─ not in the site configuration ────┴─▶ GiveMetalinkBack ──▶ gone: waiting callers get the reason
 //! ```
 //!
-//! If the switch refuses only a change of the rate, the metalink keeps its previous rate.
+//! A metalink is an endpoint's virtual link with a promised rate, and its MLI identifies it at this gateway. The cluster
+//! grants a claim before any switch is asked, so the switch may still refuse it. If the switch refuses only a change of the
+//! rate, the metalink keeps its previous rate.
 //!
 //! Pure: compares the model, the plan and the known contents of the switch, and returns proposals and answers. A
 //! restart loses nothing, because metalinks that cannot be programmed are found again.
@@ -18,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::attachment::NotProgrammed;
-use crate::model::{Command, MetalinkId, Mli, Model, Owner};
+use crate::model::{Command, Metalink, MetalinkId, Mli, Model, Owner};
 use crate::plan::{MeterRate, Planner, Reconciler};
 use crate::registration::Now;
 
@@ -43,6 +45,7 @@ pub struct Waiter<W> {
     pub metalink: MetalinkId,
     /// The log index of the claim, if known. In an older state, a missing metalink means nothing.
     pub applied: u64,
+    /// The time after which the caller is dropped without an answer.
     pub until: Duration,
     /// The destination of the answer.
     pub who: W,
@@ -64,10 +67,11 @@ pub struct RolledBack {
 pub struct Programming<W> {
     waiting: Vec<Waiter<W>>,
     /// Time at which each rollback may be proposed again.
-    giving_back: BTreeMap<MetalinkId, Duration>,
+    retry_at: BTreeMap<MetalinkId, Duration>,
+    /// The reasons of the latest rollbacks, the oldest first.
     reasons: VecDeque<Reason>,
     /// Number of rollbacks since the controller started.
-    given_back: u64,
+    rollback_count: u64,
 }
 
 /// The reason for a rollback.
@@ -83,7 +87,7 @@ struct Reason {
 
 impl<W> Default for Programming<W> {
     fn default() -> Self {
-        Self { waiting: Vec::new(), giving_back: BTreeMap::new(), reasons: VecDeque::new(), given_back: 0 }
+        Self { waiting: Vec::new(), retry_at: BTreeMap::new(), reasons: VecDeque::new(), rollback_count: 0 }
     }
 }
 
@@ -119,6 +123,7 @@ impl<W> Programming<W> {
         answers
     }
 
+    /// The answer for a waiting caller; `None` while the switch may still get the metalink.
     fn outcome(
         &self,
         waiter: &Waiter<W>,
@@ -130,21 +135,24 @@ impl<W> Programming<W> {
         if plan.applied() < waiter.applied {
             return None;
         }
+
         // A reason from before this claim does not apply to it.
-        let mut reasons = self.reasons.iter().rev();
-        let reason = reasons.find(|r| r.metalink == waiter.metalink && r.applied >= waiter.applied);
-        match (model.metalink(waiter.metalink), reason) {
-            (None, reason) => {
-                let why = reason.map_or("it was revoked, or its lease has ended", |reason| &reason.why);
-                return Some(Err(NotProgrammed(why.into())));
-            }
-            (Some(metalink), Some(reason)) if metalink.rate != reason.rate => {
-                return Some(Err(NotProgrammed(reason.why.clone())));
-            }
-            _ => {}
+        let mut newest_first = self.reasons.iter().rev();
+        let reason = newest_first.find(|reason| reason.metalink == waiter.metalink && reason.applied >= waiter.applied);
+        let Some(metalink) = model.metalink(waiter.metalink) else {
+            let why = reason.map_or("it was revoked, or its lease has ended", |reason| &reason.why);
+            return Some(Err(NotProgrammed(why.into())));
+        };
+        // The rollback has restored the previous rate.
+        if let Some(reason) = reason
+            && metalink.rate != reason.rate
+        {
+            return Some(Err(NotProgrammed(reason.why.clone())));
         }
+
         let keys = planner.keys_of_metalink(waiter.metalink.mli);
-        (!keys.is_empty() && reconciler.has_as_planned(plan, &keys)).then_some(Ok(()))
+        let is_programmed = !keys.is_empty() && reconciler.has_as_planned(plan, &keys);
+        if is_programmed { Some(Ok(())) } else { None }
     }
 
     /// The rollbacks to propose now. Call it only when the plan reflects this model, because a later claim may have
@@ -156,54 +164,66 @@ impl<W> Programming<W> {
         planner: &Planner,
         reconciler: &Reconciler,
     ) -> Vec<RolledBack> {
-        let hopeless = unprogrammable(planner, reconciler);
+        let unprogrammable = unprogrammable(planner, reconciler);
         let gateway = planner.local().gateway;
-        let id = |mli| MetalinkId { gateway, mli };
-        let still: BTreeSet<MetalinkId> = hopeless.keys().map(|&mli| id(mli)).collect();
-        self.giving_back.retain(|metalink, _| still.contains(metalink));
-        let under_way = self.giving_back.values().filter(|again| **again > now.mono).count();
-        let mut given_back = Vec::new();
-        for (mli, why) in hopeless {
-            if under_way + given_back.len() >= MAX_CONCURRENT_ROLLBACKS {
+        self.retry_at.retain(|id, _| id.gateway == gateway && unprogrammable.contains_key(&id.mli));
+        let under_way = self.retry_at.values().filter(|retry_at| **retry_at > now.mono).count();
+
+        let mut rollbacks = Vec::new();
+        for (mli, why) in unprogrammable {
+            if under_way + rollbacks.len() >= MAX_CONCURRENT_ROLLBACKS {
                 break;
             }
-            let metalink = id(mli);
-            let Some(claimed) = model.metalink(metalink) else { continue };
-            if self.giving_back.get(&metalink).is_some_and(|again| *again > now.mono) {
-                continue;
+            let id = MetalinkId { gateway, mli };
+            let Some(metalink) = model.metalink(id) else { continue };
+            match self.retry_at.get(&id) {
+                Some(&retry_at) if retry_at > now.mono => continue,
+                Some(_) => {}
+                None => self.rollback_count += 1,
             }
-            if self.giving_back.insert(metalink, now.mono + ROLLBACK_RETRY_INTERVAL).is_none() {
-                self.given_back += 1;
-            }
-            if self.reasons.len() >= MAX_REASONS {
-                self.reasons.pop_front();
-            }
-            let (request, rate, plan) = (claimed.request, claimed.rate, planner.plan());
-            let held = reconciler.rate_in_switch(plan, &planner.keys_of_metalink(mli));
-            // If the switch has the requested rate, it refuses something else.
-            let held = held.filter(|held| *held != MeterRate::of_bits(rate)).map(|held| held.bits());
-            let why = match held {
-                Some(held) => format!("{why}; the metalink keeps its rate of {held} bit/s"),
-                None => why,
-            };
-            self.reasons.push_back(Reason { metalink, rate, applied: plan.applied(), why: why.clone() });
-            let command =
-                Command::GiveMetalinkBack { at: now.unix_ms(), metalink, request, rate, held, why: why.clone() };
-            given_back.push(RolledBack { metalink, owner: claimed.owner(), why, command });
+            self.retry_at.insert(id, now.mono + ROLLBACK_RETRY_INTERVAL);
+
+            let rollback = rollback_of(metalink, why, now, planner, reconciler);
+            let applied = planner.plan().applied();
+            self.remember(Reason { metalink: id, rate: metalink.rate, applied, why: rollback.why.clone() });
+            rollbacks.push(rollback);
         }
-        given_back
+        rollbacks
+    }
+
+    fn remember(&mut self, reason: Reason) {
+        if self.reasons.len() >= MAX_REASONS {
+            self.reasons.pop_front();
+        }
+        self.reasons.push_back(reason);
     }
 
     /// Number of rollbacks since the controller started.
     pub fn rollback_count(&self) -> u64 {
-        self.given_back
+        self.rollback_count
     }
 
     /// Time of the next call if there is no event.
     pub fn next_deadline(&self) -> Option<Duration> {
         let waiting = self.waiting.iter().map(|waiter| waiter.until);
-        waiting.chain(self.giving_back.values().copied()).min()
+        waiting.chain(self.retry_at.values().copied()).min()
     }
+}
+
+/// The rollback of a metalink. If the switch has the metalink with another rate, only the change of the rate is undone.
+fn rollback_of(metalink: &Metalink, why: String, now: Now, planner: &Planner, reconciler: &Reconciler) -> RolledBack {
+    let &Metalink { mli, request, rate, .. } = metalink;
+    let in_switch = reconciler.rate_in_switch(planner.plan(), &planner.keys_of_metalink(mli));
+    // If the switch has the requested rate, it refuses something else.
+    let held = in_switch.filter(|held| *held != MeterRate::of_bits(rate)).map(|held| held.bits());
+
+    let why = match held {
+        Some(held) => format!("{why}; the metalink keeps its rate of {held} bit/s"),
+        None => why,
+    };
+    let id = metalink.id();
+    let command = Command::GiveMetalinkBack { at: now.unix_ms(), metalink: id, request, rate, held, why: why.clone() };
+    RolledBack { metalink: id, owner: metalink.owner(), why, command }
 }
 
 /// The metalinks with a loan that the switch refuses. It may still accept their promised rates.
@@ -215,14 +235,12 @@ pub fn refused_loans(planner: &Planner, reconciler: &Reconciler) -> BTreeSet<Mli
 /// The metalinks that the switch cannot be programmed for, and the reasons. Without borrowers, because their loan is
 /// withdrawn first.
 pub(crate) fn unprogrammable(planner: &Planner, reconciler: &Reconciler) -> BTreeMap<Mli, String> {
-    let mut hopeless: BTreeMap<Mli, String> = planner.unfit().map(|(mli, why)| (mli, why.to_string())).collect();
+    let mut reasons: BTreeMap<Mli, String> = planner.unfit().map(|(mli, why)| (mli, why.to_string())).collect();
     let borrows = |mli: &Mli| planner.local().loans.contains_key(mli);
     for (key, why) in reconciler.refused_entries() {
         for mli in planner.metalinks_with(key).into_iter().filter(|mli| !borrows(mli)) {
-            hopeless
-                .entry(mli)
-                .or_insert_with(|| format!("the switch refuses an entry of {}: {why}", key.table_name()));
+            reasons.entry(mli).or_insert_with(|| format!("the switch refuses an entry of {}: {why}", key.table_name()));
         }
     }
-    hopeless
+    reasons
 }

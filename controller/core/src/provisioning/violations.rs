@@ -1,4 +1,7 @@
 //! Counts reports by the switch of endpoints that exceed their rate.
+//!
+//! The switch reports at most once a second for each metalink, which is an endpoint's virtual link with a promised rate. The
+//! *control MLI*, on which an endpoint negotiates its metalinks, has a rate too. The counts go into events and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +11,23 @@ use crate::model::{Endpoint, MetalinkId};
 /// Maximum number of stored endpoints and metalinks. Above it, the one reported longest ago is dropped.
 pub const MAX_VIOLATORS: usize = 32_768;
 
+/// An endpoint with one of its metalinks, or with `None` for its control MLI.
+type Violator = (Endpoint, Option<MetalinkId>);
+
+#[derive(Debug, Clone, Copy)]
+struct Record {
+    times: u64,
+    /// The value of [`Violations::total`] at the last violation.
+    last: u64,
+}
+
 /// Violations since the controller started. One violation is a second in which the endpoint exceeded a metalink's rate.
 #[derive(Debug, Clone, Default)]
 pub struct Violations {
-    times: BTreeMap<(Endpoint, Option<MetalinkId>), (u64, u64)>,
-    by_age: BTreeMap<u64, (Endpoint, Option<MetalinkId>)>,
+    records: BTreeMap<Violator, Record>,
+    /// The same violators, by [`Record::last`].
+    by_age: BTreeMap<u64, Violator>,
+    /// Number of all violations.
     total: u64,
     /// All violations by port, also of dropped endpoints. Shared with the readers.
     at_ports: Arc<BTreeMap<u16, u64>>,
@@ -23,23 +38,26 @@ impl Violations {
     pub fn count(&mut self, endpoint: Endpoint, metalink: Option<MetalinkId>) -> u64 {
         self.total += 1;
         *Arc::make_mut(&mut self.at_ports).entry(endpoint.port).or_default() += 1;
-        let key = (endpoint, metalink);
-        let (times, last) = self.times.get(&key).copied().unwrap_or_default();
-        self.by_age.remove(&last);
-        if self.times.len() >= MAX_VIOLATORS
-            && times == 0
+
+        let violator = (endpoint, metalink);
+        let mut times = 1;
+        if let Some(known) = self.records.get(&violator) {
+            times += known.times;
+            self.by_age.remove(&known.last);
+        } else if self.records.len() >= MAX_VIOLATORS
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
-            self.times.remove(&oldest);
+            self.records.remove(&oldest);
         }
-        self.times.insert(key, (times + 1, self.total));
-        self.by_age.insert(self.total, key);
-        times + 1
+
+        self.records.insert(violator, Record { times, last: self.total });
+        self.by_age.insert(self.total, violator);
+        times
     }
 
     /// Number of violations of this metalink or control MLI.
     pub fn of(&self, endpoint: Endpoint, metalink: Option<MetalinkId>) -> u64 {
-        self.times.get(&(endpoint, metalink)).map_or(0, |(times, _)| *times)
+        self.records.get(&(endpoint, metalink)).map_or(0, |record| record.times)
     }
 
     /// Number of violations at each port.
@@ -49,7 +67,7 @@ impl Violations {
 
     /// Number of metalinks and control MLIs with stored violations.
     pub fn violators(&self) -> usize {
-        self.times.len()
+        self.records.len()
     }
 }
 

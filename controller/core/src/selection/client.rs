@@ -1,4 +1,7 @@
 //! The hashes by which the switch distributes packets (`p4src/arch/v1model/objects.p4`), with identical results.
+//!
+//! The controller computes them only to explain a packet's path (`explain/`). A *set* is a range of hash buckets, each of which
+//! leads to a protocol router.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -23,22 +26,22 @@ pub fn client_cell(client: Ipv4Addr, leaving: RouterIndex) -> u32 {
 
 /// The full hash. A switch uses as many low bits as its `client_seen` has address bits.
 pub(crate) fn client_and_router_hash(client: Ipv4Addr, leaving: RouterIndex) -> u32 {
-    let mut both = [0; 8];
-    both[..4].copy_from_slice(&client.octets());
-    both[4..].copy_from_slice(&leaving.0.to_be_bytes());
-    crc32fast::hash(&both)
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&client.octets());
+    crc.update(&leaving.0.to_be_bytes());
+    crc.finalize()
 }
 
 /// The hash that selects the ECMP member for a client's datagram: the low 16 bits of the CRC-32 of the five-tuple as
 /// received (`ChooseMember`).
 pub fn flow_hash(client: SocketAddrV4, service: SocketAddrV4) -> u16 {
-    let mut tuple = [0; 13];
-    tuple[..4].copy_from_slice(&client.ip().octets());
-    tuple[4..8].copy_from_slice(&service.ip().octets());
-    tuple[8] = UDP;
-    tuple[9..11].copy_from_slice(&client.port().to_be_bytes());
-    tuple[11..].copy_from_slice(&service.port().to_be_bytes());
-    low_16(crc32fast::hash(&tuple))
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&client.ip().octets());
+    crc.update(&service.ip().octets());
+    crc.update(&[UDP]);
+    crc.update(&client.port().to_be_bytes());
+    crc.update(&service.port().to_be_bytes());
+    low_16(crc.finalize())
 }
 
 fn low_16(hash: u32) -> u16 {

@@ -1,4 +1,7 @@
 //! Distances from this gateway to the others, and the hysteresis that keeps jitter from moving clients.
+//!
+//! The planner computes [`Distances`] again when a measurement changes. `gateways.rs` ranks gateways by them, and so do anycast
+//! groups. A *peer* is another operator's cluster, whose gateways count as farther by a configured margin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +27,18 @@ pub enum Distance {
     Unknown,
     /// The gateway does not answer. Its last distance in µs, if any, ranks it among suspect gateways.
     Suspect(u64),
+}
+
+impl Distance {
+    /// The distance to a router behind a gateway at this distance. `rtt_us` is the round trip between the two, if known.
+    pub(crate) fn plus_router(self, rtt_us: Option<u64>) -> Self {
+        match (self, rtt_us) {
+            (Self::Own, Some(rtt_us)) => Self::Measured(rtt_us),
+            (Self::Measured(us), Some(rtt_us)) => Self::Measured(us.saturating_add(rtt_us)),
+            (Self::Suspect(us), _) => Self::Suspect(us.saturating_add(rtt_us.unwrap_or(0))),
+            (Self::Unknown, _) | (_, None) => Self::Unknown,
+        }
+    }
 }
 
 /// The distances from one gateway to all candidates.
@@ -59,23 +74,35 @@ fn distance(model: &Model, local: &LocalState, to: GatewayId) -> Distance {
     if to == local.gateway {
         return Distance::Own;
     }
-    let recorded = || {
-        let latency = model.latency(local.gateway, to).or_else(|| model.latency(to, local.gateway))?;
-        Some(distance_us(latency.rtt_us, latency.loss_permille))
+
+    let path_us = match local.rtts.get(&to) {
+        Some(rtt) => Some(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+        // Without an own measurement, the source that the cluster keeps up to date comes first.
+        None if local.by_coordinates => {
+            estimated_us(model, local.gateway, to).or_else(|| recorded_us(model, local.gateway, to))
+        }
+        None => recorded_us(model, local.gateway, to).or_else(|| estimated_us(model, local.gateway, to)),
     };
-    let reckoned = || {
-        let (own, theirs) = (model.coordinate(local.gateway)?, model.coordinate(to)?);
-        (own.is_trusted() && theirs.is_trusted()).then(|| own.distance_us(theirs))
-    };
-    // Without an own measurement, prefer the source that is kept up to date.
-    let others = || if local.by_coordinates { reckoned().or_else(recorded) } else { recorded().or_else(reckoned) };
-    let own = local.rtts.get(&to).map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
-    let distance = own.or_else(others).map(|rtt| rtt.saturating_add(margin_us(model, to)));
-    match (local.unreachable.contains(&to), distance) {
-        (true, rtt) => Distance::Suspect(rtt.unwrap_or(u64::MAX)),
-        (false, Some(rtt)) => Distance::Measured(rtt),
-        (false, None) => Distance::Unknown,
+    let distance_us = path_us.map(|us| us.saturating_add(margin_us(model, to)));
+
+    if local.unreachable.contains(&to) {
+        Distance::Suspect(distance_us.unwrap_or(u64::MAX))
+    } else {
+        distance_us.map_or(Distance::Unknown, Distance::Measured)
     }
+}
+
+/// The distance by the round trip that one of the two gateways has recorded in the replicated state.
+fn recorded_us(model: &Model, from: GatewayId, to: GatewayId) -> Option<u64> {
+    let latency = model.latency(from, to).or_else(|| model.latency(to, from))?;
+    Some(distance_us(latency.rtt_us, latency.loss_permille))
+}
+
+/// The distance by network coordinates, if both are accurate enough.
+fn estimated_us(model: &Model, from: GatewayId, to: GatewayId) -> Option<u64> {
+    let own = model.coordinate(from)?;
+    let other = model.coordinate(to)?;
+    if own.is_trusted() && other.is_trusted() { Some(own.distance_us(other)) } else { None }
 }
 
 /// The margin within which own routers are preferred to those at a peer's gateway. 0 for a gateway of this cluster.

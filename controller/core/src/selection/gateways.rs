@@ -1,4 +1,4 @@
-//! Step 1 of selection: the gateways that serve a destination.
+//! Step 1 of selection: the gateways that serve a destination, which is a pair of protocol and provider.
 //!
 //! Criteria, in this order:
 //!
@@ -33,7 +33,7 @@ pub struct Choice {
 struct Rank {
     /// The distance that the policy compares.
     distance: Distance,
-    /// Decides while `distance` is unknown.
+    /// The distance to the gateway itself. It decides while `distance` is unknown.
     to_gateway: Distance,
     gateway: GatewayId,
 }
@@ -62,8 +62,9 @@ pub fn choose_gateways(
 ) -> Option<(Choice, Option<Choice>)> {
     let chooser = Chooser { model, local, distances, destination, except: None, tier: Tier::Serving };
     let choice = chooser.choose_up_to(Tier::Unanswering, previous.map(|chosen| &chosen.choice))?;
-    let next = Chooser { except: Some(choice.gateway), ..chooser };
-    let backup = next.choose_up_to(Tier::Draining, previous.and_then(|chosen| chosen.backup.as_ref()));
+
+    let without_chosen = Chooser { except: Some(choice.gateway), ..chooser };
+    let backup = without_chosen.choose_up_to(Tier::Draining, previous.and_then(|chosen| chosen.backup.as_ref()));
     Some((choice, backup))
 }
 
@@ -73,41 +74,15 @@ impl Chooser<'_> {
         Tier::ALL.into_iter().filter(|tier| *tier <= last).find_map(|tier| Self { tier, ..self }.choose(previous))
     }
 
-    fn takes(self, registered: &Registered) -> bool {
+    /// Whether a router is in one of the tiers that count.
+    fn counts(self, registered: &Registered) -> bool {
         Tier::of(self.local, &registered.registration).is_some_and(|tier| tier <= self.tier)
     }
 
+    /// Chooses among the gateways with a router that counts.
     fn choose(self, previous: Option<&Choice>) -> Option<Choice> {
         let config = self.model.config().protocol(self.destination.protocol);
-        let mut best: Option<Rank> = None;
-        let mut stay: Option<Rank> = None;
-        for gateway in self.gateways() {
-            let to_gateway = self.distances.to(gateway);
-            let was_chosen = previous.is_some_and(|choice| choice.gateway == gateway);
-            // A router is at least as far as its gateway, so a gateway that is too far needs no search for its closest
-            // router, which may be slow.
-            let least = Rank { distance: to_gateway, to_gateway, gateway };
-            if !was_chosen && config.policy != Policy::ClosestRouter && best.is_some_and(|best| best <= least) {
-                continue;
-            }
-            let distance = match config.policy {
-                Policy::Closest | Policy::Weighted => self.is_served(gateway).then_some(to_gateway),
-                Policy::ClosestRouter => self.distance_to_router(gateway, to_gateway),
-            };
-            let Some(distance) = distance else { continue };
-            let candidate = Rank { distance, ..least };
-            if was_chosen {
-                stay = Some(candidate);
-            }
-            if best.is_none_or(|best| candidate < best) {
-                best = Some(candidate);
-            }
-        }
-        let best = best?;
-        let Rank { gateway, to_gateway, .. } = match stay {
-            Some(stay) if !best.is_markedly_closer(&stay) => stay,
-            _ => best,
-        };
+        let Rank { gateway, to_gateway, .. } = self.closest(config.policy, previous.map(|choice| choice.gateway))?;
         let pool = match config.policy {
             Policy::Closest | Policy::ClosestRouter => vec![gateway],
             Policy::Weighted => self.pool(gateway, u64::from(config.margin_ms) * 1_000, previous),
@@ -115,45 +90,96 @@ impl Chooser<'_> {
         Some(Choice { gateway, suspect: matches!(to_gateway, Distance::Suspect(_)), pool })
     }
 
+    /// The gateway with the lowest rank, or the `previous` one if that is nearly as close.
+    fn closest(self, policy: Policy, previous: Option<GatewayId>) -> Option<Rank> {
+        let mut best: Option<Rank> = None;
+        let mut of_previous: Option<Rank> = None;
+        for gateway in self.gateways() {
+            let to_gateway = self.distances.to(gateway);
+            let is_previous = previous == Some(gateway);
+
+            // Where only the gateway's distance counts, one that cannot win needs no search for a router, which may be slow.
+            let by_gateway = Rank { distance: to_gateway, to_gateway, gateway };
+            let cannot_win = policy != Policy::ClosestRouter && best.is_some_and(|best| best <= by_gateway);
+            if cannot_win && !is_previous {
+                continue;
+            }
+
+            let Some(distance) = self.compared_distance(policy, gateway, to_gateway) else { continue };
+            let candidate = Rank { distance, ..by_gateway };
+            if is_previous {
+                of_previous = Some(candidate);
+            }
+            if best.is_none_or(|best| candidate < best) {
+                best = Some(candidate);
+            }
+        }
+
+        let best = best?;
+        match of_previous {
+            Some(of_previous) if !best.is_markedly_closer(&of_previous) => Some(of_previous),
+            _ => Some(best),
+        }
+    }
+
     fn gateways(self) -> impl Iterator<Item = GatewayId> {
         self.model.gateways_serving(self.destination).filter(move |&gateway| Some(gateway) != self.except)
     }
 
+    /// Whether a gateway has a router that counts.
     fn is_served(self, gateway: GatewayId) -> bool {
         // Avoids a scan of all routers if all of them drain.
-        let may_take = self.tier > Tier::Serving || !self.model.all_drain(self.destination, gateway);
-        may_take && self.model.serving(self.destination, gateway).any(|registered| self.takes(registered))
+        if self.tier == Tier::Serving && self.model.all_drain(self.destination, gateway) {
+            return false;
+        }
+        self.model.serving(self.destination, gateway).any(|registered| self.counts(registered))
     }
 
-    /// The distance to the closest live router at a gateway; unknown if none of them is measured. `None` without a live
-    /// router.
-    fn distance_to_router(self, gateway: GatewayId, to_gateway: Distance) -> Option<Distance> {
+    /// The distance that the policy compares: that of the gateway, or of its closest router. `None` without a router that
+    /// counts.
+    fn compared_distance(self, policy: Policy, gateway: GatewayId, to_gateway: Distance) -> Option<Distance> {
+        if policy != Policy::ClosestRouter {
+            return if self.is_served(gateway) { Some(to_gateway) } else { None };
+        }
+
         let mut by_rtt = self.model.closest(self.destination, gateway);
-        let least = by_rtt.find(|(_, registered)| self.takes(registered)).map(|(rtt, _)| u64::from(rtt));
-        let served = least.is_some() || self.is_served(gateway);
-        served.then(|| match (to_gateway, least) {
-            (Distance::Own, Some(rtt)) => Distance::Measured(rtt),
-            (Distance::Measured(way), Some(rtt)) => Distance::Measured(way.saturating_add(rtt)),
-            (Distance::Suspect(way), rtt) => Distance::Suspect(way.saturating_add(rtt.unwrap_or(0))),
-            (Distance::Unknown, _) | (_, None) => Distance::Unknown,
-        })
+        let closest = by_rtt.find(|(_, registered)| self.counts(registered));
+        let rtt_us = closest.map(|(rtt_us, _)| u64::from(rtt_us));
+        // The gateway may also have routers whose round trip is not measured.
+        if rtt_us.is_none() && !self.is_served(gateway) {
+            return None;
+        }
+        Some(to_gateway.plus_router(rtt_us))
     }
 
-    /// The gateways at most `margin` µs farther than the chosen one. A gateway of the previous pool leaves only when it
+    /// The gateways at most `margin_us` farther than the chosen one. A gateway of the previous pool leaves only when it
     /// exceeds the margin by the hysteresis.
-    fn pool(self, closest: GatewayId, margin: u64, previous: Option<&Choice>) -> Vec<GatewayId> {
-        let figure = |gateway| match self.distances.to(gateway) {
+    fn pool(self, chosen: GatewayId, margin_us: u64, previous: Option<&Choice>) -> Vec<GatewayId> {
+        let max_us = self.distance_us(chosen).map(|us| us.saturating_add(margin_us));
+        let mut pool = Vec::new();
+        for gateway in self.gateways() {
+            if gateway == chosen {
+                pool.push(gateway);
+                continue;
+            }
+
+            let (Some(max_us), Some(us)) = (max_us, self.distance_us(gateway)) else { continue };
+            let was_in_pool = previous.is_some_and(|choice| choice.pool.contains(&gateway));
+            let slack = if was_in_pool { hysteresis(us) } else { 0 };
+            if us <= max_us.saturating_add(slack) && self.is_served(gateway) {
+                pool.push(gateway);
+            }
+        }
+        pool
+    }
+
+    /// `None` for a gateway that is not measured, or does not answer.
+    fn distance_us(self, gateway: GatewayId) -> Option<u64> {
+        match self.distances.to(gateway) {
             Distance::Own => Some(0),
-            Distance::Measured(rtt) => Some(rtt),
+            Distance::Measured(us) => Some(us),
             Distance::Unknown | Distance::Suspect(_) => None,
-        };
-        let belongs = |gateway: GatewayId| {
-            let Some((least, rtt)) = figure(closest).zip(figure(gateway)) else { return false };
-            let stays = previous.is_some_and(|choice| choice.pool.contains(&gateway));
-            let slack = if stays { hysteresis(rtt) } else { 0 };
-            rtt <= least.saturating_add(margin).saturating_add(slack) && self.is_served(gateway)
-        };
-        self.gateways().filter(|&gateway| gateway == closest || belongs(gateway)).collect()
+        }
     }
 }
 

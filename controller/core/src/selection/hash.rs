@@ -1,7 +1,11 @@
 //! Pseudorandom numbers for the assignment of buckets, identical on every machine.
+//!
+//! `owners.rs` uses consistent hashing: routers and buckets have positions on a ring of 64-bit numbers, and a bucket goes to
+//! the next router on the ring. [`mix`] is the finaliser of SplitMix64.
+
+use dmux_wire::splitmix::mix;
 
 use crate::model::RegistrationKey;
-use dmux_wire::splitmix::mix;
 
 /// The seed of a router. It depends on the key, not on the index, so a router that registers again gets the same
 /// numbers.

@@ -1,4 +1,8 @@
 //! The routers that share a set, and the number of buckets that each gets.
+//!
+//! A *set* is a range of hash buckets over which the switch distributes clients, and its *members* are the routers that get
+//! those buckets. A member's *quota* is its share of the buckets by weight, rounded down or up. `owners.rs` then decides which
+//! buckets each member gets. Anycast groups use the same code for their servers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -16,7 +20,22 @@ pub struct Member {
 }
 
 /// Order in which members get buckets: by descending weight, then pseudorandom by key.
-type Precedence = (Reverse<u16>, u64, RegistrationKey);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    weight: Reverse<u16>,
+    seed: u64,
+    key: RegistrationKey,
+}
+
+/// A member's claim to one of the buckets that remain when all shares are rounded down. The lowest claim is served first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    /// False if the member has that further bucket already, so that no client has to move.
+    is_new: bool,
+    /// The part of its share that was rounded away, times the sum of all weights.
+    remainder: Reverse<u64>,
+    member: Precedence,
+}
 
 /// The routers of one set. There may be many more routers than buckets, so the cost of a change depends on the number
 /// of buckets, not of members.
@@ -51,8 +70,10 @@ impl Members {
 
     /// The only member; `None` if there are several or none.
     pub fn only(&self) -> Option<Member> {
-        let (_, _, key) = self.ranking.first().filter(|_| self.len() == 1)?;
-        self.get(key)
+        if self.len() != 1 {
+            return None;
+        }
+        self.get(&self.ranking.first()?.key)
     }
 
     /// Adds or updates a member. Returns whether that changed anything.
@@ -81,62 +102,68 @@ impl Members {
         self.weight -= u64::from(weight);
     }
 
-    /// The number of buckets of each member, without members that get none. Each gets its share by weight, rounded down
-    /// or up; the sum is `buckets`. The buckets that remain after rounding down go first to members that already have
-    /// one more (`held`), then to those with the largest remainder.
+    /// The quota of each member, without members that get no bucket. The sum is `buckets`.
+    ///
+    /// `holders` are the members that have buckets now, and `held` gives their number.
     pub(super) fn quotas(
         &self,
         buckets: usize,
         held: impl Fn(&RegistrationKey) -> usize,
         holders: impl Iterator<Item = RegistrationKey>,
     ) -> HashMap<RegistrationKey, usize> {
-        let share = |weight: u16| {
-            let exact = buckets as u64 * u64::from(weight);
-            ((exact / self.weight) as usize, exact % self.weight)
-        };
-        let claim = |(weight, seed, key): Precedence, whole: usize, rest: u64| {
-            let keeps = held(&key) > whole;
-            (!keeps, Reverse(rest), (weight, seed, key))
-        };
         let mut quotas = HashMap::new();
-        let mut left = buckets;
+        let mut unassigned = buckets;
         let mut claims = Vec::new();
-        let mut light = 0;
-        for &(weight, seed, key) in &self.ranking {
-            let (whole, rest) = share(weight.0);
+
+        // Each member gets its share, rounded down, and claims a further bucket for the remainder.
+        let mut below_one_bucket = 0;
+        for &member in &self.ranking {
+            let (whole, remainder) = self.share(buckets, member.weight.0);
             if whole > 0 {
-                quotas.insert(key, whole);
-                left -= whole;
+                quotas.insert(member.key, whole);
+                unassigned -= whole;
             } else {
-                // At most `buckets` members with a share below one bucket can get one.
-                light += 1;
-                if light > buckets {
+                // At most `buckets` of these members can get one, so the rest of a long ranking is not read.
+                below_one_bucket += 1;
+                if below_one_bucket > buckets {
                     break;
                 }
             }
-            if rest > 0 {
-                claims.push(claim((weight, seed, key), whole, rest));
+            if remainder > 0 {
+                claims.push(Claim { is_new: held(&member.key) <= whole, remainder: Reverse(remainder), member });
             }
         }
-        // Members that already have a bucket may come later in the ranking.
+
+        // Members that have a bucket may be in that rest.
         for key in holders {
-            if let Some(member) = self.get(&key)
-                && let (0, rest) = share(member.weight)
-            {
-                claims.push(claim(rank(key, member.weight), 0, rest));
+            let Some(Member { weight, .. }) = self.get(&key) else { continue };
+            let (whole, remainder) = self.share(buckets, weight);
+            if whole == 0 {
+                claims.push(Claim {
+                    is_new: held(&key) == 0,
+                    remainder: Reverse(remainder),
+                    member: rank(key, weight),
+                });
             }
         }
+
         claims.sort_unstable();
         claims.dedup();
-        for (_, _, (_, _, key)) in claims.into_iter().take(left) {
-            *quotas.entry(key).or_default() += 1;
+        for claim in claims.into_iter().take(unassigned) {
+            *quotas.entry(claim.member.key).or_default() += 1;
         }
         quotas
+    }
+
+    /// The whole buckets in the share of a member with this weight, and the remainder of that division.
+    fn share(&self, buckets: usize, weight: u16) -> (usize, u64) {
+        let numerator = buckets as u64 * u64::from(weight);
+        ((numerator / self.weight) as usize, numerator % self.weight)
     }
 }
 
 fn rank(key: RegistrationKey, weight: u16) -> Precedence {
-    (Reverse(weight), hash::router_seed(&key), key)
+    Precedence { weight: Reverse(weight), seed: hash::router_seed(&key), key }
 }
 
 impl FromIterator<(RegistrationKey, Member)> for Members {

@@ -50,13 +50,14 @@ pub use crate::observed::LocalState;
 /// Selects for every destination, from scratch.
 pub fn select(model: &Model, local: &LocalState, previous: &Selection) -> Selection {
     let distances = Distances::new(model, local);
-    let select_one = |destination| {
+    let mut selection = Selection::default();
+    for (destination, _) in model.destinations() {
         let previous = previous.chosen(destination);
-        let gateways = choose_gateways(model, local, &distances, destination, previous)?;
-        let routers = assign_routers(model, local, destination, gateways, previous, &mut Default::default());
-        Some((destination, routers))
-    };
-    model.destinations().filter_map(|(destination, _)| select_one(destination)).collect()
+        let Some(gateways) = choose_gateways(model, local, &distances, destination, previous) else { continue };
+        let state = assign_routers(model, local, destination, gateways, previous, &mut Default::default());
+        selection.set(destination, Some(state));
+    }
+    selection
 }
 
 #[cfg(test)]

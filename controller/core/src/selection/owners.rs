@@ -63,71 +63,100 @@ impl Members {
         if self.is_empty() {
             return BucketOwners::default();
         }
-        let keep = |bucket| before.owner_of(bucket).filter(|key| self.get(key).is_some());
-        let mut owners: Vec<Option<RegistrationKey>> = (0..buckets).map(keep).collect();
+
+        // Buckets stay with their owners, as far as these are still members.
+        let kept_owner = |bucket| before.owner_of(bucket).filter(|key| self.get(key).is_some());
+        let mut owners: Vec<Option<RegistrationKey>> = (0..buckets).map(kept_owner).collect();
         let mut held: HashMap<RegistrationKey, Vec<usize>> = HashMap::new();
         for (bucket, owner) in owners.iter().enumerate() {
             if let Some(owner) = owner {
                 held.entry(*owner).or_default().push(bucket);
             }
         }
-        let count = |key: &RegistrationKey| held.get(key).map_or(0, Vec::len);
-        let quotas = self.quotas(buckets, count, held.keys().copied());
-        let mut room: Vec<(RegistrationKey, usize)> = Vec::new();
+
+        // Members below their quota get further buckets.
+        let held_count = |key: &RegistrationKey| held.get(key).map_or(0, Vec::len);
+        let quotas = self.quotas(buckets, held_count, held.keys().copied());
+        let mut takers = Vec::new();
         for (&key, &quota) in &quotas {
-            if let Some(missing) = quota.checked_sub(count(&key)).filter(|&missing| missing > 0) {
-                room.push((key, missing));
+            let missing = quota.saturating_sub(held_count(&key));
+            if missing > 0 {
+                takers.push(Taker { key, missing });
             }
         }
-        for (key, mut has) in held {
+
+        // Members above their quota give some up. The choice is pseudorandom by member, so that sets with the same members
+        // agree where they can.
+        for (key, mut own_buckets) in held {
             let quota = quotas.get(&key).copied().unwrap_or(0);
-            if has.len() > quota {
-                // The choice is pseudorandom by member, so that sets with the same members agree where they can.
+            if own_buckets.len() > quota {
                 let seed = hash::router_seed(&key);
-                has.sort_unstable_by_key(|&bucket| hash::ring_point(seed, hash::bucket_position(bucket)));
-                has.drain(quota..).for_each(|bucket| owners[bucket] = None);
+                own_buckets.sort_unstable_by_key(|&bucket| hash::ring_point(seed, hash::bucket_position(bucket)));
+                for &bucket in &own_buckets[quota..] {
+                    owners[bucket] = None;
+                }
             }
         }
-        assign_free_buckets(&mut owners, room);
+
+        assign_free_buckets(&mut owners, takers);
         BucketOwners(owners)
     }
 }
 
-/// Assigns the free buckets to the members in `room`, whose missing buckets add up to the free ones.
-fn assign_free_buckets(owners: &mut [Option<RegistrationKey>], mut room: Vec<(RegistrationKey, usize)>) {
-    let mut points: Vec<(u64, usize)> = Vec::new();
-    // A hash map's order differs between processes.
-    room.sort_unstable_by_key(|(key, _)| *key);
-    for (member, (key, missing)) in room.iter().enumerate() {
+/// A member that has fewer buckets than its quota.
+struct Taker {
+    key: RegistrationKey,
+    missing: usize,
+}
+
+/// A point on the ring.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Point {
+    position: u64,
+    /// The index of its [`Taker`].
+    taker: usize,
+}
+
+/// Assigns the free buckets to the `takers`, whose missing buckets add up to the free ones.
+fn assign_free_buckets(owners: &mut [Option<RegistrationKey>], mut takers: Vec<Taker>) {
+    // The takers come from a hash map, whose order differs between processes.
+    takers.sort_unstable_by_key(|taker| taker.key);
+
+    let mut ring = Vec::new();
+    for (taker, Taker { key, missing }) in takers.iter().enumerate() {
         let seed = hash::router_seed(key);
-        points.extend((0..missing * POINTS_PER_BUCKET).map(|n| (hash::ring_point(seed, n as u64), member)));
+        let points = (0..missing * POINTS_PER_BUCKET).map(|n| hash::ring_point(seed, n as u64));
+        ring.extend(points.map(|position| Point { position, taker }));
     }
-    if points.is_empty() {
+    if ring.is_empty() {
         return;
     }
-    points.sort_unstable();
-    // Union-find: the next point whose member may have room, from each point.
-    let mut next: Vec<usize> = (0..points.len()).collect();
+    ring.sort_unstable();
+
+    // A point whose taker has its quota refers to the following point, and all others to themselves. So later searches skip
+    // such points (union-find).
+    let mut next: Vec<usize> = (0..ring.len()).collect();
     for (bucket, owner) in owners.iter_mut().enumerate().filter(|(_, owner)| owner.is_none()) {
-        let place = hash::bucket_position(bucket);
-        let mut at = points.partition_point(|&(point, _)| point < place) % points.len();
-        *owner = loop {
-            at = find_free_point(&mut next, at);
-            let (key, missing) = &mut room[points[at].1];
-            if *missing > 0 {
-                *missing -= 1;
-                break Some(*key);
+        let position = hash::bucket_position(bucket);
+        let mut point = ring.partition_point(|point| point.position < position) % ring.len();
+        loop {
+            point = find_free_point(&mut next, point);
+            let taker = &mut takers[ring[point].taker];
+            if taker.missing > 0 {
+                taker.missing -= 1;
+                *owner = Some(taker.key);
+                break;
             }
-            next[at] = (at + 1) % points.len();
-        };
+            next[point] = (point + 1) % ring.len();
+        }
     }
 }
 
-/// The end of the chain from `at`, with path compression.
-fn find_free_point(next: &mut [usize], mut at: usize) -> usize {
-    while next[at] != at {
-        next[at] = next[next[at]];
-        at = next[at];
+/// The end of the chain of references from `point`. Shortens the chain on the way.
+fn find_free_point(next: &mut [usize], mut point: usize) -> usize {
+    while next[point] != point {
+        next[point] = next[next[point]];
+        point = next[point];
     }
-    at
+    point
 }

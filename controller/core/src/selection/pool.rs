@@ -1,5 +1,9 @@
 //! The routers that share a destination's clients, maintained incrementally: the cost of a change does not depend on
 //! the number of routers.
+//!
+//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that step 1 of selection has
+//! chosen. The *members*, which get the clients, are those of the first [`Tier`] that has any router. With
+//! [`Policy::ClosestRouter`] they are further limited to the routers that are about as close to their gateway as the closest.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -9,7 +13,7 @@ use dmux_wire::{GatewayId, ProtocolId};
 use super::distance::hysteresis;
 use super::tier::Tier;
 use super::{BucketOwners, LocalState, Member, Members};
-use crate::model::{Destination, Model, Policy, RegistrationKey};
+use crate::model::{Destination, Model, Policy, Registered, Registration, RegistrationKey};
 
 /// Sorts before every other key.
 const SMALLEST_KEY: RegistrationKey =
@@ -28,7 +32,8 @@ pub struct Pool {
 }
 
 /// The routers at these gateways that may get new clients of a destination: all live ones that do not drain, or else
-/// those that drain, are suppressed, or answer no checks. With [`Policy::ClosestRouter`], only those about as close to their gateway as the closest.
+/// those that drain, are suppressed, or answer no checks. With [`Policy::ClosestRouter`], only those about as close to their
+/// gateway as the closest.
 pub fn members(model: &Model, local: &LocalState, destination: Destination, gateways: &[GatewayId]) -> Members {
     Pool::new(model, local, destination, gateways).members().clone()
 }
@@ -70,26 +75,34 @@ impl Pool {
     /// Assigns `buckets` buckets to the members. `before` is their previous assignment, which stays if they have not
     /// changed.
     pub(super) fn assign_buckets(&mut self, before: &BucketOwners, buckets: usize) -> BucketOwners {
-        if std::mem::take(&mut self.changed) || before.buckets().len() != buckets {
-            self.members().assign_buckets(before, buckets)
-        } else {
-            before.clone()
+        if !self.changed && before.buckets().len() == buckets {
+            return before.clone();
         }
+        self.changed = false;
+        self.members().assign_buckets(before, buckets)
     }
 
     /// Updates the pool for a registration that was added, changed or removed.
     pub fn update_router(&mut self, model: &Model, local: &LocalState, key: &RegistrationKey) {
-        let candidate = model.registration(key).filter(|registered| {
-            let registration = &registered.registration;
-            self.gateways.contains(&registration.gateway)
-                && Destination::served_by(registration).contains(&self.destination)
-        });
-        let own_tier = candidate.and_then(|registered| Tier::of(local, &registered.registration));
+        let registered = model.registration(key).filter(|registered| self.includes(&registered.registration));
+        let own_tier = registered.and_then(|registered| Tier::of(local, &registered.registration));
         let rtt = counted_rtt(model, self.policy, key);
-        let member = candidate.map(|known| (Member { router: known.router, weight: known.registration.weight }, rtt));
+
+        // The router is in its own tier, if it has one, and leaves all others.
         for (tier, candidates) in Tier::ALL.into_iter().zip(&mut self.tiers) {
-            self.changed |= candidates.set(*key, member.filter(|_| own_tier == Some(tier)));
+            let entry = match registered {
+                Some(Registered { router, registration }) if own_tier == Some(tier) => {
+                    Some((Member { router: *router, weight: registration.weight }, rtt))
+                }
+                _ => None,
+            };
+            self.changed |= candidates.set(*key, entry);
         }
+    }
+
+    fn includes(&self, registration: &Registration) -> bool {
+        self.gateways.contains(&registration.gateway)
+            && Destination::served_by(registration).contains(&self.destination)
     }
 }
 
@@ -128,55 +141,73 @@ impl Candidates {
         if self.limit.is_some() { &self.close } else { &self.all }
     }
 
-    /// Returns whether the members may have changed.
+    /// Adds or updates a router with its round trip, or removes it. Returns whether the members may have changed.
     fn set(&mut self, key: RegistrationKey, new: Option<(Member, Option<u64>)>) -> bool {
-        let (member, rtt) = (new.map(|(member, _)| member), new.and_then(|(_, rtt)| rtt));
-        let mut changed = match member {
-            Some(member) => self.all.insert(key, member),
-            None => self.all.remove(&key),
+        let Some((member, rtt)) = new else {
+            let was_known = self.all.remove(&key);
+            let has_limit_changed = self.set_rtt(key, None);
+            let was_close = self.close.remove(&key);
+            return was_known || has_limit_changed || was_close;
         };
+
+        let has_member_changed = self.all.insert(key, member);
+        let has_limit_changed = self.set_rtt(key, rtt);
+        let is_close = rtt.zip(self.limit).is_some_and(|(rtt, limit)| rtt <= limit);
+        let has_close_changed = if is_close { self.close.insert(key, member) } else { self.close.remove(&key) };
+        has_member_changed || has_limit_changed || has_close_changed
+    }
+
+    /// Returns whether the limit has changed.
+    fn set_rtt(&mut self, key: RegistrationKey, rtt: Option<u64>) -> bool {
         let old = match rtt {
             Some(rtt) => self.rtts.insert(key, rtt),
             None => self.rtts.remove(&key),
         };
-        if old != rtt {
-            old.map(|old| self.by_rtt.remove(&(old, key)));
-            rtt.map(|rtt| self.by_rtt.insert((rtt, key)));
-            changed |= self.follow_limit();
+        if old == rtt {
+            return false;
         }
-        let close = member.filter(|_| rtt.zip(self.limit).is_some_and(|(rtt, limit)| rtt <= limit));
-        changed
-            | match close {
-                Some(member) => self.close.insert(key, member),
-                None => self.close.remove(&key),
-            }
+
+        if let Some(old) = old {
+            self.by_rtt.remove(&(old, key));
+        }
+        if let Some(rtt) = rtt {
+            self.by_rtt.insert((rtt, key));
+        }
+        self.follow_limit()
     }
 
     /// Follows a change of the shortest round trip: adds or removes the routers between the old limit and the new one.
+    /// Returns whether the limit has changed.
     fn follow_limit(&mut self) -> bool {
-        let new = self.by_rtt.first().map(|&(least, _)| least.saturating_add(hysteresis(least)));
+        let new = self.by_rtt.first().map(|&(shortest, _)| shortest.saturating_add(hysteresis(shortest)));
         let old = std::mem::replace(&mut self.limit, new);
-        let between = |above: Option<u64>, to: u64| {
-            let from = above.map_or(0, |above| above.saturating_add(1));
-            self.by_rtt.range((from, SMALLEST_KEY)..).take_while(move |(rtt, _)| *rtt <= to).map(|(_, key)| *key)
-        };
         match (old, new) {
             (_, None) => self.close = Members::default(),
             (Some(old), Some(new)) if new < old => {
-                let out: Vec<_> = between(Some(new), old).collect();
-                out.iter().for_each(|key| {
-                    self.close.remove(key);
-                });
+                for key in routers_within(&self.by_rtt, new + 1, old) {
+                    self.close.remove(&key);
+                }
             }
             (old, Some(new)) => {
-                let come: Vec<_> = between(old, new).filter_map(|key| Some((key, self.all.get(&key)?))).collect();
-                come.into_iter().for_each(|(key, member)| {
-                    self.close.insert(key, member);
-                });
+                let above_old = old.map_or(0, |old| old.saturating_add(1));
+                for key in routers_within(&self.by_rtt, above_old, new) {
+                    if let Some(member) = self.all.get(&key) {
+                        self.close.insert(key, member);
+                    }
+                }
             }
         }
         old != new
     }
+}
+
+/// The routers with a round trip from `min` to `max`, inclusive.
+fn routers_within(
+    by_rtt: &BTreeSet<(u64, RegistrationKey)>,
+    min: u64,
+    max: u64,
+) -> impl Iterator<Item = RegistrationKey> {
+    by_rtt.range((min, SMALLEST_KEY)..).take_while(move |(rtt, _)| *rtt <= max).map(|(_, key)| *key)
 }
 
 #[cfg(test)]

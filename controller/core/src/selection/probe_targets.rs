@@ -1,5 +1,8 @@
 //! The gateways that [`probing`](crate::probing) probes often, because a destination depends on them.
+//!
+//! Such a gateway is *watched*: its failure has to be noticed quickly, since clients are sent to it or would fail over to it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_wire::GatewayId;
@@ -20,17 +23,16 @@ pub fn watched_with(
     selection: &Selection,
     others: impl Iterator<Item = GatewayId>,
 ) -> BTreeSet<GatewayId> {
+    let choices = selection.iter().flat_map(|(_, state)| [Some(&state.choice), state.backup.as_ref()]).flatten();
+    let in_selection = choices.flat_map(|choice| &choice.pool).copied();
+
     let mut uses: BTreeMap<GatewayId, usize> = BTreeMap::new();
-    for (_, chosen) in selection.iter() {
-        let choices = [Some(&chosen.choice), chosen.backup.as_ref()];
-        let gateways = choices.into_iter().flatten().flat_map(|choice| &choice.pool).copied();
-        for gateway in gateways {
-            *uses.entry(gateway).or_default() += 1;
-        }
+    for gateway in in_selection.chain(others) {
+        *uses.entry(gateway).or_default() += 1;
     }
-    others.for_each(|gateway| *uses.entry(gateway).or_default() += 1);
     uses.remove(&own);
-    let mut by_use: Vec<_> = uses.into_iter().map(|(gateway, uses)| (usize::MAX - uses, gateway)).collect();
-    by_use.sort_unstable();
-    by_use.into_iter().take(MAX_WATCHED).map(|(_, gateway)| gateway).collect()
+
+    let mut most_used_first: Vec<_> = uses.into_iter().collect();
+    most_used_first.sort_unstable_by_key(|&(gateway, uses)| (Reverse(uses), gateway));
+    most_used_first.into_iter().take(MAX_WATCHED).map(|(gateway, _)| gateway).collect()
 }

@@ -2,6 +2,9 @@
 //!
 //! Clients are hashed to buckets, and each bucket belongs to a router at the gateways of step 1. [`Pool`] has the
 //! routers that may share the buckets, and [`Members::assign_buckets`](super::Members::assign_buckets) distributes them.
+//!
+//! A destination, which is a pair of protocol and provider, has two sets of buckets, called [sides](Side). The active side
+//! leads to the chosen gateways. The standby side leads to the backup, so that a failover only has to swap the sides.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +13,15 @@ use crate::model::{Destination, Model, RegistrationKey};
 
 /// Whether a router that has clients of a destination still serves it.
 pub fn owner_status(model: &Model, local: &LocalState, destination: Destination, key: &RegistrationKey) -> OwnerStatus {
-    match model.registration(key) {
-        Some(registered)
-            if local.is_live(&registered.registration)
-                && !local.is_suspect(registered)
-                && Destination::served_by(&registered.registration).contains(&destination) =>
-        {
-            if registered.registration.draining.is_some() { OwnerStatus::Leaves } else { OwnerStatus::Serves }
-        }
-        _ => OwnerStatus::Gone,
+    let Some(registered) = model.registration(key) else { return OwnerStatus::Gone };
+    let registration = &registered.registration;
+    let is_usable = local.is_live(registration) && !local.is_suspect(registered);
+    if !is_usable || !Destination::served_by(registration).contains(&destination) {
+        OwnerStatus::Gone
+    } else if registration.draining.is_some() {
+        OwnerStatus::Leaves
+    } else {
+        OwnerStatus::Serves
     }
 }
 
@@ -36,15 +39,10 @@ pub fn assign_routers(
     pools: &mut [Option<Pool>; 2],
 ) -> SelectionState {
     let buckets = model.config().buckets(destination.protocol);
-    let policy = model.config().protocol(destination.protocol).policy;
     let status = |key: &RegistrationKey| owner_status(model, local, destination, key);
-    let none = BucketOwners::default();
-    let memory = |choice: &Choice| previous.map_or(&none, |previous| previous.memory(&choice.pool));
-    let mut reusable = std::mem::take(pools);
-    let mut pool_of = |choice: &Choice| {
-        let same = reusable.iter_mut().find_map(|pool| pool.take_if(|pool| pool.is_of(&choice.pool, policy)));
-        same.unwrap_or_else(|| Pool::new(model, local, destination, &choice.pool))
-    };
+    let no_owners = BucketOwners::default();
+    let previous_owners = |choice: &Choice| previous.map_or(&no_owners, |previous| previous.memory(&choice.pool));
+    let mut old_pools = std::mem::take(pools);
     let mut owners = <[BucketOwners; 2]>::default();
 
     // A new gateway never uses the active side: its buckets are prepared on the standby side, if they are not there
@@ -54,20 +52,22 @@ pub fn assign_routers(
         Some(previous) => previous.side.other(),
         None => Side::default(),
     };
-    let mut active = pool_of(&choice);
+
     // A router that no longer drains gets its buckets back.
-    let returned = previous.iter().flat_map(|previous| &previous.leaving);
-    let returned: Vec<_> = returned.filter(|(_, key)| status(key) == OwnerStatus::Serves).collect();
+    let were_draining = previous.iter().flat_map(|previous| &previous.leaving);
+    let returned: Vec<_> = were_draining.filter(|(_, key)| status(key) == OwnerStatus::Serves).collect();
+
+    let mut active = take_pool(&mut old_pools, model, local, destination, &choice);
     owners[side.number()] = if returned.is_empty() {
-        active.assign_buckets(memory(&choice), buckets)
+        active.assign_buckets(previous_owners(&choice), buckets)
     } else {
-        active.members().assign_buckets(&memory(&choice).with_owners(returned), buckets)
+        active.members().assign_buckets(&previous_owners(&choice).with_owners(returned), buckets)
     };
     pools[side.number()] = Some(active);
 
     if let Some(backup) = &backup {
-        let mut standby = pool_of(backup);
-        owners[side.other().number()] = standby.assign_buckets(memory(backup), buckets);
+        let mut standby = take_pool(&mut old_pools, model, local, destination, backup);
+        owners[side.other().number()] = standby.assign_buckets(previous_owners(backup), buckets);
         pools[side.other().number()] = Some(standby);
     }
 
@@ -77,4 +77,21 @@ pub fn assign_routers(
         _ => BTreeMap::new(),
     };
     SelectionState { choice, backup, side, owners, leaving }
+}
+
+/// Takes the pool for a choice out of `old_pools`, or builds it from the model if neither side had it.
+fn take_pool(
+    old_pools: &mut [Option<Pool>; 2],
+    model: &Model,
+    local: &LocalState,
+    destination: Destination,
+    choice: &Choice,
+) -> Pool {
+    let policy = model.config().protocol(destination.protocol).policy;
+    for slot in old_pools {
+        if let Some(pool) = slot.take_if(|pool| pool.is_of(&choice.pool, policy)) {
+            return pool;
+        }
+    }
+    Pool::new(model, local, destination, &choice.pool)
 }

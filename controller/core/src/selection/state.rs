@@ -1,7 +1,8 @@
 //! The result of selection, which is also an input of the next one: the previous gateways for hysteresis, and the
 //! routers that already have clients.
 //!
-//! A destination has two sets of routers, so that its clients move to the backup by the change of a single table entry.
+//! A destination is a pair of protocol and provider. It has two sets of hash buckets, each of which leads to some routers,
+//! so that its clients move to the backup by the change of a single table entry.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use crate::model::{Destination, RegistrationKey};
 /// One of a destination's two sets: the active one serves, and the standby holds the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Side {
+    /// The first set.
     #[default]
     A,
     /// The second set.
@@ -20,6 +22,7 @@ pub enum Side {
 }
 
 impl Side {
+    /// Both sides, in the order of their numbers.
     pub const ALL: [Self; 2] = [Self::A, Self::B];
 
     /// The opposite side.
