@@ -210,9 +210,18 @@ fn invalid_registrations_are_refused() {
 #[test]
 fn registrations_are_refused_while_all_sets_are_in_use() {
     let mut log = Log::new();
+    // `Log::router` writes and restores a snapshot of the growing state, so the everyday tier uses it only near the limit.
+    let first_checked = dmux_tiers::size(MAX_DESTINATIONS as u16 - 4, 1);
     // One set for "any", one for each provider.
     for n in 1..MAX_DESTINATIONS as u16 {
-        log.router(registration(n, u32::from(n) + 1, G1, 1));
+        let registration = registration(n, u32::from(n) + 1, G1, 1);
+        if n >= first_checked {
+            log.router(registration);
+        } else {
+            log.index += 1;
+            let reply = log.model.apply_command(log.index, &Command::Register { at: 1_000, registration });
+            assert_eq!(reply.refusal(), None);
+        }
     }
     let one_too_many = registration(600, 60_000, G1, 1);
     assert_eq!(refused(log.register(one_too_many.clone())), Refusal::TooManyDestinations(MAX_DESTINATIONS));
