@@ -1,8 +1,9 @@
 //! For the crates of dmux: any release may change it.
 //!
-//! `dmux-controller` re-exports this crate's public modules to users, so whatever is public in them has to stay for ever. Items
-//! that only dmux's own crates need are private there, and are reached through this module. [`explain`], [`model`] and
-//! [`plan`] are here in their current form, while users get the released form from [`compat`](crate::compat).
+//! `dmux-controller` re-exports this crate's public modules to users, so whatever is public in them has to stay for
+//! ever. Items that only dmux's own crates need are private there, and are reached through this module. [`explain`],
+//! [`model`] and [`plan`] are here in their current form, while users get the released form from
+//! [`compat`](crate::compat).
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Explains where the packets of a client go (`dmux explain`). [`explain`] gives a reason for each router. [`Walk`]
 //! finds the entries that a packet hits; it misses in the tables that [`Entry`] lacks.
 
-// This is the released form of `crate::explain`. It re-exports that module, and the types that are defined here hide the
-// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+// This is the released form of `crate::explain`. It re-exports that module, and the types that are defined here hide
+// the `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -1,7 +1,7 @@
 //! Events for operators (`dmux watch`), computed as differences between two states. Pure.
 //!
-//! The actor calls [`Follower::follow`] for changes of the replicated state, [`observation_events`] for those of its own
-//! observations, and [`choice_events`] for those of the selection. It creates the remaining kinds of events itself.
+//! The actor calls [`Follower::follow`] for changes of the replicated state, [`observation_events`] for those of its
+//! own observations, and [`choice_events`] for those of the selection. It creates the remaining kinds of events itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! [`Question`]s about packets that arrive by a metalink, and whether the switch has the metalink.
 //!
-//! A metalink is the virtual link of an endpoint on an access LAN. Its frames are *metaframes*, in whose header the *MLI*
-//! identifies the metalink. The operator API uses this file for `dmux explain`, and for the state in lists of metalinks.
+//! A metalink is the virtual link of an endpoint on an access LAN. Its frames are *metaframes*, in whose header the
+//! *MLI* identifies the metalink. The operator API uses this file for `dmux explain`, and for the state in lists of
+//! metalinks.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};

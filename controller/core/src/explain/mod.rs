@@ -222,7 +222,8 @@ fn routers_by_distance<'a>(
     gateways.into_iter().flat_map(|gateway| model.serving(any_provider, gateway)).collect()
 }
 
-/// The distance to a gateway without the margin that is added for a peer. `None` for this gateway, and if it is unknown.
+/// The distance to a gateway without the margin that is added for a peer. `None` for this gateway, and if it is
+/// unknown.
 fn round_trip(model: &Model, distances: &Distances, gateway: GatewayId) -> Option<Duration> {
     match distances.to(gateway) {
         Distance::Measured(us) | Distance::Suspect(us) if us != u64::MAX => {
@@ -279,7 +280,8 @@ impl RouterReasons<'_> {
         }
     }
 
-    /// The reason for a live router that gets none of the destination's clients, by the distance that the policy compares.
+    /// The reason for a live router that gets none of the destination's clients, by the distance that the policy
+    /// compares.
     fn reason_by_distance(&self, registered: &Registered, choice: &Choice) -> Reason {
         match self.chosen {
             Some(chosen) if self.policy == Policy::ClosestRouter => {

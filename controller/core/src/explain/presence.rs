@@ -1,8 +1,8 @@
 //! Whether a client still belongs to a draining router, according to the switch (p4src/demux.p4).
 //!
-//! A draining router keeps its clients and gets no new ones. The switch tells them apart by the register `client_seen`: a hash
-//! of client and router selects a *cell*, which holds the time of the client's last packet, in *ticks* of about a second. This
-//! file interprets a cell as the P4 program does, for `dmux explain`.
+//! A draining router keeps its clients and gets no new ones. The switch tells them apart by the register `client_seen`:
+//! a hash of client and router selects a *cell*, which holds the time of the client's last packet, in *ticks* of about
+//! a second. This file interprets a cell as the P4 program does, for `dmux explain`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -50,8 +50,8 @@ impl ClientSeen {
         client_and_router_hash(client, leaving) & self.cells.saturating_sub(1)
     }
 
-    /// Interprets the value `seen` of a cell as p4src does (`ClientPresence`). `idle` is the time in ticks after which a
-    /// client counts as gone, and `now_us` is the switch's clock.
+    /// Interprets the value `seen` of a cell as p4src does (`ClientPresence`). `idle` is the time in ticks after which
+    /// a client counts as gone, and `now_us` is the switch's clock.
     pub fn presence(self, seen: u32, idle: u32, now_us: Option<u64>) -> Presence {
         if !self.readable {
             return Presence::Unknown;

@@ -1,7 +1,7 @@
 //! Recent use of a metalink, from the switch's counters.
 //!
-//! [`Lending`](super::Lending) keeps one [`UsageHistory`] for each short-term metalink. It asks how much of its *promised* rate
-//! the metalink needs, because the rest can be lent, and how much it needs beyond that rate, as a loan.
+//! [`Lending`](super::Lending) keeps one [`UsageHistory`] for each short-term metalink. It asks how much of its
+//! *promised* rate the metalink needs, because the rest can be lent, and how much it needs beyond that rate, as a loan.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -79,8 +79,8 @@ impl UsageHistory {
         let peak = self.peak();
         let mut needed = peak.saturating_add(peak / 4);
 
-        // A borrower that uses half of its allowed rate keeps that rate. A sender on a busy machine misses a part of any
-        // limit, and would otherwise lose its loan step by step.
+        // A borrower that uses half of its allowed rate keeps that rate. A sender on a busy machine misses a part of
+        // any limit, and would otherwise lose its loan step by step.
         let allowed = self.periods.back().map_or(0, |period| period.allowed);
         if peak >= allowed / 2 {
             needed = needed.max(allowed);

@@ -1,8 +1,8 @@
 //! Division of unused capacity: max-min fair, weighted by promised rates, in integers.
 //!
-//! The method is water-filling. At a given *level*, each borrower gets a loan in proportion to its promised rate, up to its own
-//! limit. [`share`] searches the highest level at which all loans together fit the capacity. An endpoint whose borrowers would
-//! exceed their common limit at that level gets a lower level of its own.
+//! The method is water-filling. At a given *level*, each borrower gets a loan in proportion to its promised rate, up to
+//! its own limit. [`share`] searches the highest level at which all loans together fit the capacity. An endpoint whose
+//! borrowers would exceed their common limit at that level gets a lower level of its own.
 
 /// A metalink that needs more than its promised rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 //! Internet", §3.2). VLANs and ports are in the site configuration; only values that all controllers have to agree on
 //! are replicated.
 //!
-//! An access link is the part of a gateway's access LAN whose capacity is divided among metalinks, the virtual links of the
-//! LAN's endpoints. This file has the commands that add and remove access links; `metalink.rs` has the claims.
+//! An access link is the part of a gateway's access LAN whose capacity is divided among metalinks, the virtual links of
+//! the LAN's endpoints. This file has the commands that add and remove access links; `metalink.rs` has the claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Anycast prefixes besides the dmux-prefix. Some of the gateways announce such a prefix, and serve the groups in it
 //! ("Towards a Global IP Anycast Service", §3.4).
 //!
-//! The *dmux-prefix* is the anycast prefix of the cluster's configuration, which every gateway announces. An anycast group
-//! needs an address in it or in one of the prefixes here.
+//! The *dmux-prefix* is the anycast prefix of the cluster's configuration, which every gateway announces. An anycast
+//! group needs an address in it or in one of the prefixes here.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,8 +1,8 @@
 //! The state machine: applies one command and returns its reply.
 //!
-//! The Raft store calls [`Model::apply_command`] for each committed log entry, on every controller. It dispatches to a method
-//! in the file of the command's subject, which returns a reply or a refusal. `at` is the proposer's time in ms since the
-//! Unix epoch.
+//! The Raft store calls [`Model::apply_command`] for each committed log entry, on every controller. It dispatches to a
+//! method in the file of the command's subject, which returns a reply or a refusal. `at` is the proposer's time in ms
+//! since the Unix epoch.
 
 use super::register::{Blame, check_buckets};
 use super::{Change, Command, Config, Level, Model, Refusal, Reply};

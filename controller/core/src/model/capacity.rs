@@ -1,8 +1,8 @@
 //! Capacity totals of access links, derived from the metalinks: not in snapshots, rebuilt on restore. The cost of a
 //! claim is logarithmic in the number of metalinks.
 //!
-//! `metalink.rs` adds and removes each metalink here, and `lease.rs` reads the totals for admission control. A short-term
-//! lease *yields* when a long-term claim needs its capacity: it runs to its end, but is not renewed.
+//! `metalink.rs` adds and removes each metalink here, and `lease.rs` reads the totals for admission control. A
+//! short-term lease *yields* when a long-term claim needs its capacity: it runs to its end, but is not renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! The configuration that the whole cluster shares.
 //!
-//! It is a part of the replicated state, and [`Command::PutConfig`](super::Command::PutConfig) replaces it as a whole. The
-//! file of one controller is read by [`crate::config`].
+//! It is a part of the replicated state, and [`Command::PutConfig`](super::Command::PutConfig) replaces it as a whole.
+//! The file of one controller is read by [`crate::config`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

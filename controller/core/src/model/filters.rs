@@ -1,7 +1,7 @@
 //! The allowed and denied clients of groups and protocols, and the ranges of ports of groups.
 //!
-//! A filter allows or denies the clients in one prefix. The longest matching prefix decides, and a client without one is
-//! allowed. A group with a range of ports is stored under its first port, and its last port is stored here.
+//! A filter allows or denies the clients in one prefix. The longest matching prefix decides, and a client without one
+//! is allowed. A group with a range of ports is stored under its first port, and its last port is stored here.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! The commands about gateways: adding, removing, draining and handing over a gateway, claiming its switch, and recording its
-//! measurements. `apply.rs` calls them, and `gateway.rs` has the types.
+//! The commands about gateways: adding, removing, draining and handing over a gateway, claiming its switch, and
+//! recording its measurements. `apply.rs` calls them, and `gateway.rs` has the types.
 //!
 //! A gateway is a switch with its controller, and a *node* is that controller's membership in Raft.
 
@@ -121,7 +121,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// Makes a node the only writer of a gateway's switch, under a new epoch. A repeated claim gets the same epoch again.
+    /// Makes a node the only writer of a gateway's switch, under a new epoch. A repeated claim gets the same epoch
+    /// again.
     pub(super) fn claim_switch(&mut self, gateway: GatewayId, node: NodeId, claim: u64) -> Result<Reply, Refusal> {
         self.check_gateway_node(gateway, node)?;
         let epoch = match self.state.owners.get(&gateway) {

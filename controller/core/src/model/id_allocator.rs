@@ -1,7 +1,7 @@
 //! Allocation of free numbers: router indices, MLIs, counter cells and the numbers of endpoints.
 //!
-//! Callers search [`after`](IdAllocator::after) the number that they assigned last, so a released number is reused as late as
-//! possible.
+//! Callers search [`after`](IdAllocator::after) the number that they assigned last, so a released number is reused as
+//! late as possible.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Indexes derived from the state: not in snapshots, rebuilt on restore.
 //!
 //! They answer the queries of `state.rs` without a scan of all registrations. `register.rs` removes and inserts a
-//! registration here whenever it changes. No map keeps an empty set or a count of zero, so the presence of a key is itself an
-//! answer. A *destination* is a pair of protocol and provider.
+//! registration here whenever it changes. No map keeps an empty set or a count of zero, so the presence of a key is
+//! itself an answer. A *destination* is a pair of protocol and provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,6 +1,7 @@
 //! The IPv6 prefix of the gateways, the IPv6 addresses in it, and the scopes of IPv6 clients.
 //!
-//! Services and groups are stored under IPv4 addresses. An IPv6 address is attached to one of these, its [*twin*](twin):
+//! Services and groups are stored under IPv4 addresses. An IPv6 address is attached to one of these, its
+//! [*twin*](twin):
 //!
 //! | IPv6 address | twin |
 //! | --- | --- |

@@ -1,12 +1,12 @@
 //! Metalinks, and the commands that claim, renew, adjust and remove them.
 //!
-//! A metalink is a virtual link with a promised rate, from an endpoint on an access LAN to a *metanet*: a protocol's network.
-//! The endpoint and the metanet together are its *owner*, and its *MLI* identifies it in frames. It has a lease, which
-//! *yields* if a long-term claim needs its capacity (`lease.rs`).
+//! A metalink is a virtual link with a promised rate, from an endpoint on an access LAN to a *metanet*: a protocol's
+//! network. The endpoint and the metanet together are its *owner*, and its *MLI* identifies it in frames. It has a
+//! lease, which *yields* if a long-term claim needs its capacity (`lease.rs`).
 //!
-//! One command claims capacity, numbers and lease together, so that concurrent claims by several controllers never promise
-//! the same capacity twice. A rate has to be within four limits: the metanet's policy, the maximum for one endpoint, the rest
-//! of the access link, and the rest of the gateway's uplink.
+//! One command claims capacity, numbers and lease together, so that concurrent claims by several controllers never
+//! promise the same capacity twice. A rate has to be within four limits: the metanet's policy, the maximum for one
+//! endpoint, the rest of the access link, and the rest of the gateway's uplink.
 
 use std::fmt;
 use std::ops::Bound;
@@ -381,8 +381,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// Undoes the claim or adjustment with this request number and rate, which the switch has refused. The metalink gets
-    /// the rate that the switch has `held`, or is removed.
+    /// Undoes the claim or adjustment with this request number and rate, which the switch has refused. The metalink
+    /// gets the rate that the switch has `held`, or is removed.
     pub(super) fn roll_back_metalink(
         &mut self,
         at: u64,

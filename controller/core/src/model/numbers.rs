@@ -1,7 +1,7 @@
 //! The numbers of a gateway's metalinks: MLIs, which are quarantined after use, and counter cells.
 //!
-//! An MLI identifies a metalink in frames. After the metalink's removal it is not reused for [`MLI_QUARANTINE_MS`], so that
-//! late answers to the old owner do not reach a new one. A counter cell is free at once.
+//! An MLI identifies a metalink in frames. After the metalink's removal it is not reused for [`MLI_QUARANTINE_MS`], so
+//! that late answers to the old owner do not reach a new one. A counter cell is free at once.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,12 @@
 //! The commands about protocol routers: register, deregister, expire, adopt and drain. `apply.rs` calls them.
 //!
-//! A registration is *owned* by the gateway that receives the router's keepalives. If they arrive at another gateway, that
-//! one *adopts* the router. A router signs each request with a rising sequence number, and a command with an old number is
-//! refused as a replay. A router that *flaps*, by leaving or changing, gets a penalty (`dampening.rs`). An *imported*
-//! registration is that of a peer's router (`peering/`).
+//! A registration is *owned* by the gateway that receives the router's keepalives. If they arrive at another gateway,
+//! that one *adopts* the router. A router signs each request with a rising sequence number, and a command with an old
+//! number is refused as a replay. A router that *flaps*, by leaving or changing, gets a penalty (`dampening.rs`). An
+//! *imported* registration is that of a peer's router (`peering/`).
 //!
-//! Each registration has a router index, and each pair of protocol and provider that it serves has a set id. All switches use
-//! these numbers in their tables.
+//! Each registration has a router index, and each pair of protocol and provider that it serves has a set id. All
+//! switches use these numbers in their tables.
 
 use std::collections::BTreeSet;
 
@@ -92,7 +92,8 @@ impl Model {
     /// Refuses a replay of a request that is older than the registration, or than its removal.
     fn check_sequence(&self, at: u64, old: Option<&Registration>, new: &Registration) -> Result<(), Refusal> {
         let last_sequence = match old {
-            // The number of an import counts only if this router has signed it, because a peer could lock the router out.
+            // The number of an import counts only if this router has signed it, because a peer could lock the router
+            // out.
             Some(old) if !self.is_imported(old) || old.public_key == new.public_key => Some(old.sequence),
             _ => self.state.tombstones.sequence(&new.key, at),
         };
@@ -214,7 +215,8 @@ impl Model {
         self.state.moves.insert(key, at);
     }
 
-    /// The number that a router must exceed after the end of its registration, for [`TOMBSTONE_MS`](super::TOMBSTONE_MS).
+    /// The number that a router must exceed after the end of its registration, for
+    /// [`TOMBSTONE_MS`](super::TOMBSTONE_MS).
     pub(crate) fn tombstone_sequence(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
         self.state.tombstones.sequence(key, now)
     }
@@ -277,8 +279,8 @@ impl Model {
         self.state.sets.keys().map(|destination| config.buckets(destination.protocol)).sum()
     }
 
-    /// Removes a registration; a peer's offer of the same router takes its place. `sequence` is the registration's highest
-    /// known number.
+    /// Removes a registration; a peer's offer of the same router takes its place. `sequence` is the registration's
+    /// highest known number.
     pub(super) fn remove_registration(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
         let is_own = self.own_registration(&key).is_some();
         self.state.certifiers.routers.remove(&key);

@@ -1,7 +1,7 @@
 //! Scopes of anycast groups: the members of one group serve some clients of another.
 //!
-//! An operator uses a scope to send the clients from one prefix to particular servers. The IPv4 scopes are stored by group;
-//! the IPv6 scopes are in the state of `ipv6.rs`. Each family has its own limit.
+//! An operator uses a scope to send the clients from one prefix to particular servers. The IPv4 scopes are stored by
+//! group; the IPv6 scopes are in the state of `ipv6.rs`. Each family has its own limit.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

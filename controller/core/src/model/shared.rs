@@ -1,8 +1,8 @@
 //! Shared MLIs: they identify metanets on multipoint VLANs ("shared mode"; "Network Access in a Diversified Internet",
 //! §3.2), the same at every gateway and for every endpoint.
 //!
-//! An MLI is the number in a frame's header that normally identifies one endpoint's metalink. On a multipoint VLAN, endpoints
-//! exchange frames directly, so all of them need the same number for a metanet.
+//! An MLI is the number in a frame's header that normally identifies one endpoint's metalink. On a multipoint VLAN,
+//! endpoints exchange frames directly, so all of them need the same number for a metanet.
 
 use std::collections::{BTreeMap, BTreeSet};
 

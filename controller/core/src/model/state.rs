@@ -1,7 +1,7 @@
 //! The replicated state and its queries.
 //!
-//! [`State`] is what a snapshot contains. [`Model`] adds the indexes, and is what the rest of the controller reads. This file
-//! has its queries about gateways and registrations; each other subject has its queries in its own file.
+//! [`State`] is what a snapshot contains. [`Model`] adds the indexes, and is what the rest of the controller reads.
+//! This file has its queries about gateways and registrations; each other subject has its queries in its own file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

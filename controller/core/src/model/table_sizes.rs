@@ -1,7 +1,8 @@
 //! Limits of registrations from the sizes of the switches' tables, which may be below those of the replicated state.
 //!
-//! The controller checks a new registration against the smallest switch before it proposes it. `router` has an entry for each
-//! registration, and `bucket` has the hash buckets of each destination (a pair of protocol and provider) with several routers.
+//! The controller checks a new registration against the smallest switch before it proposes it. `router` has an entry
+//! for each registration, and `bucket` has the hash buckets of each destination (a pair of protocol and provider) with
+//! several routers.
 
 use super::{Destination, MAX_BUCKETS, Model, Refusal, Registration};
 

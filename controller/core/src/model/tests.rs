@@ -210,7 +210,8 @@ fn invalid_registrations_are_refused() {
 #[test]
 fn registrations_are_refused_while_all_sets_are_in_use() {
     let mut log = Log::new();
-    // `Log::router` writes and restores a snapshot of the growing state, so the everyday tier uses it only near the limit.
+    // `Log::router` writes and restores a snapshot of the growing state, so the everyday tier uses it only near the
+    // limit.
     let first_checked = dmux_tiers::size(MAX_DESTINATIONS as u16 - 4, 1);
     // One set for "any", one for each provider.
     for n in 1..MAX_DESTINATIONS as u16 {

@@ -1,7 +1,8 @@
 //! Tombstones: the last sequence numbers of removed registrations.
 //!
-//! A router signs each request with a rising sequence number, and its registration keeps the last one. When the registration
-//! ends, `register.rs` leaves the number here, so that a replayed request cannot bring the registration back.
+//! A router signs each request with a rising sequence number, and its registration keeps the last one. When the
+//! registration ends, `register.rs` leaves the number here, so that a replayed request cannot bring the registration
+//! back.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Translates changes of the replicated state and of this gateway's observations into the parts of the plan that depend on
-//! them. The planner then plans only those parts again.
+//! Translates changes of the replicated state and of this gateway's observations into the parts of the plan that depend
+//! on them. The planner then plans only those parts again.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! The entries of one destination: `demux`, and the buckets of its two sets. They render the result of
 //! [`selection`](crate::selection), which makes all decisions.
 //!
-//! A destination is a pair of protocol and provider. It has two sets of hash buckets, one for each [`Side`]. `demux` refers
-//! to the active set. The standby set is ready in the switch, so that a failover changes only the entry of `demux`.
+//! A destination is a pair of protocol and provider. It has two sets of hash buckets, one for each [`Side`]. `demux`
+//! refers to the active set. The standby set is ready in the switch, so that a failover changes only the entry of
+//! `demux`.
 //!
 //! ```text
 //! demux ──▶ active set ──▶ bucket ──▶ router          a single router needs no set: demux ──▶ router
@@ -65,7 +66,8 @@ impl Planner {
         self.served.insert(destination, new);
     }
 
-    /// Removes a destination's entries if their set id is no longer its `set`, because another destination may have it now.
+    /// Removes a destination's entries if their set id is no longer its `set`, because another destination may have it
+    /// now.
     pub(super) fn remove_moved_sets(&mut self, destination: Destination, set: Option<SetId>) {
         let Some(served) = self.served.get_mut(&destination) else { return };
         let is_in_other_set =

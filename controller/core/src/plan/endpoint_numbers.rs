@@ -1,8 +1,8 @@
 //! Numbers of the endpoints at this gateway. They are not replicated: a restarted controller reads them back from its
 //! switch, so a restart interrupts no metalink.
 //!
-//! An endpoint is a host on an access LAN. The switch maps its port and MAC address to its number, which is a part of the
-//! keys of its metalinks. `metalinks.rs` takes and releases the numbers.
+//! An endpoint is a host on an access LAN. The switch maps its port and MAC address to its number, which is a part of
+//! the keys of its metalinks. `metalinks.rs` takes and releases the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

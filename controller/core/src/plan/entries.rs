@@ -1,7 +1,8 @@
 //! Constructors for each kind of planned entry, in the order of a packet's way through the switch. They decide nothing:
 //! the other files of the plan call them, and p4src/ describes the tables.
 //!
-//! A *punt* entry sends the packets that it matches to the controller. An *MLI* identifies a metalink in a frame's header.
+//! A *punt* entry sends the packets that it matches to the controller. An *MLI* identifies a metalink in a frame's
+//! header.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

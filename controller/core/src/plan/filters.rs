@@ -1,7 +1,7 @@
 //! The entries for filters of clients, and for ranges of ports. `gateway.rs` plans them.
 //!
-//! A filter allows or denies the clients from one prefix for a protocol or an anycast group. A group with a range of ports
-//! has its entries at the first port, to which the table `group_ports` maps the other ports.
+//! A filter allows or denies the clients from one prefix for a protocol or an anycast group. A group with a range of
+//! ports has its entries at the first port, to which the table `group_ports` maps the other ports.
 
 use std::net::Ipv4Addr;
 
@@ -73,8 +73,9 @@ pub(super) fn entries(model: &Model, has_ipv6: bool) -> Vec<Entry> {
 
 /// The entries of one filter.
 ///
-/// The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's IPv4
-/// prefixes only 0.0.0.0/0 may match that, so a prefix around the range gets a more specific entry that shields the range.
+/// The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's
+/// IPv4 prefixes only 0.0.0.0/0 may match that, so a prefix around the range gets a more specific entry that shields
+/// the range.
 fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_allowed: bool) -> Vec<Entry> {
     let own = filter_entry(service, clients, is_allowed);
     let AnyPrefix::V4(prefix) = clients else { return vec![own] };

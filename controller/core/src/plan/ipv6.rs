@@ -1,7 +1,7 @@
 //! The entries for IPv6 (p4src/arch/v1model/ipv6/), except those of filters, scopes and members.
 //!
-//! The switch handles IPv6 in terms of IPv4. Each IPv6 address of a service or group has an IPv4 address as its *twin*, and
-//! each IPv6 client gets an IPv4 address from [`twin::STAND_INS`] as its *stand-in*.
+//! The switch handles IPv6 in terms of IPv4. Each IPv6 address of a service or group has an IPv4 address as its *twin*,
+//! and each IPv6 client gets an IPv4 address from [`twin::STAND_INS`] as its *stand-in*.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

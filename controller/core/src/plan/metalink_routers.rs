@@ -1,8 +1,8 @@
-//! Protocol routers that this gateway reaches by a metalink, the virtual link of an endpoint on an access LAN, instead of
-//! a UDP tunnel.
+//! Protocol routers that this gateway reaches by a metalink, the virtual link of an endpoint on an access LAN, instead
+//! of a UDP tunnel.
 //!
-//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The planner finds the metalink
-//! from the router's address:
+//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The planner finds the
+//! metalink from the router's address:
 //!
 //! ```text
 //! address ──host route──▶ next hop ──port and MAC address──▶ endpoint ──▶ its metalink to a metanet that the router serves

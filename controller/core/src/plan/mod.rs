@@ -8,9 +8,9 @@
 //!                                                  └── Event: the switch's answer
 //! ```
 //!
-//! The controller's actor owns one [`Planner`] and one [`Reconciler`]. It reports each change to the planner, passes the
-//! resulting [`Delta`] to the reconciler, and performs the reconciler's actions by P4Runtime. Besides table entries, a
-//! plan has meter rates and *fixtures*: multicast groups and subscriptions to digests.
+//! The controller's actor owns one [`Planner`] and one [`Reconciler`]. It reports each change to the planner, passes
+//! the resulting [`Delta`] to the reconciler, and performs the reconciler's actions by P4Runtime. Besides table
+//! entries, a plan has meter rates and *fixtures*: multicast groups and subscriptions to digests.
 
 mod affected;
 mod destinations;

@@ -2,8 +2,8 @@
 //!
 //! The actor reports changes of the replicated state and of its own observations. The planner collects the
 //! [`AffectedParts`], and plans each of them again. All entries enter and leave the plan through [`Planner::put`] and
-//! [`Planner::remove`], which record the changed keys in the [`Delta`] that the public method returns. A *destination* is
-//! a pair of protocol and provider that clients can request.
+//! [`Planner::remove`], which record the changed keys in the [`Delta`] that the public method returns. A *destination*
+//! is a pair of protocol and provider that clients can request.
 //!
 //! | change | updates |
 //! | --- | --- |
@@ -335,7 +335,8 @@ impl Planner {
         }
     }
 
-    /// Plans changed registrations. Returns the destinations that they served or serve now, each with its registrations.
+    /// Plans changed registrations. Returns the destinations that they served or serve now, each with its
+    /// registrations.
     fn plan_routers(
         &mut self,
         model: &Model,

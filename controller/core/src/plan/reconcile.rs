@@ -13,9 +13,9 @@
 //! takes long, and a failover cannot wait. An update is done when the switch has accepted it, and a synchronisation
 //! when a read-back matches the plan.
 //!
-//! An *item* is an entry, a punt rate or a fixture (a multicast group or a digest). An *audit* is a periodic read-back of a
-//! switch that is in sync. This file chooses the next action, `outcomes.rs` handles the answers, and `status.rs` has the
-//! queries.
+//! An *item* is an entry, a punt rate or a fixture (a multicast group or a digest). An *audit* is a periodic read-back
+//! of a switch that is in sync. This file chooses the next action, `outcomes.rs` handles the answers, and `status.rs`
+//! has the queries.
 
 mod outcomes;
 mod status;

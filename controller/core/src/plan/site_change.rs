@@ -1,5 +1,5 @@
-//! The site as the planner knows it: its configuration, and the features of its switch's program. The actor sets both by
-//! the methods here, and can replace the configuration while the switch forwards.
+//! The site as the planner knows it: its configuration, and the features of its switch's program. The actor sets both
+//! by the methods here, and can replace the configuration while the switch forwards.
 //!
 //! The numbers of `nexthop` cells and of access links depend on the configuration alone, so that a restarted controller
 //! finds them again. A cell that is renumbered in place would send the packets of its routes to another next hop until

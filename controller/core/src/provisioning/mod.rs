@@ -7,9 +7,9 @@
 //!               └─ not in the site configuration ────┴─▶ GiveMetalinkBack ──▶ gone: waiting callers get the reason
 //! ```
 //!
-//! A metalink is an endpoint's virtual link with a promised rate, and its MLI identifies it at this gateway. The cluster
-//! grants a claim before any switch is asked, so the switch may still refuse it. If the switch refuses only a change of the
-//! rate, the metalink keeps its previous rate.
+//! A metalink is an endpoint's virtual link with a promised rate, and its MLI identifies it at this gateway. The
+//! cluster grants a claim before any switch is asked, so the switch may still refuse it. If the switch refuses only a
+//! change of the rate, the metalink keeps its previous rate.
 //!
 //! Pure: compares the model, the plan and the known contents of the switch, and returns proposals and answers. A
 //! restart loses nothing, because metalinks that cannot be programmed are found again.

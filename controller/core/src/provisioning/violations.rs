@@ -1,7 +1,8 @@
 //! Counts reports by the switch of endpoints that exceed their rate.
 //!
-//! The switch reports at most once a second for each metalink, which is an endpoint's virtual link with a promised rate. The
-//! *control MLI*, on which an endpoint negotiates its metalinks, has a rate too. The counts go into events and metrics.
+//! The switch reports at most once a second for each metalink, which is an endpoint's virtual link with a promised
+//! rate. The *control MLI*, on which an endpoint negotiates its metalinks, has a rate too. The counts go into events
+//! and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The hashes by which the switch distributes packets (`p4src/arch/v1model/objects.p4`), with identical results.
 //!
-//! The controller computes them only to explain a packet's path (`explain/`). A *set* is a range of hash buckets, each of which
-//! leads to a protocol router.
+//! The controller computes them only to explain a packet's path (`explain/`). A *set* is a range of hash buckets, each
+//! of which leads to a protocol router.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

@@ -1,7 +1,7 @@
 //! Distances from this gateway to the others, and the hysteresis that keeps jitter from moving clients.
 //!
-//! The planner computes [`Distances`] again when a measurement changes. `gateways.rs` ranks gateways by them, and so do anycast
-//! groups. A *peer* is another operator's cluster, whose gateways count as farther by a configured margin.
+//! The planner computes [`Distances`] again when a measurement changes. `gateways.rs` ranks gateways by them, and so do
+//! anycast groups. A *peer* is another operator's cluster, whose gateways count as farther by a configured margin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub enum Distance {
 }
 
 impl Distance {
-    /// The distance to a router behind a gateway at this distance. `rtt_us` is the round trip between the two, if known.
+    /// The distance to a router behind a gateway at this distance. `rtt_us` is the round trip between the two, if
+    /// known.
     pub(crate) fn plus_router(self, rtt_us: Option<u64>) -> Self {
         match (self, rtt_us) {
             (Self::Own, Some(rtt_us)) => Self::Measured(rtt_us),

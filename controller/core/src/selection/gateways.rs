@@ -98,7 +98,8 @@ impl Chooser<'_> {
             let to_gateway = self.distances.to(gateway);
             let is_previous = previous == Some(gateway);
 
-            // Where only the gateway's distance counts, one that cannot win needs no search for a router, which may be slow.
+            // Where only the gateway's distance counts, one that cannot win needs no search for a router, which may be
+            // slow.
             let by_gateway = Rank { distance: to_gateway, to_gateway, gateway };
             let cannot_win = policy != Policy::ClosestRouter && best.is_some_and(|best| best <= by_gateway);
             if cannot_win && !is_previous {
@@ -135,8 +136,8 @@ impl Chooser<'_> {
         self.model.serving(self.destination, gateway).any(|registered| self.counts(registered))
     }
 
-    /// The distance that the policy compares: that of the gateway, or of its closest router. `None` without a router that
-    /// counts.
+    /// The distance that the policy compares: that of the gateway, or of its closest router. `None` without a router
+    /// that counts.
     fn compared_distance(self, policy: Policy, gateway: GatewayId, to_gateway: Distance) -> Option<Distance> {
         if policy != Policy::ClosestRouter {
             return if self.is_served(gateway) { Some(to_gateway) } else { None };

@@ -1,7 +1,7 @@
 //! Pseudorandom numbers for the assignment of buckets, identical on every machine.
 //!
-//! `owners.rs` uses consistent hashing: routers and buckets have positions on a ring of 64-bit numbers, and a bucket goes to
-//! the next router on the ring. [`mix`] is the finaliser of SplitMix64.
+//! `owners.rs` uses consistent hashing: routers and buckets have positions on a ring of 64-bit numbers, and a bucket
+//! goes to the next router on the ring. [`mix`] is the finaliser of SplitMix64.
 
 use dmux_wire::splitmix::mix;
 

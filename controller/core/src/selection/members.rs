@@ -1,8 +1,8 @@
 //! The routers that share a set, and the number of buckets that each gets.
 //!
-//! A *set* is a range of hash buckets over which the switch distributes clients, and its *members* are the routers that get
-//! those buckets. A member's *quota* is its share of the buckets by weight, rounded down or up. `owners.rs` then decides which
-//! buckets each member gets. Anycast groups use the same code for their servers.
+//! A *set* is a range of hash buckets over which the switch distributes clients, and its *members* are the routers that
+//! get those buckets. A member's *quota* is its share of the buckets by weight, rounded down or up. `owners.rs` then
+//! decides which buckets each member gets. Anycast groups use the same code for their servers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -27,7 +27,8 @@ struct Precedence {
     key: RegistrationKey,
 }
 
-/// A member's claim to one of the buckets that remain when all shares are rounded down. The lowest claim is served first.
+/// A member's claim to one of the buckets that remain when all shares are rounded down. The lowest claim is served
+/// first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     /// False if the member has that further bucket already, so that no client has to move.

@@ -85,8 +85,8 @@ impl Members {
             }
         }
 
-        // Members above their quota give some up. The choice is pseudorandom by member, so that sets with the same members
-        // agree where they can.
+        // Members above their quota give some up. The choice is pseudorandom by member, so that sets with the same
+        // members agree where they can.
         for (key, mut own_buckets) in held {
             let quota = quotas.get(&key).copied().unwrap_or(0);
             if own_buckets.len() > quota {
@@ -133,8 +133,8 @@ fn assign_free_buckets(owners: &mut [Option<RegistrationKey>], mut takers: Vec<T
     }
     ring.sort_unstable();
 
-    // A point whose taker has its quota refers to the following point, and all others to themselves. So later searches skip
-    // such points (union-find).
+    // A point whose taker has its quota refers to the following point, and all others to themselves. So later searches
+    // skip such points (union-find).
     let mut next: Vec<usize> = (0..ring.len()).collect();
     for (bucket, owner) in owners.iter_mut().enumerate().filter(|(_, owner)| owner.is_none()) {
         let position = hash::bucket_position(bucket);

@@ -1,9 +1,10 @@
 //! The routers that share a destination's clients, maintained incrementally: the cost of a change does not depend on
 //! the number of routers.
 //!
-//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that step 1 of selection has
-//! chosen. The *members*, which get the clients, are those of the first [`Tier`] that has any router. With
-//! [`Policy::ClosestRouter`] they are further limited to the routers that are about as close to their gateway as the closest.
+//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that step 1 of
+//! selection has chosen. The *members*, which get the clients, are those of the first [`Tier`] that has any router.
+//! With [`Policy::ClosestRouter`] they are further limited to the routers that are about as close to their gateway as
+//! the closest.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -32,8 +33,8 @@ pub struct Pool {
 }
 
 /// The routers at these gateways that may get new clients of a destination: all live ones that do not drain, or else
-/// those that drain, are suppressed, or answer no checks. With [`Policy::ClosestRouter`], only those about as close to their
-/// gateway as the closest.
+/// those that drain, are suppressed, or answer no checks. With [`Policy::ClosestRouter`], only those about as close to
+/// their gateway as the closest.
 pub fn members(model: &Model, local: &LocalState, destination: Destination, gateways: &[GatewayId]) -> Members {
     Pool::new(model, local, destination, gateways).members().clone()
 }

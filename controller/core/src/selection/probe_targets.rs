@@ -1,6 +1,7 @@
 //! The gateways that [`probing`](crate::probing) probes often, because a destination depends on them.
 //!
-//! Such a gateway is *watched*: its failure has to be noticed quickly, since clients are sent to it or would fail over to it.
+//! Such a gateway is *watched*: its failure has to be noticed quickly, since clients are sent to it or would fail over
+//! to it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

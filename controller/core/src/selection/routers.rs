@@ -3,8 +3,9 @@
 //! Clients are hashed to buckets, and each bucket belongs to a router at the gateways of step 1. [`Pool`] has the
 //! routers that may share the buckets, and [`Members::assign_buckets`](super::Members::assign_buckets) distributes them.
 //!
-//! A destination, which is a pair of protocol and provider, has two sets of buckets, called [sides](Side). The active side
-//! leads to the chosen gateways. The standby side leads to the backup, so that a failover only has to swap the sides.
+//! A destination, which is a pair of protocol and provider, has two sets of buckets, called [sides](Side). The active
+//! side leads to the chosen gateways. The standby side leads to the backup, so that a failover only has to swap the
+//! sides.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The result of selection, which is also an input of the next one: the previous gateways for hysteresis, and the
 //! routers that already have clients.
 //!
-//! A destination is a pair of protocol and provider. It has two sets of hash buckets, each of which leads to some routers,
-//! so that its clients move to the backup by the change of a single table entry.
+//! A destination is a pair of protocol and provider. It has two sets of hash buckets, each of which leads to some
+//! routers, so that its clients move to the backup by the change of a single table entry.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The order in which protocol routers get clients. `gateways.rs` and `pool.rs` sort the routers of a destination into tiers,
-//! from this gateway's own observations.
+//! The order in which protocol routers get clients. `gateways.rs` and `pool.rs` sort the routers of a destination into
+//! tiers, from this gateway's own observations.
 
 use super::LocalState;
 use crate::model::Registration;

@@ -1,9 +1,9 @@
 //! Reads data of an older format version.
 //!
-//! postcard writes no names: a struct is its fields in order. So an older struct is read by giving the derived code only as
-//! many fields as that version had, and the rest get their `#[serde(default)]`. [`Reader`] has to wrap every compound type,
-//! because a grown struct may be nested in it. Plain values go to postcard unchanged. [`decode`](super::decode) is the only
-//! caller.
+//! postcard writes no names: a struct is its fields in order. So an older struct is read by giving the derived code
+//! only as many fields as that version had, and the rest get their `#[serde(default)]`. [`Reader`] has to wrap every
+//! compound type, because a grown struct may be nested in it. Plain values go to postcard unchanged.
+//! [`decode`](super::decode) is the only caller.
 
 use serde::de::value::U32Deserializer;
 use serde::de::{

@@ -1,5 +1,9 @@
-//! Extracts the structure of types from their `Deserialize` implementation: names, fields and variants, as listed in
-//! `types.txt`.
+//! For the tests only: extracts the names, fields and variants of types from their `Deserialize` implementations, so
+//! that the tests can compare them with `types.txt`.
+//!
+//! A [`Tracer`] poses as a deserializer. It answers each request with a sample (a zero, a collection of one element,
+//! one variant of an enum), and notes the requested type in the notation of `types.txt`. One run visits one variant of
+//! each enum, so [`Trace::add`] repeats the runs until it has seen all variants.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +26,12 @@ pub(super) struct Trace {
     /// The older format version to trace, if any.
     older: Option<&'static OlderTypes>,
     /// Number of visited variants of each enum, and the total.
-    met: BTreeMap<&'static str, (usize, usize)>,
+    visits: BTreeMap<&'static str, (usize, usize)>,
     /// The current field.
     place: String,
     /// Index of the sample in [`TEXTS`] that a field accepts.
     texts: BTreeMap<String, usize>,
+    /// The field that has asked for a string last.
     last_text: String,
 }
 
@@ -39,9 +44,10 @@ impl Trace {
     /// Adds a type and all types that it contains.
     pub(super) fn add<T: DeserializeOwned>(&mut self) {
         loop {
-            let before = self.met.clone();
-            if let Err(error) = T::deserialize(Tracer { trace: self, is: &mut String::new() }) {
-                self.met = before;
+            let before = self.visits.clone();
+            if let Err(error) = T::deserialize(Tracer { trace: self, notation: &mut String::new() }) {
+                // The last string may have had the wrong syntax, so the run is repeated with the next sample.
+                self.visits = before;
                 let text = self.texts.entry(self.last_text.clone()).or_default();
                 *text += 1;
                 assert!(
@@ -49,7 +55,7 @@ impl Trace {
                     "{} does not read what an older level has: {error}. Has each new field its #[serde(default)]?",
                     self.place
                 );
-            } else if self.met.values().all(|(met, all)| met >= all) {
+            } else if self.visits.values().all(|(visits, all)| visits >= all) {
                 return;
             }
         }
@@ -59,17 +65,19 @@ impl Trace {
         self.older.map_or(all, |older| older.part_count(name, variant, all))
     }
 
-    fn is_made_of(&mut self, name: String, parts: Parts) {
+    /// Records the parts of a type.
+    fn record_type(&mut self, name: String, parts: Parts) {
         let known = self.types.entry(name.clone()).or_insert_with(|| parts.clone());
         assert_eq!(*known, parts, "two replicated types are called {name}: give one of them another name");
     }
 
-    fn has_variant(&mut self, name: &str, number: usize, variant: &str, is: String) {
+    /// Records one variant of an enum, with the type of the variant's contents.
+    fn record_variant(&mut self, name: &str, number: usize, variant: &str, notation: String) {
         let known = self.types.entry(name.to_owned()).or_default();
         if known.len() <= number {
             known.resize(number + 1, Default::default());
         }
-        let part = (variant.to_owned(), is);
+        let part = (variant.to_owned(), notation);
         assert!(
             known[number].0.is_empty() || known[number] == part,
             "two replicated types are called {name}: give one of them another name"
@@ -81,7 +89,8 @@ impl Trace {
 /// Deserialises one value of zeros and of one-element collections, and records its type.
 struct Tracer<'a> {
     trace: &'a mut Trace,
-    is: &'a mut String,
+    /// Receives the value's type, in the notation of `types.txt`.
+    notation: &'a mut String,
 }
 
 impl Tracer<'_> {
@@ -98,6 +107,7 @@ impl Tracer<'_> {
     }
 }
 
+/// The notation of a tuple, or of an array if all parts have the same type.
 fn tuple(parts: &[String]) -> String {
     match parts {
         [first, _, ..] if parts.iter().all(|part| part == first) => format!("[{first}; {}]", parts.len()),
@@ -108,7 +118,7 @@ fn tuple(parts: &[String]) -> String {
 macro_rules! plain {
     ($($method:ident $visit:ident $zero:expr, $name:literal;)*) => { $(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            $name.clone_into(self.is);
+            $name.clone_into(self.notation);
             visitor.$visit($zero)
         }
     )* };
@@ -140,7 +150,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        "text".clone_into(self.is);
+        "text".clone_into(self.notation);
         self.trace.last_text = self.trace.place.clone();
         let text = self.trace.texts.get(&self.trace.place).copied().unwrap_or(0);
         visitor.visit_str(TEXTS[text])
@@ -156,8 +166,8 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut some = String::new();
-        let value = visitor.visit_some(Tracer { trace: self.trace, is: &mut some })?;
-        *self.is = format!("{some}?");
+        let value = visitor.visit_some(Tracer { trace: self.trace, notation: &mut some })?;
+        *self.notation = format!("{some}?");
         Ok(value)
     }
 
@@ -167,9 +177,9 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, Error> {
         let mut inner = String::new();
-        let value = visitor.visit_newtype_struct(Tracer { trace: self.trace, is: &mut inner })?;
-        self.trace.is_made_of(name.to_owned(), vec![("0".to_owned(), inner)]);
-        name.clone_into(self.is);
+        let value = visitor.visit_newtype_struct(Tracer { trace: self.trace, notation: &mut inner })?;
+        self.trace.record_type(name.to_owned(), vec![("0".to_owned(), inner)]);
+        name.clone_into(self.notation);
         Ok(value)
     }
 
@@ -177,14 +187,14 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         let mut parts = Vec::new();
         let items = Items { trace: self.trace, of: ("", &[]), count: 1, parts: &mut parts };
         let value = visitor.visit_seq(items)?;
-        *self.is = format!("[{}]", parts.concat());
+        *self.notation = format!("[{}]", parts.concat());
         Ok(value)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
-        let Tracer { trace, is } = self;
-        let (value, parts) = Tracer { trace, is: &mut String::new() }.parts(("", &[]), count, visitor)?;
-        *is = tuple(&parts);
+        let Tracer { trace, notation } = self;
+        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(("", &[]), count, visitor)?;
+        *notation = tuple(&parts);
         Ok(value)
     }
 
@@ -194,17 +204,17 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         count: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let Tracer { trace, is } = self;
-        let (value, parts) = Tracer { trace, is: &mut String::new() }.parts(("", &[]), count, visitor)?;
-        trace.is_made_of(name.to_owned(), vec![("0".to_owned(), tuple(&parts))]);
-        name.clone_into(is);
+        let Tracer { trace, notation } = self;
+        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(("", &[]), count, visitor)?;
+        trace.record_type(name.to_owned(), vec![("0".to_owned(), tuple(&parts))]);
+        name.clone_into(notation);
         Ok(value)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut parts = Vec::new();
         let value = visitor.visit_map(Items { trace: self.trace, of: ("", &[]), count: 1, parts: &mut parts })?;
-        *self.is = format!("{{{}}}", parts.join(": "));
+        *self.notation = format!("{{{}}}", parts.join(": "));
         Ok(value)
     }
 
@@ -214,11 +224,11 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let Tracer { trace, is } = self;
-        let has = trace.part_count(name, "", fields.len());
-        let (value, parts) = Tracer { trace, is: &mut String::new() }.parts((name, fields), has, visitor)?;
-        trace.is_made_of(name.to_owned(), named(fields, parts));
-        name.clone_into(is);
+        let Tracer { trace, notation } = self;
+        let count = trace.part_count(name, "", fields.len());
+        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts((name, fields), count, visitor)?;
+        trace.record_type(name.to_owned(), named(fields, parts));
+        name.clone_into(notation);
         Ok(value)
     }
 
@@ -228,13 +238,13 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        name.clone_into(self.is);
+        name.clone_into(self.notation);
         let all = self.trace.part_count(name, "", variants.len());
-        let (met, _) = self.trace.met.entry(name).or_insert((0, all));
+        let (visits, _) = self.trace.visits.entry(name).or_insert((0, all));
         // Cycles through the variants, so that types inside a single variant are visited again, and recursive enums
         // terminate.
-        let number = *met % all;
-        *met += 1;
+        let number = *visits % all;
+        *visits += 1;
         visitor.visit_enum(Variant { trace: self.trace, name, variant: variants[number], number })
     }
 }
@@ -243,8 +253,10 @@ fn named(fields: &[&str], parts: Vec<String>) -> Parts {
     fields.iter().map(|&field| field.to_owned()).zip(parts).collect()
 }
 
+/// The elements of a collection, or the fields of a struct. Their types are collected in `parts`.
 struct Items<'a> {
     trace: &'a mut Trace,
+    /// The name of the struct and those of its fields; empty for a collection.
     of: (&'static str, &'static [&'static str]),
     count: usize,
     parts: &'a mut Vec<String>,
@@ -255,11 +267,11 @@ impl Items<'_> {
         if let Some(field) = self.of.1.get(self.parts.len()) {
             self.trace.place = format!("{}.{field}", self.of.0);
         }
-        let mut is = String::new();
+        let mut notation = String::new();
         let place = self.trace.place.clone();
-        let value = seed.deserialize(Tracer { trace: self.trace, is: &mut is })?;
+        let value = seed.deserialize(Tracer { trace: self.trace, notation: &mut notation })?;
         self.trace.place = place;
-        self.parts.push(is);
+        self.parts.push(notation);
         Ok(value)
     }
 }
@@ -284,6 +296,7 @@ impl<'de> MapAccess<'de> for Items<'_> {
     }
 }
 
+/// The variant that this run visits.
 struct Variant<'a> {
     trace: &'a mut Trace,
     name: &'static str,
@@ -292,8 +305,8 @@ struct Variant<'a> {
 }
 
 impl Variant<'_> {
-    fn is(self, is: String) {
-        self.trace.has_variant(self.name, self.number, self.variant, is);
+    fn record(self, notation: String) {
+        self.trace.record_variant(self.name, self.number, self.variant, notation);
     }
 }
 
@@ -311,30 +324,30 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        self.is("()".to_owned());
+        self.record("()".to_owned());
         Ok(())
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Error> {
-        let mut is = String::new();
-        let value = seed.deserialize(Tracer { trace: self.trace, is: &mut is })?;
-        self.is(is);
+        let mut notation = String::new();
+        let value = seed.deserialize(Tracer { trace: self.trace, notation: &mut notation })?;
+        self.record(notation);
         Ok(value)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
-        let mut is = String::new();
-        let value = Tracer { trace: self.trace, is: &mut is }.deserialize_tuple(count, visitor)?;
-        self.is(is);
+        let mut notation = String::new();
+        let value = Tracer { trace: self.trace, notation: &mut notation }.deserialize_tuple(count, visitor)?;
+        self.record(notation);
         Ok(value)
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
-        let has = self.trace.part_count(self.name, self.variant, fields.len());
-        let tracer = Tracer { trace: self.trace, is: &mut String::new() };
-        let (value, parts) = tracer.parts((self.variant, fields), has, visitor)?;
-        self.trace.is_made_of(format!("{}::{}", self.name, self.variant), named(fields, parts));
-        self.is("{}".to_owned());
+        let count = self.trace.part_count(self.name, self.variant, fields.len());
+        let tracer = Tracer { trace: self.trace, notation: &mut String::new() };
+        let (value, parts) = tracer.parts((self.variant, fields), count, visitor)?;
+        self.trace.record_type(format!("{}::{}", self.name, self.variant), named(fields, parts));
+        self.record("{}".to_owned());
         Ok(value)
     }
 }

@@ -1,8 +1,8 @@
 //! The fields and variants of each format version, as listed in `types.txt`.
 //!
-//! Types grow only at their end, so an older version of a type is described by the number of its *parts*: the fields of a
-//! struct, or the variants of an enum. `read.rs` and `write.rs` ask for these numbers. In `types.txt`, a line with a type's
-//! name is followed by an indented line for each part, which begins with the version that added it:
+//! Types grow only at their end, so an older version of a type is described by the number of its *parts*: the fields of
+//! a struct, or the variants of an enum. `read.rs` and `write.rs` ask for these numbers. In `types.txt`, a line with a
+//! type's name is followed by an indented line for each part, which begins with the version that added it:
 //!
 //! ```text
 //! Group
@@ -61,8 +61,8 @@ impl OlderTypes {
         Self { level, grown: all }
     }
 
-    /// Number of parts that a type has in this version, or of fields if `variant` is not empty. `newest` is the number in
-    /// the newest version.
+    /// Number of parts that a type has in this version, or of fields if `variant` is not empty. `newest` is the number
+    /// in the newest version.
     pub(super) fn part_count(&self, name: &str, variant: &str, newest: usize) -> usize {
         // Few types grow between releases, so a linear search is fast.
         let grown = self.grown.iter().find(|grown| grown.name == name && grown.variant == variant);

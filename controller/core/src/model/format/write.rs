@@ -1,9 +1,9 @@
 //! Writes data in an older format version.
 //!
-//! postcard writes no names: a struct is its fields in order, and an enum is the number of its variant. So [`Writer`] leaves
-//! out the last fields of a struct that has grown, and refuses a variant that the older version lacks. It has to wrap every
-//! compound type, because a grown type may be nested in it. Plain values go to postcard unchanged. [`write`](super::write()) is
-//! the only caller.
+//! postcard writes no names: a struct is its fields in order, and an enum is the number of its variant. So [`Writer`]
+//! leaves out the last fields of a struct that has grown, and refuses a variant that the older version lacks. It has to
+//! wrap every compound type, because a grown type may be nested in it. Plain values go to postcard unchanged.
+//! [`write`](super::write()) is the only caller.
 
 use serde::ser::{
     SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple, SerializeTupleStruct,

@@ -1,5 +1,5 @@
-//! The IPv6 addresses of the gateways' machines. Each gateway publishes those of its own machine, so that all IPv6 routers can
-//! keep their clients away from these addresses, except from the open ports.
+//! The IPv6 addresses of the gateways' machines. Each gateway publishes those of its own machine, so that all IPv6
+//! routers can keep their clients away from these addresses, except from the open ports.
 
 use std::collections::BTreeSet;
 

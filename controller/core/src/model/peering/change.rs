@@ -1,7 +1,7 @@
 //! The commands of peering: the variants of [`PeeringChange`], and their dispatch to the other files of this module.
 //!
-//! A *peer* is another operator's cluster. One cluster makes a token (`Invite`), the other presents it, and each then adds the
-//! other (`Redeem`, `Accept`). From then on each *imports* the routers that the other *exports*.
+//! A *peer* is another operator's cluster. One cluster makes a token (`Invite`), the other presents it, and each then
+//! adds the other (`Redeem`, `Accept`). From then on each *imports* the routers that the other *exports*.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,7 +1,8 @@
 //! How a cluster describes itself to a peer, and the listeners from which the description is made.
 //!
-//! Each controller that accepts connections from peers publishes a [`Listener`]. The [`Description`] combines them. It tells a
-//! peer where to connect, which CAs (*authorities*) certify this cluster's controllers and routers, and what it may import.
+//! Each controller that accepts connections from peers publishes a [`Listener`]. The [`Description`] combines them. It
+//! tells a peer where to connect, which CAs (*authorities*) certify this cluster's controllers and routers, and what it
+//! may import.
 
 use std::collections::{BTreeMap, BTreeSet};
 

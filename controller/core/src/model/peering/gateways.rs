@@ -1,10 +1,11 @@
 //! The gateways of peers: their aliases, and which of them exchange probes with this cluster's.
 //!
-//! A peer's gateway is *foreign*. Its id may be in use here too, so it gets an *alias*: a gateway id that is free in this
-//! cluster. The routers that are imported from it are registered at that alias.
+//! A peer's gateway is *foreign*. Its id may be in use here too, so it gets an *alias*: a gateway id that is free in
+//! this cluster. The routers that are imported from it are registered at that alias.
 //!
-//! A switch *reflects* the probes of only a limited number of gateways. With more foreign gateways than that, it reflects one
-//! in every *stride*. A hash of both addresses chooses the pairs, so both clusters know them without further messages.
+//! A switch *reflects* the probes of only a limited number of gateways. With more foreign gateways than that, it
+//! reflects one in every *stride*. A hash of both addresses chooses the pairs, so both clusters know them without
+//! further messages.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -41,7 +42,8 @@ fn is_reflected(prober: Ipv4Addr, reflector: Ipv4Addr, stride: u32) -> bool {
 
 #[doc(hidden)]
 impl Model {
-    /// The stride with which the switches of this cluster reflect. A power of two, so that a larger stride keeps a part of the pairs.
+    /// The stride with which the switches of this cluster reflect. A power of two, so that a larger stride keeps a part
+    /// of the pairs.
     pub(super) fn probe_stride(&self) -> u32 {
         self.state.peering.foreign.len().div_ceil(MAX_REFLECTED).next_power_of_two() as u32
     }

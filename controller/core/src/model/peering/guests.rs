@@ -1,10 +1,10 @@
 //! Guests, and the signed requests of exported routers.
 //!
-//! If two clusters announce the same prefix, anycast may bring a peer's router to a gateway of this cluster. It registers here
-//! as a *guest*, with a certificate of the peer's CA (its *authority*).
+//! If two clusters announce the same prefix, anycast may bring a peer's router to a gateway of this cluster. It
+//! registers here as a *guest*, with a certificate of the peer's CA (its *authority*).
 //!
-//! A peer verifies each router that it imports. So the replicated state keeps the router's signed request for as long as some
-//! peer may get that router: because its destination is exported, or because it is a guest.
+//! A peer verifies each router that it imports. So the replicated state keeps the router's signed request for as long
+//! as some peer may get that router: because its destination is exported, or because it is a guest.
 
 use super::{ClusterId, PeerCluster, SignedRegistration, covers};
 use crate::model::{Change, Destination, Fingerprint, Model, Refusal, Registration, RegistrationKey, Reply};

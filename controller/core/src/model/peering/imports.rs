@@ -1,7 +1,7 @@
 //! Turns the routers that peers export into registrations of this cluster.
 //!
-//! Each exported router is stored as an *offer* of its peer. To *settle* a router's key is to make its registration follow
-//! from the offers for that key. It is done whenever an offer, a revocation or a CA (an *authority*) changes:
+//! Each exported router is stored as an *offer* of its peer. To *settle* a router's key is to make its registration
+//! follow from the offers for that key. It is done whenever an offer, a revocation or a CA (an *authority*) changes:
 //!
 //! | the key has | outcome |
 //! | --- | --- |
@@ -185,8 +185,8 @@ impl Model {
         Some((registration, offer.rtt_us))
     }
 
-    /// Removes the affected guests that are no longer welcome, and settles the affected offers. `is_affected` gets the peer
-    /// and the authority of each.
+    /// Removes the affected guests that are no longer welcome, and settles the affected offers. `is_affected` gets the
+    /// peer and the authority of each.
     fn settle_where(&mut self, at: u64, is_affected: impl Fn(ClusterId, &Fingerprint) -> bool) {
         let mut offered = BTreeSet::new();
         let mut unwelcome = Vec::new();
@@ -225,7 +225,8 @@ impl Model {
         self.settle_where(at, |peer, authority| peer == id || authorities.contains(authority));
     }
 
-    /// Applies changes of a peer's exports, if the imports still have this `revision`. `applied` is the peer's log index.
+    /// Applies changes of a peer's exports, if the imports still have this `revision`. `applied` is the peer's log
+    /// index.
     pub(super) fn import(
         &mut self,
         at: u64,

@@ -5,8 +5,8 @@
 //!  accepting cluster:           └──▶ presents the token ─┘                       └──▶ add_peer
 //! ```
 //!
-//! The state has only the hash of a token's secret, the *invitation*. An *authority* here is the CA that has certified the
-//! other cluster's controller.
+//! The state has only the hash of a token's secret, the *invitation*. An *authority* here is the CA that has certified
+//! the other cluster's controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! What an operator sets for one peer, which is another operator's cluster: the routers that the two exchange, and the limits.
+//! What an operator sets for one peer, which is another operator's cluster: the routers that the two exchange, and the
+//! limits.
 //!
 //! A *destination* is a protocol, of one provider or of any. An *authority* is a CA that certifies routers.
 

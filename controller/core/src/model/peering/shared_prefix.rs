@@ -1,8 +1,8 @@
 //! Checks against anycast groups in a prefix that a peer announces, too.
 //!
-//! Anycast would bring some of such a group's clients to the peer's gateways, which do not know the group and refuse them. The
-//! API and the handshake with a new peer call these checks before they propose a command. The commands themselves are not
-//! checked, because the logs of earlier releases have such groups.
+//! Anycast would bring some of such a group's clients to the peer's gateways, which do not know the group and refuse
+//! them. The API and the handshake with a new peer call these checks before they propose a command. The commands
+//! themselves are not checked, because the logs of earlier releases have such groups.
 
 use std::ops::Bound;
 

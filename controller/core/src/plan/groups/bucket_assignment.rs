@@ -1,5 +1,5 @@
-//! Assigns the hash buckets of a group to its targets, in proportion to their weights. The switch hashes each new flow to
-//! a bucket. Existing flows never move, because the switch stores the member of each flow.
+//! Assigns the hash buckets of a group to its targets, in proportion to their weights. The switch hashes each new flow
+//! to a bucket. Existing flows never move, because the switch stores the member of each flow.
 //!
 //! | members | assignment | depends on |
 //! | --- | --- | --- |
@@ -7,8 +7,8 @@
 //! | more | *stateful*, by [`Members::assign_buckets`] | also the previous assignment |
 //!
 //! A member's *quota* is its exact share of the buckets, rounded down or up. In a stateful assignment one member can
-//! [`join`](BucketAssignment::join) or [`leave`](BucketAssignment::leave) without a new assignment: it takes its buckets
-//! from members whose quota is rounded up, and leaves them to members whose quota is rounded down.
+//! [`join`](BucketAssignment::join) or [`leave`](BucketAssignment::leave) without a new assignment: it takes its
+//! buckets from members whose quota is rounded up, and leaves them to members whose quota is rounded down.
 //!
 //! A member may also be a client of its own group, and must not get its own packets. So each bucket has a *fallback* on
 //! another host.
@@ -313,8 +313,8 @@ impl BucketAssignment {
         Receiver { address, method: self.tunnelled.get(&address).copied().unwrap_or(ForwardingMethod::Translated) }
     }
 
-    /// The target of each bucket. Its fallback is the owner of the next bucket on a different host, or `spare` if one host
-    /// has all buckets.
+    /// The target of each bucket. Its fallback is the owner of the next bucket on a different host, or `spare` if one
+    /// host has all buckets.
     pub(super) fn targets(&self, spare: Option<Receiver>) -> Vec<BucketTarget> {
         // `assign` gives each bucket an owner.
         let receivers: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| self.receiver(*owner)).collect();

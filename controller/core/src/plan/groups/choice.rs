@@ -1,8 +1,8 @@
 //! Chooses the members and gateways that get the new flows of a group's clients. `one_group.rs` turns the result into
 //! buckets.
 //!
-//! A gateway sends a new flow to a member that has joined here, or tunnels it to another gateway (a *proxy*), which picks
-//! one of its own members. The criteria are, in this order:
+//! A gateway sends a new flow to a member that has joined here, or tunnels it to another gateway (a *proxy*), which
+//! picks one of its own members. The criteria are, in this order:
 //!
 //! | criterion | rule |
 //! | --- | --- |
@@ -206,8 +206,8 @@ fn targets_here(group: GroupAddress, shares: &Shares, class: Class) -> FlowTarge
         if Class::of(share) != class || (share.backup && skips_backups) {
             continue;
         }
-        // The direct members of one host are one target, because a tunnel names no port. A host has two while its server
-        // moves to another port.
+        // The direct members of one host are one target, because a tunnel names no port. A host has two while its
+        // server moves to another port.
         if share.direct {
             if last_direct_host == Some(member.ip()) {
                 continue;

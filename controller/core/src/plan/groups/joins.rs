@@ -17,8 +17,8 @@ use crate::plan::Planner;
 const MAX_JOINS: usize = 1024;
 /// Maximum members that leave one by one in a change. Each takes a pass over the buckets.
 const MAX_LEAVES: usize = 64;
-/// Maximum buckets that one member may affect before the shortcut is given up. They are many if one host has most of the
-/// members.
+/// Maximum buckets that one member may affect before the shortcut is given up. They are many if one host has most of
+/// the members.
 const MAX_VISITED_BUCKETS: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,8 +95,8 @@ impl Planner {
         planned.takes_joins && is_serving && keeps_records
     }
 
-    /// Adds or removes a member and its entry. Returns the buckets whose targets may have changed; `None`, and no change,
-    /// if the assignment cannot take the member alone.
+    /// Adds or removes a member and its entry. Returns the buckets whose targets may have changed; `None`, and no
+    /// change, if the assignment cannot take the member alone.
     fn move_member(
         &mut self,
         group: GroupAddress,

@@ -88,7 +88,8 @@ impl Groups {
         }
     }
 
-    /// Takes a group's state out for planning. A group that is new continues from its owners in an earlier plan, if any.
+    /// Takes a group's state out for planning. A group that is new continues from its owners in an earlier plan, if
+    /// any.
     fn take_planned(&mut self, group: GroupAddress) -> PlannedGroup {
         let previous = self.previous_owners.remove(&group).unwrap_or_default();
         self.planned.remove(&group).unwrap_or_else(|| PlannedGroup {

@@ -6,8 +6,8 @@
 //! │ buckets for this gateway's clients │ buckets for flows that other gateways send │ … │ records │
 //! ```
 //!
-//! The second range exists only if those *proxied* flows need other targets than the clients. *Records* keep the state of
-//! members for the controller's restart.
+//! The second range exists only if those *proxied* flows need other targets than the clients. *Records* keep the state
+//! of members for the controller's restart.
 //!
 //! `local.choices` and `local.scopes` are false for a switch that runs the program of an earlier release, which lacks
 //! some of the actions.

@@ -19,8 +19,9 @@ const FIRST_SLOT: usize = 1 << 15;
 /// The number of values of a bucket's 16-bit number.
 const END: usize = 1 << 16;
 
-/// Gives each record a bucket after the `flow_buckets`. The bucket depends on the record's address, so that a change moves
-/// few other records. In a huge group some records get none: those members count as backups until they renew their leases.
+/// Gives each record a bucket after the `flow_buckets`. The bucket depends on the record's address, so that a change
+/// moves few other records. In a huge group some records get none: those members count as backups until they renew
+/// their leases.
 pub(super) fn place(
     flow_buckets: usize,
     records: Vec<(SocketAddrV4, GroupBucketAction)>,

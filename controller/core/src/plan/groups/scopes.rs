@@ -51,8 +51,9 @@ impl Planner {
             }
         }
 
-        // The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's
-        // IPv4 prefixes only 0.0.0.0/0 may match that, so a more specific entry shields the range from all others.
+        // The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the
+        // operator's IPv4 prefixes only 0.0.0.0/0 may match that, so a more specific entry shields the range from all
+        // others.
         if covers_stand_ins {
             let of_everybody = scopes.get(&Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
             let to = of_everybody.and_then(|to| self.able_to_serve(*to, own.buckets)).unwrap_or(own);

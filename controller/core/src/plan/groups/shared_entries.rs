@@ -1,6 +1,7 @@
 //! The entries that several groups may share: those of flow addresses and of members.
 //!
-//! Such an entry is counted by reference: each group acquires it, and it leaves the plan when the last group releases it.
+//! Such an entry is counted by reference: each group acquires it, and it leaves the plan when the last group releases
+//! it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

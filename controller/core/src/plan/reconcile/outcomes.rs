@@ -1,4 +1,5 @@
-//! The half of the [`Reconciler`] that handles events: changes of the connection, and the switch's answers to its actions.
+//! The half of the [`Reconciler`] that handles events: changes of the connection, and the switch's answers to its
+//! actions.
 //!
 //! | event | effect |
 //! | --- | --- |
@@ -48,7 +49,8 @@ impl Reconciler {
         match (answer, self.pending_action.take()) {
             (Event::Pipeline(result), Some(PendingAction::CheckPipeline)) => match result {
                 Ok(true) => self.enter(State::Reading),
-                // An earlier failure is kept, because a slow switch that refuses each load would otherwise seem to be loading.
+                // An earlier failure is kept, because a slow switch that refuses each load would otherwise seem to be
+                // loading.
                 Ok(false) => self.set_pipeline = true,
                 Err(why) => self.step_failed(now, format!("cannot read its pipeline: {why}")),
             },

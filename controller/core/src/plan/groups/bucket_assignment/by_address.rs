@@ -1,9 +1,10 @@
 //! Stateless assignment of a group's buckets: it depends only on the members' addresses and weights. So a client
 //! reaches the same server through groups at several ports, and through every gateway with the same members.
 //!
-//! The method is rendezvous hashing with quotas. The buckets are divided into [`CLASSES`], and each pair of a class and a
-//! server has a pseudorandom score. In the order of these scores, servers take the free buckets of a class until each has
-//! its share by weight. Without quotas, three equal members would share 64 buckets with a standard deviation of a sixth.
+//! The method is rendezvous hashing with quotas. The buckets are divided into [`CLASSES`], and each pair of a class and
+//! a server has a pseudorandom score. In the order of these scores, servers take the free buckets of a class until each
+//! has its share by weight. Without quotas, three equal members would share 64 buckets with a standard deviation of a
+//! sixth.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,8 +33,8 @@ struct Claim {
     candidate: usize,
 }
 
-/// The member of each bucket, for members with these weights. The buckets are first distributed over the hosts, and then
-/// those of each host over its ports.
+/// The member of each bucket, for members with these weights. The buckets are first distributed over the hosts, and
+/// then those of each host over its ports.
 pub(super) fn assign_buckets(
     members: impl Iterator<Item = (SocketAddrV4, u16)>,
     buckets: usize,
