@@ -7,8 +7,9 @@ use dmux_raft_store::{Start, who_listens};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
+use super::ControllerError;
 use super::credentials::{Loaded, operator_api_identity, read_pem, switch_target};
-use super::{ControllerError, store_config};
+use super::store::store_config;
 use crate::actor::clock::WallClock;
 use crate::config::ControllerConfig;
 use crate::disk;

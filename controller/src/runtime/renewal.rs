@@ -8,9 +8,10 @@ use dmux_tls::{FileWatch, TlsIdentity};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
+use super::ControllerError;
 use super::credentials::{Loaded, authorities, operator_api_identity, peering_tls, switch_target};
 use super::own_certificates::OwnCertificates;
-use super::{ControllerError, store_config};
+use super::store::store_config;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::api::status_memory::StatusMemory;
