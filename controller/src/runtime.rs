@@ -1,12 +1,23 @@
-//! The running controller. One task, the actor, handles all inputs one at a time. Slow operations run in other tasks,
-//! and their outcomes come back as inputs.
+//! The running controller, for `dmux controller` and for tests: its start, its reloads and its end.
+//!
+//! One task, the actor, handles all inputs one at a time. Slow operations run in other tasks, and their outcomes come
+//! back as inputs. `runtime/tasks.rs` has a drawing of all tasks.
 //!
 //! ```text
-//!   gateway claim ──epoch──▶ switch task ◀──actions── actor ──proposals──▶ Raft (spawned, each with a deadline)
-//!                          │  ▲                    ▲ │                        │
-//!                          └──┼─── events ─────────┘ └── snapshot (watch) ─▶ operator API
-//!                             └─ packet-outs         ◀── outcomes ────────────┘
+//!   Controller::start ──▶ serve ──▶ the caller asks for the end, or a task or the store has failed
+//!           ▲               │
+//!           └───────────────┘ the disk works again, or this node has inherited another gateway
 //! ```
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `start` | the steps of a start that can fail: files, listeners and the store |
+//! | `wiring`, `tasks` | the channels between the tasks; the tasks, in the order in which they are spawned |
+//! | `credentials`, `own_certificates`, `listeners`, `store`, `peering` | what those steps load and open |
+//! | `reload`, `renewal`, `trust` | changes while it runs: of the configuration, of certificates, of revocations |
+//! | `shutdown` | the last messages before the process exits |
+//! | `preflight`, `recovery` | commands for a controller that does not run |
+//! | `simulated` | the controller without sockets |
 
 mod credentials;
 mod error;
@@ -21,7 +32,9 @@ mod shutdown;
 mod simulated;
 mod start;
 mod store;
+mod tasks;
 mod trust;
+mod wiring;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,7 +49,6 @@ use tokio_stream::{Stream, StreamExt};
 
 use self::reload::Configuration;
 use self::store::inherited_gateway;
-use crate::actor::inbox::Input;
 use crate::config::{ConfigFile, ControllerConfig};
 use crate::disk::DiskWatch;
 
@@ -61,6 +73,9 @@ pub mod internal {
     pub use crate::switch::{SwitchAction, SwitchEvent, SwitchInput, read_back, write};
 }
 
+/// Interval at which the store is checked for a failure, and for a gateway that this node has inherited.
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The step after an orderly end of the tasks.
 #[derive(Debug, PartialEq, Eq)]
 enum AfterStop {
@@ -71,10 +86,13 @@ enum AfterStop {
 
 /// A started controller.
 pub struct Controller {
+    /// The configuration at the start, for the keys that no reload changes.
     config: Arc<ControllerConfig>,
     configuration: Configuration,
+    /// How the first start has found its cluster. A restart within this process does the same.
     started_by: Start,
     store: Store<Replicated>,
+    /// The tasks that must never end. One that ends all the same returns its name.
     tasks: JoinSet<&'static str>,
     api: SocketAddr,
 }
@@ -90,7 +108,7 @@ impl Controller {
     /// controller is compiled once, in this crate.
     #[inline(never)]
     fn start_boxed(file: ConfigFile, start: Start) -> BoxFuture<'static, Result<Self, ControllerError>> {
-        Box::pin(Self::start_tasks(file, start))
+        Box::pin(start::start(file, start))
     }
 
     /// Address of the operator API.
@@ -133,51 +151,56 @@ impl Controller {
         Ok(())
     }
 
+    /// Supervises the tasks and handles reloads, until the controller has to end or to start again. Then stops the tasks
+    /// and the store.
     async fn serve(
         &mut self,
         mut shutdown: impl Future<Output = ()> + Unpin,
         files: &mut (impl Stream<Item = Result<ConfigFile, String>> + Unpin),
         disk: &mut DiskWatch,
     ) -> Result<AfterStop, ControllerError> {
-        let mut watchdog = tokio::time::interval(Duration::from_millis(250));
+        let mut watchdog = tokio::time::interval(WATCHDOG_INTERVAL);
         let outcome = loop {
             tokio::select! {
                 () = &mut shutdown => {
-                    // Without this, members with idle leases only return later.
-                    let _ = self.configuration.actor.try_send(Input::Ends);
-                    tokio::time::sleep(shutdown::LAST_FRAMES_TIME).await;
-
-                    let announces = self.configuration.current.borrow().routing.announce.is_some();
-                    if announces && shutdown::machine_shuts_down().await {
-                        // Fails only if the actor has ended.
-                        let _ = self.configuration.actor.send(Input::ShutDown).await;
-                        tokio::time::sleep(shutdown::WITHDRAW_TIME).await;
-                    }
+                    shutdown::notify_neighbours(&self.configuration).await;
                     break Ok(AfterStop::End);
                 }
                 Some(file) = files.next() => self.configuration.reload(file).await,
                 ended = self.tasks.join_next() => {
+                    // A task that has panicked returns no name.
                     let name = ended.and_then(Result::ok).unwrap_or("task");
                     break Err(ControllerError::Ended(name));
                 }
-                _ = watchdog.tick() => {
-                    if let Some(error) = self.store.failure() {
-                        // The gateway goes on with its copy of the state, if it has one.
-                        if !matches!(error, StoreError::Io { .. }) || *self.store.changed().borrow() == 0 {
-                            break Err(error.into());
-                        }
-                        if disk.may_restart(&error).await {
-                            break Ok(AfterStop::StartAgain);
-                        }
-                    }
-                    if inherited_gateway(&self.config, &self.store).is_some() {
-                        break Ok(AfterStop::StartAgain);
-                    }
-                }
+                _ = watchdog.tick() => match self.must_restart(disk).await {
+                    Ok(false) => {}
+                    Ok(true) => break Ok(AfterStop::StartAgain),
+                    Err(error) => break Err(error),
+                },
             }
         };
+
         self.tasks.shutdown().await;
         self.store.shutdown().await;
         outcome
+    }
+
+    /// Whether the controller has to start again within this process.
+    ///
+    /// # Errors
+    /// The store has failed, and the gateway cannot serve without it.
+    async fn must_restart(&self, disk: &mut DiskWatch) -> Result<bool, ControllerError> {
+        if let Some(error) = self.store.failure() {
+            // After a fault of the disk, the gateway goes on with its copy of the state, if it has one.
+            let is_disk_fault = matches!(error, StoreError::Io { .. });
+            let has_state = *self.store.changed().borrow() > 0;
+            if !is_disk_fault || !has_state {
+                return Err(error.into());
+            }
+            if disk.may_restart(&error).await {
+                return Ok(true);
+            }
+        }
+        Ok(inherited_gateway(&self.config, &self.store).is_some())
     }
 }

@@ -1,8 +1,12 @@
-//! How this gateway's clients fare, according to the plan and to the checks on their path.
+//! How this gateway's clients fare, according to the plan and to the checks on their path. The actor makes a
+//! [`ClientView`] for `dmux status`.
+//!
+//! An anycast group has *members* (backend servers) at this gateway or at others. A member is *silent* when it has
+//! stopped renewing its lease. Clients then get it only as a last resort.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_controller_core::internal::Diagnosis;
+use crate::internal::Diagnosis;
 use dmux_wire::{GatewayId, ProtocolId};
 
 use crate::internal::model::{GroupAddress, Model, Transport};
@@ -16,17 +20,22 @@ pub(crate) enum GroupFault {
     LastResort,
     /// No member gets flows, because of their distance, or because an operator has closed them.
     NoneUsable,
+    /// The checks of the members at this gateway fail.
     Failing,
     /// The gateway of the members answers no probes, or checks through it fail.
     Through(GatewayId),
 }
 
+/// The answer to `Input::Clients`.
 #[derive(Debug)]
 pub(crate) struct ClientView {
+    /// This controller's observations of gateways, routers and members.
     pub local: LocalState,
+    /// The groups whose clients are served badly or not at all.
     pub groups: BTreeMap<GroupAddress, GroupFault>,
     /// The protocols whose clients have found no router lately.
     pub unrouted: BTreeSet<ProtocolId>,
+    /// The faults of the routers and members at this gateway.
     pub diagnosis: Diagnosis,
 }
 
@@ -39,8 +48,10 @@ pub(super) fn served_tcp_groups(local: &LocalState, most: usize) -> Vec<GroupAdd
     both.into_iter().take(most).collect()
 }
 
-/// `fails_at`: whether checks of a group's members at a gateway fail, this one included. `is_delivered_to`: whether the tunnel
-/// to a gateway has just been seen to work.
+/// The fault of each group that has one.
+///
+/// `fails_at` says whether the checks of a group's members at a gateway fail, this one included. `is_delivered_to` says
+/// whether the tunnel to a gateway has just been seen to work.
 pub(super) fn group_faults(
     planner: &Planner,
     model: &Model,
@@ -54,12 +65,18 @@ pub(super) fn group_faults(
     let mut faults = BTreeMap::new();
     for &address in local.members.keys().chain(local.elsewhere.keys()) {
         let Some(group) = model.group(address) else { continue };
-        let elsewhere = local.elsewhere.get(&address).into_iter().flatten();
-        let live: Vec<_> =
-            elsewhere.filter(|(at, count)| count.silent() == 0 && !is_lost(**at)).map(|(at, _)| *at).collect();
+        let mut live_gateways = Vec::new();
+        for (&gateway, count) in local.elsewhere.get(&address).into_iter().flatten() {
+            if count.silent() == 0 && !is_lost(gateway) {
+                live_gateways.push(gateway);
+            }
+        }
+
         let is_served_here =
             local.members.get(&address).is_some_and(|shares| shares.values().any(|share| !share.silent));
-        if is_served_here || group.policy.within_ms.is_none() && !live.is_empty() {
+        // With a limit on the distance, live members elsewhere may be too far away.
+        let is_served_elsewhere = group.policy.within_ms.is_none() && !live_gateways.is_empty();
+        if is_served_here || is_served_elsewhere {
             continue;
         }
 
@@ -71,7 +88,7 @@ pub(super) fn group_faults(
                 worst = worst.max(Some(GroupFault::Failing));
             } else if fails {
                 worst = worst.max(Some(GroupFault::Through(gateway)));
-            } else if !live.contains(&gateway) {
+            } else if !live_gateways.contains(&gateway) {
                 worst = worst.max(Some(GroupFault::LastResort));
             }
         }

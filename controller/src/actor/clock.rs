@@ -13,12 +13,14 @@ use crate::registration::Now;
 /// (`clock_offsets`).
 #[derive(Clone)]
 pub struct WallClock {
+    /// Reads the machine's clock.
     machine: Arc<dyn Fn() -> Duration + Send + Sync>,
     start: Instant,
     /// The time at `start`, ms since the Unix epoch, or [`NOT_SET`].
     at_start_ms: Arc<AtomicI64>,
 }
 
+/// In place of a time: the clock still follows the machine's.
 const NOT_SET: i64 = i64::MIN;
 
 impl WallClock {
@@ -32,6 +34,7 @@ impl WallClock {
         Self { machine: Arc::new(clock), start: Instant::now(), at_start_ms: Arc::new(AtomicI64::new(NOT_SET)) }
     }
 
+    /// The time since the Unix epoch.
     pub fn now(&self) -> Duration {
         match self.at_start_ms.load(Ordering::Relaxed) {
             NOT_SET => (self.machine)(),
@@ -89,6 +92,7 @@ impl Clock {
         self.start.elapsed()
     }
 
+    /// The monotonic time and the wall time together.
     pub(crate) fn now(&self) -> Now {
         Now { mono: self.mono(), unix: self.wall.now() }
     }
@@ -102,6 +106,11 @@ impl Clock {
     pub(crate) fn at(&self, moment: Duration) -> Instant {
         self.start + moment
     }
+}
+
+/// The earliest of several deadlines, each of which may be absent.
+pub(crate) fn earliest(deadlines: impl IntoIterator<Item = Option<Duration>>) -> Option<Duration> {
+    deadlines.into_iter().flatten().min()
 }
 
 /// A reading of the switch's clock.

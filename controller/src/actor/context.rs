@@ -1,4 +1,9 @@
-//! State that the subsystems of the actor share: the plan, the replicated state, the clock, and the outputs.
+//! The state that the subsystems of the actor share, and their ways out of it.
+//!
+//! ```text
+//!   replicated state, observations ──replan──▶ planner ──changed entries──▶ reconciler ──▶ the switch's tables
+//!   send ──▶ packet-outs           propose ──▶ the cluster ──▶ an input with the outcome
+//! ```
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -18,23 +23,22 @@ use crate::arp_icmp::Outgoing;
 use crate::config::ControllerConfig;
 use crate::events::{self, Choices};
 use crate::internal::model::{Command, Model, RegistrationKey, Reply};
+use crate::internal::plan::{Delta, Planner, Reconciler};
 use crate::known_state::KnownState;
-use crate::plan::{Delta, Planner, Reconciler};
 use crate::registration::ProposalFailed;
-use crate::replicated::PERSIST_WITHIN;
-use crate::replicated::Replicated;
-use crate::switch::io;
-use crate::switch::packets;
+use crate::replicated::{PERSIST_WITHIN, Replicated};
 use crate::switch::session::PacketOutSink;
+use crate::switch::{io, packets};
 
 /// Minimum time until a proposal fails. A stopped store refuses at once, and callers propose again at once.
 const MIN_FAILURE_TIME: Duration = Duration::from_millis(200);
 /// Entries from which an audit can delay packet-ins for longer than test frames and ARP requests wait.
 const LONG_AUDIT_ENTRIES: usize = 10_000;
 
-/// An argument of the subsystems' handlers.
+/// The first argument of the subsystems' handlers, named `cx`.
 pub(crate) struct Context {
     pub config: Arc<ControllerConfig>,
+    /// The cluster, and this controller's replica of its state.
     pub store: Store<Replicated>,
     /// The replica with the provisional registrations: the input of the plan and of the registrar.
     pub state: KnownState,
@@ -70,8 +74,8 @@ pub(crate) struct Context {
     pub packet_outs: u64,
     /// For outcomes of tasks that subsystems spawn.
     pub inputs: mpsc::Sender<Input>,
-    /// Event bus for `Watch` subscribers.
-    pub hub: EventBus,
+    /// The events for `dmux watch`.
+    pub events: EventBus,
 }
 
 impl Context {
@@ -82,7 +86,7 @@ impl Context {
 
     /// Whether this controller owns the gateway, according to its replica of the state.
     pub fn owns_gateway(&self) -> bool {
-        self.store.read(|r| r.is_held_by(self.gateway(), self.config.node))
+        self.store.read(|replica| replica.is_held_by(self.gateway(), self.config.node))
     }
 
     /// Whether the switch is busy with a long audit, but answers the session's keepalives. Late packet-ins prove nothing then.
@@ -92,10 +96,15 @@ impl Context {
             && self.frames.silent_since().is_none()
     }
 
-    /// Whether an operator drains a gateway.
+    /// Whether an operator drains a gateway. For this gateway, a request that the cluster has not recorded yet comes
+    /// first.
     pub fn is_drained(&self, model: &Model, gateway: GatewayId) -> bool {
-        let requested = self.local_drain.borrow().filter(|_| gateway == self.gateway());
-        requested.unwrap_or_else(|| model.is_gateway_drained(gateway))
+        if gateway == self.gateway()
+            && let Some(requested) = *self.local_drain.borrow()
+        {
+            return requested;
+        }
+        model.is_gateway_drained(gateway)
     }
 
     /// The gateways and routers that destinations use may have changed.
@@ -106,20 +115,23 @@ impl Context {
 
     /// Changes the plan, and passes the changed entries to the reconciler.
     pub fn replan(&mut self, change: impl FnOnce(&mut Planner, &Model) -> Delta) {
-        let delta = self.state.read(|r| change(&mut self.planner, r));
+        let delta = self.state.read(|model| change(&mut self.planner, model));
         self.reconciler.on_plan_change(&delta);
     }
 
     /// The present choices, if there are subscribers: pass them to [`publish_choices`](Self::publish_choices) after the
     /// plan has changed.
     pub fn choices_for_events(&self) -> Option<Choices> {
-        self.hub.has_subscribers().then(|| events::choices(self.planner.selection()))
+        if !self.events.has_subscribers() {
+            return None;
+        }
+        Some(events::choices(self.planner.selection()))
     }
 
     /// Publishes the choices that differ from `before`.
     pub fn publish_choices(&self, before: Option<Choices>) {
         if let Some(before) = before {
-            self.hub.publish(events::choice_events(&before, &events::choices(self.planner.selection())));
+            self.events.publish(events::choice_events(&before, &events::choices(self.planner.selection())));
         }
     }
 
@@ -135,7 +147,8 @@ impl Context {
         }
     }
 
-    /// Sends a check to this gateway itself, which the switch punts like a received one.
+    /// Sends a check to this gateway itself, which the switch punts like a received one. Its return proves that the
+    /// switch and this controller pass frames, so that the silence of others can be held against them.
     pub fn send_self_test(&mut self, nonce: u32) {
         let router = SocketAddrV4::new(self.config.gateway.address, DMUX_PORT);
         if let Some(check) = self.check(RegistrationKey { protocol: ProtocolId(0), router }, nonce.into()) {
@@ -148,6 +161,7 @@ impl Context {
         self.send_packet_out(packets::as_received(outgoing.frame));
     }
 
+    /// The frame of a check; `None` if it cannot be encoded.
     fn check(&self, key: RegistrationKey, nonce: u64) -> Option<Outgoing> {
         let message = control::encode(nonce, Kind::Check(Check { protocol: key.protocol.0.into() })).ok()?;
         packets::control(SocketAddrV4::new(self.config.gateway.address, DMUX_PORT), key.router, &message).ok()
@@ -169,14 +183,18 @@ impl Context {
         command: Command,
         input: impl FnOnce(Result<(u64, Reply), ProposalFailed>) -> Input + Send + 'static,
     ) {
-        let (store, inputs, within) = (self.store.clone(), self.inputs.clone(), self.propose_within());
+        let store = self.store.clone();
+        let inputs = self.inputs.clone();
+        let within = self.propose_within();
         tokio::spawn(async move {
             let earliest_failure = tokio::time::Instant::now() + MIN_FAILURE_TIME;
             let outcome = store.propose_as::<Reply>(command, within).await;
             match outcome {
+                // What is acknowledged should outlast a restart of this controller without a quorum.
                 Ok((index, _)) => drop(store.persist(index, PERSIST_WITHIN).await),
                 Err(_) => tokio::time::sleep_until(earliest_failure).await,
             }
+
             let outcome = outcome.map_err(|error| ProposalFailed(error.to_string()));
             // Fails only when the controller stops.
             let _ = inputs.send(input(outcome)).await;
@@ -186,7 +204,8 @@ impl Context {
     /// Proposes a command whose outcome is not needed, because the caller proposes it again while it has no effect.
     /// `failure` is the log line if it fails.
     pub fn propose_detached(&self, command: Command, failure: &'static str) {
-        let (store, within) = (self.store.clone(), self.propose_within());
+        let store = self.store.clone();
+        let within = self.propose_within();
         tokio::spawn(async move {
             if let Err(error) = store.propose_as::<Reply>(command, within).await {
                 tracing::debug!(%error, "{failure}");

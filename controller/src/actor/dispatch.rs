@@ -1,37 +1,57 @@
-//! Passes inputs to their subsystems.
+//! Passes each [`Input`] of the actor's loop to the subsystem that it concerns, and answers the operator API's requests
+//! for the actor's state.
+//!
+//! Nothing here waits, and nothing is written to the switch: the loop runs the state machines after each batch of
+//! inputs.
 
 use std::time::Duration;
 
+use dmux_wire::GatewayId;
+
 use super::access::provisioning::Caller;
 use super::client_view::ClientView;
-use super::inbox::{Input, PeerMessage};
+use super::inbox::{Input, PeerMessage, answer};
 use super::inspection::ActorView;
 use super::routers::checks;
-use crate::explain::all_not_programmed;
+use crate::internal::explain::all_not_programmed;
 use crate::internal::messages::decode_unheard_request;
+use crate::internal::model::GroupAddress;
 use crate::switch::links::PortsDown;
 use crate::switch::session::SwitchInput;
 
 use super::{Actor, client_view, groups};
 
 impl Actor {
-    /// Passes an input to its subsystem, or answers the operator API.
+    /// Handles one input.
     pub(super) fn on(&mut self, input: Input) {
         let cx = &mut self.cx;
         let now = cx.clock.now();
         match input {
+            // The switch and the site.
             Input::Switch(SwitchInput { generation, event }) => self.on_switch(now, generation, event),
             Input::PortsDown(PortsDown(ports)) => self.observations.ports_down = ports,
-            Input::Proposed(token, command, outcome) => {
-                self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
-            }
-            Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.rounds.vouch(key)),
-            Input::RoutersCounted(counters, others) => {
-                self.router_checks.on_counted(&self.registration.registrar, now.mono, counters, others)
-            }
+            Input::SwitchAnswers => self.announcement.on_api_answer(),
+            Input::MachineShutsDown => self.announcement.shut_down(),
+            Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
+            Input::Reconcile => cx.reconciler.audit_now(),
+
+            // Routers.
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
-            Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
-            Input::Renewed(outcomes) => {
+            Input::RegistrationProposed(token, command, outcome) => {
+                self.registration.on_proposal(cx, &mut self.groups, now, token, &command, outcome);
+            }
+            Input::RoutersVouchedFor(routers) => {
+                for router in &routers {
+                    self.router_checks.rounds.vouch(router);
+                }
+            }
+            Input::RoutersCounted { counters, other_entries } => {
+                self.router_checks.on_counted(&self.registration.registrar, now.mono, counters, other_entries);
+            }
+
+            // Access LANs.
+            Input::MetalinkProposed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
+            Input::LeasesRenewed(outcomes) => {
                 for (token, outcome) in outcomes {
                     self.attachment.on_renewal(cx, now, token, outcome);
                 }
@@ -41,77 +61,52 @@ impl Actor {
                 self.attachment.provisioning.await_metalink(now.mono, metalink, applied, caller);
             }
             Input::Operator(owner, message) => self.attachment.on_metanet_owner(cx, now, owner, message),
-            Input::Counted(counted) => self.lending.on_counted(cx, &mut self.attachment, now, counted),
+            Input::MetalinksCounted(counted) => self.lending.on_counted(cx, &mut self.attachment, now, counted),
+
+            // Anycast groups.
             Input::Membership(request) => {
-                self.groups.on(cx, self.registration.registrar.listening_clock(now.mono), request);
+                let listening = self.registration.registrar.listening_clock(now.mono);
+                self.groups.on(cx, listening, request);
             }
-            Input::Controller(PeerMessage::Request { question, reply, .. })
-                if let Some(in_doubt) = decode_unheard_request(&question) =>
-            {
-                checks::answer_unheard(cx, &self.registration.registrar, now.mono, in_doubt, reply);
-            }
-            Input::Controller(message) => self.peers.on(cx, now.mono, message, |query| self.groups.sample(query)),
-            Input::Reported(peers, accepted) => {
-                if !accepted {
-                    self.probing.prober.report_failed(peers);
-                }
-            }
-            Input::Published(accepted) => {
-                if !accepted {
-                    self.probing.mapper.publish_failed();
-                }
+            Input::FlowsEnded(flows) => groups::prod_ends(cx, &flows),
+            Input::ControllerStops => self.groups.end_idle_leases(cx, &self.registration.registrar),
+
+            // The cluster.
+            Input::FromController(message) => self.on_controller(now.mono, message),
+            Input::LatenciesReported { is_accepted: true, .. } | Input::CoordinatePublished { is_accepted: true } => {}
+            Input::LatenciesReported { gateways, is_accepted: false } => self.probing.prober.report_failed(gateways),
+            Input::CoordinatePublished { is_accepted: false } => self.probing.mapper.publish_failed(),
+            Input::SwitchTables { smallest, answering } => {
+                self.registration.smallest_tables = smallest;
+                cx.answer_tunnel_checks = answering;
             }
             Input::Authorities(authorities) => {
                 let change = self.trust.on_files(authorities);
                 self.trust_changed(change);
             }
-            Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
-            Input::Reconcile => cx.reconciler.audit_now(),
+
+            // Requests that change nothing.
             Input::Explain(question) => question.answer(&cx.planner, &cx.reconciler),
-            // The receivers of the following answers may have been dropped.
             Input::Endpoints(reply) => {
                 let violations = self.attachment.provisioning.violations.clone();
-                let _ = reply.send((cx.planner.local().attached.clone(), violations));
+                answer(reply, (cx.planner.local().attached.clone(), violations));
             }
             Input::NotProgrammed(metalinks, reply) => {
-                let _ = reply.send(all_not_programmed(&cx.planner, &cx.reconciler, metalinks));
+                answer(reply, all_not_programmed(&cx.planner, &cx.reconciler, metalinks));
             }
-            Input::Local(reply) => {
-                let _ = reply.send(cx.planner.local().clone());
-            }
-            Input::Clients(reply) => {
-                let _ = reply.send(self.client_view(now.mono));
-            }
-            Input::Evidence(reply) => {
-                let _ = reply.send(self.evidence(now.mono));
-            }
+            Input::Local(reply) => answer(reply, cx.planner.local().clone()),
+            Input::Clients(reply) => answer(reply, self.client_view(now.mono)),
+            Input::Evidence(reply) => answer(reply, self.evidence(now.mono)),
             Input::ServedTcpGroups { most, reply } => {
-                let _ = reply.send(client_view::served_tcp_groups(cx.planner.local(), most));
+                answer(reply, client_view::served_tcp_groups(cx.planner.local(), most));
             }
             Input::Certificates(reply) => {
-                let _ = reply.send(
-                    self.registration
-                        .registrar
-                        .certificates()
-                        .chain(self.attachment.endpoints.certificates())
-                        .collect(),
-                );
+                let of_routers_and_members = self.registration.registrar.certificates();
+                answer(reply, of_routers_and_members.chain(self.attachment.endpoints.certificates()).collect());
             }
-            Input::SwitchAnswers => self.announcement.on_api_answer(),
-            Input::Ends => self.groups.end_idle_leases(cx, &self.registration.registrar),
-            Input::FlowsEnded(flows) => groups::prod_ends(cx, &flows),
-            Input::ShutDown => self.announcement.shut_down(),
-            Input::SwitchTables { smallest, answering } => {
-                self.registration.smallest_tables = smallest;
-                cx.answer_tunnel_checks = answering;
-            }
-            Input::NextHops(reply) => {
-                let _ = reply.send(self.next_hops.list(cx, &self.observations, now.mono));
-            }
-            Input::Loans(reply) => {
-                let _ = reply.send(self.lending.loans().clone());
-            }
-            Input::Inspect(inspection) => inspection.at(ActorView {
+            Input::NextHops(reply) => answer(reply, self.next_hops.list(cx, &self.observations, now.mono)),
+            Input::Loans(reply) => answer(reply, self.lending.loans().clone()),
+            Input::Inspect(inspection) => inspection.run(ActorView {
                 registrar: &self.registration.registrar,
                 planner: &cx.planner,
                 reconciler: &cx.reconciler,
@@ -119,11 +114,20 @@ impl Actor {
         }
     }
 
+    /// Handles a message of another gateway's controller. One kind of request is about routers; all others are about
+    /// the members of groups.
+    fn on_controller(&mut self, now: Duration, message: PeerMessage) {
+        match message {
+            PeerMessage::Request { question, reply, .. } if let Some(in_doubt) = decode_unheard_request(&question) => {
+                checks::answer_unheard(&self.cx, &self.registration.registrar, now, in_doubt, reply);
+            }
+            message => self.peers.on(&self.cx, now, message, |query| self.groups.sample(query)),
+        }
+    }
+
+    /// How this gateway's clients fare, for `dmux status`.
     fn client_view(&self, now: Duration) -> ClientView {
-        let fails_at = |group, gateway| match gateway == self.cx.gateway() {
-            true => self.groups.has_failing(group),
-            false => self.peers.through_gateways.checks.failed().contains(&(group, gateway)),
-        };
+        let fails_at = |group, gateway| self.do_checks_fail(group, gateway);
         let is_delivered_to = |gateway| self.peers.through_gateways.tunnels.delivers_to(now, gateway);
         let planner = &self.cx.planner;
         ClientView {
@@ -131,6 +135,15 @@ impl Actor {
             groups: self.cx.state.read(|model| client_view::group_faults(planner, model, fails_at, is_delivered_to)),
             unrouted: self.punts.unrouted(now),
             diagnosis: self.registration.registrar.diagnosis(),
+        }
+    }
+
+    /// Whether the checks of a group's members at a gateway fail.
+    fn do_checks_fail(&self, group: GroupAddress, gateway: GatewayId) -> bool {
+        if gateway == self.cx.gateway() {
+            self.groups.has_failing(group)
+        } else {
+            self.peers.through_gateways.checks.failed().contains(&(group, gateway))
         }
     }
 }

@@ -44,7 +44,7 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 /// An event stream of the operator API.
 pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
 
-/// The event bus.
+/// A handle for publishing. Clones share the ring.
 #[derive(Debug, Clone)]
 pub(crate) struct EventBus {
     gateway: u32,
@@ -55,6 +55,7 @@ pub(crate) struct EventBus {
 }
 
 impl EventBus {
+    /// Each event will carry this gateway id, and the time of `wall`.
     pub(crate) fn new(gateway: u32, wall: WallClock) -> Self {
         Self { gateway, wall, events: broadcast::Sender::new(WATCH_QUEUE), sequence: Arc::default() }
     }
@@ -94,7 +95,7 @@ impl EventBus {
         Event { sequence, at_ms: self.wall.unix_ms(), gateway: self.gateway, what: Some(what) }
     }
 
-    /// Adds a subscriber, which receives all events from now on.
+    /// Adds a subscriber. Its first event says how far the state is, and all later events follow.
     fn subscribe(&self, follower: &Follower) -> Events {
         let sequence = self.sequence.lock();
         let receiver = self.events.subscribe();
@@ -106,11 +107,12 @@ impl EventBus {
         };
         let first = self.event(*sequence, What::Snapshot(marker));
         drop(sequence);
-        let hub = self.clone();
+
+        let bus = self.clone();
         let rest = BroadcastStream::new(receiver).map(move |event| match event {
             Ok(event) => Ok(Event::clone(&event)),
             // No sequence number. The gap before the next event's number is the number of lost events.
-            Err(BroadcastStreamRecvError::Lagged(missed)) => Ok(hub.event(0, What::Missed(missed))),
+            Err(BroadcastStreamRecvError::Lagged(missed)) => Ok(bus.event(0, What::Missed(missed))),
         });
         Box::pin(tokio_stream::once(Ok(first)).chain(rest))
     }
@@ -119,10 +121,10 @@ impl EventBus {
 /// Adds subscribers, and publishes the changes of the replicated state.
 pub(crate) struct ChangeFeed {
     store: Store<Replicated>,
-    hub: EventBus,
+    bus: EventBus,
     drained: DrainedGateways,
     peers: PeerStates,
-    arrivals: mpsc::Receiver<oneshot::Sender<Result<Events, Status>>>,
+    subscriptions: mpsc::Receiver<oneshot::Sender<Result<Events, Status>>>,
 }
 
 /// A handle to subscribe.
@@ -140,12 +142,12 @@ impl SubscribeHandle {
 }
 
 impl ChangeFeed {
-    pub(crate) fn new(store: Store<Replicated>, hub: EventBus) -> (Self, SubscribeHandle) {
-        let (door, arrivals) = mpsc::channel(MAX_PENDING_SUBSCRIPTIONS);
-        (
-            Self { store, hub, drained: DrainedGateways::default(), peers: PeerStates::default(), arrivals },
-            SubscribeHandle(door),
-        )
+    /// Returns the task, and the handle by which the operator API subscribes.
+    pub(crate) fn new(store: Store<Replicated>, bus: EventBus) -> (Self, SubscribeHandle) {
+        let (requests, subscriptions) = mpsc::channel(MAX_PENDING_SUBSCRIPTIONS);
+        let feed =
+            Self { store, bus, drained: DrainedGateways::default(), peers: PeerStates::default(), subscriptions };
+        (feed, SubscribeHandle(requests))
     }
 
     /// Runs until all handles are dropped.
@@ -153,26 +155,20 @@ impl ChangeFeed {
         let mut changed = self.store.changed();
         // Only while there are subscribers, because it is a copy of the state that it follows.
         let mut follower: Option<Follower> = None;
+        // At most one task, for the same time. Dropping the set ends it.
         let mut nodes = JoinSet::new();
         loop {
             if follower.is_none() {
                 nodes = JoinSet::new();
             } else if nodes.is_empty() {
-                nodes.spawn(follow_nodes(self.store.clone(), self.hub.clone()));
+                nodes.spawn(follow_nodes(self.store.clone(), self.bus.clone()));
             }
+
             tokio::select! {
-                arrival = self.arrivals.recv() => {
-                    let Some(answer) = arrival else { return };
-                    // Publish earlier changes first: they are for the existing subscribers only.
-                    self.publish_changes(&mut follower);
-                    let follower = follower.get_or_insert_with(|| self.store.read(|r| Follower::new(r)));
-                    let events = if self.hub.events.receiver_count() < MAX_WATCHERS {
-                        Ok(self.hub.subscribe(follower))
-                    } else {
-                        Err(Status::resource_exhausted(format!("{MAX_WATCHERS} clients watch already; stop one")))
-                    };
+                subscription = self.subscriptions.recv() => {
+                    let Some(reply) = subscription else { return };
                     // The receiver may have been dropped, which ends the subscription.
-                    let _ = answer.send(events);
+                    let _ = reply.send(self.add_subscriber(&mut follower));
                 }
                 alive = changed.changed(), if follower.is_some() => {
                     if alive.is_err() {
@@ -185,36 +181,48 @@ impl ChangeFeed {
         }
     }
 
+    fn add_subscriber(&mut self, follower: &mut Option<Follower>) -> Result<Events, Status> {
+        // Earlier changes are published first, because they are only for the existing subscribers.
+        self.publish_changes(follower);
+        let follower = follower.get_or_insert_with(|| self.store.read(|replica| Follower::new(replica)));
+        if self.bus.events.receiver_count() >= MAX_WATCHERS {
+            return Err(Status::resource_exhausted(format!("{MAX_WATCHERS} clients watch already; stop one")));
+        }
+        Ok(self.bus.subscribe(follower))
+    }
+
+    /// Publishes the differences between the replica and the follower's copy of it. Drops the copy if nobody listens.
     fn publish_changes(&mut self, follower: &mut Option<Follower>) {
-        if !self.hub.has_subscribers() {
+        if !self.bus.has_subscribers() {
             *follower = None;
         }
         if let Some(follower) = follower {
-            self.hub.publish(self.store.read(|r| follower.follow(r)));
+            self.bus.publish(self.store.read(|replica| follower.follow(replica)));
         }
-        self.hub.publish_messages(self.store.read(|r| self.drained.follow(r)));
-        self.hub.publish_messages(self.store.read(|r| self.peers.follow(r)));
+        self.bus.publish_messages(self.store.read(|replica| self.drained.follow(replica)));
+        self.bus.publish_messages(self.store.read(|replica| self.peers.follow(replica)));
     }
 }
 
 /// Publishes the changes of leader, quorum and answering controllers while there are subscribers. Never returns.
-async fn follow_nodes(store: Store<Replicated>, hub: EventBus) {
+async fn follow_nodes(store: Store<Replicated>, bus: EventBus) {
     let mut changes = NodeChanges::new(store.status().leader);
     loop {
         let nodes = store.status().voters.len() + store.status().learners.len();
         tokio::time::sleep(NODE_INTERVAL + INTERVAL_PER_NODE * nodes as u32).await;
-        if !hub.has_subscribers() {
+        if !bus.has_subscribers() {
             changes = NodeChanges::new(store.status().leader);
             continue;
         }
+
         let answering = store.reachable_members(NODE_INTERVAL).await;
         let status = store.status();
         let others = status.voters.keys().chain(status.learners.keys()).filter(|node| **node != status.id);
         let answers = others.map(|node| (*node, answering.contains(node))).collect();
         let changed = changes.follow(status.id, ClusterView { leader: status.leader, answers });
-        hub.publish_messages(
-            store.read(|r| changed.into_iter().map(|change| node_event(r, change)).collect::<Vec<_>>()),
-        );
+        let events: Vec<_> =
+            store.read(|replica| changed.into_iter().map(|change| node_event(replica, change)).collect());
+        bus.publish_messages(events);
     }
 }
 
@@ -232,10 +240,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_subscriber_learns_how_many_events_it_missed_and_blocks_no_other() {
-        let hub = EventBus::new(3, WallClock::system());
-        let follower = Follower::new(&crate::model::Model::new());
-        hub.publish(numbers(5));
-        let (mut slow, mut quick) = (hub.subscribe(&follower), hub.subscribe(&follower));
+        let bus = EventBus::new(3, WallClock::system());
+        let follower = Follower::new(&crate::internal::model::Model::new());
+        bus.publish(numbers(5));
+        let (mut slow, mut quick) = (bus.subscribe(&follower), bus.subscribe(&follower));
         for events in [&mut slow, &mut quick] {
             let first = next(events).await;
             assert!(matches!(first.what, Some(What::Snapshot(_))), "{first:?}");
@@ -243,7 +251,7 @@ mod tests {
         }
         let more = WATCH_QUEUE as u64 + 10;
         for version in 1..=more {
-            hub.publish([ClusterEvent::Config(version)]);
+            bus.publish([ClusterEvent::Config(version)]);
             let event = next(&mut quick).await;
             assert_eq!((event.sequence, event.what), (version, Some(What::Config(v1::ConfigEvent { version }))));
         }
@@ -252,6 +260,6 @@ mod tests {
             assert_eq!(next(&mut slow).await.sequence, sequence, "the newest are still there");
         }
         drop((slow, quick));
-        assert!(!hub.has_subscribers());
+        assert!(!bus.has_subscribers());
     }
 }

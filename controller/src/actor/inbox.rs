@@ -1,4 +1,8 @@
-//! Inputs of the actor, and the snapshot that it publishes for the operator API.
+//! The actor's interface to the other tasks: the [`Input`]s that they send to it, and the [`Snapshot`] that it
+//! publishes for the operator API.
+//!
+//! An input with a `oneshot::Sender` is a request, and the actor sends the answer there. `dispatch` passes each input
+//! to its subsystem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,17 +21,19 @@ use super::groups::membership::Membership;
 use super::inspection::Inspection;
 use super::routers::explain::PathQuestion;
 use crate::config::ConfigFile;
+use crate::internal::census::EndedFlow;
 use crate::internal::model::table_sizes::TableSizes;
 use crate::internal::model::{Command, Endpoint, GroupAddress, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::statistics::GroupStatistics;
+use crate::internal::{SeenCertificate, plan};
 use crate::probing::PeerView;
 use crate::provisioning::Violations;
 use crate::registration::{Authorities, ProposalFailed, Token};
 use crate::selection::LocalState;
 use crate::switch::links::PortsDown;
 use crate::switch::session::SwitchInput;
-use crate::{attachment, lending, plan};
+use crate::{attachment, lending};
 
 /// Capacity of the actor's input queue.
 pub(crate) const INPUT_QUEUE: usize = 4096;
@@ -37,80 +43,96 @@ pub(crate) const ACTION_QUEUE: usize = 4;
 /// An input of the actor.
 #[derive(Debug)]
 pub(crate) enum Input {
+    // The switch and the site.
     /// An event of the switch.
     Switch(SwitchInput),
     /// The ports without a link, sent when they change.
     PortsDown(PortsDown),
-    /// Registration: the outcome of a proposal.
-    Proposed(Token, Box<Command>, Result<Reply, ProposalFailed>),
-    /// Router checks: the gateway of these routers has a quorum, so it would have reported their failure.
-    Vouched(Vec<RegistrationKey>),
-    /// Router paths: the switch's counters of the routers in use.
-    RoutersCounted(RouterCounters, usize),
-    /// Attachment: the outcome of an endpoint's proposal, with its log index.
-    Claimed(attachment::Token, Result<(u64, Reply), ProposalFailed>),
-    /// Attachment: the operator API requests the attached endpoints and the rate violations.
-    Endpoints(oneshot::Sender<(Arc<BTreeSet<Endpoint>>, Violations)>),
-    /// Provisioning: the operator API requests which of these metalinks the switch does not have, and why.
-    NotProgrammed(Vec<Mli>, oneshot::Sender<BTreeMap<Mli, String>>),
-    /// Attachment: outcomes of lease renewals for endpoints.
-    Renewed(Vec<(attachment::Token, Result<Reply, ProposalFailed>)>),
-    /// Provisioning: a caller waits until the switch has the entries of a metalink that was claimed at this log index.
-    AwaitMetalink(MetalinkId, u64, oneshot::Sender<Result<(), attachment::NotProgrammed>>),
-    /// Lending: the switch's counters of the requested metalinks, or the reason why they cannot be read.
-    Counted(Result<lending::ByteCounters, String>),
-    /// The operator API requests this controller's observations of gateways and routers.
-    Local(oneshot::Sender<LocalState>),
-    /// The operator API requests how this gateway's clients fare.
-    Clients(oneshot::Sender<ClientView>),
-    /// The operator API requests what has been seen to pass the switch.
-    Evidence(oneshot::Sender<Evidence>),
-    /// The operator API requests the first TCP groups that have members at some gateway.
-    ServedTcpGroups { most: usize, reply: oneshot::Sender<Vec<GroupAddress>> },
-    /// A request for the certificates of the routers, members and endpoints here.
-    Certificates(oneshot::Sender<Vec<dmux_controller_core::internal::SeenCertificate>>),
-    /// Announcement: this machine shuts down, and its switch with it.
-    ShutDown,
-    /// Announcement: the switch has answered a call, although its test frames are overdue.
+    /// The switch has answered a call, although its test frames are overdue.
     SwitchAnswers,
-    /// Groups: this controller is about to end.
-    Ends,
-    /// Groups: the cells of these connections are cleared, and their ends have to learn that.
-    FlowsEnded(Vec<dmux_controller_core::internal::census::EndedFlow>),
+    /// This machine shuts down, and its switch with it.
+    MachineShutsDown,
+    /// A changed configuration, and the channel for the end of its adoption.
+    Reload(Arc<ConfigFile>, oneshot::Sender<()>),
+    /// An operator requests that the switch is read and corrected at once.
+    Reconcile,
+
+    // Routers.
+    /// A request through the `Registry` service, and the channel for its answer.
+    RegistryCall(Box<Kind>, oneshot::Sender<Kind>),
+    /// The outcome of a command that the registrar has proposed.
+    RegistrationProposed(Token, Box<Command>, Result<Reply, ProposalFailed>),
+    /// The gateway of these routers has a quorum, so it would have reported their failure.
+    RoutersVouchedFor(Vec<RegistrationKey>),
+    /// The switch's counters of the routers in use, and the number of further entries that it has sent with them.
+    RoutersCounted { counters: RouterCounters, other_entries: usize },
+
+    // Access LANs.
+    /// The outcome of a command for an endpoint, with its log index.
+    MetalinkProposed(attachment::Token, Result<(u64, Reply), ProposalFailed>),
+    /// The outcomes of lease renewals for endpoints.
+    LeasesRenewed(Vec<(attachment::Token, Result<Reply, ProposalFailed>)>),
+    /// A caller waits until the switch has the entries of a metalink that was claimed at this log index.
+    AwaitMetalink(MetalinkId, u64, oneshot::Sender<Result<(), attachment::NotProgrammed>>),
+    /// A message from a metanet owner.
+    Operator(MetanetOwnerId, OwnerMessage),
+    /// The switch's counters of the metalinks that lending has asked for, or the reason why they cannot be read.
+    MetalinksCounted(Result<lending::ByteCounters, String>),
+
+    // Anycast groups.
+    /// A request about members.
+    Membership(Membership),
+    /// The cells of these connections are cleared, and their clients and servers have to learn that.
+    FlowsEnded(Vec<EndedFlow>),
+    /// This controller is about to stop, so all members need short leases.
+    ControllerStops,
+
+    // The cluster.
+    /// A message from another gateway's controller.
+    FromController(PeerMessage),
+    /// Whether the cluster has accepted the round-trip times to these gateways.
+    LatenciesReported { gateways: Vec<GatewayId>, is_accepted: bool },
+    /// Whether the cluster has accepted this gateway's network coordinate.
+    CoordinatePublished { is_accepted: bool },
     /// The smallest tables among the cluster's switches, and the gateways that answer the checks of tunnels.
     SwitchTables { smallest: TableSizes, answering: BTreeSet<GatewayId> },
-    /// Next hops: the operator API requests their states.
-    NextHops(oneshot::Sender<Vec<v1::NextHop>>),
-    /// Lending: the operator API requests the current loans.
-    Loans(oneshot::Sender<Arc<lending::Loans>>),
-    /// Attachment: a message from a metanet owner.
-    Operator(MetanetOwnerId, OwnerMessage),
-    /// Anycast groups: a request about members.
-    Membership(Membership),
-    /// Anycast groups: a message from another gateway's controller.
-    Controller(PeerMessage),
-    /// Registration: a request through the `Registry` service, and the channel for its answer.
-    RegistryCall(Box<Kind>, oneshot::Sender<Kind>),
-    /// Probing: the outcome of a latency report, as its peers and whether the cluster accepted it.
-    Reported(Vec<GatewayId>, bool),
-    /// Probing: whether the cluster accepted this gateway's network coordinate.
-    Published(bool),
-    /// Registration and attachment: the replacement of the CAs that certify routers and endpoints.
+    /// The CAs that certify routers, members and endpoints, after their files were read again.
     Authorities(Authorities),
-    /// Reload: a changed configuration, and the channel for the end of its adoption.
-    Reload(Arc<ConfigFile>, oneshot::Sender<()>),
-    /// Reconciliation: an operator requests that the switch is read and corrected at once.
-    Reconcile,
-    /// An inspection of the state machines.
-    Inspect(Inspection),
-    /// The operator API requests the planned path of a packet.
+
+    // Requests of the operator API that change nothing.
+    /// The planned path of a packet.
     Explain(PathQuestion),
+    /// The attached endpoints, and their violations of rates.
+    Endpoints(oneshot::Sender<(Arc<BTreeSet<Endpoint>>, Violations)>),
+    /// Which of these metalinks the switch does not have, and why.
+    NotProgrammed(Vec<Mli>, oneshot::Sender<BTreeMap<Mli, String>>),
+    /// This controller's observations of gateways and routers.
+    Local(oneshot::Sender<LocalState>),
+    /// How this gateway's clients fare.
+    Clients(oneshot::Sender<ClientView>),
+    /// What has been seen to pass the switch.
+    Evidence(oneshot::Sender<Evidence>),
+    /// The first TCP groups that have members at some gateway.
+    ServedTcpGroups { most: usize, reply: oneshot::Sender<Vec<GroupAddress>> },
+    /// The certificates of the routers, members and endpoints here.
+    Certificates(oneshot::Sender<Vec<SeenCertificate>>),
+    /// The states of the site's next hops.
+    NextHops(oneshot::Sender<Vec<v1::NextHop>>),
+    /// The bandwidth that metalinks have borrowed.
+    Loans(oneshot::Sender<Arc<lending::Loans>>),
+    /// Anything else that the state machines show.
+    Inspect(Inspection),
+}
+
+/// Answers a request. A caller that has given up has dropped its receiver, which is no error.
+pub(super) fn answer<T>(reply: oneshot::Sender<T>, value: T) {
+    let _ = reply.send(value);
 }
 
 /// Messages from the controllers of other gateways.
 #[derive(Debug)]
 pub(crate) enum PeerMessage {
-    /// A request.
+    /// An encoded request of that node.
     Request { from: NodeId, question: Bytes, reply: PeerReply },
     /// The answer to a report of this gateway's members: by how much later counts may be off, or an error.
     ReportAnswer(GatewayId, Result<Bytes, String>),
@@ -118,18 +140,25 @@ pub(crate) enum PeerMessage {
     LongPollAnswer(GatewayId, Result<Bytes, String>),
 }
 
+/// The channel for the answer to another controller: the encoded message, or the text of an error.
 pub(crate) type PeerReply = oneshot::Sender<Result<Bytes, String>>;
 
 /// State of the actor that the operator API shows.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
+    /// Whether the switch has the plan.
     pub switch: plan::Status,
+    /// Number of planned entries.
     pub planned: usize,
+    /// The log index that the plan includes.
     pub applied: u64,
+    /// The results of the probes to other gateways.
     pub peers: Arc<BTreeMap<GatewayId, PeerView>>,
+    /// Usage of the switch's tables.
     pub tables: Vec<v1::TableUse>,
     /// Number of provisional registrations.
     pub provisional: usize,
+    /// Packet-ins since the start.
     pub packet_ins: u64,
     /// Those of them with a wrong checksum.
     pub bad_checksums: u64,
@@ -137,6 +166,7 @@ pub(crate) struct Snapshot {
     pub packet_outs: u64,
     /// Number of attached endpoints.
     pub attached: usize,
+    /// Numbers of the answers to endpoints, by kind.
     pub endpoints: Arc<Vec<v1::EndpointCount>>,
     /// Rate violations by port.
     pub violations: Arc<BTreeMap<u16, u64>>,

@@ -1,8 +1,10 @@
 //! Read access to the actor's state machines, for simulated clusters and the operator API.
+//!
+//! The caller sends a function as an input. The actor runs it between two other inputs, so it sees a consistent state.
 
 use std::fmt;
 
-use crate::plan::{Planner, Reconciler};
+use crate::internal::plan::{Planner, Reconciler};
 use crate::registration::Registrar;
 
 /// Inspection of the actor's state, run between two inputs.
@@ -14,14 +16,15 @@ impl Inspection {
         f: impl FnOnce(ActorView<'_>) -> T + Send + 'static,
         answer: tokio::sync::oneshot::Sender<T>,
     ) -> Self {
-        Self(Box::new(move |inside| {
+        Self(Box::new(move |view| {
             // The receiver may have been dropped.
-            let _ = answer.send(f(inside));
+            let _ = answer.send(f(view));
         }))
     }
 
-    pub(crate) fn at(self, inside: ActorView<'_>) {
-        (self.0)(inside);
+    /// Called by the actor.
+    pub(crate) fn run(self, view: ActorView<'_>) {
+        (self.0)(view);
     }
 }
 

@@ -1,8 +1,16 @@
-//! The actor: one task that owns the controller's state machines and handles one input at a time.
+//! The actor: one task that owns the controller's state machines and handles one input at a time. `runtime` spawns it.
 //!
-//! Each subsystem is a struct in a module of its own. The actor passes inputs to its `on…` methods, and calls its `tick`
-//! after each batch of inputs. `tick` returns the time of the next call. All of them get the [`Context`], which has the
-//! plan, the replicated state and the outputs, and the other subsystems that they need.
+//! ```text
+//!   inputs of the switch, the API and other tasks ─┐                       ┌─▶ the plan ─▶ writes to the switch
+//!   changes of the replicated state ───────────────┼─▶ on… ─▶ tick of all ─┼─▶ packet-outs, proposals, events
+//!   the earliest deadline of the last ticks ───────┘                       └─▶ the snapshot for the API
+//! ```
+//!
+//! Each subsystem is a struct in a module of its own. The actor passes inputs to its `on…` methods, and calls its
+//! `tick` after each batch of inputs. `tick` returns the time of the next call. All of them get the [`Context`], which
+//! has the plan, the replicated state and the outputs, and the other subsystems that they need.
+//!
+//! This file has the loop. `setup` makes the actor, and `dispatch` and `switch_events` pass the inputs on.
 
 pub(crate) mod access;
 pub(crate) mod client_view;
@@ -31,6 +39,7 @@ use tokio::sync::{mpsc, watch};
 use self::access::attachment::EndpointAttachment;
 use self::access::lending::MetalinkLending;
 use self::access::mac_learning::MacLearning;
+use self::clock::earliest;
 use self::cluster::probing::GatewayProbing;
 use self::context::Context;
 use self::groups::members::AnycastGroups;
@@ -39,7 +48,7 @@ use self::inbox::{Input, Snapshot};
 use self::observations::Observations;
 use self::routers::checks::RouterChecking;
 use self::routers::registration::RouterRegistration;
-pub(crate) use self::setup::ActorChannels;
+pub(crate) use self::setup::{ActorChannels, ProgramFeatures};
 use self::site::announcement::{AnnouncementStatus, PrefixAnnouncement};
 use self::site::arp_takeover::ArpTakeover;
 use self::site::next_hops::NextHops;
@@ -50,15 +59,32 @@ use self::status::StatusPublisher;
 use self::trust::{Trust, TrustChange};
 use self::witness::Witness;
 use crate::announce::Announcement;
+use crate::internal::model::Command;
+use crate::internal::plan::Reconciler;
 use crate::internal::{ClockUnit, Ipv6Announcement};
 use crate::known_state::KnownState;
-use crate::plan::Reconciler;
-use crate::registration::LISTEN_EVERY;
+use crate::registration::{LISTEN_EVERY, Now};
 use crate::speaker::Sessions;
 
 /// Maximum number of inputs between two runs of the state machines. It bounds the delay of a deadline.
 const MAX_INPUTS_PER_RUN: usize = 256;
 
+/// What the actor publishes for other tasks.
+pub(crate) struct ActorOutputs {
+    /// Its state, for the operator API and the metrics.
+    pub snapshot: watch::Receiver<Snapshot>,
+    /// The state from which this gateway serves, for the operator API.
+    pub known_state: KnownState,
+    /// The prefixes for the BGP neighbours.
+    pub prefixes: watch::Receiver<Announcement>,
+    pub ipv6_prefix: watch::Receiver<Ipv6Announcement>,
+    /// Whether and why they are announced, for the operator API.
+    pub announcement_status: watch::Receiver<AnnouncementStatus>,
+    /// The way back: the BGP speaker reports the states of its sessions here.
+    pub bgp_sessions: watch::Sender<Sessions>,
+}
+
+/// The subsystems, and the state that they share.
 pub(crate) struct Actor {
     cx: Context,
     /// Unit of the switch's clock.
@@ -74,62 +100,53 @@ pub(crate) struct Actor {
     announcement: PrefixAnnouncement,
     attachment: EndpointAttachment,
     groups: AnycastGroups,
+    /// The exchange about the members of groups with the other gateways of this cluster.
     peers: PeerExchange,
     lending: MetalinkLending,
     punts: PuntReplies,
     reconciliation: Reconciliation,
     reload: SiteReload,
     status: StatusPublisher,
+    /// When frames have last passed the switch, for `dmux status`.
     witness: Witness,
 }
 
 impl Actor {
+    /// Lets a simulation configure the reconciler before the actor runs.
     pub(crate) fn reconciler(&mut self) -> &mut Reconciler {
         &mut self.cx.reconciler
     }
 
-    /// Receiver of the snapshots for the operator API.
-    pub(crate) fn snapshot(&self) -> watch::Receiver<Snapshot> {
-        self.status.subscribe()
+    /// Subscribes to all outputs.
+    pub(crate) fn outputs(&self) -> ActorOutputs {
+        ActorOutputs {
+            snapshot: self.status.subscribe(),
+            known_state: self.cx.state.clone(),
+            prefixes: self.announcement.announcement(),
+            ipv6_prefix: self.announcement.ipv6.subscribe(),
+            announcement_status: self.announcement.status(),
+            bgp_sessions: self.announcement.sessions(),
+        }
     }
 
-    /// The state from which this gateway serves, for the operator API.
-    pub(crate) fn known_state(&self) -> KnownState {
-        self.cx.state.clone()
-    }
-
-    /// Receivers of the prefixes for the neighbours, and of the state for the operator API.
-    pub(crate) fn announcement(&self) -> (watch::Receiver<Announcement>, watch::Receiver<AnnouncementStatus>) {
-        (self.announcement.announcement(), self.announcement.status())
-    }
-
-    pub(crate) fn ipv6_announcement(&self) -> watch::Receiver<Ipv6Announcement> {
-        self.announcement.ipv6.subscribe()
-    }
-
-    /// Sender for the states of the BGP sessions.
-    pub(crate) fn sessions(&self) -> watch::Sender<Sessions> {
-        self.announcement.sessions()
-    }
-
-    /// Runs until all senders of inputs are dropped.
+    /// Runs until all senders of inputs are dropped, or the store ends.
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
         let mut changed = self.cx.store.changed();
         let mut local_drain = self.cx.local_drain.clone();
         self.peers.register_handler(&self.cx);
         self.replicated_changed();
+
         loop {
-            let wake = self.run_state_machines();
-            let wake = self.cx.clock.at(wake);
+            let deadline = self.run_state_machines();
+            let deadline = self.cx.clock.at(deadline);
             tokio::select! {
                 input = inputs.recv() => {
                     let Some(input) = input else { return };
                     self.on(input);
+                    // Inputs that have queued up share one run of the state machines.
                     for _ in 1..MAX_INPUTS_PER_RUN {
-                        match inputs.try_recv() {
-                            Ok(input) => self.on(input),
-                            Err(_) => break,
-                        }
+                        let Ok(input) = inputs.try_recv() else { break };
+                        self.on(input);
                     }
                 }
                 alive = changed.changed() => {
@@ -140,55 +157,83 @@ impl Actor {
                     self.replicated_changed();
                 }
                 Ok(()) = local_drain.changed() => self.registration.follow_drains(&self.cx, self.cx.clock.mono()),
-                () = tokio::time::sleep_until(wake) => {}
+                () = tokio::time::sleep_until(deadline) => {}
             }
         }
     }
 
     /// Runs all state machines. Returns the earliest deadline.
     fn run_state_machines(&mut self) -> Duration {
-        let RouterRegistration { provisional, registrar, .. } = &mut self.registration;
-        let now = self.cx.clock.mono();
-        let (provisional_due, has_changed) = provisional.tick(&mut self.cx, registrar, now);
-        if has_changed {
-            self.known_state_changed();
-        }
-        let Self { cx, registration, probing, observations, mac_learning, next_hops, attachment, .. } = self;
-        let Self { announcement, groups, peers, lending, reconciliation, reload, router_checks, status, .. } = self;
-        let now = cx.clock.now();
-        let mut wake = Deadline(now.mono + LISTEN_EVERY);
-        wake.add(provisional_due);
+        // This comes first, because it can change the state that all others read.
+        let provisional_due = self.tick_provisional_registrations();
 
-        let is_owner = cx.owns_gateway();
-        registration.report_reception(cx, now.mono, is_owner);
+        let now = self.cx.clock.now();
+        let is_owner = self.cx.owns_gateway();
+        self.registration.report_reception(&self.cx, now.mono, is_owner);
         // Otherwise another controller owns the gateway, or none does yet.
-        if is_owner {
-            wake.add(registration.tick(cx, groups, now));
-            wake.add(probing.tick(cx, now.mono));
-            registration.report_rtts(cx, now.mono);
-            wake.add(next_hops.tick(cx, observations, now.mono));
-            wake.add(router_checks.tick(cx, &registration.registrar, now.mono));
-            wake.add(observations.tick(cx, &mut registration.registrar, probing, router_checks, peers, now.mono));
-            wake.add(probing.select_watched(cx, now.mono));
-            wake.add(self.arp_takeover.tick(cx, now.mono));
-            mac_learning.tick(cx);
-            wake.add(attachment.tick(cx, now));
-            wake.add(groups.tick(cx, &registration.registrar, peers, now.mono));
-            wake.add(peers.tick(cx, now.mono));
-            wake.add(lending.tick(cx, attachment, now));
-            wake.add(attachment.provision(cx, now, |cx, attachment| lending.revoke_refused(cx, attachment, now)));
-            wake.add(reconciliation.tick(cx, now.mono));
-        }
-        wake.add(reload.tick(cx, SiteUsers { next_hops, observations, mac_learning, attachment }, now.mono));
-        wake.add(announcement.tick(cx, next_hops, groups.kept_flows.is_ready(), now.mono));
-        self.witness.follow_switch(now.mono, is_owner && cx.reconciler.is_fully_programmed());
-        status.provisional = registration.provisional.len();
-        status.groups = groups.statistics();
-        status.publish(cx, attachment, &probing.prober, now.mono);
-        wake.0
+        let gateway_due = if is_owner { self.tick_gateway(now) } else { None };
+
+        // A controller without a gateway still adopts reloads, and has to withdraw its prefixes.
+        let site_users = SiteUsers {
+            next_hops: &mut self.next_hops,
+            observations: &mut self.observations,
+            mac_learning: &mut self.mac_learning,
+            attachment: &mut self.attachment,
+        };
+        let reload_due = self.reload.tick(&mut self.cx, site_users, now.mono);
+        let has_groups_ready = self.groups.kept_flows.is_ready();
+        let announcement_due = self.announcement.tick(&mut self.cx, &self.next_hops, has_groups_ready, now.mono);
+
+        self.witness.follow_switch(now.mono, is_owner && self.cx.reconciler.is_fully_programmed());
+        self.status.provisional = self.registration.provisional.len();
+        self.status.groups = self.groups.statistics();
+        self.status.publish(&self.cx, &self.attachment, &self.probing.prober, now.mono);
+
+        // The registrar takes a longer pause between two runs for an outage of this controller.
+        let latest = now.mono + LISTEN_EVERY;
+        earliest([provisional_due, gateway_due, reload_due, announcement_due]).map_or(latest, |due| due.min(latest))
     }
 
-    /// Ends the service of members and endpoints whose keys are revoked, or whose authorities are removed.
+    fn tick_provisional_registrations(&mut self) -> Option<Duration> {
+        let RouterRegistration { provisional, registrar, .. } = &mut self.registration;
+        let now = self.cx.clock.mono();
+        let step = provisional.tick(&mut self.cx, registrar, now);
+        if step.has_state_changed {
+            self.known_state_changed();
+        }
+        step.due
+    }
+
+    /// Runs the state machines that act for the gateway. Returns their earliest deadline.
+    fn tick_gateway(&mut self, now: Now) -> Option<Duration> {
+        let Self { cx, registration, probing, observations, router_checks, attachment, groups, peers, lending, .. } =
+            self;
+        let mut deadline = Deadline(None);
+
+        // Find out who is alive, and plan what has changed.
+        deadline.add(registration.tick(cx, groups, now));
+        deadline.add(probing.tick(cx, now.mono));
+        registration.report_rtts(cx, now.mono);
+        deadline.add(self.next_hops.tick(cx, observations, now.mono));
+        deadline.add(router_checks.tick(cx, &registration.registrar, now.mono));
+        deadline.add(observations.tick(cx, &mut registration.registrar, probing, router_checks, peers, now.mono));
+        deadline.add(probing.select_watched(cx, now.mono));
+        deadline.add(self.arp_takeover.tick(cx, now.mono));
+
+        // Serve the access LANs and the anycast groups.
+        self.mac_learning.tick(cx);
+        deadline.add(attachment.tick(cx, now));
+        deadline.add(groups.tick(cx, &registration.registrar, peers, now.mono));
+        deadline.add(peers.tick(cx, now.mono));
+        deadline.add(lending.tick(cx, attachment, now));
+        deadline.add(attachment.provision(cx, now, |cx, attachment| lending.revoke_refused(cx, attachment, now)));
+
+        // The reconciler comes last, so that one write has all changes of the plan.
+        deadline.add(self.reconciliation.tick(cx, now.mono));
+        deadline.0
+    }
+
+    /// Ends the service of members and endpoints whose keys are revoked, or whose CAs are removed.
     fn trust_changed(&mut self, change: TrustChange) {
         if change == TrustChange::Withdrawn {
             self.groups.distrust_restored();
@@ -197,27 +242,24 @@ impl Actor {
         self.registration.registrar.set_authorities(self.trust.authorities());
 
         let cx = &self.cx;
-        for (group, member) in cx.store.read(|r| self.registration.registrar.distrusted_members(&r.0)) {
+        for (group, member) in cx.store.read(|replica| self.registration.registrar.distrusted_members(&replica.0)) {
             self.groups.remove(group, member);
         }
 
-        let endpoints = self.attachment.endpoints.detach_distrusted();
-        let ended: Vec<_> = cx.store.read(|r| {
-            r.metalinks_of(cx.gateway())
-                .filter(|known| endpoints.contains(&known.endpoint))
-                .map(|known| known.id())
-                .collect()
+        let detached = self.attachment.endpoints.detach_distrusted();
+        let their_metalinks: Vec<_> = cx.store.read(|replica| {
+            let metalinks = replica.metalinks_of(cx.gateway());
+            metalinks.filter(|metalink| detached.contains(&metalink.endpoint)).map(|metalink| metalink.id()).collect()
         });
-        for metalink in ended {
-            cx.propose_detached(
-                crate::model::Command::ReleaseMetalink { at: cx.clock.unix_ms(), metalink },
-                "a metalink of a removed authority ends only with its lease",
-            );
+        for metalink in their_metalinks {
+            let release = Command::ReleaseMetalink { at: cx.clock.unix_ms(), metalink };
+            cx.propose_detached(release, "a metalink of a removed authority ends only with its lease");
         }
     }
 
+    /// Follows the commands that the replica has applied since the last call.
     fn replicated_changed(&mut self) {
-        if let Some(change) = self.cx.store.read(|r| self.trust.follow(r)) {
+        if let Some(change) = self.cx.store.read(|replica| self.trust.follow(replica)) {
             self.trust_changed(change);
         }
         self.registration.provisional.replicated_changed(&self.cx);
@@ -225,13 +267,14 @@ impl Actor {
         self.known_state_changed();
     }
 
-    /// Plans the changes of the state and passes them to all subsystems.
+    /// Plans the changes of the replica or of the provisional registrations, and passes them to the subsystems.
     fn known_state_changed(&mut self) {
         let cx = &mut self.cx;
-        let chosen = cx.choices_for_events();
+        let choices_before = cx.choices_for_events();
         cx.replan(|planner, model| planner.update(model));
-        cx.publish_choices(chosen);
+        cx.publish_choices(choices_before);
         cx.selection_changed();
+
         let now = cx.clock.now();
         self.probing.select_peers(cx, now.mono);
         self.peers.sync(cx, now.mono);
@@ -239,11 +282,11 @@ impl Actor {
     }
 }
 
-/// The earliest of several deadlines.
-struct Deadline(Duration);
+/// The earliest of the deadlines that were added.
+struct Deadline(Option<Duration>);
 
 impl Deadline {
     fn add(&mut self, due: Option<Duration>) {
-        self.0 = due.map_or(self.0, |due| self.0.min(due));
+        self.0 = earliest([self.0, due]);
     }
 }

@@ -1,11 +1,22 @@
-//! Observations of this controller, which are planned without waiting for the cluster: gateways that answer, routers
-//! that are silent, suppressed or draining, path MTUs, ports without a link, and next hops that do not answer.
+//! This controller's own observations, which are planned without waiting for the cluster.
+//!
+//! ```text
+//!   probes ───────▶ distances, unreachable gateways ─┐
+//!   registrar ────▶ silent routers ──────────────────┤
+//!   checks ───────▶ routers that do not answer ──────┼─▶ LocalState ──if it has changed──▶ the plan
+//!   the replica ──▶ suppressed and draining routers ─┤
+//!   the switch ───▶ path MTUs, links, next hops ─────┘
+//! ```
+//!
+//! A router is *suppressed* for a while after it has failed too often. A *draining* router keeps its present clients:
+//! the switch notes them during a *learning phase*, after which new clients go elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
+use super::clock::earliest;
 use super::cluster::probing::GatewayProbing;
 use super::context::Context;
 use super::groups::peer_exchange::PeerExchange;
@@ -14,8 +25,7 @@ use crate::agent_hop::agent_port;
 use crate::arp_icmp::PathMtus;
 use crate::events;
 use crate::internal::NOT_EXPIRED;
-use crate::internal::path_checks::rounds::Rounds;
-use crate::model::{Model, Registration, RegistrationKey};
+use crate::internal::model::{Model, RegistrationKey};
 use crate::registration::Registrar;
 use crate::selection::LocalState;
 use crate::site::ArpEntry;
@@ -46,44 +56,57 @@ impl Observations {
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
+        // The observations are made in a copy, which is then compared with those that the plan has.
         let by_coordinates = probing.mapper.is_active();
         let mut local = LocalState { dead: BTreeMap::new(), by_coordinates, ..cx.planner.local().clone() };
         self.observe_gateways(cx, &mut local, registrar, probing);
+        let mtu_due = self.observe_site(cx, &mut local, now);
+
+        let unix_ms = cx.clock.unix_ms();
+        let mut router_due = None;
+        let replanned = cx.state.read(|model| {
+            router_due = self.observe_routers(&mut local, model, now, unix_ms);
+            local.dead = dead_routers(model, registrar, checks, local.gateway, unix_ms);
+            if local == *cx.planner.local() {
+                return None;
+            }
+            cx.events.publish(events::observation_events(cx.planner.local(), &local));
+            let has_subscribers = cx.events.has_subscribers();
+            let choices_before = if has_subscribers { Some(events::choices(cx.planner.selection())) } else { None };
+            Some((cx.planner.observe(model, local), choices_before))
+        });
+
+        if let Some((delta, choices_before)) = replanned {
+            cx.reconciler.on_plan_change(&delta);
+            cx.selection_changed();
+            peers.sync(cx, now);
+            cx.publish_choices(choices_before);
+        }
+        earliest([router_due, mtu_due])
+    }
+
+    /// Copies the path MTUs, links and next hops into `local`, and logs changed links. Returns when a path MTU expires.
+    fn observe_site(&mut self, cx: &Context, local: &mut LocalState, now: Duration) -> Option<Duration> {
         let (path_mtus, mtu_expiry) = self.path_mtus.current(now);
         local.path_mtus = path_mtus;
-        // The agent's port has no link at each start, because the agent starts after the controller.
-        let is_logged = |port: &&u16| Some(**port) != agent_port(&cx.config.site);
-        for port in self.ports_down.symmetric_difference(&local.ports_down).filter(is_logged) {
-            match self.ports_down.contains(port) {
-                true => tracing::warn!(port, "a port has no link"),
-                false => tracing::info!(port, "a port has its link again"),
+
+        for port in self.ports_down.symmetric_difference(&local.ports_down) {
+            // The agent's port has no link at each start, because the agent starts after the controller.
+            if Some(*port) == agent_port(&cx.config.site) {
+                continue;
+            }
+            if self.ports_down.contains(port) {
+                tracing::warn!(port, "a port has no link");
+            } else {
+                tracing::info!(port, "a port has its link again");
             }
         }
         local.ports_down.clone_from(&self.ports_down);
         local.next_hops.clone_from(&self.next_hops);
-        let unix_ms = cx.clock.unix_ms();
-        let mut router_due = None;
-        let replanned = cx.state.read(|r| {
-            router_due = self.observe_routers(&mut local, r, now, unix_ms);
-            local.dead = dead_routers(r, registrar, &checks.rounds, local.gateway, unix_ms);
-            for key in checks.series.failed() {
-                local.dead.entry(*key).or_insert(NOT_EXPIRED);
-            }
-            (local != *cx.planner.local()).then(|| {
-                cx.hub.publish(events::observation_events(cx.planner.local(), &local));
-                let chosen = cx.hub.has_subscribers().then(|| events::choices(cx.planner.selection()));
-                (cx.planner.observe(r, local), chosen)
-            })
-        });
-        if let Some((delta, chosen)) = replanned {
-            cx.reconciler.on_plan_change(&delta);
-            cx.selection_changed();
-            peers.sync(cx, now);
-            cx.publish_choices(chosen);
-        }
-        router_due.into_iter().chain(mtu_expiry).min()
+        mtu_expiry
     }
 
+    /// Copies new results of the probes into `local`, and passes them to the registrar.
     fn observe_gateways(
         &mut self,
         cx: &Context,
@@ -95,20 +118,25 @@ impl Observations {
             return;
         }
         self.prober_version = probing.prober.version();
+
         let view = probing.prober.view();
         local.rtts = view.iter().filter_map(|(&id, peer)| Some((id, peer.distance?))).collect();
-        let unreachable: BTreeSet<_> = view.iter().filter(|(_, p)| !p.reachable).map(|(&id, _)| id).collect();
+        let unreachable: BTreeSet<_> = view.iter().filter(|(_, peer)| !peer.reachable).map(|(&id, _)| id).collect();
         for gateway in unreachable.symmetric_difference(&local.unreachable) {
             tracing::info!(%gateway, answers = !unreachable.contains(gateway), "gateway");
         }
-        let own: Vec<_> = cx.store.read(|r| view.keys().filter(|id| r.foreign_gateway(**id).is_none()).collect());
-        registrar.set_cut_off(!own.is_empty() && own.iter().all(|id| unreachable.contains(id)));
+
+        // If no other gateway of this cluster answers, the fault is probably here, and not at the silent routers.
+        let of_cluster: Vec<_> =
+            cx.store.read(|replica| view.keys().filter(|id| replica.foreign_gateway(**id).is_none()).collect());
+        registrar.set_cut_off(!of_cluster.is_empty() && of_cluster.iter().all(|id| unreachable.contains(id)));
         registrar.set_unreachable(unreachable.clone());
         registrar.set_distances(local.rtts.clone());
         local.unreachable = unreachable;
     }
 
-    /// Returns when a router's state changes by time alone.
+    /// Sets the suppressed routers, and the draining ones after their learning phase. Returns when either changes by
+    /// time alone.
     fn observe_routers(
         &mut self,
         local: &mut LocalState,
@@ -120,35 +148,51 @@ impl Observations {
         let reuse_at = suppressed.first().map(|(_, reuse_at)| *reuse_at);
         let reuse = reuse_at.map(|at| now + Duration::from_millis(at.saturating_sub(unix_ms)));
         local.dampened = suppressed.into_iter().map(|(key, _)| key).collect();
+
         let learning_phase = Duration::from_millis(model.config().draining.learn_ms.into());
         let draining = model.draining().map(|drains| drains.registration.key);
         let (learned, next_learned) = self.draining.update(now, learning_phase, draining);
         local.learned = learned;
-        reuse.into_iter().chain(next_learned).min()
+        earliest([reuse, next_learned])
     }
 }
 
-/// This gateway's silent routers, and routers that answer no checks, each with its sequence number. A
-/// silent router that answers checks has moved to another gateway, and the cluster could not record that.
+/// The routers that get no clients, each with the sequence number of the registration that has died. A later
+/// registration is alive again. [`NOT_EXPIRED`] marks a router that is dead only by this gateway's observation,
+/// whatever its registration.
 fn dead_routers(
     model: &Model,
     registrar: &Registrar,
-    checks: &Rounds,
+    checks: &RouterChecking,
     own: GatewayId,
     unix_ms: u64,
 ) -> BTreeMap<RegistrationKey, u64> {
     let registration = |key: &RegistrationKey| model.registration(key).map(|known| &known.registration);
-    let has_moved =
-        |router: &Registration| checks.answering().contains(&router.key) && router.not_after > unix_ms / 1000;
-    let silent = registrar.silent().iter().filter_map(registration).filter(|router| !has_moved(router));
-    let unanswering =
-        checks.failed().iter().filter_map(registration).filter_map(|router| match router.gateway == own {
-            true => registrar.is_unheard(&router.key).then_some((router.key, NOT_EXPIRED)),
-            false => Some((router.key, router.sequence)),
-        });
-    let sequence =
-        |router: &Registration| if registrar.is_suspect(&router.key) { NOT_EXPIRED } else { router.sequence };
-    unanswering.chain(silent.map(|router| (router.key, sequence(router)))).collect()
+    let mut dead = BTreeMap::new();
+
+    // Routers that answer no round of checks. One of this gateway counts only if it has sent nothing since an outage.
+    for router in checks.rounds.failed().iter().filter_map(registration) {
+        if router.gateway != own {
+            dead.insert(router.key, router.sequence);
+        } else if registrar.is_unheard(&router.key) {
+            dead.insert(router.key, NOT_EXPIRED);
+        }
+    }
+
+    // This gateway's routers whose keepalives have stopped. One that answers checks has moved to another gateway, and
+    // the cluster could not record that.
+    for router in registrar.silent().iter().filter_map(registration) {
+        let has_moved = checks.rounds.answering().contains(&router.key) && router.not_after > unix_ms / 1000;
+        if !has_moved {
+            dead.insert(router.key, if registrar.is_suspect(&router.key) { NOT_EXPIRED } else { router.sequence });
+        }
+    }
+
+    // Routers that answer neither their clients nor the quick series of checks which that has started.
+    for key in checks.series.failed() {
+        dead.entry(*key).or_insert(NOT_EXPIRED);
+    }
+    dead
 }
 
 /// Draining routers, and when this controller learned that they drain.

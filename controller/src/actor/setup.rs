@@ -1,4 +1,5 @@
-//! Makes the actor.
+//! Makes the actor from its channels and from the features of the switch's program. `runtime` calls it, for real
+//! controllers and for simulated ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,8 +7,9 @@ use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
-use dmux_tables::internal::{GroupFilterTable, Ipv6AddressTable, SecondChanceTable};
+use dmux_tables::internal::{GroupFilterTable, GroupScopeTable, Ipv6AddressTable, ProxySourceTable, SecondChanceTable};
 use dmux_tables::{GroupTable, Table};
+use dmux_wire::GatewayId;
 use tokio::sync::{mpsc, watch};
 
 use super::access::attachment::EndpointAttachment;
@@ -19,7 +21,6 @@ use super::cluster::probing::GatewayProbing;
 use super::context::Context;
 use super::event_bus::EventBus;
 use super::groups::members::AnycastGroups;
-use super::groups::peer_exchange;
 use super::groups::peer_exchange::PeerExchange;
 use super::inbox::Input;
 use super::observations::Observations;
@@ -39,19 +40,20 @@ use crate::attachment::AttachmentsConfig;
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::internal::ClockUnit;
+use crate::internal::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::known_state::KnownState;
-use crate::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::random::random_u64;
 use crate::registration::Authorities;
 use crate::replicated::Replicated;
 use crate::selection::{LocalState, Selection};
-use crate::switch::io;
 use crate::switch::session::{PacketOutSink, SwitchAction};
+use crate::switch::{Pipeline, io};
 
 use super::{Actor, site};
 
-/// The actor's channels to the other tasks.
+/// The actor's channels to the other tasks, and what it has to know about the switch and the site.
 pub(crate) struct ActorChannels {
+    /// To the session task, which reads and writes the switch.
     pub actions: mpsc::Sender<SwitchAction>,
     /// For outcomes of tasks that the actor spawns.
     pub inputs: mpsc::Sender<Input>,
@@ -60,35 +62,67 @@ pub(crate) struct ActorChannels {
     /// The session with the switch, for reading counters; `None` without one.
     pub session: watch::Receiver<Option<Session>>,
     pub wall: WallClock,
-    /// Event bus for `Watch` subscribers.
-    pub hub: EventBus,
+    /// The events for `dmux watch`.
+    pub events: EventBus,
     /// Pending `Probe` calls, by source port.
     pub probes: Probes,
     /// Handle of the task that batches lease renewals.
     pub renewals: LeaseRenewals,
-    /// Table sizes of the switch's program; empty if unknown.
+    /// The gRPC services for controllers of earlier releases.
+    pub peer_services: PeerServices,
+    /// A drain or undrain of this gateway that the cluster has not recorded yet.
+    pub local_drain: watch::Receiver<Option<bool>>,
+    pub program: ProgramFeatures,
+    pub routing: RoutingConfig,
+}
+
+/// What the switch's program supports. Programs differ by their target, their profile and their release.
+pub(crate) struct ProgramFeatures {
+    /// The sizes of its tables. Empty for a simulated switch, whose program is unknown.
     pub sizes: io::Sizes,
-    /// Whether the program supports policies of anycast groups; see [`LocalState::choices`].
-    pub choices: bool,
-    /// Whether the program distinguishes the groups of a server.
-    pub group_numbers: bool,
-    /// Whether the program keeps flows, as it must to translate addresses.
+    /// Whether it supports policies of anycast groups; see [`LocalState::choices`].
+    pub has_group_policies: bool,
+    /// Whether it distinguishes the groups of a server.
+    pub has_group_numbers: bool,
+    /// Whether it keeps flows, as it must to translate addresses.
     pub has_flows: bool,
-    /// Whether the program punts the answers to checks over IPv6.
+    /// Whether it reports signs that routers and members have failed.
+    pub has_suspicions: bool,
+    /// Whether it punts the answers to checks over IPv6.
     pub checks_over_ipv6: bool,
     /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
     pub meter_overhead: u32,
-    /// Whether the program reports signs that routers and members have failed.
-    pub suspicions: bool,
     pub clock_unit: ClockUnit,
-    /// gRPC services offered to peer controllers.
-    pub offered: PeerServices,
-    pub routing: RoutingConfig,
-    /// A drain or undrain of this gateway that the cluster has not recorded yet.
-    pub local_drain: watch::Receiver<Option<bool>>,
+}
+
+impl ProgramFeatures {
+    /// The features of a compiled program.
+    pub(crate) fn of(pipeline: &Pipeline) -> Self {
+        Self {
+            sizes: pipeline.p4info().tables().iter().map(|table| (table.id, table.size)).collect(),
+            has_group_policies: pipeline.supports_group_policies(),
+            has_group_numbers: pipeline.has_group_numbers(),
+            has_flows: pipeline.flow_addresses() > 0,
+            has_suspicions: pipeline.has_suspicions(),
+            checks_over_ipv6: pipeline.punts_ipv6_check_answers(),
+            meter_overhead: pipeline.meter_overhead(),
+            clock_unit: pipeline.clock_unit(),
+        }
+    }
+
+    /// Whether the program is known to have a table. False for an unknown program.
+    fn has_table(&self, id: u32) -> bool {
+        self.sizes.contains_key(&id)
+    }
+
+    /// Whether the program is known to lack a table. Also false for an unknown program.
+    fn lacks_table(&self, id: u32) -> bool {
+        !self.sizes.is_empty() && !self.has_table(id)
+    }
 }
 
 impl Actor {
+    /// `authorities` certify routers, members and endpoints, and `secret` is the key of the cookies for them.
     pub(crate) fn new(
         config: Arc<ControllerConfig>,
         store: Store<Replicated>,
@@ -96,51 +130,28 @@ impl Actor {
         secret: [u8; 32],
         channels: ActorChannels,
     ) -> Self {
-        let ActorChannels { actions, inputs, frames, session, wall, hub, probes, renewals, .. } = channels;
-        let ActorChannels { sizes, choices, group_numbers, clock_unit, offered, mut routing, local_drain, .. } =
-            channels;
-        let gateway = config.gateway_id();
-        let options = ReconcilerOptions {
-            audit_every: Duration::from_secs(config.timers.audit_s),
-            ..ReconcilerOptions::default()
-        };
-        let flow_addresses = config.gateway.flow_addresses;
-        let (proxies, scopes) = (peer_exchange::supports_tunnels(&sizes), peer_exchange::supports_scopes(&sizes));
-        let local = LocalState { proxies, scopes, choices, flow_addresses, ..LocalState::new(gateway) };
-        let mut planner = store.read(|r| Planner::new(config.site.clone(), r, local, &Selection::default()));
-        if channels.suspicions {
-            store.read(|r| planner.enable_suspicions(r));
-        }
-        if !sizes.is_empty() && !sizes.contains_key(&GroupTable::TABLE_ID) {
-            planner.disable_groups();
-        }
-        if let Some(classes) = site::reload::traffic_classes(&sizes, &routing) {
-            store.read(|r| planner.set_traffic_classes(r, classes));
-        }
-        if sizes.contains_key(&SecondChanceTable::TABLE_ID) {
-            planner.enable_second_chance();
-        }
-        if sizes.contains_key(&GroupFilterTable::TABLE_ID) {
-            store.read(|r| planner.enable_filters(r));
-        }
-        if !sizes.is_empty() && !sizes.contains_key(&Ipv6AddressTable::TABLE_ID) {
+        let ActorChannels { session, program, mut routing, .. } = channels;
+        if program.lacks_table(Ipv6AddressTable::TABLE_ID) {
             routing.ipv6 = None;
         }
-        if !group_numbers {
-            planner.share_member_entries();
-        }
-        let port_addresses = routing.port_addresses.values().map(|own| own.address).collect();
-        store.read(|r| planner.set_port_addresses(r, port_addresses));
-        let of_lan: Vec<_> = routing.arp_gateways.iter().copied().map(dmux_wire::GatewayId).collect();
-        let reconciler = Reconciler::new(options);
-        let clock = Clock::start(wall);
-        let trust = store.read(|r| Trust::new(gateway, authorities, r));
+        let planner = new_planner(&config, &routing, &program, &store);
+        let reconciler = Reconciler::new(ReconcilerOptions {
+            audit_every: Duration::from_secs(config.timers.audit_s),
+            ..ReconcilerOptions::default()
+        });
+
+        let gateway = config.gateway_id();
+        let lan_gateways: Vec<_> = routing.arp_gateways.iter().copied().map(GatewayId).collect();
+        let clock = Clock::start(channels.wall);
+        let trust = store.read(|replica| Trust::new(gateway, authorities, replica));
         let admission = AttachmentsConfig { gateway, authorities: trust.authorities(), secret };
+
+        // Several subsystems draw random numbers. Simulated clusters are reproduced from seeds, so their order matters.
         Self {
-            clock_unit,
+            clock_unit: program.clock_unit,
             registration: RouterRegistration::new(admission.clone()),
-            probing: GatewayProbing::new(gateway, config.timers.probes(), of_lan.clone()),
-            arp_takeover: ArpTakeover::new(of_lan),
+            probing: GatewayProbing::new(gateway, config.timers.probes(), lan_gateways.clone()),
+            arp_takeover: ArpTakeover::new(lan_gateways),
             trust,
             router_checks: RouterChecking::new(session.clone()),
             observations: Observations::default(),
@@ -152,12 +163,12 @@ impl Actor {
                 clock.mono(),
                 clock.unix_ms(),
             ),
-            attachment: EndpointAttachment::new(admission, &config.site, renewals),
+            attachment: EndpointAttachment::new(admission, &config.site, channels.renewals),
             groups: AnycastGroups::default(),
-            peers: PeerExchange::new(gateway, clock.mono(), random_u64(), offered),
+            peers: PeerExchange::new(gateway, clock.mono(), random_u64(), channels.peer_services),
             lending: MetalinkLending::new(gateway, session),
-            punts: PuntReplies::new(probes),
-            reconciliation: Reconciliation::new(actions),
+            punts: PuntReplies::new(channels.probes),
+            reconciliation: Reconciliation::new(channels.actions),
             reload: SiteReload::default(),
             status: StatusPublisher::new(reconciler.status()),
             witness: Witness::default(),
@@ -165,24 +176,64 @@ impl Actor {
                 config,
                 state: KnownState::new(store.clone()),
                 store,
-                local_drain,
+                local_drain: channels.local_drain,
                 clock,
                 planner,
                 reconciler,
                 watch_selection_dirty: true,
                 checked_routers_dirty: true,
-                sizes,
-                has_flows: channels.has_flows,
-                checks_over_ipv6: channels.checks_over_ipv6,
-                meter_overhead: channels.meter_overhead,
+                sizes: program.sizes,
+                has_flows: program.has_flows,
+                checks_over_ipv6: program.checks_over_ipv6,
+                meter_overhead: program.meter_overhead,
                 answer_tunnel_checks: BTreeSet::new(),
                 switch_clock: None,
                 is_switch_overloaded: false,
-                frames,
+                frames: channels.frames,
                 packet_outs: 0,
-                inputs,
-                hub,
+                inputs: channels.inputs,
+                events: channels.events,
             },
         }
     }
+}
+
+/// A planner that plans only the entries for which the switch's program has tables.
+fn new_planner(
+    config: &ControllerConfig,
+    routing: &RoutingConfig,
+    program: &ProgramFeatures,
+    store: &Store<Replicated>,
+) -> Planner {
+    let local = LocalState {
+        proxies: !program.lacks_table(ProxySourceTable::TABLE_ID),
+        scopes: !program.lacks_table(GroupScopeTable::TABLE_ID),
+        choices: program.has_group_policies,
+        flow_addresses: config.gateway.flow_addresses,
+        ..LocalState::new(config.gateway_id())
+    };
+    let mut planner = store.read(|replica| Planner::new(config.site.clone(), replica, local, &Selection::default()));
+
+    if program.has_suspicions {
+        store.read(|replica| planner.enable_suspicions(replica));
+    }
+    if program.lacks_table(GroupTable::TABLE_ID) {
+        planner.disable_groups();
+    }
+    if let Some(classes) = site::reload::traffic_classes(&program.sizes, routing) {
+        store.read(|replica| planner.set_traffic_classes(replica, classes));
+    }
+    if program.has_table(SecondChanceTable::TABLE_ID) {
+        planner.enable_second_chance();
+    }
+    if program.has_table(GroupFilterTable::TABLE_ID) {
+        store.read(|replica| planner.enable_filters(replica));
+    }
+    if !program.has_group_numbers {
+        planner.share_member_entries();
+    }
+
+    let port_addresses = routing.port_addresses.values().map(|own| own.address).collect();
+    store.read(|replica| planner.set_port_addresses(replica, port_addresses));
+    planner
 }

@@ -1,4 +1,7 @@
-//! Publication of the actor's state for the operator API.
+//! Publishes the actor's state as a [`Snapshot`] in a watch channel, so that the operator API and the metrics can read
+//! it without waiting for the actor.
+//!
+//! The actor writes the public fields of [`StatusPublisher`] as things happen, and calls `publish` after each run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +18,8 @@ use super::context::Context;
 use super::inbox::Snapshot;
 use crate::attachment::Counts;
 use crate::events::ClusterEvent;
+use crate::internal::plan::{State, Status};
 use crate::internal::statistics::GroupStatistics;
-use crate::plan::{State, Status};
 use crate::probing::{PeerView, Prober};
 use crate::switch::io;
 
@@ -91,7 +94,9 @@ impl StatusPublisher {
             self.published_counts = attachment.endpoints.counts().clone();
             self.endpoints = Arc::new(answer_counts(&self.published_counts));
         }
-        let (plan, provisioning) = (cx.planner.plan(), &attachment.provisioning);
+
+        let plan = cx.planner.plan();
+        let provisioning = &attachment.provisioning;
         let silent_since = cx.frames.silent_since();
         let switch = self.switch_status(cx, silent_since.is_some());
         self.snapshot.send_replace(Snapshot {
@@ -124,15 +129,17 @@ impl StatusPublisher {
             switch.state = State::Disconnected;
             switch.detail = "the process hangs or is stopped: its connection is open, and calls get no answer".into();
         }
-        if is_silent != self.snapshot.borrow().silent_since.is_some() {
-            match is_silent {
-                true => tracing::warn!(switch = cx.config.switch.p4runtime, "the switch hangs: {}", switch.detail),
-                false => tracing::info!(switch = cx.config.switch.p4runtime, "the switch answers again"),
-            }
+
+        let was_silent = self.snapshot.borrow().silent_since.is_some();
+        if is_silent && !was_silent {
+            tracing::warn!(switch = cx.config.switch.p4runtime, "the switch hangs: {}", switch.detail);
+        } else if was_silent && !is_silent {
+            tracing::info!(switch = cx.config.switch.p4runtime, "the switch answers again");
         }
+
         let before = std::mem::replace(&mut self.published_switch_state, switch.state);
         if before != switch.state {
-            cx.hub.publish([ClusterEvent::Switch { before, now: switch.state, detail: switch.detail.clone() }]);
+            cx.events.publish([ClusterEvent::Switch { before, now: switch.state, detail: switch.detail.clone() }]);
         }
         switch
     }
@@ -140,12 +147,18 @@ impl StatusPublisher {
 
 /// Counts of answers to endpoints, for the operator API.
 fn answer_counts(counts: &Counts) -> Vec<EndpointCount> {
-    let told = [("offer", counts.offers), ("attached", counts.attached), ("connected", counts.connected)];
-    let told = told.into_iter().filter(|(_, count)| *count > 0).map(|(what, count)| (what.to_owned(), count));
-    let refused = counts.refused.iter().map(|(&code, &count)| {
-        let name = RefusalCode::try_from(code).unwrap_or_default().as_str_name();
-        (format!("refused {}", name.trim_start_matches("REFUSAL_CODE_")), count)
-    });
-    let dropped = counts.dropped.iter().map(|(name, &count)| (format!("dropped {name}"), count));
-    told.chain(refused).chain(dropped).map(|(what, count)| EndpointCount { what, count }).collect()
+    let mut rows = Vec::new();
+    for (what, count) in [("offer", counts.offers), ("attached", counts.attached), ("connected", counts.connected)] {
+        if count > 0 {
+            rows.push(EndpointCount { what: what.to_owned(), count });
+        }
+    }
+    for (&code, &count) in &counts.refused {
+        let name = RefusalCode::try_from(code).unwrap_or_default().as_str_name().trim_start_matches("REFUSAL_CODE_");
+        rows.push(EndpointCount { what: format!("refused {name}"), count });
+    }
+    for (reason, &count) in &counts.dropped {
+        rows.push(EndpointCount { what: format!("dropped {reason}"), count });
+    }
+    rows
 }

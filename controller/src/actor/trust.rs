@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use dmux_wire::GatewayId;
 
 use crate::internal::machines::MachinesView;
+use crate::internal::model::{Fingerprint, Model};
 use crate::internal::{authorities_without, is_authority_removed};
-use crate::model::{Fingerprint, Model};
 use crate::registration::Authorities;
 
 /// What a change of the files or of the replicated state means for the keys that were accepted before it.
@@ -67,7 +67,7 @@ impl Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Command;
+    use crate::internal::model::Command;
 
     fn new_authority() -> Vec<u8> {
         rcgen::generate_simple_self_signed(Vec::new()).unwrap().cert.der().to_vec()

@@ -1,4 +1,7 @@
-//! Collects the [`Evidence`] from the actor's subsystems.
+//! Collects the [`Evidence`] for `dmux status`: for each part of the clients' path, the last [`Sign`] that it works.
+//!
+//! Most subsystems note for their own purposes when something has answered, so this module only asks them. [`Witness`]
+//! keeps the few times that no subsystem needs. Nothing here sends a frame or changes the plan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +13,8 @@ use super::evidence::{Evidence, Sign, TunnelEvidence};
 use super::groups::tunnel_checks;
 use super::routers::checks::routers_of;
 use crate::internal::NextHopContact;
+use crate::internal::model::{GroupAddress, RegistrationKey};
 use crate::internal::path_checks::tunnels::{Delivery, Encapsulation, Tunnel};
-use crate::model::{GroupAddress, RegistrationKey};
 
 /// Time in which a programmed switch returns some frame. A flooded BMv2 holds them for seconds.
 const FIRST_FRAME_WITHIN: Duration = Duration::from_secs(10);
@@ -30,6 +33,7 @@ pub(super) struct Witness {
 }
 
 impl Witness {
+    /// Called after each run of the actor. Signs count only since the switch has had its entries.
     pub fn follow_switch(&mut self, now: Duration, is_programmed: bool) {
         if is_programmed {
             self.programmed_since.get_or_insert(now);
@@ -39,19 +43,23 @@ impl Witness {
         }
     }
 
+    /// Notes a frame that the controller has sent through the switch to itself.
     pub fn on_test_frame(&mut self, now: Duration) {
         self.test_frame_at = Some(now);
     }
 
+    /// Notes a message of an endpoint on an access LAN.
     pub fn on_endpoint(&mut self, now: Duration, port: PortId) {
         self.endpoint_at.insert(port.get(), now);
     }
 }
 
+/// The sign of something that last happened at `at`, or has not happened yet.
 fn seen(what: &'static str, at: Option<Duration>, now: Duration) -> Sign {
     at.map_or(Sign::Awaited, |at| Sign::Seen { what, age: now.saturating_sub(at) })
 }
 
+/// The signs of next hops, by name.
 fn of_next_hops<'a>(
     what: &'static str,
     contacts: impl Iterator<Item = (&'a str, NextHopContact)>,
@@ -65,7 +73,14 @@ fn of_next_hops<'a>(
     contacts.map(|(name, contact)| (name.to_owned(), sign(contact))).collect()
 }
 
+/// Adds the sign of one more way to a group's members. One working way is enough.
+fn add_sign(signs: &mut BTreeMap<GroupAddress, Sign>, group: GroupAddress, sign: Sign) {
+    let known = signs.entry(group).or_default();
+    *known = known.or(sign);
+}
+
 impl Actor {
+    /// The signs of all parts.
     pub(super) fn evidence(&self, now: Duration) -> Evidence {
         let ipv6_contacts = self.next_hops.ipv6.iter().flat_map(|hops| hops.contacts());
         let mut evidence = Evidence {
@@ -91,6 +106,7 @@ impl Actor {
         evidence
     }
 
+    /// Whether frames pass between the switch and this controller.
     fn cpu_port_sign(&self, evidence: &Evidence, now: Duration) -> Sign {
         let Some(since) = self.witness.programmed_since else { return Sign::Awaited };
         if self.witness.test_frame_at.is_some() {
@@ -109,6 +125,7 @@ impl Actor {
         if programmed_for >= FIRST_FRAME_WITHIN { Sign::Missing } else { Sign::Awaited }
     }
 
+    /// The latest of the three ways in which a router shows that it lives.
     fn router_sign(&self, router: &RegistrationKey, now: Duration) -> Sign {
         let checks = &self.router_checks;
         let sign = seen("a router has answered its clients or a check", checks.series.seen_at(router), now)
@@ -121,6 +138,7 @@ impl Actor {
         sign
     }
 
+    /// The sign of each tunnel to another gateway. A failing one also gets a group that suffers from it, as an example.
     fn tunnel_evidence(&self, now: Duration) -> BTreeMap<Tunnel, TunnelEvidence> {
         let deliveries: BTreeMap<_, _> = self.peers.through_gateways.tunnels.deliveries(now).collect();
         let checkable = tunnel_checks::checkable(&self.cx);
@@ -148,12 +166,10 @@ impl Actor {
         tunnels
     }
 
+    /// The latest sign of any member of each group, here or behind a tunnel.
     fn group_signs(&self, tunnels: &BTreeMap<Tunnel, TunnelEvidence>, now: Duration) -> BTreeMap<GroupAddress, Sign> {
         let mut signs = BTreeMap::new();
-        let mut add = |group, sign| {
-            let known: &mut Sign = signs.entry(group).or_default();
-            *known = known.or(sign);
-        };
+        let mut add = |group, sign| add_sign(&mut signs, group, sign);
 
         let checks = &self.groups.checks;
         let here = &self.cx.planner.local().members;

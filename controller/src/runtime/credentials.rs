@@ -1,4 +1,7 @@
-//! Reads and validates the files that a configuration names: the switch's program, authorities and certificates.
+//! Reads and validates the files that a configuration names: the switch's program, CAs and certificates.
+//!
+//! The start and `dmux controller --check` read all of them through [`Loaded::of`]. A reload and the renewal of
+//! certificates read single ones again.
 
 use std::path::Path;
 
@@ -9,7 +12,7 @@ use dmux_wire::text;
 
 use super::ControllerError;
 use super::own_certificates::OwnCertificates;
-use super::trust::{self, FILES};
+use super::trust::{self, CONTROLLERS_FILE, MACHINES_FILE};
 use crate::actor::clock::WallClock;
 use crate::certificates::{self, CertificateError, Expiry, Pem};
 use crate::config::{ConfigFile, ControllerConfig, PeeringTls, RemoteApiConfig};
@@ -19,6 +22,7 @@ use crate::switch::Pipeline;
 /// The loaded files.
 pub(super) struct Loaded {
     pub(super) pipeline: Pipeline,
+    /// The CAs of routers, members and endpoints.
     pub(super) authorities: Authorities,
     /// Expected refusals by or of peers, routers and operators. They do not prevent a start, because existing
     /// registrations continue, and not every peer checks certificates.
@@ -29,25 +33,18 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
+    /// Reads all files. `peering` is the table `[peering.tls]`, and `has_ipv6` says whether the site serves IPv6
+    /// clients.
     pub(super) fn of(
         config: &ControllerConfig,
         peering: Option<&PeeringTls>,
         has_ipv6: bool,
         wall: &WallClock,
     ) -> Result<Self, ControllerError> {
-        let prefix = &config.switch.pipeline;
-        let wanted = config.gateway.flow_addresses.map_or(0, |flows| 1 << (32 - flows.length()));
-        let pipeline = if prefix.as_os_str().is_empty() {
-            Pipeline::built_in_with(wanted, has_ipv6)?
-        } else {
-            Pipeline::read(prefix)?
-        };
-        if wanted > pipeline.flow_addresses() {
-            return Err(ControllerError::FlowAddresses { wanted, has: pipeline.flow_addresses() });
-        }
+        let pipeline = load_pipeline(config, has_ipv6)?;
         let (authorities, mut warnings) = authorities(config, wall)?;
-        let (own, of_own) = OwnCertificates::of(config, wall)?;
-        warnings.extend(of_own);
+        let (own, own_warnings) = OwnCertificates::of(config, wall)?;
+        warnings.extend(own_warnings);
         warnings.extend(pipeline.unusable_ports(&config.site));
         warnings.extend(pipeline.repeated_meters(&config.site));
         Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config, peering)? })
@@ -66,6 +63,22 @@ impl Loaded {
         }
         Ok(expiries)
     }
+}
+
+/// The configured program, or else the built-in one. It needs cells for the flows of each of the gateway's flow addresses.
+fn load_pipeline(config: &ControllerConfig, has_ipv6: bool) -> Result<Pipeline, ControllerError> {
+    let flow_addresses = config.gateway.flow_addresses.map_or(0, |prefix| 1 << (32 - prefix.length()));
+    let path = &config.switch.pipeline;
+    let pipeline = if path.as_os_str().is_empty() {
+        Pipeline::built_in_with(flow_addresses, has_ipv6)?
+    } else {
+        Pipeline::read(path)?
+    };
+
+    if flow_addresses > pipeline.flow_addresses() {
+        return Err(ControllerError::FlowAddresses { wanted: flow_addresses, has: pipeline.flow_addresses() });
+    }
+    Ok(pipeline)
 }
 
 /// The file that a setting names, if it is set.
@@ -97,11 +110,11 @@ pub(super) fn authorities(
     let authority = read_pem("authority", &config.authority)?;
     let expired = certificates::wrong_dates(&authority, wall.now())?;
     let warnings = expired.iter().map(|why| format!("{why}: no router and no endpoint of this authority is accepted"));
-    Ok((Authorities::from_pem(&with_sites(authority.text, config, FILES[0]))?, warnings.collect()))
+    Ok((Authorities::from_pem(&with_gateway_authorities(authority.text, config, MACHINES_FILE))?, warnings.collect()))
 }
 
-/// Appends the authorities of the sites that issue certificates.
-fn with_sites(pem: String, config: &ControllerConfig, file: &str) -> String {
+/// Appends the CAs of the cluster's gateways, which `trust` keeps in this file of the data directory.
+fn with_gateway_authorities(pem: String, config: &ControllerConfig, file: &str) -> String {
     pem + "\n" + &trust::read_file(&config.data.join(file))
 }
 
@@ -109,20 +122,24 @@ fn with_sites(pem: String, config: &ControllerConfig, file: &str) -> String {
 pub(super) fn cluster_tls(config: &ControllerConfig) -> Result<Option<TlsConfig>, ControllerError> {
     let Some(tls) = &config.cluster.tls else { return Ok(None) };
     let certificate = read_pem("cluster.tls.cert", &tls.cert)?;
-    let (key, authority) = (read_pem("cluster.tls.key", &tls.key)?, read_pem("cluster.tls.ca", &tls.ca)?);
+    let key = read_pem("cluster.tls.key", &tls.key)?;
+    let authority = read_pem("cluster.tls.ca", &tls.ca)?;
     Ok(Some(TlsConfig {
         cert_pem: certificate.text.into_bytes(),
         key_pem: key.text.into_bytes(),
-        ca_pem: with_sites(authority.text, config, FILES[1]).into_bytes(),
+        ca_pem: with_gateway_authorities(authority.text, config, CONTROLLERS_FILE).into_bytes(),
         server_name: tls.name.clone(),
     }))
 }
 
 /// The switch, and the TLS identity for it.
 pub(super) fn switch_target(config: &ControllerConfig) -> Result<Target, ControllerError> {
-    let (address, device_id) = (&config.switch.p4runtime, config.switch.device_id);
+    let address = &config.switch.p4runtime;
+    let device_id = config.switch.device_id;
     let Some(tls) = &config.switch.tls else { return Ok(Target::new(format!("http://{address}"), device_id)) };
-    let (certificate, key) = (read_pem("switch.tls.cert", &tls.cert)?, read_pem("switch.tls.key", &tls.key)?);
+
+    let certificate = read_pem("switch.tls.cert", &tls.cert)?;
+    let key = read_pem("switch.tls.key", &tls.key)?;
     let authority = read_pem("switch.tls.ca", &tls.ca)?;
     let identity = (certificate.text.as_bytes(), key.text.as_bytes());
     let target = Target::new(format!("https://{address}"), device_id);
@@ -134,23 +151,26 @@ pub(super) fn operator_api_identity(
     config: &RemoteApiConfig,
     wall: &WallClock,
 ) -> Result<(TlsIdentity, Vec<CertificateError>), ControllerError> {
-    let (certificate, key) = (read_pem("api.remote.cert", &config.cert)?, read_pem("api.remote.key", &config.key)?);
+    let certificate = read_pem("api.remote.cert", &config.cert)?;
+    let key = read_pem("api.remote.key", &config.key)?;
     let authority = read_pem("api.remote.ca", &config.ca)?;
     let expired = certificates::wrong_dates(&authority, wall.now())?;
-    let shown = TlsIdentity {
+    let identity = TlsIdentity {
         cert_pem: certificate.text.into_bytes(),
         key_pem: key.text.into_bytes(),
         client_ca_pem: Some(authority.text.into_bytes()),
     };
-    Ok((shown, expired))
+    Ok((identity, expired))
 }
 
 /// Maximum size of a file with certificates or a key, in bytes: far more than all public CAs together have.
 const MAX_PEM_FILE: u64 = 16 << 20;
 
+/// Reads the certificates or the private key at `path`, which the configuration has under `key`.
 pub(super) fn read_pem(key: &'static str, path: &Path) -> Result<Pem, ControllerError> {
     let is_watched = CERTIFICATE_SETTINGS.iter().any(|(setting, _)| *setting == key);
-    debug_assert!(is_watched || key.rsplit('.').next() == Some("key"), "{key} is missing in CERTIFICATE_SETTINGS");
+    let is_private_key = key.rsplit('.').next() == Some("key");
+    debug_assert!(is_watched || is_private_key, "{key} is missing in CERTIFICATE_SETTINGS");
 
     let text = std::fs::File::open(path).and_then(|file| text::read(file, MAX_PEM_FILE));
     let text = text.map_err(|source| ControllerError::File { key, path: path.to_owned(), source })?;

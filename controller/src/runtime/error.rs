@@ -1,4 +1,5 @@
-//! The errors of a controller.
+//! Why a controller cannot start, or had to stop. `dmux controller` prints these errors, so one about the configuration
+//! begins with the key to correct.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

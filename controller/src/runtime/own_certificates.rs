@@ -1,4 +1,8 @@
-//! Validates this controller's own certificates as its peers do.
+//! Validates this controller's own certificates as those who see them will: other controllers, the switch, and remote
+//! operators.
+//!
+//! The start checks all three, and `renewal` checks each again when its files change. [`OwnCertificate`] decides
+//! whether a faulty one is used with a warning, or refused.
 
 use super::ControllerError;
 use super::credentials::read_pem;
@@ -16,9 +20,11 @@ pub(super) struct OwnCertificates {
 impl OwnCertificates {
     /// The certificates at the start, and warnings about them.
     pub(super) fn of(config: &ControllerConfig, wall: &WallClock) -> Result<(Self, Vec<String>), ControllerError> {
-        let [cluster, switch, operators] =
-            [CertificateUse::Cluster, CertificateUse::SwitchClient, CertificateUse::Operators].map(OwnCertificate::new);
-        let mut own = Self { cluster, switch, operators };
+        let mut own = Self {
+            cluster: OwnCertificate::new(CertificateUse::Cluster),
+            switch: OwnCertificate::new(CertificateUse::SwitchClient),
+            operators: OwnCertificate::new(CertificateUse::Operators),
+        };
         let warnings = [
             own.replace_for_cluster(config, wall)?,
             own.replace_for_switch(config, wall)?,
@@ -27,7 +33,7 @@ impl OwnCertificates {
         Ok((own, warnings.into_iter().flatten().collect()))
     }
 
-    /// Returns warnings, as do the other methods.
+    /// Checks the files of the certificate for other controllers. Returns a warning if it is faulty, but has to be used.
     ///
     /// # Errors
     /// The files are invalid, or the current certificate is better.
@@ -37,28 +43,33 @@ impl OwnCertificates {
         wall: &WallClock,
     ) -> Result<Option<String>, ControllerError> {
         let Some(tls) = &config.cluster.tls else { return Ok(None) };
-        let (certificate, key) = (read_pem("cluster.tls.cert", &tls.cert)?, read_pem("cluster.tls.key", &tls.key)?);
+        let certificate = read_pem("cluster.tls.cert", &tls.cert)?;
+        let key = read_pem("cluster.tls.key", &tls.key)?;
         let authority = read_pem("cluster.tls.ca", &tls.ca)?;
         Ok(self.cluster.replace(check_member(&certificate, &key, &authority, &tls.name, wall.now()))?)
     }
 
+    /// The same for the certificate that the switch sees.
     pub(super) fn replace_for_switch(
         &mut self,
         config: &ControllerConfig,
         wall: &WallClock,
     ) -> Result<Option<String>, ControllerError> {
         let Some(tls) = &config.switch.tls else { return Ok(None) };
-        let (certificate, key) = (read_pem("switch.tls.cert", &tls.cert)?, read_pem("switch.tls.key", &tls.key)?);
+        let certificate = read_pem("switch.tls.cert", &tls.cert)?;
+        let key = read_pem("switch.tls.key", &tls.key)?;
         Ok(self.switch.replace(check_pair(&certificate, &key, wall.now()))?)
     }
 
+    /// The same for the certificate that remote operators see.
     pub(super) fn replace_for_operators(
         &mut self,
         config: &ControllerConfig,
         wall: &WallClock,
     ) -> Result<Option<String>, ControllerError> {
         let Some(remote) = &config.api.remote else { return Ok(None) };
-        let (certificate, key) = (read_pem("api.remote.cert", &remote.cert)?, read_pem("api.remote.key", &remote.key)?);
+        let certificate = read_pem("api.remote.cert", &remote.cert)?;
+        let key = read_pem("api.remote.key", &remote.key)?;
         Ok(self.operators.replace(check_pair(&certificate, &key, wall.now()))?)
     }
 }

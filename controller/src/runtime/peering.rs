@@ -1,7 +1,15 @@
-//! The files and the socket of peering.
+//! Connects `crate::peering` to the machine: loads its certificates, follows their replacement, and feeds it the
+//! connections of the listener.
+//!
+//! ```text
+//!   files ──load──┬─▶ identity ──▶ TLS handshakes with other clusters
+//!                 └─▶ listener ──▶ the replicated state, from which peers learn this controller's address and CAs
+//! ```
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dmux_tls::FileWatch;
 use dmux_wire::GatewayId;
@@ -12,12 +20,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::ControllerError;
-use super::credentials::read_pem;
+use super::credentials::{peering_tls, read_pem};
+use crate::actor::clock::WallClock;
 use crate::certificates::Pem;
 use crate::config::ConfigFile;
 use crate::disk;
-use crate::model::peering::Listener;
-use crate::model::{Fingerprint, Model};
+use crate::internal::model::peering::Listener;
+use crate::internal::model::{Fingerprint, Model};
 use crate::peering::tls::{Identity, Tls};
 use crate::peering::{Peering, Side, authenticate};
 use crate::registration::Now;
@@ -28,18 +37,22 @@ const ACCEPT_QUEUE: usize = 16;
 
 /// What a controller's files contribute to peering.
 pub(super) struct PeeringFiles {
+    /// This controller's certificate and key; `None` if the file has none for peering or for the cluster.
     identity: watch::Sender<Option<Identity>>,
+    /// The description of this controller's listener; `None` without `[peering]`.
     listener: watch::Sender<Option<Listener>>,
     files: FileWatch,
 }
 
 impl PeeringFiles {
+    /// Reads the files for the first time.
     pub fn load(file: &ConfigFile) -> Result<Self, ControllerError> {
         let files = watch_files(file);
-        let (identity, listener) = load(file)?;
+        let Credentials { identity, listener } = load(file)?;
         Ok(Self { identity: watch::Sender::new(identity), listener: watch::Sender::new(listener), files })
     }
 
+    /// Dials other clusters with the latest certificate.
     pub fn network(&self) -> Tls {
         Tls(self.identity.subscribe())
     }
@@ -66,20 +79,18 @@ impl PeeringFiles {
         tokio::join!(peering.run(gateway, listener, incoming), listen);
     }
 
+    /// Loads the files again when one of them is replaced, or the configuration is reloaded.
     async fn follow(self, mut current: watch::Receiver<Arc<ConfigFile>>) {
         let Self { identity, listener, mut files } = self;
-        let renew = |file: &ConfigFile| {
-            let (new_identity, new_listener) = disk::in_this_task(|| load(file))?;
-            identity.send_replace(new_identity);
-            listener.send_replace(new_listener);
-            Ok::<_, ControllerError>(())
-        };
+        let renew = |file: &ConfigFile| disk::in_this_task(|| load(file)).map(|new| new.publish(&identity, &listener));
         let mut file = current.borrow_and_update().clone();
         loop {
             tokio::select! {
                 () = files.follow(|| std::future::ready(renew(&file))) => return,
                 changed = current.changed() => if changed.is_err() { return },
             }
+
+            // The reloaded configuration may name other files.
             file = current.borrow_and_update().clone();
             files = disk::in_this_task(|| watch_files(&file));
             if let Err(error) = renew(&file) {
@@ -89,9 +100,16 @@ impl PeeringFiles {
     }
 }
 
+/// The present state of the files that [`load`] reads.
 fn watch_files(file: &ConfigFile) -> FileWatch {
-    let own = file.peering_tls().into_iter().flat_map(|tls| [tls.cert, tls.key, tls.ca]);
-    FileWatch::new(own.chain(file.peering.as_ref().map(|_| file.authority.clone())).collect())
+    let mut paths = Vec::new();
+    if let Some(tls) = file.peering_tls() {
+        paths.extend([tls.cert, tls.key, tls.ca]);
+    }
+    if file.peering.is_some() {
+        paths.push(file.authority.clone());
+    }
+    FileWatch::new(paths)
 }
 
 /// Checks the files without using them.
@@ -99,45 +117,72 @@ pub fn check(file: &ConfigFile) -> Result<(), ControllerError> {
     load(file).map(drop)
 }
 
-fn load(file: &ConfigFile) -> Result<(Option<Identity>, Option<Listener>), ControllerError> {
-    let Some(tls) = file.peering_tls() else { return Ok((None, None)) };
-    let [cert, key, ca] = match file.peering.as_ref().is_some_and(|peering| peering.tls.is_some()) {
-        true => ["peering.tls.cert", "peering.tls.key", "peering.tls.ca"],
-        false => ["cluster.tls.cert", "cluster.tls.key", "cluster.tls.ca"],
+/// The contents of the files.
+struct Credentials {
+    identity: Option<Identity>,
+    listener: Option<Listener>,
+}
+
+impl Credentials {
+    fn publish(self, identity: &watch::Sender<Option<Identity>>, listener: &watch::Sender<Option<Listener>>) {
+        identity.send_replace(self.identity);
+        listener.send_replace(self.listener);
+    }
+}
+
+fn load(file: &ConfigFile) -> Result<Credentials, ControllerError> {
+    let Some(tls) = file.peering_tls() else { return Ok(Credentials { identity: None, listener: None }) };
+    // Errors name the settings from which the paths have come.
+    let [cert_setting, key_setting, ca_setting] = if peering_tls(file).is_some() {
+        ["peering.tls.cert", "peering.tls.key", "peering.tls.ca"]
+    } else {
+        ["cluster.tls.cert", "cluster.tls.key", "cluster.tls.ca"]
     };
-    let unusable = |key, path: &std::path::Path, why: String| ControllerError::File {
-        key,
-        path: path.to_owned(),
-        source: std::io::Error::other(why),
-    };
-    let authorities = by_key(certificates(&read_pem(ca, &tls.ca)?));
-    let chain = [certificates(&read_pem(cert, &tls.cert)?), authorities.values().cloned().collect()].concat();
-    let private = PrivateKeyDer::from_pem_slice(read_pem(key, &tls.key)?.text.as_bytes());
-    let private = private.map_err(|error| unusable(key, &tls.key, format!("it has no private key: {error}")))?;
-    let identity = Identity::new(chain.iter().cloned().map(CertificateDer::from).collect(), private);
-    let identity =
-        identity.map_err(|error| unusable(cert, &tls.cert, format!("it is unusable with {key}: {error}")))?;
-    let Some(peering) = &file.peering else { return Ok((Some(identity), None)) };
+
+    // Peers know a CA only by the fingerprint of its key, so the chain has to include the CAs' certificates.
+    let authorities = by_fingerprint(certificates(&read_pem(ca_setting, &tls.ca)?));
+    let mut chain = certificates(&read_pem(cert_setting, &tls.cert)?);
+    chain.extend(authorities.values().cloned());
+    let private_key = PrivateKeyDer::from_pem_slice(read_pem(key_setting, &tls.key)?.text.as_bytes())
+        .map_err(|error| unusable(key_setting, &tls.key, format!("it has no private key: {error}")))?;
+    let identity = Identity::new(chain.iter().cloned().map(CertificateDer::from).collect(), private_key)
+        .map_err(|error| unusable(cert_setting, &tls.cert, format!("it is unusable with {key_setting}: {error}")))?;
+    let Some(peering) = &file.peering else { return Ok(Credentials { identity: Some(identity), listener: None }) };
 
     let listener = Listener {
         address: peering.address(),
         name: peering.name.clone(),
         controller_authorities: authorities.into_keys().collect(),
-        router_authorities: by_key(certificates(&read_pem("authority", &file.authority)?)),
+        router_authorities: by_fingerprint(certificates(&read_pem("authority", &file.authority)?)),
     };
-    listener.check().map_err(|why| unusable(ca, &tls.ca, format!("peers cannot get it, or `authority`: {why}")))?;
-    // A warning, because an expired certificate must not keep the gateway from serving.
-    let now = Now { mono: std::time::Duration::ZERO, unix: super::WallClock::system().now() };
-    if let Err(why) = authenticate(&Model::new(), now, &chain, Side::Server, &listener.controller_authorities) {
-        tracing::warn!("{cert}: {}: peers will refuse it: {why}", tls.cert.display());
+    if let Err(why) = listener.check() {
+        return Err(unusable(ca_setting, &tls.ca, format!("peers cannot get it, or `authority`: {why}")));
     }
-    Ok((Some(identity), Some(listener)))
+
+    // Only a warning, because an expired certificate must not keep the gateway from serving.
+    let now = Now { mono: Duration::ZERO, unix: WallClock::system().now() };
+    if let Err(why) = authenticate(&Model::new(), now, &chain, Side::Server, &listener.controller_authorities) {
+        tracing::warn!("{cert_setting}: {}: peers will refuse it: {why}", tls.cert.display());
+    }
+    Ok(Credentials { identity: Some(identity), listener: Some(listener) })
 }
 
+fn unusable(setting: &'static str, path: &Path, why: String) -> ControllerError {
+    ControllerError::File { key: setting, path: path.to_owned(), source: std::io::Error::other(why) }
+}
+
+/// The readable certificates of a file, in DER.
 fn certificates(pem: &Pem) -> Vec<Vec<u8>> {
     CertificateDer::pem_slice_iter(pem.text.as_bytes()).flatten().map(|der| der.to_vec()).collect()
 }
 
-fn by_key(certificates: Vec<Vec<u8>>) -> BTreeMap<Fingerprint, Vec<u8>> {
-    certificates.into_iter().filter_map(|der| Some((certificate_fingerprint(&der).ok()?.0, der))).collect()
+/// Certificates by the fingerprints of their keys.
+fn by_fingerprint(certificates: Vec<Vec<u8>>) -> BTreeMap<Fingerprint, Vec<u8>> {
+    let mut by_fingerprint = BTreeMap::new();
+    for der in certificates {
+        if let Ok((fingerprint, _)) = certificate_fingerprint(&der) {
+            by_fingerprint.insert(fingerprint, der);
+        }
+    }
+    by_fingerprint
 }

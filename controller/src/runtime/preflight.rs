@@ -1,5 +1,7 @@
-//! Checks of `dmux controller --check` beyond the configuration itself.
+//! The checks of `dmux controller --check` beyond the configuration itself: [`check`] reads the files that it names,
+//! and [`preflight_check`] calls the other nodes and the switch. Neither changes anything.
 
+use std::path::Path;
 use std::time::Duration;
 
 use dmux_p4rt::client::{Session, Target};
@@ -23,12 +25,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
     let Loaded { mut warnings, endings, pipeline, .. } = Loaded::of(config, None, true, &wall)?;
+    // A certificate that has expired has its warning already.
     if warnings.is_empty() {
-        warnings.extend(endings.iter().filter_map(|ending| ending.warning(wall.now())));
+        warnings.extend(endings.iter().filter_map(|expiry| expiry.warning(wall.now())));
     }
     if let Some(remote) = &config.api.remote {
-        warnings.extend(operator_api_identity(remote, &wall)?.1.iter().map(ToString::to_string));
+        let (_, expired_authorities) = operator_api_identity(remote, &wall)?;
+        warnings.extend(expired_authorities.iter().map(ToString::to_string));
     }
+
     warnings.extend(pipeline.missing_features());
     warnings.extend(shared_authorities(config)?);
     warnings.extend(disk::low_space(&config.data, disk::free_bytes(&config.data)).map(|problem| problem.to_string()));
@@ -38,48 +43,50 @@ pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> 
 /// Authorities that certify both routers and controllers or operators: a certificate for one purpose would be accepted
 /// for the other.
 fn shared_authorities(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
-    let certificates = |key, path| -> Result<Vec<CertificateDer<'static>>, ControllerError> {
-        // Files with other contents were refused before.
-        Ok(CertificateDer::pem_slice_iter(read_pem(key, path)?.text.as_bytes()).flatten().collect())
-    };
-    let routers = certificates("authority", &config.authority)?;
-    let mut found = Vec::new();
+    let of_routers = read_certificates("authority", &config.authority)?;
     let cluster = config.cluster.tls.iter().map(|tls| ("cluster.tls.ca", &tls.ca, "controllers"));
     let remote = config.api.remote.iter().map(|remote| ("api.remote.ca", &remote.ca, "operators"));
-    for (key, path, whom) in cluster.chain(remote) {
-        if certificates(key, path)?.iter().any(|authority| routers.contains(authority)) {
-            found.push(format!(
-                "{key}: {} is `authority`, too; make another one for {whom} (`dmux ca init`)",
-                path.display()
-            ));
+
+    let mut warnings = Vec::new();
+    for (key, path, holders) in cluster.chain(remote) {
+        if read_certificates(key, path)?.iter().any(|authority| of_routers.contains(authority)) {
+            let path = path.display();
+            warnings
+                .push(format!("{key}: {path} is `authority`, too; make another one for {holders} (`dmux ca init`)"));
         }
     }
-    Ok(found)
+    Ok(warnings)
+}
+
+fn read_certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, ControllerError> {
+    // Files with other contents were refused before.
+    Ok(CertificateDer::pem_slice_iter(read_pem(key, path)?.text.as_bytes()).flatten().collect())
 }
 
 /// Checks the configured remote parties: whether the other initial members answer at their addresses, and whether the
 /// switch has the ports.
 pub async fn preflight_check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let tls = store_config(config, Start::Existing)?.tls;
-    let mut odd = Vec::new();
+    let mut warnings = Vec::new();
     for (node, address) in &config.cluster.members {
         match who_listens(address, tls.as_ref(), PROBE_TIMEOUT).await {
             Ok(id) if id.to_string() == *node => {}
-            Ok(id) => odd.push(format!("{address} should be node {node}, but node {id} answers there")),
+            Ok(id) => warnings.push(format!("{address} should be node {node}, but node {id} answers there")),
             // This is the node that is going to be started.
             Err(_) if *node == config.node.to_string() => {}
-            Err(why) => odd.push(format!("node {node} does not answer at {address}: {why}")),
+            Err(why) => warnings.push(format!("node {node} does not answer at {address}: {why}")),
         }
     }
+
     let switch = Target { connect_timeout: PROBE_TIMEOUT, ..switch_target(config)? };
     // Without an election id the session is read-only and does not disturb the primary.
     match Session::connect(switch, None).await {
         Ok((session, _events)) => {
             if let Ok(Some(ports)) = session.read_port_states().await {
-                odd.extend(links::missing_ports(&config.site, &ports));
+                warnings.extend(links::missing_ports(&config.site, &ports));
             }
         }
-        Err(why) => odd.push(format!("the switch does not answer at {}: {why}", config.switch.p4runtime)),
+        Err(why) => warnings.push(format!("the switch does not answer at {}: {why}", config.switch.p4runtime)),
     }
-    Ok(odd)
+    Ok(warnings)
 }

@@ -14,7 +14,7 @@ use thiserror::Error;
 use super::ControllerError;
 use super::credentials::cluster_tls;
 use crate::config::ControllerConfig;
-use crate::model::NodeId;
+use crate::internal::model::NodeId;
 use crate::replicated::Replicated;
 
 const ROOT: u32 = 0;
@@ -54,7 +54,11 @@ pub fn restore(config: &ControllerConfig, backup: &[u8]) -> Result<String, Contr
     let owner = dir.ancestors().find_map(|existing| fs::metadata(existing).ok());
     Store::<Replicated>::restore(dir, config.node, &address, backup)?;
 
-    if let Some(owner) = owner.filter(|owner| geteuid().as_raw() == ROOT && owner.uid() != ROOT) {
+    // Otherwise the controller, which runs as the directory's owner, could not write the files.
+    if geteuid().as_raw() == ROOT
+        && let Some(owner) = owner
+        && owner.uid() != ROOT
+    {
         give_to(&owner, &dir.join(".")).map_err(|source| ControllerError::File {
             key: "data",
             path: dir.clone(),
@@ -87,8 +91,10 @@ pub fn backup_of_directory(dir: &Path) -> Result<Vec<u8>, ControllerError> {
 /// the other voters of the old cluster.
 pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec<NodeId>), RecoveryError> {
     let dir = &config.data;
-    if let Some(owner) = fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != geteuid().as_raw()) {
-        return Err(RecoveryError::OtherUser { dir: dir.clone(), owner });
+    if let Ok(metadata) = fs::metadata(dir)
+        && metadata.uid() != geteuid().as_raw()
+    {
+        return Err(RecoveryError::OtherUser { dir: dir.clone(), owner: metadata.uid() });
     }
     let node = StoppedNode::open(dir)?;
     if node.id() != config.node {
@@ -96,9 +102,10 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
     }
     // A log that this program cannot apply must not become a cluster.
     node.backup(Replicated::default())?;
+
     let mut others = node.voters();
     let voters = others.len();
-    let recorded = others.remove(&config.node);
+    let own_record = others.remove(&config.node);
     let tls = cluster_tls(config)?;
     let mut answering = Vec::new();
     let mut refusing = Vec::new();
@@ -111,15 +118,17 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
         }
     }
 
+    // The cluster is not lost if the running voters are a majority together with this node.
     let running = answering.len() + refusing.len();
-    if running > 0 && 2 * (running + usize::from(recorded.is_some())) > voters {
+    let available = if own_record.is_some() { running + 1 } else { running };
+    if running > 0 && 2 * available > voters {
         return Err(match refusing.pop() {
             Some((node, why)) => RecoveryError::CertificateRefused { node, why },
             None => RecoveryError::NotLost { answering },
         });
     }
 
-    let address = own_address(config).or(recorded.map(|member| member.addr));
+    let address = own_address(config).or(own_record.map(|member| member.addr));
     let address = address.unwrap_or_else(|| config.cluster.listen.to_string());
     node.force_new_cluster(&address)?;
     // The survivor may lack revocations that peers have seen.
@@ -129,6 +138,9 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
 
 /// The address of this node, if the file has one at which others can reach it.
 fn own_address(config: &ControllerConfig) -> Option<String> {
-    let listen = Some(config.cluster.listen).filter(|listen| !listen.ip().is_unspecified());
-    config.cluster.members.get(&config.node.to_string()).cloned().or(listen.map(|listen| listen.to_string()))
+    if let Some(address) = config.cluster.members.get(&config.node.to_string()) {
+        return Some(address.clone());
+    }
+    let listen = config.cluster.listen;
+    if listen.ip().is_unspecified() { None } else { Some(listen.to_string()) }
 }

@@ -1,4 +1,7 @@
-//! Reloads of the configuration file.
+//! Reloads of the configuration file, for `Controller::run_with_reloads`.
+//!
+//! A reload is checked completely before anything changes. Then the actor adopts it, and only after that the other
+//! tasks see it. Keys that need a restart keep their old values.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use crate::{disk, speaker};
 /// The reason why a reload changed nothing.
 #[derive(Debug, Error)]
 enum ReloadError {
-    /// The key and its correction.
+    /// A value is invalid. The text has the key and its correction.
     #[error("{0}")]
     Value(String),
     #[error(transparent)]
@@ -26,8 +29,10 @@ enum ReloadError {
 
 /// The configuration in effect. The actor adopts a changed one first; all other tasks then receive it from here.
 pub(super) struct Configuration {
+    /// The tasks subscribe to this channel.
     pub current: watch::Sender<Arc<ConfigFile>>,
     pub actor: mpsc::Sender<Input>,
+    /// Keeps the error of the last reload for `dmux status`.
     pub status: Arc<StatusMemory>,
 }
 
@@ -60,12 +65,11 @@ impl Configuration {
         if running.dmux.to_cluster() != new.dmux.to_cluster() {
             tracing::warn!("[dmux] has the initial values of a new cluster only; `dmux config` changes the cluster's");
         }
-        match needs_restart.is_empty() {
-            true => tracing::info!("the configuration is reloaded"),
-            false => tracing::warn!(
-                "the configuration is reloaded, except for keys that need a restart: {}",
-                needs_restart.join(", ")
-            ),
+        if needs_restart.is_empty() {
+            tracing::info!("the configuration is reloaded");
+        } else {
+            let keys = needs_restart.join(", ");
+            tracing::warn!("the configuration is reloaded, except for keys that need a restart: {keys}");
         }
         Ok(())
     }

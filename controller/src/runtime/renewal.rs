@@ -1,4 +1,12 @@
-//! Reloads certificates that are replaced on disk, or by a reload of the configuration, while the controller runs.
+//! The task that loads certificates which are replaced on disk, or by a reload of the configuration, while the
+//! controller runs.
+//!
+//! ```text
+//!   files ──▶ renew ──┬─▶ the store: the certificate for other controllers
+//!                     ├─▶ the remote operator API: its certificate, and the operators' CAs
+//!                     ├─▶ the session task: the certificate for the next connection to the switch
+//!                     └─▶ the actor: the CAs of routers, members and endpoints
+//! ```
 
 use std::sync::Arc;
 
@@ -25,7 +33,9 @@ pub(super) struct Renewal {
     pub config: Arc<ConfigFile>,
     pub store: Store<Replicated>,
     pub wall: WallClock,
+    /// When the certificates in use expire.
     pub endings: Endings,
+    /// Remembers which certificates in use are good, so that no faulty one replaces them.
     pub own: Mutex<OwnCertificates>,
     /// The TLS identity of the remote operator API, if enabled.
     pub remote: Option<watch::Sender<TlsIdentity>>,
@@ -33,6 +43,7 @@ pub(super) struct Renewal {
     pub switch: watch::Sender<Target>,
     /// The actor, which checks the certificates of routers and endpoints.
     pub actor: mpsc::Sender<Input>,
+    /// Keeps the error of the last renewal for `dmux status`.
     pub status: Arc<StatusMemory>,
 }
 
@@ -44,6 +55,8 @@ impl Renewal {
                 () = files.follow(|| self.renew()) => return,
                 changed = current.changed() => if changed.is_err() { return },
             }
+
+            // The reloaded configuration may name other files.
             self.config = current.borrow_and_update().clone();
             files = disk::in_this_task(|| watch(&self.config));
             if let Err(error) = self.renew().await {
@@ -54,14 +67,21 @@ impl Renewal {
 
     /// Each part is independent: a bad certificate for the switch does not prevent the renewal of the cluster's.
     async fn renew(&self) -> Result<(), ControllerError> {
-        let of_authority = self.renew_authority().await;
-        let parts =
-            disk::in_this_task(|| [self.renew_cluster(), self.renew_remote(), self.renew_switch(), of_authority]);
-        let endings = disk::in_this_task(|| Loaded::expiries(&self.config, peering_tls(&self.config)));
-        let endings = endings.map(|endings| *self.endings.write() = endings);
-        let outcome = endings.and(parts.into_iter().collect::<Result<(), _>>());
+        let authority = self.renew_authority().await;
+        let [cluster, remote, switch] =
+            disk::in_this_task(|| [self.renew_cluster(), self.renew_remote(), self.renew_switch()]);
+        let expiries = self.renew_expiries();
+
+        // The first error is reported.
+        let outcome = expiries.and(cluster).and(remote).and(switch).and(authority);
         *self.status.failed_renewal.lock() = outcome.as_ref().err().map(ToString::to_string);
         outcome
+    }
+
+    fn renew_expiries(&self) -> Result<(), ControllerError> {
+        let expiries = disk::in_this_task(|| Loaded::expiries(&self.config, peering_tls(&self.config)))?;
+        *self.endings.write() = expiries;
+        Ok(())
     }
 
     fn own(&self) -> MutexGuard<'_, OwnCertificates> {
@@ -79,7 +99,8 @@ impl Renewal {
     fn renew_remote(&self) -> Result<(), ControllerError> {
         if let (Some(renewed), Some(remote)) = (&self.remote, &self.config.api.remote) {
             warn(self.own().replace_for_operators(&self.config, &self.wall)?);
-            renewed.send_replace(operator_api_identity(remote, &self.wall)?.0);
+            let (identity, _) = operator_api_identity(remote, &self.wall)?;
+            renewed.send_replace(identity);
         }
         Ok(())
     }
@@ -100,7 +121,9 @@ impl Renewal {
 }
 
 fn warn(warnings: impl IntoIterator<Item = String>) {
-    warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// The state of all configured certificates and keys before they are loaded.
@@ -110,15 +133,9 @@ pub(super) fn watch(config: &ConfigFile) -> FileWatch {
     let remote = config.api.remote.iter().flat_map(|remote| [&remote.cert, &remote.key, &remote.ca]);
     // `peering` loads these itself. They are here for their expiry.
     let peering = peering_tls(config).into_iter().flat_map(|tls| [&tls.cert, &tls.ca]);
-    let of_sites = super::trust::FILES.map(|file| config.data.join(file));
-    FileWatch::new(
-        cluster
-            .chain(switch)
-            .chain(remote)
-            .chain(peering)
-            .chain([&config.authority])
-            .cloned()
-            .chain(of_sites)
-            .collect(),
-    )
+
+    let mut paths: Vec<_> = cluster.chain(switch).chain(remote).chain(peering).cloned().collect();
+    paths.push(config.authority.clone());
+    paths.extend(super::trust::FILES.map(|file| config.data.join(file)));
+    FileWatch::new(paths)
 }

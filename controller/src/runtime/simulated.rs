@@ -21,16 +21,16 @@ use crate::actor::event_bus::EventBus;
 use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
 use crate::actor::inspection::{ActorView, Inspection};
 use crate::actor::routers::probe_calls::Probes;
-use crate::actor::{Actor, ActorChannels};
+use crate::actor::{Actor, ActorChannels, ProgramFeatures};
 use crate::api::status::failing_clients;
 use crate::api::status_memory::RecentProtocols;
 use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::internal::ClockUnit;
+use crate::internal::model::{Destination, Model};
+use crate::internal::plan::Reconciler;
 use crate::known_state::KnownState;
-use crate::model::{Destination, Model};
-use crate::plan::Reconciler;
 use crate::registration::Authorities;
 use crate::replicated::Replicated;
 use crate::switch::session::{PacketOutSink, SwitchAction, SwitchInput};
@@ -43,6 +43,7 @@ pub struct Parts {
     pub store: Store<Replicated>,
     /// CAs that may issue certificates to providers.
     pub authorities: Authorities,
+    /// The key of the cookies for routers and endpoints.
     pub secret: [u8; 32],
     pub wall: WallClock,
     /// Sink of packet-outs.
@@ -54,17 +55,19 @@ pub struct SimulatedController {
     inputs: mpsc::Sender<Input>,
     epoch: watch::Receiver<Option<u64>>,
     state: KnownState,
+    /// What [`Self::failing_clients`] remembers between its calls.
     recent: Mutex<RecentProtocols>,
     _tasks: JoinSet<()>,
 }
 
 impl SimulatedController {
-    /// Starts the tasks. The receiver yields the actions for the switch.
+    /// Starts the tasks. `prepare` may configure the reconciler before it runs. The receiver yields the actions for the
+    /// switch.
     pub fn spawn(parts: Parts, prepare: fn(&mut Reconciler)) -> (Self, mpsc::Receiver<SwitchAction>) {
         Self::spawn_with(parts, RoutingConfig::default(), prepare)
     }
 
-    /// The same with the later keys of the file.
+    /// The same with the keys of the file that [`ControllerConfig`] lacks, such as those of the announcement.
     pub fn spawn_with(
         parts: Parts,
         routing: RoutingConfig,
@@ -76,39 +79,34 @@ impl SimulatedController {
         let (inputs, input_rx) = mpsc::channel(INPUT_QUEUE);
         let (actions, action_rx) = mpsc::channel(ACTION_QUEUE);
         let within = Duration::from_millis(config.timers.propose_ms);
-        let (renewals, renewing) = LeaseRenewals::new(store.clone(), wall.clone(), within, inputs.clone());
-        let links = ActorChannels {
+        let (renewals, renewal_batches) = LeaseRenewals::new(store.clone(), wall.clone(), within, inputs.clone());
+
+        let channels = ActorChannels {
             actions,
             inputs: inputs.clone(),
             frames,
             // No P4Runtime session, because counters are not simulated.
             session: watch::channel(None).1,
             wall: wall.clone(),
-            hub: EventBus::new(config.gateway.id.into(), wall.clone()),
+            events: EventBus::new(config.gateway.id.into(), wall.clone()),
             probes: Probes::default(),
             renewals,
-            sizes: BTreeMap::new(),
-            choices: true,
-            group_numbers: true,
-            has_flows: true,
-            checks_over_ipv6: false,
-            meter_overhead: 0,
-            suspicions: false,
-            clock_unit: ClockUnit::Micros,
-            offered: PeerServices::default(),
-            routing,
+            peer_services: PeerServices::default(),
             local_drain: watch::channel(None).1,
+            program: simulated_program(),
+            routing,
         };
-        let mut actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
+        let mut actor = Actor::new(config.clone(), store.clone(), authorities, secret, channels);
         prepare(actor.reconciler());
-        let state = actor.known_state();
+        let state = actor.outputs().known_state;
+
         let mut tasks = JoinSet::new();
         tasks.spawn(actor.run(input_rx));
-        tasks.spawn(renewing);
+        tasks.spawn(renewal_batches);
         tasks.spawn(leases::expire_leases(config.clone(), store.clone(), wall.clone()));
         // A simulated switch does not refuse epochs.
-        let outbid = watch::channel(0).1;
-        tasks.spawn(gateway_claim::claim_gateway(config, None, store, epoch_tx, outbid, wall));
+        let accepted_epoch = watch::channel(0).1;
+        tasks.spawn(gateway_claim::claim_gateway(config, None, store, epoch_tx, accepted_epoch, wall));
         (Self { inputs, epoch, state, recent: Mutex::default(), _tasks: tasks }, action_rx)
     }
 
@@ -130,23 +128,7 @@ impl SimulatedController {
 
     /// Connects a metanet owner that grants every request of an endpoint.
     pub fn grant_all(&self, metanet: Destination) {
-        let (to, mut told) = mpsc::channel(MAX_APPROVAL_REQUESTS);
-        let inputs = self.inputs.clone();
-        let operator = MetanetOwnerId::default();
-        tokio::spawn(async move {
-            let mut says = OwnerMessage::Hello { metanets: [metanet].into(), to };
-            while inputs.send(Input::Operator(operator, says)).await.is_ok() {
-                says = loop {
-                    // The stream ends with the controller.
-                    let Some(Ok(ToOperator { what })) = told.recv().await else { return };
-                    if let Some(What::Request(ConnectRequest { id, rate, lease, .. })) = what
-                        && let Ok(lease) = lease.parse()
-                    {
-                        break OwnerMessage::Verdict(ApprovalRequestId(id), Verdict::Grant { rate, lease });
-                    }
-                };
-            }
-        });
+        tokio::spawn(grant_requests(self.inputs.clone(), metanet));
     }
 
     /// The causes for which `dmux status` reports that this gateway's clients fail; `None` when the actor has ended.
@@ -160,9 +142,42 @@ impl SimulatedController {
 
     /// Runs `f` on the actor's state machines; `None` when the actor has ended.
     pub async fn inspect<T: Send + 'static>(&self, f: impl FnOnce(ActorView<'_>) -> T + Send + 'static) -> Option<T> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        self.inputs.send(Input::Inspect(Inspection::new(f, tx))).await.ok()?;
-        rx.await.ok()
+        let (reply, result) = tokio::sync::oneshot::channel();
+        self.inputs.send(Input::Inspect(Inspection::new(f, reply))).await.ok()?;
+        result.await.ok()
+    }
+}
+
+/// What the simulated switch supports.
+fn simulated_program() -> ProgramFeatures {
+    ProgramFeatures {
+        sizes: BTreeMap::new(),
+        has_group_policies: true,
+        has_group_numbers: true,
+        has_flows: true,
+        has_suspicions: false,
+        checks_over_ipv6: false,
+        meter_overhead: 0,
+        clock_unit: ClockUnit::Micros,
+    }
+}
+
+/// Acts as the owner of a metanet, and grants each request as it is. Ends with the controller.
+async fn grant_requests(inputs: mpsc::Sender<Input>, metanet: Destination) {
+    let owner = MetanetOwnerId::default();
+    let (to, mut from_actor) = mpsc::channel(MAX_APPROVAL_REQUESTS);
+    let hello = OwnerMessage::Hello { metanets: [metanet].into(), to };
+    if inputs.send(Input::Operator(owner, hello)).await.is_err() {
+        return;
+    }
+
+    while let Some(Ok(ToOperator { what })) = from_actor.recv().await {
+        let Some(What::Request(ConnectRequest { id, rate, lease, .. })) = what else { continue };
+        let Ok(lease) = lease.parse() else { continue };
+        let grant = OwnerMessage::Verdict(ApprovalRequestId(id), Verdict::Grant { rate, lease });
+        if inputs.send(Input::Operator(owner, grant)).await.is_err() {
+            return;
+        }
     }
 }
 

@@ -20,14 +20,16 @@ use tokio::time::{sleep, timeout};
 use crate::config::ControllerConfig;
 use crate::disk;
 use crate::internal::machines::MachinesView;
+use crate::internal::model::Fingerprint;
 use crate::machines::{EndedAuthorities, pem_blocks, replace_file, site_authorities};
-use crate::model::Fingerprint;
 use crate::registration::Authorities;
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
 
 /// The authorities for machines and for controllers, in the data directory. A start needs them before the state.
-pub(super) const FILES: [&str; 2] = ["machines.crt", "controllers.crt"];
+pub(super) const FILES: [&str; 2] = [MACHINES_FILE, CONTROLLERS_FILE];
+pub(super) const MACHINES_FILE: &str = "machines.crt";
+pub(super) const CONTROLLERS_FILE: &str = "controllers.crt";
 /// Minimum interval between two readings of the state.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Maximum interval between two comparisons of [`FILES`] with the state.
@@ -36,6 +38,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// learn from the leader that it needs another one.
 const AUTHORITY_GRACE: Duration = Duration::from_secs(1);
 
+/// The fingerprints of revoked and removed keys.
 type Keys = Arc<BTreeSet<Fingerprint>>;
 
 /// Runs until the controller stops.
@@ -44,16 +47,18 @@ pub(super) async fn follow(store: Store<Replicated>, config: Arc<ControllerConfi
     tokio::join!(refuse_ended(store.clone(), config.gateway_id(), operators), keep_files(&store, &config.data));
 }
 
+/// Keeps the listeners' refusals in step with the state. A key is refused at once, and the CA of a removed or revoked
+/// gateway after [`AUTHORITY_GRACE`].
 async fn refuse_ended(store: Store<Replicated>, gateway: GatewayId, operators: Recheck) {
     let mut changed = store.changed();
 
     let mut keys = refused_keys(&store);
-    let mut ended = store.read(|r| EndedAuthorities::of(r, gateway));
+    let mut ended = store.read(|replica| EndedAuthorities::of(replica, gateway));
     refuse(&store, &operators, &keys, &ended);
 
     loop {
         changed.mark_unchanged();
-        let new_ended = store.read(|r| EndedAuthorities::of(r, gateway));
+        let new_ended = store.read(|replica| EndedAuthorities::of(replica, gateway));
         let new_keys = refused_keys(&store);
         if new_keys != keys {
             keys = new_keys;
@@ -73,7 +78,7 @@ async fn refuse_ended(store: Store<Replicated>, gateway: GatewayId, operators: R
 }
 
 fn refused_keys(store: &Store<Replicated>) -> Keys {
-    store.read(|r| Arc::new(MachinesView(r).refused_keys().copied().collect()))
+    store.read(|replica| Arc::new(MachinesView(replica).refused_keys().copied().collect()))
 }
 
 /// Ends the connections with such certificates. The remote API needs no CAs here, because it checks each call against
@@ -111,7 +116,7 @@ async fn keep_files(store: &Store<Replicated>, data: &Path) {
 
 /// Writes those of [`FILES`] that differ from the state. Returns whether one did.
 pub(super) async fn write_files(store: &Store<Replicated>, data: &Path) -> io::Result<bool> {
-    let wanted = store.read(|r| site_authorities(r));
+    let wanted = store.read(|replica| site_authorities(replica));
     let files = FILES.map(|name| data.join(name));
     disk::on_own_thread(move || {
         let mut has_written = false;

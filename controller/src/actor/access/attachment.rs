@@ -1,5 +1,12 @@
-//! Attachment of endpoints on access LANs, and their metalinks: frames, proposals, decisions of metanet owners, and
-//! provisioning.
+//! Attachment of endpoints on access LANs, and their requests for metalinks (links with a guaranteed rate).
+//!
+//! The pure state machine [`Attachments`] decides. This module gives it the actor's inputs, and performs the
+//! [`Effect`]s that it returns. A request for a metalink passes these steps, each of which returns here as a new input:
+//!
+//! ```text
+//!   frame ──▶ the metanet's owner ──▶ the cluster ──▶ the switch ──▶ answer to the endpoint
+//!   on_frame    on_metanet_owner      on_proposal      provision
+//! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +20,13 @@ use super::endpoint_watch::{self, EndpointWatch};
 use super::metanet_owners::{MetanetOwnerId, MetanetOwners, OwnerMessage};
 use super::provisioning::{Caller, Provisioning};
 use super::renewals::LeaseRenewals;
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::actor::inbox::Input;
+use crate::actor::inbox::{Input, answer};
 use crate::attachment::{Attachments, AttachmentsConfig, Effect, Token};
-use crate::internal::model::Reply;
+use crate::internal::model::{Endpoint, Reply};
+use crate::internal::plan::SiteConfig;
 use crate::lending::Loans;
-use crate::model::Endpoint;
-use crate::plan::SiteConfig;
 use crate::registration::{Now, ProposalFailed};
 
 /// Time between two comparisons of the metalinks' CAs with the cluster's record and the files.
@@ -36,6 +43,7 @@ pub(crate) struct EndpointAttachment {
     /// Claims and replies that wait for the switch.
     pub provisioning: Provisioning,
     next_authority_check: Duration,
+    /// Finds the endpoints whose frames get lost.
     pub watch: EndpointWatch,
     next_watch_round: Duration,
 }
@@ -53,11 +61,11 @@ impl EndpointAttachment {
         }
     }
 
-    /// Handles a frame on MLI 0 or a control MLI.
+    /// Handles a frame that an endpoint has sent to the gateway itself: a discovery, an attachment or a request.
     pub fn on_frame(&mut self, cx: &mut Context, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
         self.endpoints.set_quorum(cx.store.has_quorum());
-        let answer = cx.store.read(|r| self.endpoints.handle(now, r, reason, port, frame));
-        match answer {
+        let handled = cx.store.read(|replica| self.endpoints.handle(now, replica, reason, port, frame));
+        match handled {
             Ok(effects) => {
                 self.note_frame(now, reason, port, frame);
                 self.perform(cx, effects);
@@ -66,6 +74,7 @@ impl EndpointAttachment {
         }
     }
 
+    /// Tells the watch of a frame that was accepted.
     fn note_frame(&mut self, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
         let Ok((Ethernet { src, .. }, _)) = Ethernet::parse(frame) else { return };
         let endpoint = Endpoint { port: port.get(), mac: src };
@@ -86,9 +95,9 @@ impl EndpointAttachment {
         }
         self.next_watch_round = now.mono + endpoint_watch::ROUND;
 
-        let notices = cx.store.read(|r| {
+        let notices = cx.store.read(|replica| {
             // An endpoint does not renew a lease that yields.
-            let renewable = r.metalinks_of(cx.gateway()).filter(|metalink| !metalink.yields);
+            let renewable = replica.metalinks_of(cx.gateway()).filter(|metalink| !metalink.yields);
             let leases: BTreeMap<_, _> = renewable.map(|metalink| (metalink.endpoint, metalink)).collect();
             let due = self.watch.round(now.mono, |endpoint| leases.contains_key(endpoint));
             due.iter().filter_map(|endpoint| self.endpoints.reminder(now, leases.get(endpoint)?)).collect()
@@ -108,7 +117,7 @@ impl EndpointAttachment {
         // A failed proposal has no log index to wait for.
         let applied = outcome.as_ref().map_or(0, |(applied, _)| *applied);
         let outcome = outcome.map(|(_, reply)| reply);
-        let effects = cx.store.read(|r| self.endpoints.on_committed(now, r, token, outcome));
+        let effects = cx.store.read(|replica| self.endpoints.on_committed(now, replica, token, outcome));
         self.perform_since(cx, applied, effects);
     }
 
@@ -140,26 +149,29 @@ impl EndpointAttachment {
     /// Notifies endpoints of metalinks that others have changed.
     pub fn replicated_changed(&mut self, cx: &mut Context, now: Now) {
         self.provisioning.state_changed();
-        let notices = cx.store.read(|r| self.endpoints.replicated_changed(now, r));
+        let notices = cx.store.read(|replica| self.endpoints.replicated_changed(now, replica));
         self.perform(cx, notices);
     }
 
     /// Notifies endpoints whose metalinks are lent more or less bandwidth than before.
     pub fn lend(&mut self, cx: &mut Context, now: Now, loans: Arc<Loans>) {
-        let notices = cx.store.read(|r| self.endpoints.lend(now, r, loans));
+        let notices = cx.store.read(|replica| self.endpoints.lend(now, replica, loans));
         self.perform(cx, notices);
     }
 
     /// Handles timeouts, and plans the entries of endpoints that have attached or detached. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, now: Now) -> Option<Duration> {
-        let (effects, due) = cx.store.read(|r| self.endpoints.tick(now, r));
+        let (effects, due) = cx.store.read(|replica| self.endpoints.tick(now, replica));
         self.perform(cx, effects);
+
         let changes = self.endpoints.take_changes();
         if !changes.is_empty() {
             cx.replan(|planner, _| planner.update_attached(changes));
         }
+
         self.follow_authorities(cx, now);
-        due.into_iter().chain(self.watch_endpoints(cx, now)).min()
+        let watch_due = self.watch_endpoints(cx, now);
+        earliest([due, watch_due])
     }
 
     /// Has the cluster record the CAs of this gateway's metalinks, and release those of CAs that have left the files.
@@ -168,7 +180,7 @@ impl EndpointAttachment {
             return;
         }
         self.next_authority_check = now.mono + AUTHORITY_CHECK_INTERVAL;
-        for command in cx.store.read(|r| self.endpoints.authority_commands(r, now.unix_ms())) {
+        for command in cx.store.read(|replica| self.endpoints.authority_commands(replica, now.unix_ms())) {
             cx.propose_detached(command, "the CA of a metalink was not followed; that is proposed again");
         }
     }
@@ -181,14 +193,14 @@ impl EndpointAttachment {
         now: Now,
         revoke_loans: impl FnOnce(&mut Context, &mut Self),
     ) -> Option<Duration> {
-        if self.provisioning.tick(cx, now.mono) {
+        let must_check_metalinks = self.provisioning.tick(cx, now.mono);
+        if must_check_metalinks {
             revoke_loans(cx, self);
             for (caller, outcome) in self.provisioning.answers(cx, now.mono) {
                 match caller {
-                    // The receiver may have been dropped.
-                    Caller::Operator(reply) => drop(reply.send(outcome)),
+                    Caller::Operator(reply) => answer(reply, outcome),
                     Caller::Endpoint(token) => {
-                        let effects = cx.store.read(|r| self.endpoints.programmed(now, r, token, outcome));
+                        let effects = cx.store.read(|replica| self.endpoints.programmed(now, replica, token, outcome));
                         self.perform(cx, effects);
                     }
                 }
@@ -198,14 +210,15 @@ impl EndpointAttachment {
         self.provisioning.programming.next_deadline()
     }
 
+    /// Performs effects that do not stem from a proposal, so that the replica has their metalinks already.
     fn perform(&mut self, cx: &mut Context, effects: Vec<Effect>) {
         if !effects.is_empty() {
-            let applied = cx.store.read(|r| r.applied());
+            let applied = cx.store.read(|replica| replica.applied());
             self.perform_since(cx, applied, effects);
         }
     }
 
-    /// `applied` is the log index at which metalinks to wait for were claimed.
+    /// Performs effects. `applied` is the log index at which the metalinks to wait for were claimed.
     fn perform_since(&mut self, cx: &mut Context, applied: u64, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
@@ -214,8 +227,8 @@ impl EndpointAttachment {
                     self.provisioning.queue_attach_reply(cx.clock.mono(), endpoint, frame);
                 }
                 Effect::Propose { token, command } => {
-                    let command = cx.store.read(|r| self.endpoints.with_authority(r, command));
-                    cx.propose(command, move |outcome| Input::Claimed(token, outcome));
+                    let command = cx.store.read(|replica| self.endpoints.with_authority(replica, command));
+                    cx.propose(command, move |outcome| Input::MetalinkProposed(token, outcome));
                 }
                 Effect::Renew { token, metalink } => {
                     if let Err(why) = self.renewals.queue(token, metalink) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::Endpoint;
+use crate::internal::model::Endpoint;
 
 /// Interval of the rounds of notices, and the most notices in one. Each may cause a renewal in the cluster's log.
 pub(super) const ROUND: Duration = Duration::from_secs(2);
@@ -25,6 +25,7 @@ const SERIES_ENDS_AFTER: Duration = Duration::from_secs(14);
 /// Maximum number of series, because any station can begin one.
 const MAX_SERIES: usize = 256;
 
+/// How the loss of frames shows at an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EndpointFault {
     /// It holds a lease, and answers no notices.
@@ -40,11 +41,12 @@ struct Holder {
     /// A digest of its last request, and whether that has come more than once.
     request: Option<u32>,
     has_repeated: bool,
+    /// Notices since that request, and the time of the last one.
     notices: u32,
     notified_at: Duration,
 }
 
-/// Discoveries, attachments and repeated requests.
+/// A run of frames that show no progress: discoveries, attachments and repeated requests.
 #[derive(Debug)]
 struct Series {
     since: Duration,
@@ -52,6 +54,7 @@ struct Series {
     frames: u32,
 }
 
+/// The recent frames of all endpoints. `attachment` feeds it, and sends the notices.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointWatch {
     holders: BTreeMap<Endpoint, Holder>,
@@ -89,6 +92,7 @@ impl EndpointWatch {
         series.frames = series.frames.saturating_add(1);
     }
 
+    /// Whether no rounds are needed.
     pub(super) fn is_idle(&self) -> bool {
         self.holders.is_empty() && self.series.is_empty()
     }
@@ -99,6 +103,7 @@ impl EndpointWatch {
         // A claim may still be under way.
         self.holders.retain(|endpoint, holder| has_renewable_lease(endpoint) || now < holder.heard_at + QUIET_FOR);
 
+        // Those that have waited longest come first, so that all get their turn.
         let mut quiet: Vec<_> =
             self.holders.iter_mut().filter(|(_, holder)| now >= holder.heard_at + QUIET_FOR).collect();
         quiet.sort_by_key(|(_, holder)| holder.notified_at.max(holder.heard_at));
@@ -111,6 +116,7 @@ impl EndpointWatch {
         due
     }
 
+    /// The endpoints that have a fault now.
     pub fn faults(&self) -> Vec<(Endpoint, EndpointFault)> {
         let mut faults = BTreeMap::new();
         for (endpoint, holder) in &self.holders {

@@ -1,4 +1,12 @@
-//! Lending of unused metalink bandwidth: reads the switch's counters and applies the resulting loans.
+//! Lending of unused bandwidth between the metalinks of an access link. A *loan* raises a metalink's meter above its
+//! promised rate.
+//!
+//! The pure [`Lending`] calculates the loans once in each period. This module reads the switch's counters for it, and
+//! applies the result:
+//!
+//! ```text
+//!   tick ──▶ a task reads the counters ──▶ on_counted ──▶ new rates in the plan, and notices to the endpoints
+//! ```
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,25 +44,31 @@ impl MetalinkLending {
     /// Starts a reading of the counters when one is due. Returns when the next one is.
     pub fn tick(&mut self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) -> Option<Duration> {
         if self.lending.next_period().is_some_and(|due| due <= now.mono) {
-            let metalinks = cx.store.read(|r| self.lending.start_period(now.mono, r));
-            let is_counted = |key: &Key| matches!(key, Key::MetalinkRx(_) | Key::MetalinkTx(_));
-            let keys: Vec<Key> =
-                metalinks.iter().flat_map(|mli| cx.planner.keys_of_metalink(*mli)).filter(is_counted).collect();
+            let metalinks = cx.store.read(|replica| self.lending.start_period(now.mono, replica));
             if metalinks.is_empty() {
+                // There is nothing to measure, but earlier loans may have ended.
                 self.apply(cx, attachment, now);
             } else {
-                let (session, inputs) = (self.session.borrow().clone(), cx.inputs.clone());
-                tokio::spawn(async move {
-                    let counted = match session {
-                        Some(session) => counters::count(&session, &keys).await.map_err(|e| e.to_string()),
-                        None => Err("it is not connected".into()),
-                    };
-                    // Fails only when the controller stops.
-                    let _ = inputs.send(Input::Counted(counted)).await;
-                });
+                let keys = metalinks.iter().flat_map(|mli| cx.planner.keys_of_metalink(*mli));
+                let counted_keys = keys.filter(|key| matches!(key, Key::MetalinkRx(_) | Key::MetalinkTx(_)));
+                self.start_reading(cx, counted_keys.collect());
             }
         }
         self.lending.next_period()
+    }
+
+    /// Reads the counters of these entries in a task, whose result reaches [`Self::on_counted`].
+    fn start_reading(&self, cx: &Context, keys: Vec<Key>) {
+        let session = self.session.borrow().clone();
+        let inputs = cx.inputs.clone();
+        tokio::spawn(async move {
+            let counted = match session {
+                Some(session) => counters::count(&session, &keys).await.map_err(|error| error.to_string()),
+                None => Err("it is not connected".into()),
+            };
+            // Fails only when the controller stops.
+            let _ = inputs.send(Input::MetalinksCounted(counted)).await;
+        });
     }
 
     /// Handles a reading of the counters.
@@ -68,7 +82,7 @@ impl MetalinkLending {
         if let Err(why) = &counted {
             tracing::debug!(%why, "the counters of metalinks cannot be read; loans stay unchanged");
         }
-        cx.store.read(|r| self.lending.end_period(now.mono, r, counted.ok()));
+        cx.store.read(|replica| self.lending.end_period(now.mono, replica, counted.ok()));
         self.apply(cx, attachment, now);
     }
 
@@ -88,7 +102,8 @@ impl MetalinkLending {
     /// Plans the current loans and notifies the borrowers.
     fn apply(&self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
         let loans = self.lending.loans().clone();
-        if Arc::ptr_eq(&loans, &cx.planner.local().loans) {
+        let is_planned = Arc::ptr_eq(&loans, &cx.planner.local().loans);
+        if is_planned {
             return;
         }
         cx.replan(|planner, _| planner.update_loans(loans.clone()));

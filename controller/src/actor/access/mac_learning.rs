@@ -1,4 +1,7 @@
-//! MAC learning on access LANs: digests and idle timeouts from the switch.
+//! MAC learning on access LANs, so that the switch bridges between their ports.
+//!
+//! The switch reports each unknown source address in a digest, and each unused entry by an idle timeout. The actor
+//! passes both to this module, which updates the pure [`MacTable`] and plans its changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,10 @@
-//! Provisioning: reports when the switch has a claimed metalink or an attached endpoint, and rolls back claims that
-//! cannot be programmed.
+//! Provisioning: holds answers back until the switch has the entries that they promise. `attachment` calls it.
+//!
+//!  - An endpoint hears that it is attached only when the switch accepts its frames.
+//!  - Whoever has claimed a metalink hears of it only when the switch has the metalink. If the switch refuses the
+//!    entries, the claim is rolled back in the cluster.
+//!
+//! It also counts the switch's reports of endpoints that exceed their rates.
 
 use std::time::Duration;
 
@@ -11,7 +16,7 @@ use crate::actor::context::Context;
 use crate::arp_icmp::Outgoing;
 use crate::attachment::{NotProgrammed, PROGRAM_DEADLINE, Token};
 use crate::events::ClusterEvent;
-use crate::model::{Endpoint, MetalinkId, Mli};
+use crate::internal::model::{Endpoint, MetalinkId, Mli};
 use crate::provisioning::{Programming, RolledBack, Violations, Waiter};
 use crate::registration::Now;
 
@@ -32,6 +37,7 @@ pub(crate) enum Caller {
 struct PendingAttachReply {
     endpoint: Endpoint,
     frame: Outgoing,
+    /// The time after which the reply is dropped.
     until: Duration,
 }
 
@@ -82,7 +88,8 @@ impl Provisioning {
     fn send_attach_replies(&mut self, cx: &mut Context, now: Duration) {
         for reply in std::mem::take(&mut self.attach_replies) {
             let keys = cx.planner.keys_of_endpoint(&reply.endpoint);
-            if !keys.is_empty() && cx.reconciler.has_as_planned(cx.planner.plan(), &keys) {
+            let is_programmed = !keys.is_empty() && cx.reconciler.has_as_planned(cx.planner.plan(), &keys);
+            if is_programmed {
                 cx.send(&reply.frame);
             } else if reply.until > now {
                 self.attach_replies.push(reply);
@@ -92,19 +99,21 @@ impl Provisioning {
 
     /// The callers whose metalink the switch has, or will not have.
     pub fn answers(&mut self, cx: &Context, now: Duration) -> Vec<(Caller, Result<(), NotProgrammed>)> {
-        cx.store.read(|r| self.programming.answers(now, r, &cx.planner, &cx.reconciler))
+        cx.store.read(|replica| self.programming.answers(now, replica, &cx.planner, &cx.reconciler))
     }
 
     /// Rolls back claims that cannot be programmed.
     pub fn roll_back(&mut self, cx: &Context, now: Now) {
-        let rolled_back = cx.store.read(|r| {
+        let rolled_back = cx.store.read(|replica| {
             // Wait until the plan is up to date, because a later claim may have resolved the failure.
-            let current = cx.planner.plan().applied() == r.applied();
-            current.then(|| self.programming.rollbacks(now, r, &cx.planner, &cx.reconciler))
+            if cx.planner.plan().applied() != replica.applied() {
+                return Vec::new();
+            }
+            self.programming.rollbacks(now, replica, &cx.planner, &cx.reconciler)
         });
-        for RolledBack { metalink, owner, why, command } in rolled_back.into_iter().flatten() {
+        for RolledBack { metalink, owner, why, command } in rolled_back {
             tracing::warn!(mli = metalink.mli.0, endpoint = %owner.endpoint, %why, "a metalink cannot be programmed: the claim is rolled back");
-            cx.hub.publish([ClusterEvent::GivenBack { metalink, endpoint: owner.endpoint, why }]);
+            cx.events.publish([ClusterEvent::GivenBack { metalink, endpoint: owner.endpoint, why }]);
             cx.propose_detached(command, "a claim could not be rolled back yet; retrying");
         }
     }
@@ -112,24 +121,26 @@ impl Provisioning {
     /// Counts endpoints that exceed their rate. The switch reports each metalink at most once a second.
     pub fn on_violations(&mut self, cx: &Context, list: &DigestList) {
         for message in &list.data {
-            let ViolationDigest { cell, mli, port } = match ViolationDigest::decode(message) {
-                Ok(violation) => violation,
-                Err(error) => {
-                    tracing::debug!(%error, "a digest cannot be decoded");
-                    continue;
-                }
-            };
-            let id = MetalinkId { gateway: cx.gateway(), mli: Mli(mli.get()) };
-            let metalink = (mli != dmux_tables::Mli::CONTROL).then_some(id);
-            let endpoint = match metalink {
-                Some(id) => cx.store.read(|r| r.metalink(id).map(|metalink| metalink.endpoint)),
-                None => cx.planner.endpoint_of_control_cell(cell),
-            };
-            // The entry may have been deleted since, or written by another P4Runtime client.
-            let Some(endpoint) = endpoint.filter(|endpoint| endpoint.port == port.get()) else { continue };
-            let times = self.violations.count(endpoint, metalink);
-            tracing::debug!(%endpoint, mli = mli.get(), times, "an endpoint exceeds its rate");
-            cx.hub.publish([ClusterEvent::Violation { metalink, endpoint, times }]);
+            match ViolationDigest::decode(message) {
+                Ok(violation) => self.on_violation(cx, violation),
+                Err(error) => tracing::debug!(%error, "a digest cannot be decoded"),
+            }
         }
+    }
+
+    fn on_violation(&mut self, cx: &Context, ViolationDigest { cell, mli, port }: ViolationDigest) {
+        // All endpoints send their requests on the same MLI, so there only the meter's cell shows the sender.
+        let (metalink, endpoint) = if mli == dmux_tables::Mli::CONTROL {
+            (None, cx.planner.endpoint_of_control_cell(cell))
+        } else {
+            let id = MetalinkId { gateway: cx.gateway(), mli: Mli(mli.get()) };
+            (Some(id), cx.store.read(|replica| replica.metalink(id).map(|metalink| metalink.endpoint)))
+        };
+        // The entry may have been deleted since, or written by another P4Runtime client.
+        let Some(endpoint) = endpoint.filter(|endpoint| endpoint.port == port.get()) else { return };
+
+        let times = self.violations.count(endpoint, metalink);
+        tracing::debug!(%endpoint, mli = mli.get(), times, "an endpoint exceeds its rate");
+        cx.events.publish([ClusterEvent::Violation { metalink, endpoint, times }]);
     }
 }

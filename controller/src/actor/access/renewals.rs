@@ -1,4 +1,10 @@
 //! Batches of lease renewals, so that thousands of metalinks cost the cluster tens of commands a second.
+//!
+//! ```text
+//!   operator API ──renew──┐                                              ┌─▶ each caller gets its outcome
+//!                         ├─▶ queue ──▶ one command for each 100 ms ─────┤
+//!   actor ─────────queue──┘                                              └─▶ the actor gets all others in one input
+//! ```
 
 use std::time::Duration;
 
@@ -6,7 +12,7 @@ use dmux_raft_store::Store;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::actor::clock::WallClock;
-use crate::actor::inbox::Input;
+use crate::actor::inbox::{Input, answer};
 use crate::attachment;
 use crate::internal::model::{Command, MAX_RENEWALS, MetalinkId, Reply};
 use crate::registration::ProposalFailed;
@@ -27,7 +33,10 @@ enum Recipient {
     Endpoint(attachment::Token),
 }
 
-type QueuedRenewal = (MetalinkId, Recipient);
+struct QueuedRenewal {
+    metalink: MetalinkId,
+    recipient: Recipient,
+}
 
 /// A handle of the batching task. Clones share the task.
 #[derive(Clone)]
@@ -41,8 +50,8 @@ impl LeaseRenewals {
         within: Duration,
         inputs: mpsc::Sender<Input>,
     ) -> (Self, impl Future<Output = ()>) {
-        let (asked, queue) = mpsc::channel(QUEUE);
-        (Self(asked), run_batches(queue, store, wall, within, inputs))
+        let (sender, queue) = mpsc::channel(QUEUE);
+        (Self(sender), run_batches(queue, store, wall, within, inputs))
     }
 
     /// Renews a metalink's lease, counted from now. Returns [`Reply::Metalink`] or a refusal.
@@ -50,18 +59,18 @@ impl LeaseRenewals {
     /// # Errors
     /// If the cluster cannot decide. The lease may have been renewed then, and repeating the call is safe.
     pub async fn renew(&self, metalink: MetalinkId) -> Outcome {
-        let (answer, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         let stopping = || ProposalFailed("the controller is shutting down".to_owned());
-        self.0.send((metalink, Recipient::Caller(answer))).await.map_err(|_| stopping())?;
+        self.0.send(QueuedRenewal { metalink, recipient: Recipient::Caller(reply) }).await.map_err(|_| stopping())?;
         outcome.await.map_err(|_| stopping())?
     }
 
-    /// Queues a renewal for an endpoint. The outcome arrives as an [`Input::Renewed`].
+    /// Queues a renewal for an endpoint. The outcome arrives as an [`Input::LeasesRenewed`].
     ///
     /// # Errors
     /// If the queue is full.
     pub fn queue(&self, token: attachment::Token, metalink: MetalinkId) -> Result<(), ProposalFailed> {
-        let sent = self.0.try_send((metalink, Recipient::Endpoint(token)));
+        let sent = self.0.try_send(QueuedRenewal { metalink, recipient: Recipient::Endpoint(token) });
         sent.map_err(|_| ProposalFailed(format!("{QUEUE} renewals wait already; try again")))
     }
 }
@@ -73,34 +82,39 @@ async fn run_batches(
     within: Duration,
     inputs: mpsc::Sender<Input>,
 ) {
-    let mut asked = Vec::new();
-    while queue.recv_many(&mut asked, 1).await > 0 {
+    let mut batch = Vec::new();
+    while queue.recv_many(&mut batch, 1).await > 0 {
+        // The first renewal opens the window, and those that arrive in it join the batch.
         tokio::time::sleep(BATCH_WINDOW).await;
-        while asked.len() < MAX_RENEWALS
-            && let Ok(another) = queue.try_recv()
+        while batch.len() < MAX_RENEWALS
+            && let Ok(renewal) = queue.try_recv()
         {
-            asked.push(another);
+            batch.push(renewal);
         }
-        let metalinks: Vec<MetalinkId> = asked.iter().map(|(metalink, _)| *metalink).collect();
-        let count = metalinks.len();
-        let outcome =
-            store.propose_as::<Reply>(Command::RenewMetalinks { at: wall.unix_ms(), metalinks }, within).await;
-        let replies: Vec<Outcome> = match outcome {
-            Ok((_, Reply::Each(replies))) => replies.into_iter().map(Ok).collect(),
-            Ok((_, other)) => vec![Ok(other); count],
-            Err(error) => vec![Err(ProposalFailed(error.to_string())); count],
-        };
-        let mut renewed = Vec::new();
-        for ((_, to), reply) in asked.drain(..).zip(replies) {
-            match to {
-                Recipient::Endpoint(token) => renewed.push((token, reply)),
-                // The receiver may have been dropped.
-                Recipient::Caller(answer) => drop(answer.send(reply)),
+
+        let metalinks = batch.iter().map(|renewal| renewal.metalink).collect();
+        let outcomes = propose(&store, wall.unix_ms(), metalinks, within).await;
+
+        let mut for_actor = Vec::new();
+        for (renewal, outcome) in batch.drain(..).zip(outcomes) {
+            match renewal.recipient {
+                Recipient::Endpoint(token) => for_actor.push((token, outcome)),
+                Recipient::Caller(reply) => answer(reply, outcome),
             }
         }
-        if !renewed.is_empty() {
+        if !for_actor.is_empty() {
             // Fails only when the controller stops.
-            let _ = inputs.send(Input::Renewed(renewed)).await;
+            let _ = inputs.send(Input::LeasesRenewed(for_actor)).await;
         }
+    }
+}
+
+/// Renews these metalinks by one command. Returns an outcome for each, in the same order.
+async fn propose(store: &Store<Replicated>, at: u64, metalinks: Vec<MetalinkId>, within: Duration) -> Vec<Outcome> {
+    let count = metalinks.len();
+    match store.propose_as::<Reply>(Command::RenewMetalinks { at, metalinks }, within).await {
+        Ok((_, Reply::Each(replies))) => replies.into_iter().map(Ok).collect(),
+        Ok((_, reply_to_all)) => vec![Ok(reply_to_all); count],
+        Err(error) => vec![Err(ProposalFailed(error.to_string())); count],
     }
 }

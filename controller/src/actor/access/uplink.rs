@@ -37,7 +37,7 @@ pub(crate) async fn record_capacity(
         changed.mark_unchanged();
         let file = config.borrow_and_update().clone();
         let reported = speeds.borrow_and_update().clone();
-        let command = store.read(|r| correction(&file, reported.as_ref(), r, wall.unix_ms()));
+        let command = store.read(|replica| correction(&file, reported.as_ref(), replica, wall.unix_ms()));
 
         if let Some(command) = command {
             propose(&store, command, Duration::from_millis(file.timers.propose_ms)).await;
@@ -46,7 +46,7 @@ pub(crate) async fn record_capacity(
         }
 
         // A site without a LAN need not look at each change of the cluster. It only has to remove an earlier record.
-        let follows_cluster = !file.site.access_links.is_empty() || store.read(|r| is_recorded(&file, r));
+        let follows_cluster = !file.site.access_links.is_empty() || store.read(|replica| is_recorded(&file, replica));
         let alive = tokio::select! {
             biased;
             alive = config.changed() => alive,
@@ -66,6 +66,7 @@ fn is_recorded(file: &ConfigFile, model: &Model) -> bool {
 /// The command that brings the record up to date, if one is due. `speeds` is `None` until the switch has answered.
 fn correction(file: &ConfigFile, speeds: Option<&PortSpeeds>, model: &Model, at: u64) -> Option<Command> {
     let gateway = file.gateway_id();
+    // Clusters of earlier format versions do not know the command.
     if model.level() < Level::V27 || !model.is_held_by(gateway, file.node) {
         return None;
     }
@@ -78,6 +79,8 @@ fn correction(file: &ConfigFile, speeds: Option<&PortSpeeds>, model: &Model, at:
     Some(Command::SetUplinkCapacity { at, gateway, capacity })
 }
 
+/// The capacity to record, in bit/s; `None` for no limit.
+///
 /// A speed is unknown until the switch has answered, and while a port has no link. The capacity does not rise above the
 /// `recorded` one meanwhile, because leases granted then would stay.
 fn wanted_capacity(file: &ConfigFile, speeds: Option<&PortSpeeds>, recorded: Option<u64>) -> Option<u64> {
@@ -94,7 +97,7 @@ fn wanted_capacity(file: &ConfigFile, speeds: Option<&PortSpeeds>, recorded: Opt
     let capacity = uplink_capacity(&file.site, &file.routing.port_rates, &speeds.known);
     let mut uplinks = file.site.ports.iter().filter(|port| port.role == PortRole::Wan);
     if uplinks.any(|port| speeds.is_hidden(port.number)) {
-        return capacity.into_iter().chain(recorded).min();
+        return [capacity, recorded].into_iter().flatten().min();
     }
     capacity
 }

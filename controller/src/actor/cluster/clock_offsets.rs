@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::actor::clock::WallClock;
 use crate::calls::PeerChannel;
 use crate::certificates::Span;
-use crate::model::NodeId;
+use crate::internal::model::NodeId;
 use crate::replicated::Replicated;
 
 /// Offset from which on a clock is wrong. Clocks that NTP keeps differ by milliseconds.
@@ -80,6 +80,7 @@ pub(crate) enum Reference {
 }
 
 impl Reference {
+    /// How far a clock is from the reference.
     pub(crate) fn compare(self, clock: Reading) -> Offset {
         let (Self::Majority(reference) | Self::Leader(reference)) = self;
         Offset { ms: clock.offset_from(reference), is_wrong: clock.contradicts(reference), from: self }
@@ -111,16 +112,22 @@ impl fmt::Display for Offset {
 fn majority_time(voters: usize, clocks: impl Iterator<Item = Reading>) -> Option<Reading> {
     let mut clocks: Vec<_> = clocks.collect();
     clocks.sort_unstable_by_key(|clock| clock.at_start_ms);
-    let agree = |set: &&[Reading]| set.last().zip(set.first()).is_some_and(|(last, first)| !last.contradicts(*first));
+
+    // The clocks are sorted, so a set that agrees is a window whose two ends agree.
     let majority = voters / 2 + 1;
-    let largest = (majority..=clocks.len()).rev().find_map(|count| clocks.windows(count).find(agree))?;
-    largest.get(largest.len() / 2).copied()
+    for count in (majority..=clocks.len()).rev() {
+        if let Some(set) = clocks.windows(count).find(|set| !set[count - 1].contradicts(set[0])) {
+            return Some(set[count / 2]);
+        }
+    }
+    None
 }
 
 /// The last readings of the voters' clocks.
 #[derive(Debug, Default)]
 struct Clocks {
     readings: BTreeMap<NodeId, Reading>,
+    /// The last time on which a majority has agreed. It stays when the agreement ends.
     majority: Option<Reading>,
 }
 
@@ -135,8 +142,10 @@ impl Clocks {
         self.readings.extend(readings);
         self.readings.retain(|node, _| voters.contains(node));
         self.majority = majority_time(voters.len(), self.readings.values().copied()).or(self.majority);
-        let leaders = || self.readings.get(&leader?).copied();
-        self.majority.map(Reference::Majority).or_else(|| leaders().map(Reference::Leader))
+        if let Some(majority) = self.majority {
+            return Some(Reference::Majority(majority));
+        }
+        self.readings.get(&leader?).copied().map(Reference::Leader)
     }
 }
 
@@ -145,12 +154,14 @@ impl Clocks {
 pub(crate) struct Comparison {
     /// Comparisons so far while there was a leader.
     tries: u32,
+    /// `None` while neither a majority nor the leader has answered.
     pub reference: Option<Reference>,
     /// The offset of this machine's clock.
     pub own: Option<Offset>,
 }
 
 impl Comparison {
+    /// Whether the cluster's time is known, or no agreement on it is expected any more.
     fn is_settled(&self) -> bool {
         matches!(self.reference, Some(Reference::Majority(_))) || self.tries >= MAX_RETRIES
     }
@@ -183,46 +194,81 @@ pub(crate) async fn keep_synchronised(
     comparisons: watch::Sender<Comparison>,
 ) {
     let mut clocks = Clocks::default();
-    let mut reminded: Option<Instant> = None;
+    let mut log = WrongClockLog::default();
     let mut tries = 0_u32;
     loop {
         let status = store.status();
         let voters: Vec<_> = status.voters.keys().copied().collect();
-        let requests: JoinSet<_> = voters
-            .iter()
-            .filter(|node| **node != status.id)
-            .map(|&node| {
-                let (store, wall) = (store.clone(), wall.clone());
-                async move { Some((node, read(&store, node, &wall).await?)) }
-            })
-            .collect();
-        let readings = requests.join_all().await.into_iter().flatten();
+        let others = voters.iter().copied().filter(|node| *node != status.id);
+        let mut readings = read_all(&store, others, &wall).await;
         let own = read_own(&wall);
-        let reference = clocks.update(&voters, status.leader, readings.chain([(status.id, own)]));
+        readings.push((status.id, own));
+
+        let reference = clocks.update(&voters, status.leader, readings);
         let offset = reference.map(|reference| reference.compare(own));
+        // Only a majority may overrule this machine's clock, and only if that is wrong for certain.
         if let Some(Reference::Majority(majority)) = reference {
             let is_wrong = offset.is_some_and(|offset| offset.is_wrong);
-            wall.set(if is_wrong { majority } else { own }.at_start_ms);
+            let trusted = if is_wrong { majority } else { own };
+            wall.set(trusted.at_start_ms);
         }
         if let Some(offset) = offset {
-            let due = reminded.is_none_or(|last| last.elapsed() >= REMIND_EVERY);
-            if offset.is_wrong && due {
-                reminded = Some(Instant::now());
-                tracing::warn!("the clock of this machine is {offset}: set it, and keep it synchronised by NTP");
-            } else if !offset.is_wrong && reminded.take().is_some() {
-                tracing::info!("the clock of this machine is right again");
-            }
+            log.follow(offset);
         }
-        tries = tries.saturating_add(status.leader.is_some().into());
+
+        if status.leader.is_some() {
+            tries = tries.saturating_add(1);
+        }
         let comparison = Comparison { tries, reference, own: offset };
         comparisons.send_replace(comparison);
         if comparison.is_settled() {
-            let compared = Instant::now();
-            while compared.elapsed() < COMPARE_EVERY && !read_own(&wall).contradicts(own) {
-                tokio::time::sleep(CHECK_OWN_EVERY).await;
-            }
+            wait_for_next_comparison(&wall, own).await;
         } else {
             tokio::time::sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+/// Reads the clocks of these nodes at the same time. Leaves out those that do not answer.
+async fn read_all(
+    store: &Store<Replicated>,
+    nodes: impl Iterator<Item = NodeId>,
+    wall: &WallClock,
+) -> Vec<(NodeId, Reading)> {
+    let mut requests = JoinSet::new();
+    for node in nodes {
+        let store = store.clone();
+        let wall = wall.clone();
+        requests.spawn(async move { Some((node, read(&store, node, &wall).await?)) });
+    }
+    requests.join_all().await.into_iter().flatten().collect()
+}
+
+/// Waits for [`COMPARE_EVERY`], or less if this machine's clock jumps away from its reading `own`.
+async fn wait_for_next_comparison(wall: &WallClock, own: Reading) {
+    let compared = Instant::now();
+    while compared.elapsed() < COMPARE_EVERY && !read_own(wall).contradicts(own) {
+        tokio::time::sleep(CHECK_OWN_EVERY).await;
+    }
+}
+
+/// Logs that this machine's clock is wrong, again after each [`REMIND_EVERY`], and once when it is right again.
+#[derive(Default)]
+struct WrongClockLog {
+    /// The time of the last warning; `None` while the clock is right.
+    warned_at: Option<Instant>,
+}
+
+impl WrongClockLog {
+    fn follow(&mut self, offset: Offset) {
+        if offset.is_wrong {
+            if self.warned_at.is_none_or(|at| at.elapsed() >= REMIND_EVERY) {
+                self.warned_at = Some(Instant::now());
+                tracing::warn!("the clock of this machine is {offset}: set it, and keep it synchronised by NTP");
+            }
+        } else if self.warned_at.is_some() {
+            self.warned_at = None;
+            tracing::info!("the clock of this machine is right again");
         }
     }
 }

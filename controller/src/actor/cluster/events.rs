@@ -1,4 +1,7 @@
-//! Events about the controllers, drained gateways and peers, from the differences between two observations. Pure.
+//! Events for `dmux watch` about the controllers, drained gateways and peers (other operators' clusters). Pure.
+//!
+//! Each type here remembers its last observation. The event bus passes it the next one by `follow`, and publishes the
+//! differences that it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +10,28 @@ use dmux_api::v1::event::What;
 use dmux_api::v1::{GatewayEvent, NodeEvent, PeerEvent};
 use dmux_wire::GatewayId;
 
+use crate::internal::model::{Model, NodeId};
 use crate::messages::peer_state;
-use crate::model::{Model, NodeId};
 
 /// The gateways that an operator drains.
 #[derive(Debug, Default)]
 pub(crate) struct DrainedGateways(BTreeSet<GatewayId>);
 
 impl DrainedGateways {
+    /// An event for each gateway that was drained or undrained since the last call.
     pub fn follow(&mut self, model: &Model) -> Vec<What> {
-        let now = model.gateways().map(|gateway| gateway.id).filter(|id| model.is_gateway_drained(*id)).collect();
-        let before = std::mem::replace(&mut self.0, now);
-        let event = |id: &GatewayId| {
+        let drained = model.gateways().map(|gateway| gateway.id).filter(|id| model.is_gateway_drained(*id)).collect();
+        let before = std::mem::replace(&mut self.0, drained);
+
+        let mut events = Vec::new();
+        for id in before.symmetric_difference(&self.0) {
+            // A removed gateway has an event of its own.
+            let Some(gateway) = model.gateway(*id) else { continue };
             let kind = if self.0.contains(id) { GatewayChange::Drained } else { GatewayChange::Undrained };
-            let name = model.gateway(*id)?.name.clone();
-            Some(What::GatewayEvent(GatewayEvent { kind: kind.into(), id: id.0.into(), name }))
-        };
-        before.symmetric_difference(&self.0).filter_map(event).collect()
+            let name = gateway.name.clone();
+            events.push(What::GatewayEvent(GatewayEvent { kind: kind.into(), id: id.0.into(), name }));
+        }
+        events
     }
 }
 
@@ -32,23 +40,26 @@ impl DrainedGateways {
 pub(crate) struct PeerStates(BTreeMap<String, PeerState>);
 
 impl PeerStates {
+    /// An event for each peer that was added, was removed, or has changed its state since the last call.
     pub fn follow(&mut self, model: &Model) -> Vec<What> {
         // The loss of the quorum has an event of its own.
-        let now = model.peers().map(|peer| (peer.name.clone(), peer_state(peer, true).0)).collect();
-        let before = std::mem::replace(&mut self.0, now);
-        let names: BTreeSet<_> =
+        let has_quorum = true;
+        let states = model.peers().map(|peer| (peer.name.clone(), peer_state(peer, has_quorum).0)).collect();
+        let before = std::mem::replace(&mut self.0, states);
+        let changed: BTreeSet<_> =
             before.keys().chain(self.0.keys()).filter(|name| before.get(*name) != self.0.get(*name)).collect();
+
         let text = |state: Option<&PeerState>| state.map(ToString::to_string).unwrap_or_default();
-        let event = |name: &String| {
-            let detail = model.peer_named(name).map(|peer| peer_state(peer, true).1).unwrap_or_default();
-            What::Peer(PeerEvent {
+        let mut events = Vec::new();
+        for name in changed {
+            events.push(What::Peer(PeerEvent {
                 name: name.clone(),
                 before: text(before.get(name)),
                 now: text(self.0.get(name)),
-                detail,
-            })
-        };
-        names.into_iter().map(event).collect()
+                detail: model.peer_named(name).map(|peer| peer_state(peer, has_quorum).1).unwrap_or_default(),
+            }));
+        }
+        events
     }
 }
 
@@ -76,17 +87,23 @@ impl NodeChanges {
         Self { reported: view.clone(), last: view }
     }
 
-    /// `own` is this controller's node.
+    /// Returns the changes to report, each with the node that it is about. `own` is this controller's node.
     pub fn follow(&mut self, own: NodeId, now: ClusterView) -> Vec<(NodeChange, NodeId)> {
         let mut changes = Vec::new();
         self.reported.answers.retain(|node, _| now.answers.contains_key(node));
         for (&node, &answers) in &now.answers {
             let is_confirmed = answers || self.last.answers.get(&node) == Some(&false);
-            if is_confirmed && self.reported.answers.insert(node, answers).unwrap_or(true) != answers {
+            if !is_confirmed {
+                continue;
+            }
+            let has_answered = self.reported.answers.insert(node, answers).unwrap_or(true);
+            if answers != has_answered {
                 changes.push((if answers { NodeChange::Answers } else { NodeChange::Silent }, node));
             }
         }
-        if now.leader != self.reported.leader && (now.leader.is_some() || self.last.leader.is_none()) {
+
+        let is_leader_confirmed = now.leader.is_some() || self.last.leader.is_none();
+        if is_leader_confirmed && now.leader != self.reported.leader {
             if now.leader.is_none() {
                 changes.push((NodeChange::QuorumLost, own));
             } else if self.reported.leader.is_none() {
@@ -100,6 +117,7 @@ impl NodeChanges {
     }
 }
 
+/// The message for a change of a node, with the id of its gateway, or 0 if it has none.
 pub(crate) fn node_event(model: &Model, (kind, node): (NodeChange, NodeId)) -> What {
     let gateway = model.gateways().find(|gateway| gateway.node == node).map_or(0, |gateway| gateway.id.0.into());
     What::Node(NodeEvent { kind: kind.into(), node, gateway })

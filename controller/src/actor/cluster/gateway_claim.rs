@@ -1,11 +1,24 @@
-//! The claim of the gateway: registers it in the cluster and claims its switch, at the start and whenever another node has
-//! taken either.
+//! The task that claims the gateway: it registers the gateway in the cluster and claims its switch, at the start and
+//! whenever another node has taken either.
+//!
+//! Each claim of a switch gets the next *epoch* from the cluster. The session task makes its P4Runtime election id from
+//! that epoch, so the switch obeys only the controller with the latest claim.
+//!
+//! ```text
+//!           ┌───────────────── another node has taken the gateway ─────────────────┐
+//!           ▼                                                                      │
+//!   start ─▶ claiming ──────────── the cluster grants an epoch ──────────────▶ owning
+//!            │  ▲  └─ no quorum for 2 s: the last epoch is used meanwhile       │  ▲
+//!            ▼  │                                                               ▼  │
+//!   waiting while another node owns it          claiming further epochs, if the switch has seen a later one
+//! ```
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_raft_store::Store;
+use dmux_wire::GatewayId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -43,28 +56,35 @@ enum Failure {
     Other(String),
 }
 
+/// A claim that the cluster has applied.
+struct Granted {
+    /// The log index of the claim.
+    index: u64,
+    epoch: u64,
+}
+
 impl From<String> for Failure {
     fn from(why: String) -> Self {
         Self::Other(why)
     }
 }
 
-/// Registers the gateway and publishes the epoch under which this controller owns its switch; `None` while another node
-/// owns the gateway. `outbid` is the later epoch because of which the switch refuses this one. `replaces` is the lost node whose
-/// gateway this one takes over. Ends when all receivers of `epoch` are dropped.
+/// Registers the gateway and publishes the `epoch` under which this controller owns its switch; `None` while another
+/// node owns the gateway. Ends when all receivers of `epoch` are dropped.
+///
+/// `accepted_epoch` is the later epoch because of which the switch refuses this one. `replaces` is the lost node whose
+/// gateway this one takes over.
 pub(crate) async fn claim_gateway(
     config: Arc<ControllerConfig>,
     replaces: Option<NodeId>,
     store: Store<Replicated>,
     epoch: watch::Sender<Option<u64>>,
-    outbid: watch::Receiver<u64>,
+    accepted_epoch: watch::Receiver<u64>,
     wall: WallClock,
 ) {
     let claimant = Claimant {
         within: Duration::from_millis(config.timers.propose_ms),
-        // One number for all attempts of this process, so that a retried claim returns the epoch that the first one
-        // got.
-        claim: random_u64(),
+        claim_id: random_u64(),
         config,
         replaces,
         store,
@@ -72,15 +92,15 @@ pub(crate) async fn claim_gateway(
     };
     tokio::select! {
         // Keep the sender open after the store ends: receivers would spin on a closed channel.
-        () = claimant.run(&epoch, outbid) => epoch.closed().await,
+        () = claimant.run(&epoch, accepted_epoch) => epoch.closed().await,
         () = epoch.closed() => {}
     }
 }
 
 /// Waits until the switch refuses the epoch `claimed` because it has accepted a later one. Returns the later one.
-async fn later_epoch(outbid: &mut watch::Receiver<u64>, claimed: u64) -> u64 {
+async fn later_epoch(accepted_epoch: &mut watch::Receiver<u64>, claimed: u64) -> u64 {
     let later = claimed..claimed.saturating_add(MAX_SKIPPED);
-    let accepted = outbid.wait_for(|accepted| later.contains(accepted)).await.map(|accepted| *accepted);
+    let accepted = accepted_epoch.wait_for(|accepted| later.contains(accepted)).await.map(|accepted| *accepted);
     match accepted {
         Ok(accepted) => accepted,
         // The session's task has ended.
@@ -93,27 +113,29 @@ struct Claimant {
     config: Arc<ControllerConfig>,
     store: Store<Replicated>,
     wall: WallClock,
+    /// The deadline of a proposal.
     within: Duration,
-    claim: u64,
+    /// One number for all attempts of this process, so that a repeated claim returns the epoch that the first one got.
+    claim_id: u64,
 }
 
 impl Claimant {
     /// Runs until the store has ended.
-    async fn run(&self, epoch: &watch::Sender<Option<u64>>, mut outbid: watch::Receiver<u64>) {
+    async fn run(&self, epoch: &watch::Sender<Option<u64>>, mut accepted_epoch: watch::Receiver<u64>) {
         let mut changed = self.store.changed();
         // Whether this process has owned the gateway before: then the present owner took it from this controller.
-        let mut held = false;
+        let mut has_owned = false;
         loop {
-            let (index, mut claimed) = tokio::select! {
-                claimed = self.claim(epoch, held) => claimed,
+            let Granted { index, epoch: mut claimed } = tokio::select! {
+                granted = self.claim(epoch, has_owned) => granted,
                 never = self.continue_without_quorum(epoch) => match never {},
             };
             tracing::info!(epoch = claimed, gateway = self.config.gateway.id, "this controller owns its switch");
             epoch.send_replace(Some(claimed));
-            held = true;
+            has_owned = true;
+
             // The replica may not include the claim yet, and would show the previous owner.
-            let known = |&applied: &u64| applied >= index;
-            if changed.wait_for(known).await.is_err() {
+            if changed.wait_for(|applied| *applied >= index).await.is_err() {
                 return;
             }
             while self.owns() {
@@ -121,7 +143,7 @@ impl Claimant {
                     applied = changed.changed() => if applied.is_err() {
                         return;
                     },
-                    accepted = later_epoch(&mut outbid, claimed) => {
+                    accepted = later_epoch(&mut accepted_epoch, claimed) => {
                         claimed = self.claim_above(accepted, claimed).await;
                         epoch.send_replace(Some(claimed));
                     }
@@ -140,12 +162,15 @@ impl Claimant {
         );
         while claimed <= accepted && self.owns() {
             let before = claimed;
-            let claims: JoinSet<_> = (0..(accepted - claimed + 1).min(MAX_CONCURRENT_CLAIMS))
-                .map(|_| {
-                    let (store, within, command) = (self.store.clone(), self.within, self.claim_command(random_u64()));
-                    async move { store.propose_as::<Reply>(command, within).await }
-                })
-                .collect();
+            let missing = accepted - claimed + 1;
+            let mut claims = JoinSet::new();
+            for _ in 0..missing.min(MAX_CONCURRENT_CLAIMS) {
+                let store = self.store.clone();
+                let within = self.within;
+                let command = self.claim_command(random_u64());
+                claims.spawn(async move { store.propose_as::<Reply>(command, within).await });
+            }
+
             for outcome in claims.join_all().await {
                 if let Ok((_, Reply::Claimed { epoch })) = outcome {
                     claimed = claimed.max(epoch);
@@ -160,16 +185,19 @@ impl Claimant {
 
     /// Whether this controller owns both the gateway and its switch.
     fn owns(&self) -> bool {
-        let (gateway, node) = (self.config.gateway_id(), self.config.node);
-        self.store.read(|r| r.is_held_by(gateway, node) && r.owner(gateway).is_some_and(|owner| owner.node == node))
+        let gateway = self.config.gateway_id();
+        let node = self.config.node;
+        self.store.read(|replica| {
+            replica.is_held_by(gateway, node) && replica.owner(gateway).is_some_and(|owner| owner.node == node)
+        })
     }
 
-    /// Tries until this controller owns the gateway. Returns the log index of the claim, and the epoch.
-    async fn claim(&self, epoch: &watch::Sender<Option<u64>>, held: bool) -> (u64, u64) {
+    /// Tries until this controller owns the gateway.
+    async fn claim(&self, epoch: &watch::Sender<Option<u64>>, has_owned: bool) -> Granted {
         let mut attempts = 0u32;
         loop {
-            match self.attempt(held).await {
-                Ok(claimed) => return claimed,
+            match self.attempt(has_owned).await {
+                Ok(granted) => return granted,
                 Err(Failure::Taken) => {
                     epoch.send_replace(None);
                     self.wait_for_ownership().await;
@@ -203,8 +231,11 @@ impl Claimant {
     /// controller if another one has claimed a later epoch.
     async fn continue_without_quorum(&self, epoch: &watch::Sender<Option<u64>>) -> Infallible {
         tokio::time::sleep(WAIT_FOR_QUORUM).await;
-        let owner = self.store.read(|r| r.owner(self.config.gateway_id()).copied());
-        if let Some(owner) = owner.filter(|_| self.owns() && epoch.borrow().is_none()) {
+        let owner = self.store.read(|replica| replica.owner(self.config.gateway_id()).copied());
+        if let Some(owner) = owner
+            && self.owns()
+            && epoch.borrow().is_none()
+        {
             tracing::warn!(
                 epoch = owner.epoch,
                 "no quorum: this controller continues to control the switch under its last epoch"
@@ -220,67 +251,111 @@ impl Claimant {
         move |node| status.voters.contains_key(&node) || status.learners.contains_key(&node)
     }
 
-    fn ownership(&self, held: bool) -> Ownership {
+    fn ownership(&self, has_owned: bool) -> Ownership {
         let is_member = self.membership();
-        self.store.read(|r| ownership(r, self.config.gateway_id(), self.config.node, held, is_member))
+        self.store.read(|replica| ownership(replica, self.config.gateway_id(), self.config.node, has_owned, is_member))
     }
 
+    /// The gateway of a lost node that this one has to take over, if the cluster has no gateway with the file's id.
     fn gateway_to_inherit(&self) -> Option<Gateway> {
-        let (gateway, address, node) = (self.config.gateway_id(), self.config.gateway.address, self.config.node);
+        let config = &self.config;
         let is_member = self.membership();
-        self.store.read(|r| {
-            let replaced = r.gateways().find(|known| Some(known.node) == self.replaces && r.gateway(gateway).is_none());
-            gateway_to_inherit(r, gateway, address, node, is_member).or(replaced).cloned()
+        self.store.read(|replica| {
+            if replica.gateway(config.gateway_id()).is_some() {
+                return None;
+            }
+            let inherited =
+                gateway_to_inherit(replica, config.gateway_id(), config.gateway.address, config.node, is_member);
+            inherited.or_else(|| replica.gateways().find(|known| Some(known.node) == self.replaces)).cloned()
         })
     }
 
-    fn claim_command(&self, claim: u64) -> Command {
-        let (gateway, node) = (self.config.gateway_id(), self.config.node);
-        Command::ClaimSwitch { at: self.wall.unix_ms(), gateway, node, claim }
-    }
-
-    async fn propose(&self, command: Command) -> Result<(u64, Reply), String> {
-        match self.store.propose_as::<Reply>(command, self.within).await {
-            Ok((_, Reply::Refused(refusal))) => Err(refusal.to_string()),
-            Ok(done) => Ok(done),
-            Err(error) => Err(error.to_string()),
+    fn claim_command(&self, claim_id: u64) -> Command {
+        let config = &self.config;
+        Command::ClaimSwitch {
+            at: self.wall.unix_ms(),
+            gateway: config.gateway_id(),
+            node: config.node,
+            claim: claim_id,
         }
     }
 
-    async fn attempt(&self, held: bool) -> Result<(u64, u64), Failure> {
-        let Self { config, store, wall, .. } = self;
-        // Read the cluster's current state: the replica may be outdated after a disconnection.
-        store.linearizable(self.within).await.map_err(|e| e.to_string())?;
-        match self.ownership(held) {
+    /// Proposes a command. A refusal is a failure, too.
+    async fn propose(&self, command: Command) -> Result<(u64, Reply), Failure> {
+        match self.store.propose_as::<Reply>(command, self.within).await {
+            Ok((_, Reply::Refused(refusal))) => Err(Failure::Other(refusal.to_string())),
+            Ok(done) => Ok(done),
+            Err(error) => Err(Failure::Other(error.to_string())),
+        }
+    }
+
+    /// One attempt. Each step skips what the cluster has already, so a failed attempt can be repeated.
+    async fn attempt(&self, has_owned: bool) -> Result<Granted, Failure> {
+        // The replica may be outdated after a disconnection.
+        self.store.linearizable(self.within).await.map_err(|error| error.to_string())?;
+        self.take_ownership(has_owned).await?;
+        self.inherit_lost_gateway().await?;
+        self.put_first_config().await?;
+        self.put_gateway().await?;
+
+        match self.propose(self.claim_command(self.claim_id)).await? {
+            (index, Reply::Claimed { epoch }) => Ok(Granted { index, epoch }),
+            (_, other) => Err(Failure::Other(format!("the cluster answered a claim with {other:?}"))),
+        }
+    }
+
+    /// Makes sure that this node may register the gateway id of its file.
+    async fn take_ownership(&self, has_owned: bool) -> Result<(), Failure> {
+        match self.ownership(has_owned) {
             Ownership::Ours => {}
-            Ownership::Abandoned(from) if store.read(|r| r.level() >= Level::V16) => {
-                let (at, gateway, to) = (wall.unix_ms(), config.gateway_id(), config.node);
-                self.propose(Command::HandOver { at, gateway, from, to }).await?;
+            Ownership::Abandoned(from) => {
+                if self.has_hand_overs() {
+                    self.hand_over(self.config.gateway_id(), from).await?;
+                }
             }
-            Ownership::Abandoned(_) => {}
-            Ownership::Robbed(taken) => tracing::warn!("{}", taken.reclaim_message()),
+            Ownership::Robbed(conflict) => tracing::warn!("{}", conflict.reclaim_message()),
             Ownership::OwnedByOther(_) => return Err(Failure::Taken),
         }
-        if store.read(|r| r.level() >= Level::V16)
-            && let Some(Gateway { id, node: from, .. }) = self.gateway_to_inherit()
-        {
-            let (at, to) = (wall.unix_ms(), config.node);
-            if from != to && self.membership()(from) {
-                return Err(format!("node {from} has not left the cluster yet").into());
-            }
-            if from != to {
-                self.propose(Command::HandOver { at, gateway: id, from, to }).await?;
-            }
-            return Err(format!(
-                "this controller has taken over gateway {id} at {} and restarts with that id",
-                config.gateway.address
-            )
-            .into());
+        Ok(())
+    }
+
+    /// Takes over the gateway of a lost node, if there is one to inherit. The attempt then fails even after the hand-over,
+    /// because the runtime has to restart the controller with that gateway's id.
+    async fn inherit_lost_gateway(&self) -> Result<(), Failure> {
+        if !self.has_hand_overs() {
+            return Ok(());
         }
-        let wanted = config.dmux.to_cluster()?;
-        let current = store.read(|r| r.config().clone());
+        let Some(Gateway { id, node: from, .. }) = self.gateway_to_inherit() else { return Ok(()) };
+
+        if from != self.config.node {
+            let is_member = self.membership()(from);
+            if is_member {
+                return Err(Failure::Other(format!("node {from} has not left the cluster yet")));
+            }
+            self.hand_over(id, from).await?;
+        }
+        let address = self.config.gateway.address;
+        Err(Failure::Other(format!(
+            "this controller has taken over gateway {id} at {address} and restarts with that id"
+        )))
+    }
+
+    /// Whether the cluster's format version has the command `HandOver`. Before that, registering a gateway takes it.
+    fn has_hand_overs(&self) -> bool {
+        self.store.read(|replica| replica.level() >= Level::V16)
+    }
+
+    async fn hand_over(&self, gateway: GatewayId, from: NodeId) -> Result<(), Failure> {
+        self.propose(Command::HandOver { at: self.wall.unix_ms(), gateway, from, to: self.config.node }).await?;
+        Ok(())
+    }
+
+    /// Gives a new cluster the `[dmux]` section of the file as its configuration. An older cluster keeps its own.
+    async fn put_first_config(&self) -> Result<(), Failure> {
+        let wanted = self.config.dmux.to_cluster()?;
+        let current = self.store.read(|replica| replica.config().clone());
         if current.version == 0 {
-            self.propose(Command::PutConfig { at: wall.unix_ms(), config: wanted }).await?;
+            self.propose(Command::PutConfig { at: self.wall.unix_ms(), config: wanted }).await?;
         } else if differs(wanted, &current) {
             tracing::warn!(
                 version = current.version,
@@ -288,20 +363,22 @@ impl Claimant {
                  cluster's configuration applies"
             );
         }
+        Ok(())
+    }
+
+    /// Registers the gateway as the file describes it.
+    async fn put_gateway(&self) -> Result<(), Failure> {
         let gateway = Gateway {
-            id: config.gateway_id(),
-            name: config.gateway.name.clone(),
-            unicast: config.gateway.address,
-            api: config.api.listen.to_string(),
-            node: config.node,
+            id: self.config.gateway_id(),
+            name: self.config.gateway.name.clone(),
+            unicast: self.config.gateway.address,
+            api: self.config.api.listen.to_string(),
+            node: self.config.node,
         };
-        if store.read(|r| r.gateway(gateway.id) != Some(&gateway)) {
-            self.propose(Command::PutGateway { at: wall.unix_ms(), gateway }).await?;
+        if self.store.read(|replica| replica.gateway(gateway.id) != Some(&gateway)) {
+            self.propose(Command::PutGateway { at: self.wall.unix_ms(), gateway }).await?;
         }
-        match self.propose(self.claim_command(self.claim)).await? {
-            (index, Reply::Claimed { epoch }) => Ok((index, epoch)),
-            (_, other) => Err(format!("the cluster answered a claim with {other:?}").into()),
-        }
+        Ok(())
     }
 }
 

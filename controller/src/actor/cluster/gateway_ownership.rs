@@ -60,12 +60,13 @@ impl fmt::Display for OwnershipConflict {
     }
 }
 
-/// Ownership of `gateway`, as seen by `node`. `held`: this process has owned it before.
+/// Ownership of `gateway`, as seen by `node`. `has_owned` says whether this process has owned it before, and `is_member`
+/// whether a node is still in the cluster.
 pub(crate) fn ownership(
     model: &Model,
     gateway: GatewayId,
     node: NodeId,
-    held: bool,
+    has_owned: bool,
     is_member: impl Fn(NodeId) -> bool,
 ) -> Ownership {
     // From this format version on, a member's gateway changes its owner only by a hand-over.
@@ -73,7 +74,7 @@ pub(crate) fn ownership(
     match OwnershipConflict::find(model, gateway, node) {
         None => Ownership::Ours,
         Some(taken) if !is_member(taken.gateway.node) => Ownership::Abandoned(taken.gateway.node),
-        Some(taken) if held && may_be_robbed && is_member(node) => Ownership::Robbed(taken),
+        Some(taken) if has_owned && may_be_robbed && is_member(node) => Ownership::Robbed(taken),
         Some(taken) => Ownership::OwnedByOther(taken),
     }
 }

@@ -1,10 +1,17 @@
-//! Probing of other gateways: which ones are probed, and reports of the measurements to the cluster.
+//! Probes of other gateways: which ones are probed, and reports of the measurements to the cluster. The actor calls it.
+//!
+//! A probe is a datagram that the other gateway's switch returns. The pure [`Prober`] times the probes, and decides
+//! which gateways are reachable.
+//!
+//! In a small cluster, each gateway probes all others and reports the round-trip times. In a large one, the [`Mapper`]
+//! chooses a sample, and the gateway reports only its network coordinate, from which distances are estimated. *Watched*
+//! gateways are probed in any case, because this gateway's clients depend on them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_controller_core::internal::members::RemoteMembers;
+use crate::internal::members::RemoteMembers;
 use dmux_tables::internal::AnyEntry;
 use dmux_wire::{GatewayId, Probe};
 
@@ -33,14 +40,14 @@ pub(crate) struct GatewayProbing {
     watched: BTreeSet<GatewayId>,
     /// The earliest time of the next selection of `watched`.
     next_watch: Duration,
-    /// Gateways that are watched in any case.
-    of_lan: Vec<GatewayId>,
+    /// The gateways that share a LAN with this one. They are always watched, because one takes over ARP from another.
+    lan_gateways: Vec<GatewayId>,
 }
 
 impl GatewayProbing {
-    pub fn new(gateway: GatewayId, timers: ProbeTimers, of_lan: Vec<GatewayId>) -> Self {
+    pub fn new(gateway: GatewayId, timers: ProbeTimers, lan_gateways: Vec<GatewayId>) -> Self {
         let mut prober = Prober::new(timers, random_u64());
-        if !of_lan.is_empty() {
+        if !lan_gateways.is_empty() {
             prober.set_isolation_timeout(LAN_ISOLATION_TIMEOUT);
         }
         Self {
@@ -48,7 +55,7 @@ impl GatewayProbing {
             mapper: Mapper::new(gateway, random_u64()),
             watched: BTreeSet::new(),
             next_watch: Duration::ZERO,
-            of_lan,
+            lan_gateways,
         }
     }
 
@@ -67,17 +74,20 @@ impl GatewayProbing {
         if probe.origin != cx.gateway() {
             return;
         }
-        match self.prober.reply(now, from, probe.sequence, stamps) {
-            Ok((peer, rtt)) => {
-                // The coordinates of other clusters are not comparable.
-                if let Some(theirs) =
-                    cx.store.read(|r| r.foreign_gateway(peer).is_none().then(|| r.coordinate(peer).copied()))
-                {
-                    self.mapper.sample(now, peer, rtt, theirs.as_ref());
-                }
+        let (peer, rtt) = match self.prober.reply(now, from, probe.sequence, stamps) {
+            Ok(sample) => sample,
+            Err(error) => {
+                tracing::debug!(%error, "probe reply ignored");
+                return;
             }
-            Err(error) => tracing::debug!(%error, "probe reply ignored"),
-        }
+        };
+
+        cx.store.read(|replica| {
+            // The coordinates of other clusters are not comparable.
+            if replica.foreign_gateway(peer).is_none() {
+                self.mapper.sample(now, peer, rtt, replica.coordinate(peer));
+            }
+        });
     }
 
     /// Sends due probes, and reports measurements to the cluster. Returns when to call again.
@@ -96,45 +106,62 @@ impl GatewayProbing {
         due
     }
 
+    /// Proposes this gateway's coordinate, or in a small cluster its round-trip times, if a report is due.
     fn report(&mut self, cx: &Context, now: Duration) {
         if let Some(coordinate) = self.mapper.publish(now) {
             let command = Command::RecordCoordinate { at: cx.clock.unix_ms(), from: cx.gateway(), coordinate };
-            cx.propose(command, |outcome| Input::Published(is_accepted(&outcome)));
+            cx.propose(command, |outcome| Input::CoordinatePublished { is_accepted: is_accepted(&outcome) });
         }
         if self.mapper.is_active() {
             return;
         }
+
         let mut samples = self.prober.report(now);
-        samples.retain(|sample| cx.store.read(|r| r.foreign_gateway(sample.to).is_none()));
+        samples.retain(|sample| cx.store.read(|replica| replica.foreign_gateway(sample.to).is_none()));
         if !samples.is_empty() {
-            let peers: Vec<_> = samples.iter().map(|sample| sample.to).collect();
+            let gateways: Vec<_> = samples.iter().map(|sample| sample.to).collect();
             let command = Command::RecordLatencies { at: cx.clock.unix_ms(), from: cx.gateway(), samples };
-            cx.propose(command, |outcome| Input::Reported(peers, is_accepted(&outcome)));
+            cx.propose(command, |outcome| Input::LatenciesReported { gateways, is_accepted: is_accepted(&outcome) });
         }
     }
 
     /// Selects the gateways to watch, which must be reachable for the selected routers. Returns when to call again.
     pub fn select_watched(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
-        if cx.watch_selection_dirty && now >= self.next_watch {
-            (cx.watch_selection_dirty, self.next_watch) = (false, now + WATCH_EVERY);
-            let proxies = cx.planner.proxies_in_use();
-            self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), proxies);
-            self.watched.extend(self.of_lan.iter().filter(|other| **other != cx.gateway()));
-            self.select_peers(cx, now);
+        if !cx.watch_selection_dirty {
+            return None;
         }
-        cx.watch_selection_dirty.then_some(self.next_watch)
+        if now < self.next_watch {
+            return Some(self.next_watch);
+        }
+        cx.watch_selection_dirty = false;
+        self.next_watch = now + WATCH_EVERY;
+
+        let proxies = cx.planner.proxies_in_use();
+        self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), proxies);
+        self.watched.extend(self.lan_gateways.iter().filter(|other| **other != cx.gateway()));
+        self.select_peers(cx, now);
+        None
     }
 
     /// Selects the gateways to probe: all, or a sample if there are too many. Watched gateways are always probed. So
     /// are unreachable ones, because they would otherwise count as reachable again, and the gateways of peers' routers.
     pub fn select_peers(&mut self, cx: &Context, now: Duration) {
-        let mut peers = cx.store.read(|r| {
-            let gateways: Vec<_> = r.gateways().map(|g| (g.id, r.coordinate(g.id).copied())).collect();
-            let chosen = self.mapper.neighbours(now, &gateways, r.config().all_pairs_up_to.into());
+        let mut peers = cx.store.read(|replica| {
+            let all: Vec<_> =
+                replica.gateways().map(|gateway| (gateway.id, replica.coordinate(gateway.id).copied())).collect();
+            let sample = self.mapper.neighbours(now, &all, replica.config().all_pairs_up_to.into());
             let unreachable = &cx.planner.local().unreachable;
-            let wanted = |id| chosen.contains(id) || self.watched.contains(id) || unreachable.contains(id);
-            let others = r.gateways().filter(|g| g.id != cx.gateway() && wanted(&g.id));
-            others.map(|g| (g.id, g.unicast)).chain(r.probed_gateways(cx.config.gateway.address)).collect::<Vec<_>>()
+
+            let mut peers = Vec::new();
+            for gateway in replica.gateways() {
+                let id = gateway.id;
+                let is_wanted = sample.contains(&id) || self.watched.contains(&id) || unreachable.contains(&id);
+                if is_wanted && id != cx.gateway() {
+                    peers.push((id, gateway.unicast));
+                }
+            }
+            peers.extend(replica.probed_gateways(cx.config.gateway.address));
+            peers
         });
         peers.sort_unstable();
         self.prober.set_peers(now, peers);

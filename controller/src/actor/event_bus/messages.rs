@@ -1,22 +1,21 @@
-//! Converts events to messages of the operator API.
+//! Converts the events of the state machines to the messages that `dmux watch` receives. The event bus calls it.
 
 use dmux_api::states::{GatewayChange, MetalinkChange, RegistrationChange};
 use dmux_api::v1;
 use dmux_api::v1::event::What;
+use dmux_wire::GatewayId;
 use dmux_wire::units::counted;
 
 use crate::events::ClusterEvent;
 use crate::groups::{MemberChange, MemberState};
+use crate::internal::model::{Endpoint, MetalinkId, Registered};
 use crate::messages::to_considered;
-use crate::model::{Endpoint, MetalinkId, Registered};
 use crate::selection::Choice;
 
+/// The message for an event. `None` only for a variant that has no arm yet, which the lint prevents.
 #[deny(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive, and each variant needs an arm")]
 pub(super) fn to_message(event: ClusterEvent) -> Option<What> {
-    let gateway = |kind: GatewayChange, id: dmux_wire::GatewayId, name: String| {
-        What::GatewayEvent(v1::GatewayEvent { kind: kind.into(), id: id.0.into(), name })
-    };
-    Some(match event {
+    let message = match event {
         ClusterEvent::Registered(now) => registration(RegistrationChange::Registered, &now, String::new()),
         ClusterEvent::Changed(now, detail) => registration(RegistrationChange::Changed, &now, detail),
         ClusterEvent::Adopted { from, now } => What::Registration(v1::RegistrationEvent {
@@ -25,12 +24,15 @@ pub(super) fn to_message(event: ClusterEvent) -> Option<What> {
         }),
         ClusterEvent::Renewed(now) => registration(RegistrationChange::Renewed, &now, String::new()),
         ClusterEvent::Gone(last) => registration(RegistrationChange::Gone, &last, String::new()),
-        ClusterEvent::GatewayAdded(g) => gateway(GatewayChange::Added, g.id, g.name),
-        ClusterEvent::GatewayChanged(g) => gateway(GatewayChange::Changed, g.id, g.name),
-        ClusterEvent::GatewayRemoved(g) => gateway(GatewayChange::Removed, g.id, g.name),
+
+        ClusterEvent::GatewayAdded(gateway) => gateway_event(GatewayChange::Added, gateway.id, gateway.name),
+        ClusterEvent::GatewayChanged(gateway) => gateway_event(GatewayChange::Changed, gateway.id, gateway.name),
+        ClusterEvent::GatewayRemoved(gateway) => gateway_event(GatewayChange::Removed, gateway.id, gateway.name),
         ClusterEvent::Reachable(id, is_reachable) => {
-            gateway(if is_reachable { GatewayChange::Reachable } else { GatewayChange::Unreachable }, id, String::new())
+            let kind = if is_reachable { GatewayChange::Reachable } else { GatewayChange::Unreachable };
+            gateway_event(kind, id, String::new())
         }
+
         ClusterEvent::Choice { destination, before, now } => {
             let at = |choice: &Option<Choice>| choice.as_ref().map(|choice| choice.gateway.0.into());
             What::Choice(v1::ChoiceEvent {
@@ -49,9 +51,14 @@ pub(super) fn to_message(event: ClusterEvent) -> Option<What> {
         }
         ClusterEvent::Member(MemberChange { group, member, before, now, .. }) => {
             let text = |state: Option<MemberState>| state.map_or_else(String::new, |state| state.to_string());
-            let (group, member) = (group.to_string(), member.to_string());
-            What::Member(v1::MemberEvent { group, member, before: text(before), now: text(now) })
+            What::Member(v1::MemberEvent {
+                group: group.to_string(),
+                member: member.to_string(),
+                before: text(before),
+                now: text(now),
+            })
         }
+
         ClusterEvent::Liveness(key, heard) => What::Liveness(v1::LivenessEvent {
             protocol: key.protocol.0.into(),
             address: key.router.to_string(),
@@ -62,7 +69,9 @@ pub(super) fn to_message(event: ClusterEvent) -> Option<What> {
             address: key.router.to_string(),
             held_out,
         }),
+
         ClusterEvent::Config(version) => What::Config(v1::ConfigEvent { version }),
+
         ClusterEvent::GivenBack { metalink, endpoint, why } => {
             metalink_event(MetalinkChange::RolledBack, Some(metalink), endpoint, why)
         }
@@ -73,7 +82,12 @@ pub(super) fn to_message(event: ClusterEvent) -> Option<What> {
             format!("{} since this controller started", counted(times, "time")),
         ),
         _ => return None,
-    })
+    };
+    Some(message)
+}
+
+fn gateway_event(kind: GatewayChange, id: GatewayId, name: String) -> What {
+    What::GatewayEvent(v1::GatewayEvent { kind: kind.into(), id: id.0.into(), name })
 }
 
 fn metalink_event(kind: MetalinkChange, metalink: Option<MetalinkId>, endpoint: Endpoint, detail: String) -> What {

@@ -1,20 +1,29 @@
-//! Checks of groups through other gateways, on the path of clients; and queries to the switches of silent controllers.
+//! Checks of the members that this gateway's clients reach through other gateways. `peer_exchange` calls it.
+//!
+//! Three kinds of packets go through the tunnel to another gateway, as those of clients do:
+//!
+//! | packet | purpose | answered by |
+//! | --- | --- | --- |
+//! | check | whether a TCP group works there; if not, its clients go elsewhere | a member |
+//! | query | whether a gateway with a silent controller has members of a group that lacks live ones | its switch |
+//! | tunnel check | whether the tunnel delivers at all, for `dmux status` | its switch or controller |
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::Bound;
 use std::time::Duration;
 
-use dmux_controller_core::internal::members::RemoteMembers;
-use dmux_controller_core::internal::path_checks::frames::{self, CheckReply};
-use dmux_controller_core::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelChecks};
-use dmux_controller_core::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
+use crate::internal::members::RemoteMembers;
+use crate::internal::path_checks::frames::{self, CheckReply};
+use crate::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelChecks};
+use crate::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
 use dmux_wire::GatewayId;
 
 use super::tunnel_checks;
 use crate::actor::context::Context;
 use crate::internal::model::{GroupAddress, Transport};
 use crate::random::random_u64;
+use crate::selection::LocalState;
 
 /// Routine checks are rare, because the other gateway checks its members. They find broken tunnels and dropped answers.
 const POLICY: CheckPolicy =
@@ -26,13 +35,16 @@ const MAX_TARGETS: usize = 6_000;
 /// Maximum queries in a round.
 const MAX_QUERIES: usize = 200;
 
+/// The state of all three kinds.
 #[derive(Debug)]
 pub(crate) struct GatewayChecking {
+    /// The checks, for each pair of a group and another gateway.
     pub checks: PathChecks<(GroupAddress, GatewayId)>,
     pub tunnels: TunnelChecks,
     next_round: Duration,
-    /// The number of the next query among all, and the secret that answers repeat.
+    /// The position at which the next round continues in the list of all queries.
     next_query: usize,
+    /// The secret that answers to queries repeat.
     nonce: u32,
 }
 
@@ -53,24 +65,27 @@ impl GatewayChecking {
         match reply {
             CheckReply::Accepted(nonce) => {
                 let is_answer = self.checks.on_answer(now, nonce);
+                // An answered check proves the tunnel, too.
                 if is_answer && let Some((_, to)) = self.checks.owner_of(nonce) {
                     self.tunnels.on_delivered(now, Tunnel { to, carries: Encapsulation::Ipv4 });
                 }
-                return is_answer;
+                is_answer
             }
-            CheckReply::Reset(nonce) if let Some(key) = self.checks.with_nonce(nonce) => {
-                self.checks.on_refusal(now, key)
+            CheckReply::Reset(nonce) => {
+                let Some(target) = self.checks.with_nonce(nonce) else { return false };
+                self.checks.on_refusal(now, target);
+                true
             }
-            CheckReply::HasMember { gateway, group, nonce } if nonce == self.nonce => {
-                let at = cx
-                    .state
-                    .read(|model| model.gateways().find(|known| known.unicast == gateway).map(|known| known.id));
-                at.into_iter().for_each(|at| remote.on_member_found(group, at));
+            CheckReply::HasMember { gateway: address, group, nonce } if nonce == self.nonce => {
+                if let Some(gateway) = gateway_at(cx, address) {
+                    remote.on_member_found(group, gateway);
+                }
+                true
             }
-            CheckReply::HasMember { nonce, .. } => return self.tunnels.on_answer(now, nonce),
-            _ => return false,
+            // The check of an IPv4 tunnel is a query with another nonce.
+            CheckReply::HasMember { nonce, .. } => self.tunnels.on_answer(now, nonce),
+            _ => false,
         }
-        true
     }
 
     /// Sends the checks and queries that are due. Returns when to call again.
@@ -95,40 +110,42 @@ impl GatewayChecking {
         let (due, next) = self.checks.tick(now);
         for frame in due {
             match frame {
-                Outbound::Check((group, gateway), nonce) => {
-                    let from = cx.planner.local().check_source(cx.config.gateway.address);
-                    let check = tunnel_to(cx, gateway)
-                        .and_then(|ends| frames::through_gateway(ends, from, group.address, nonce).ok());
-                    check.iter().flatten().for_each(|frame| cx.send(frame));
-                }
+                Outbound::Check((group, gateway), nonce) => send_check(cx, group, gateway, nonce),
                 Outbound::SelfTest(nonce) => cx.send_self_test(nonce),
             }
         }
         next
     }
 
+    /// Chooses the pairs of a group and a gateway that are checked. Those of a gateway whose controller has fallen
+    /// silent are checked at once, because it no longer reports the failures of its members.
     fn select_targets(&mut self, cx: &Context, remote: &RemoteMembers, now: Duration) {
         let local = cx.planner.local();
-        // Failed ones have no clients, and are checked for their return.
-        let failed = self.checks.failed().iter().copied();
-        let failed =
-            failed.filter(|(group, gateway)| local.elsewhere.get(group).is_some_and(|at| at.contains_key(gateway)));
+        let has_members = |&(group, gateway): &(GroupAddress, GatewayId)| {
+            local.elsewhere.get(&group).is_some_and(|gateways| gateways.contains_key(&gateway))
+        };
+        // Failed targets have no clients, and are checked for their return.
+        let failed = self.checks.failed().iter().copied().filter(has_members);
         // Only its own gateway knows a question that a UDP member answers.
         let in_use = cx.planner.proxies_by_group().filter(|(group, _)| group.transport == Transport::Tcp);
         let targets: BTreeSet<_> = failed.chain(in_use).take(MAX_TARGETS).collect();
 
-        let unused: Vec<_> = self.checks.targets().filter(|key| !targets.contains(key)).collect();
-        unused.iter().for_each(|key| self.checks.remove(key));
-        for key @ (_, gateway) in targets {
-            self.checks.add(now + POLICY.routine, key);
+        let unused: Vec<_> = self.checks.targets().filter(|target| !targets.contains(target)).collect();
+        for target in &unused {
+            self.checks.remove(target);
+        }
+        for (group, gateway) in targets {
+            self.checks.add(now + POLICY.routine, (group, gateway));
             if remote.is_in_doubt(now, gateway) {
-                self.checks.suspect(now, key, Suspicion::Silence);
+                self.checks.suspect(now, (group, gateway), Suspicion::Silence);
             }
         }
     }
 
+    /// Sends one round of tunnel checks. A missing answer is excused if it has a known cause.
     fn check_tunnels(&mut self, cx: &mut Context, has_controller: impl Fn(GatewayId) -> bool, now: Duration) {
         let is_excused = |Tunnel { to, carries }| {
+            // Only a controller answers the check of an IPv6 tunnel.
             let lacks_controller = carries == Encapsulation::Ipv6 && !has_controller(to);
             lacks_controller || cx.is_switch_overloaded || cx.planner.local().unreachable.contains(&to)
         };
@@ -137,7 +154,7 @@ impl GatewayChecking {
         }
     }
 
-    /// Looks for members of the groups that have no live one.
+    /// Asks the switches of gateways with silent controllers for members of the groups that have no live one.
     fn send_queries(&mut self, cx: &mut Context, remote: &RemoteMembers) {
         let local = cx.planner.local();
         let reachable = remote.unchecked().filter(|gateway| !local.unreachable.contains(gateway));
@@ -146,26 +163,42 @@ impl GatewayChecking {
             return;
         }
 
-        let is_unserved = |group: &GroupAddress| {
-            local.members.get(group).into_iter().flatten().all(|(_, share)| share.silent)
-                && local
-                    .elsewhere
-                    .get(group)
-                    .into_iter()
-                    .flatten()
-                    .all(|(at, count)| count.silent() > 0 || local.unreachable.contains(at))
-        };
         let queries: Vec<_> = cx.state.read(|model| {
-            let groups = model.groups_from(Bound::Unbounded).map(|group| group.address).filter(is_unserved);
-            let all = groups.flat_map(|group| tunnels.iter().map(move |ends| (*ends, group)));
+            let groups = model.groups_from(Bound::Unbounded).map(|group| group.address);
+            let unserved = groups.filter(|group| !has_live_member(local, group));
+            let all = unserved.flat_map(|group| tunnels.iter().map(move |ends| (*ends, group)));
             all.skip(self.next_query).take(MAX_QUERIES).collect()
         });
         self.next_query = if queries.len() == MAX_QUERIES { self.next_query + MAX_QUERIES } else { 0 };
-        queries
-            .into_iter()
-            .flat_map(|(ends, group)| frames::query(ends, group, self.nonce))
-            .for_each(|query| cx.send(&query));
+
+        for (ends, group) in queries {
+            if let Ok(query) = frames::query(ends, group, self.nonce) {
+                cx.send(&query);
+            }
+        }
     }
+}
+
+/// Whether a group has a member that is not silent, here or at a reachable gateway.
+fn has_live_member(local: &LocalState, group: &GroupAddress) -> bool {
+    let mut here = local.members.get(group).into_iter().flatten();
+    let mut elsewhere = local.elsewhere.get(group).into_iter().flatten();
+    here.any(|(_, share)| !share.silent)
+        || elsewhere.any(|(gateway, count)| count.silent() == 0 && !local.unreachable.contains(gateway))
+}
+
+/// Sends a SYN to a group through the tunnel to another gateway.
+fn send_check(cx: &mut Context, group: GroupAddress, gateway: GatewayId, nonce: u32) {
+    let from = cx.planner.local().check_source(cx.config.gateway.address);
+    let Some(ends) = tunnel_to(cx, gateway) else { return };
+    let Ok(frames) = frames::through_gateway(ends, from, group.address, nonce) else { return };
+    for frame in &frames {
+        cx.send(frame);
+    }
+}
+
+fn gateway_at(cx: &Context, address: Ipv4Addr) -> Option<GatewayId> {
+    cx.state.read(|model| model.gateways().find(|gateway| gateway.unicast == address).map(|gateway| gateway.id))
 }
 
 /// The addresses of this gateway and of another one.

@@ -1,5 +1,8 @@
-//! Idle leases. A joined machine that is its group's only server renews rarely, and is rarely checked: nobody could take
-//! its clients, and its line may be metered. When that changes, the gateway shortens the lease by a second answer.
+//! Idle leases: long leases for a server that is its group's only member. `members` calls it.
+//!
+//! Such a server renews rarely, and is rarely checked: nobody could take its clients, and its link may be metered. When
+//! the group gets another member, failures matter again. The gateway then shortens the lease, and tells the server by
+//! repeating its last answer with the usual lease.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -8,8 +11,8 @@ use std::time::Duration;
 use super::member_checks::MemberChecking;
 use crate::actor::context::Context;
 use crate::groups::Members;
-use crate::model::GroupAddress;
-use crate::registration::{Effect, MemberRequest, Registrar};
+use crate::internal::model::GroupAddress;
+use crate::registration::{Effect, MemberRequest, Now, Registrar};
 use crate::switch::packets;
 
 /// Interval at which all idle leases are compared with their groups.
@@ -24,6 +27,7 @@ struct Shortened {
     notices_left: u8,
 }
 
+/// The members that have an idle lease, or have just lost one.
 #[derive(Debug, Default)]
 pub(super) struct IdleLeases {
     /// The last request of each member with an idle lease.
@@ -35,7 +39,7 @@ pub(super) struct IdleLeases {
 }
 
 impl IdleLeases {
-    /// Whether the server gets an idle lease.
+    /// Whether the server that has sent this request gets an idle lease.
     pub fn is_entitled(
         &self,
         cx: &Context,
@@ -43,6 +47,7 @@ impl IdleLeases {
         checks: &MemberChecking,
         request: &MemberRequest,
     ) -> bool {
+        // A server that asks for an idle lease says at how many other gateways it has joined.
         let Some(own_other_gateways) = request.idle_beside else { return false };
         let report = request.report();
         let is_steady = !(report.is_failing || report.is_stopping || report.is_standby || report.has_moved);
@@ -54,8 +59,8 @@ impl IdleLeases {
         // checks would find in time.
         let elsewhere = cx.planner.local().elsewhere.get(&request.group).into_iter().flat_map(BTreeMap::values);
         let members_elsewhere = elsewhere.fold(0_u32, |sum, count| sum.saturating_add(count.total()));
-        members_elsewhere == 0
-            || members_elsewhere <= own_other_gateways && checks.is_checked(request.group, request.member)
+        let is_same_server = members_elsewhere <= own_other_gateways;
+        members_elsewhere == 0 || (is_same_server && checks.is_checked(request.group, request.member))
     }
 
     /// Notes the lease that a request has got.
@@ -99,10 +104,14 @@ impl IdleLeases {
             checks.set_idle(now.mono, request.group, request.member, false);
             self.shortened.insert((request.group, request.member), Shortened { request, notices_left: NOTICES });
         }
+        self.send_notices(cx, registrar, members.lease(), now);
+    }
 
+    /// Repeats the answer to each server with a shortened lease, because a datagram may get lost.
+    fn send_notices(&mut self, cx: &mut Context, registrar: &Registrar, lease: Duration, now: Now) {
         for Shortened { request, notices_left } in self.shortened.values_mut() {
             *notices_left -= 1;
-            for effect in registrar.grant_lease(now, request, cx.config.gateway.address, members.lease(), None) {
+            for effect in registrar.grant_lease(now, request, cx.config.gateway.address, lease, None) {
                 if let Effect::Reply { from, to, bytes } = effect
                     && let Ok(answer) = packets::control(from, to, &bytes)
                 {

@@ -32,6 +32,7 @@ enum State {
     Starting,
     /// The same, and the task that can read flows waits to hear whether it has to.
     StartingWithReader(oneshot::Sender<bool>),
+    /// The flows are being read, at most `until` that time.
     Reading {
         /// The flows, until the switch's clock is known and shows which of them have expired.
         undated: Option<UsedCells>,
@@ -39,12 +40,14 @@ enum State {
     },
     /// The members and gateways of the flows are on their way into the plan.
     Restored,
+    /// The groups are planned. The other gateways have `until` that time to report their members.
     AwaitingGateways {
         until: Duration,
     },
     Ready,
 }
 
+/// The progress of that start. `members` drives it; a task of the operator API reads the flows.
 #[derive(Debug, Default)]
 pub(crate) struct KeptFlows {
     state: State,
@@ -67,10 +70,12 @@ impl KeptFlows {
         let has_lost_groups = !has_groups && cx.state.read(|model| model.has_groups());
         let without_flows =
             if has_lost_groups { State::AwaitingGateways { until: now + GATEWAYS_WITHIN } } else { State::Ready };
-        let State::StartingWithReader(reader) = std::mem::replace(&mut self.state, without_flows) else { return };
+        let before = std::mem::replace(&mut self.state, without_flows);
+        let State::StartingWithReader(reader) = before else { return };
 
         let may_have_kept_flows = has_lost_groups && cx.has_flows;
-        if reader.send(may_have_kept_flows).is_ok() && may_have_kept_flows {
+        let is_reader_alive = reader.send(may_have_kept_flows).is_ok();
+        if is_reader_alive && may_have_kept_flows {
             self.state = State::Reading { undated: None, until: now + READ_WITHIN };
             cx.replan(|planner, model| planner.withhold_groups(model, true));
         }
@@ -103,6 +108,7 @@ impl KeptFlows {
         Some(records)
     }
 
+    /// Whether the groups are kept out of the switch, because its flows are not read yet.
     pub fn is_reading(&self) -> bool {
         matches!(self.state, State::Reading { .. })
     }
@@ -126,7 +132,8 @@ impl KeptFlows {
         cx.reconciler.is_fully_programmed() && self.complete_since.is_some_and(|since| now >= since + SETTLES_WITHIN)
     }
 
-    /// `has_heard_gateways`: the plan has the members that other gateways have reported.
+    /// Takes the steps after the restoration. `has_heard_gateways` says whether the plan has the members that other
+    /// gateways have reported.
     pub fn tick(&mut self, cx: &mut Context, has_heard_gateways: bool, now: Duration) {
         match self.state {
             State::Restored => {

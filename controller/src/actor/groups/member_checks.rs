@@ -1,4 +1,12 @@
-//! Checks of the members here, from the address at which they see their clients.
+//! Checks of the members (backend servers) at this gateway. `members` calls it, and gives no new flows to a member that
+//! fails.
+//!
+//! A check comes from the address at which the member sees its clients, so it passes the same firewalls. For TCP it is
+//! a SYN, whose half-open connection is reset afterwards. For UDP it is a *question* that the server has supplied. The
+//! pure [`PathChecks`] decides when to check, and who has failed.
+//!
+//! A *translated* member gets packets for its own address. A *direct* member gets them in a tunnel, still addressed to
+//! the group, and answers the client itself (direct server return).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -14,9 +22,9 @@ use crate::actor::context::Context;
 use crate::arp_icmp::{self, Outgoing};
 use crate::groups::Members;
 use crate::internal::Ipv6View;
+use crate::internal::model::{GroupAddress, Transport};
 use crate::internal::path_checks::frames::{self, CheckReply, Ipv6Tunnel};
 use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
-use crate::model::{GroupAddress, Transport};
 use crate::random::random_u64;
 
 /// The interval holds up to 2,000 members. Their answers take a fifth of the default rate of punted control messages.
@@ -39,6 +47,7 @@ struct ServerPath {
 }
 
 impl ServerPath {
+    /// The frame of a TCP check.
     fn syn(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
         match self.direct {
             None => frames::syn(source(cx), self.server, nonce, None),
@@ -47,6 +56,7 @@ impl ServerPath {
         }
     }
 
+    /// The frame that ends the half-open connection of the check with this nonce.
     fn reset(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
         match self.direct {
             None => frames::reset(source(cx), self.server, nonce, None),
@@ -60,18 +70,21 @@ impl ServerPath {
     }
 }
 
+/// What is checked on a path.
 #[derive(Debug, Default)]
 struct Checked {
+    /// The groups that the server serves by this path.
     groups: BTreeSet<GroupAddress>,
-    /// For UDP.
+    /// The payload of a check by UDP.
     question: Vec<u8>,
 }
 
+/// The checks of all members that have asked for them.
 #[derive(Debug)]
 pub(crate) struct MemberChecking {
     checks: PathChecks<ServerPath>,
     servers: BTreeMap<ServerPath, Checked>,
-    /// A direct member has one for each address family of its group.
+    /// The paths of each member. A direct member has one for each address family of its group.
     paths: BTreeMap<(GroupAddress, SocketAddrV4), Vec<ServerPath>>,
 }
 
@@ -87,7 +100,8 @@ impl MemberChecking {
     pub fn on_renewal(
         &mut self,
         cx: &Context,
-        (group, server): (GroupAddress, SocketAddrV4),
+        group: GroupAddress,
+        server: SocketAddrV4,
         is_direct: bool,
         check: Option<&[u8]>,
     ) -> bool {
@@ -119,6 +133,7 @@ impl MemberChecking {
         }
     }
 
+    /// Whether a member has a path that is checked.
     pub fn is_checked(&self, group: GroupAddress, server: SocketAddrV4) -> bool {
         self.paths.contains_key(&(group, server))
     }
@@ -150,7 +165,7 @@ impl MemberChecking {
         self.paths.get(&(group, server))?.iter().find_map(|path| self.checks.failure(path))
     }
 
-    /// The lasting failure of a member's checks.
+    /// The failure of a member's checks, once it has lasted long enough to tell the server.
     pub fn failure(&self, cx: &Context, group: GroupAddress, server: SocketAddrV4) -> Option<FailedChecks> {
         let (failure, since) = self.first_failure(group, server)?;
         if cx.clock.mono() < since + REPORT_AFTER {
@@ -159,7 +174,8 @@ impl MemberChecking {
         Some(FailedChecks { from: source(cx), is_refused: failure == Failure::Refused })
     }
 
-    /// Handles the switch's suspicions.
+    /// Handles the switch's suspicions: members that leave their clients unanswered, or for which an ICMP error has
+    /// come.
     pub fn on_digest(&mut self, now: Duration, list: &DigestList) {
         for message in &list.data {
             match SuspicionDigest::decode(message) {
@@ -180,6 +196,7 @@ impl MemberChecking {
         }
     }
 
+    /// Handles a punted frame that may answer a check.
     pub fn on_reply(&mut self, cx: &mut Context, now: Duration, frame: &[u8], reply: CheckReply<'_>) {
         match reply {
             CheckReply::Accepted(nonce) => {
@@ -187,12 +204,15 @@ impl MemberChecking {
                 self.reset(cx, frame, self.checks.owner_of(nonce));
             }
             CheckReply::Reset(nonce) => {
-                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_refusal(now, path));
+                if let Some(path) = self.checks.with_nonce(nonce) {
+                    self.checks.on_refusal(now, path);
+                }
             }
             CheckReply::Datagram(server) => {
                 self.checks.on_unnumbered_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
             }
             CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
+            // The server lives, but still has the connection of an earlier check.
             CheckReply::Segment(nonce) => {
                 let path = self.checks.owner_of(nonce);
                 if let Some(path) = path {
@@ -204,24 +224,30 @@ impl MemberChecking {
         }
     }
 
-    /// Ends the half-open connection of a check, which would keep the server from answering one with another nonce.
+    /// Answers a server's segment with a reset, because the half-open connection would keep the server from answering a
+    /// check with another nonce. `path` is `None` if the segment belongs to no current check.
     fn reset(&self, cx: &mut Context, frame: &[u8], path: Option<ServerPath>) {
         if let Some(reset) = Ipv6Tunnel::reset_for(frame) {
-            return cx.send(&reset);
+            cx.send(&reset);
+            return;
         }
         let Ok(reset) = arp_icmp::refuse(frame) else { return };
-        if path.is_none_or(|path| path.direct.is_none()) {
-            cx.send(&reset);
-        }
-        // A segment from the group's address does not name its server. One that blocks its checks makes that fail.
-        let failed = self.checks.failed().iter().take(MAX_BLIND_RESETS).filter(|_| path.is_none());
-        for path in path.iter().chain(failed).filter(|path| matches!(path.direct, Some(SocketAddr::V4(_)))) {
-            if let Ok(tunnelled) = arp_icmp::encapsulate(&reset.frame, source(cx), *path.server.ip()) {
-                cx.send(&tunnelled);
+
+        match path {
+            Some(path) if path.direct.is_some() => send_through_tunnel(cx, path, &reset),
+            Some(_) => cx.send(&reset),
+            None => {
+                cx.send(&reset);
+                // A direct member's segment comes from the group's address, which does not name the server. A server
+                // with such a stale connection fails its checks, so the failed ones get the reset.
+                for path in self.checks.failed().iter().take(MAX_BLIND_RESETS) {
+                    send_through_tunnel(cx, *path, &reset);
+                }
             }
         }
     }
 
+    /// Handles a frame that this gateway has sent to itself, to prove that its own switch passes frames.
     pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
         self.checks.on_self_test(now, nonce);
     }
@@ -233,6 +259,7 @@ impl MemberChecking {
                 members.set_unreachable(*group, path.server, self.first_failure(*group, path.server).is_some());
             }
         }
+
         // Answers need the plan's punt entries.
         if self.servers.is_empty() || !cx.reconciler.is_fully_programmed() {
             return None;
@@ -269,6 +296,15 @@ impl MemberChecking {
     }
 }
 
+/// Sends an IPv4 frame through the tunnel of a direct member. Other paths get nothing.
+fn send_through_tunnel(cx: &mut Context, path: ServerPath, outgoing: &Outgoing) {
+    if let Some(SocketAddr::V4(_)) = path.direct
+        && let Ok(tunnelled) = arp_icmp::encapsulate(&outgoing.frame, source(cx), *path.server.ip())
+    {
+        cx.send(&tunnelled);
+    }
+}
+
 /// The paths on which a member can be checked.
 fn paths_to(
     cx: &Context,
@@ -287,7 +323,7 @@ fn paths_to(
     }
 
     let mut paths = Vec::new();
-    // No network passes answers from a hidden twin.
+    // A group with only an IPv6 address has a reserved IPv4 one inside dmux, from which no network passes answers.
     if !twin::HIDDEN.contains(*group.address.ip()) {
         paths.push(ServerPath { direct: Some(group.address.into()), ..translated });
     }
@@ -302,10 +338,12 @@ fn paths_to(
     paths
 }
 
+/// The address from which checks come.
 fn source(cx: &Context) -> Ipv4Addr {
     cx.planner.local().check_source(cx.config.gateway.address)
 }
 
+/// The paths to all ports of a host.
 fn paths_of_host(servers: &BTreeMap<ServerPath, Checked>, host: Ipv4Addr) -> impl Iterator<Item = ServerPath> {
     // No server has port 0.
     let least = ServerPath { server: SocketAddrV4::new(host, 0), transport: Transport::Tcp, direct: None };

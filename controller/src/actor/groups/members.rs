@@ -1,4 +1,18 @@
-//! Anycast groups: members at this gateway join, renew their leases and leave.
+//! The members (backend servers) of anycast groups at this gateway. The actor calls it.
+//!
+//! The pure [`Members`] keeps their leases and states. This module feeds it, and passes its changes on:
+//!
+//! ```text
+//!   joins and renewals (`requests`) ─┐               ┌─▶ the plan
+//!   verdicts of the checks ──────────┼─▶ Members ────┼─▶ counts for other gateways
+//!   operators' settings, grants ─────┘               └─▶ events, log lines, statistics
+//! ```
+//!
+//! A member has *moved* when it has joined at another gateway; it stays here until its flows have ended. A *grant* is
+//! the permission of a joined machine to serve a group.
+//!
+//! Leases run on the registrar's `listening` clock, which stands still while no messages can arrive. So an outage of
+//! this gateway ends no lease.
 
 mod requests;
 
@@ -15,8 +29,9 @@ use super::kept_flows::KeptFlows;
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
 use super::peer_exchange::PeerExchange;
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::groups::{MemberState, MemberStatus, Members};
+use crate::groups::{MemberChange, MemberState, MemberStatus, Members};
 use crate::internal::Ipv6View;
 use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
@@ -36,8 +51,7 @@ const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 const PLAN_SPACING: Duration = Duration::from_millis(50);
 const PLAN_BURST: Duration = Duration::from_secs(2);
 
-/// Anycast groups' members at this gateway. `listening` is the registrar's clock that stands still while no messages can
-/// arrive.
+/// The members at this gateway, and the helpers that work on them.
 #[derive(Debug, Default)]
 pub(crate) struct AnycastGroups {
     members: Members,
@@ -47,19 +61,22 @@ pub(crate) struct AnycastGroups {
     /// The subjects of the members' certificates.
     names: Arc<MemberNames>,
     /// The log index up to which `members` has the operators' settings.
-    followed: Option<u64>,
+    settings_followed: Option<u64>,
     grants: MemberGrants,
     /// The log index up to which `members` has lost the members without a grant.
     grants_followed: Option<u64>,
-    /// The end of [`FIRST_CHECKS`].
+    /// The end of [`FIRST_CHECKS`]; zero until the switch's entries are adopted.
     restored_until: Duration,
     /// Earliest time for the next frame that fetches the switch's clock.
     next_clock_request: Duration,
+    /// The last count of the switch's flows; `None` if the switch does not show them.
     flows: Option<Arc<FlowCounts>>,
     /// The members that had moved at that count.
     moved: BTreeSet<(GroupAddress, SocketAddrV4)>,
     sweep: FlowSweep,
+    /// Limits the log lines about members.
     log: ChangeLog,
+    /// Limits how often changed members are planned.
     plans: RateLimiter,
     statistics: Statistics,
 }
@@ -76,6 +93,7 @@ impl AnycastGroups {
         self.plans = RateLimiter::default();
     }
 
+    /// Removes a member whose certificate is no longer trusted.
     pub fn remove(&mut self, group: GroupAddress, member: SocketAddrV4) {
         self.members.leave(group, member);
     }
@@ -93,14 +111,16 @@ impl AnycastGroups {
 
     /// Removes the moved members without flows. The first count after a move may lack their last new flows.
     fn remove_moved(&mut self, model: &Model) {
-        let before = std::mem::take(&mut self.moved);
-        if self.members.statuses().all(|(.., status)| status.state != MemberState::Moved) {
+        let moved_at_last_count = std::mem::take(&mut self.moved);
+        let has_moved_members = self.members.statuses().any(|(.., status)| status.state == MemberState::Moved);
+        if !has_moved_members {
             return;
         }
 
         for listed in self.list(model).into_iter().filter(|listed| listed.status.state == MemberState::Moved) {
             let ListedMember { group, member, flows, .. } = listed;
-            if before.contains(&(group, member)) && flows.is_some_and(|(flows, _)| flows.running == 0) {
+            let has_no_flows = flows.is_some_and(|(flows, _)| flows.running == 0);
+            if has_no_flows && moved_at_last_count.contains(&(group, member)) {
                 self.members.leave(group, member);
             } else {
                 self.moved.insert((group, member));
@@ -131,25 +151,26 @@ impl AnycastGroups {
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
-        cx.state.read(|r| self.follow_settings(r));
-        cx.state.read(|r| self.follow_grants(r));
+        cx.state.read(|model| self.follow_settings(model));
+        cx.state.read(|model| self.follow_grants(model));
         self.restore_kept_flows(cx, registrar.listening_clock(now), peers, now);
         self.idle_leases.review(cx, registrar, &mut self.members, &mut self.checks);
 
-        let due = self.members.tick(registrar.listening_clock(now));
-        let due = due.and_then(|end| registrar.when_listening(end));
+        let next_expiry = self.members.tick(registrar.listening_clock(now));
+        let expiry_due = next_expiry.and_then(|expiry| registrar.when_listening(expiry));
         let checks_due = self.checks.tick(cx, &mut self.members, now);
         self.report_events(cx, now);
+
         self.request_clock(cx, now);
         self.sweep.tick(cx);
         if self.statistics.due().is_some_and(|due| due <= now) {
-            let members = cx.state.read(|r| self.list(r));
+            let members = cx.state.read(|model| self.list(model));
             self.statistics.update(now, &members, self.flows.as_deref());
         }
+
         let plan_due = self.plan_changes(cx, peers, now);
         self.kept_flows.tick(cx, peers.has_heard_all(now), now);
-        let reports = self.log.due().into_iter().chain(self.statistics.due());
-        due.into_iter().chain(plan_due).chain(reports).chain(checks_due).chain(self.kept_flows.deadline()).min()
+        earliest([expiry_due, checks_due, plan_due, self.log.due(), self.statistics.due(), self.kept_flows.deadline()])
     }
 
     /// Restores the members and gateways of the flows that a restarted switch has kept, once those are known.
@@ -157,15 +178,15 @@ impl AnycastGroups {
         let Some(kept) = self.kept_flows.take_records(cx, now) else { return };
         self.adopt(listening, kept.members.iter());
         // The members' machines may have lost their grants meanwhile.
-        cx.state.read(|r| self.follow_grants(r));
+        cx.state.read(|model| self.follow_grants(model));
         peers.adopt(cx, kept.gateways.iter());
     }
 
     /// Plans the changes that are due. Returns the time of the next call.
     fn plan_changes(&mut self, cx: &mut Context, peers: &mut PeerExchange, now: Duration) -> Option<Duration> {
-        let earliest = self.plans.available_at(PLAN_BURST);
-        if now < earliest {
-            return Some(earliest);
+        let allowed_at = self.plans.available_at(PLAN_BURST);
+        if now < allowed_at {
+            return Some(allowed_at);
         }
 
         let changes = self.members.changes_due(now);
@@ -200,19 +221,25 @@ impl AnycastGroups {
 
     /// Follows the operators' settings of members in the replicated state.
     fn follow_settings(&mut self, model: &Model) {
-        let since = self.followed.replace(model.applied());
-        if since == self.followed {
+        let since = self.settings_followed;
+        if since == Some(model.applied()) {
             return;
         }
-        let groups: BTreeSet<GroupAddress> = match since.and_then(|since| model.changes_after(since)) {
-            Some(changes) => {
-                changes.iter().filter_map(|c| if let Change::Group(group) = c { Some(*group) } else { None }).collect()
+        self.settings_followed = Some(model.applied());
+
+        let mut groups = BTreeSet::new();
+        if let Some(changes) = since.and_then(|since| model.changes_after(since)) {
+            for change in changes {
+                if let Change::Group(group) = change {
+                    groups.insert(group);
+                }
             }
-            None => {
-                let groups = model.groups_with_member_settings().map(|(group, _)| group);
-                groups.chain(self.members.groups_with_settings()).collect()
-            }
-        };
+        } else {
+            // The journal does not reach back that far, so any group that has or had settings may have changed.
+            groups.extend(model.groups_with_member_settings().map(|(group, _)| group));
+            groups.extend(self.members.groups_with_settings());
+        }
+
         for group in groups {
             self.members.set_settings(group, model.member_settings(group).clone());
         }
@@ -246,56 +273,79 @@ impl AnycastGroups {
         let changes = self.members.take_events();
         if !changes.is_empty() {
             self.statistics.mark_changed();
-            for change in changes.iter().filter(|change| change.now.is_none()) {
-                if !self.is_member(change.group, change.member) {
-                    self.checks.remove(change.group, change.member);
-                    Arc::make_mut(&mut self.names).remove(&(change.group, change.member));
-                }
+        }
+        for change in &changes {
+            // A member that has left may have joined again since.
+            let is_gone = change.now.is_none() && !self.is_member(change.group, change.member);
+            if is_gone {
+                self.checks.remove(change.group, change.member);
+                Arc::make_mut(&mut self.names).remove(&(change.group, change.member));
             }
         }
+
         if let Some(omitted) = self.log.summary(now) {
             tracing::info!("{omitted} more changes of group members; `dmux watch` prints all");
         }
         for change in &changes {
-            let (group, member) = (change.group, change.member);
-            if !self.log.admits(now) {
-                continue;
-            }
-            let group = cx.store.read(|r| Ipv6View(r).revealed(group));
-            match change.now {
-                Some(MemberState::Failing | MemberState::Silent | MemberState::Unreachable) => {
-                    tracing::warn!(%group, %member, "member {change}")
-                }
-                _ => tracing::info!(%group, %member, "member {change}"),
+            if self.log.admits(now) {
+                log_change(cx, change);
             }
         }
+
         for change in changes {
-            cx.hub.publish_member(change, || cx.store.read(|r| Ipv6View(r).revealed(change.group)));
+            cx.events.publish_member(change, || cx.store.read(|replica| Ipv6View(replica).revealed(change.group)));
         }
     }
 
     /// The members here, by group, with their flows.
     fn list(&self, model: &Model) -> Vec<ListedMember> {
-        // Clients of other groups whose scopes lead to a group have flows to their own group's address.
-        let mut scoped: BTreeMap<GroupAddress, BTreeSet<GroupAddress>> = BTreeMap::new();
-        for (group, _, to) in Ipv6View(model).all_scopes() {
-            scoped.entry(to).or_default().insert(group);
+        // A scope sends some clients of one group to the members of another. Their flows have the first group's address.
+        let mut redirected_from: BTreeMap<GroupAddress, BTreeSet<GroupAddress>> = BTreeMap::new();
+        for (from, _, to) in Ipv6View(model).all_scopes() {
+            redirected_from.entry(to).or_default().insert(from);
         }
-        let listed = |(group, member, status): (GroupAddress, SocketAddrV4, MemberStatus)| {
+
+        let mut listed = Vec::new();
+        for (group, member, status) in self.members.statuses() {
             let flows = self.flows.as_ref().map(|counts| {
-                let mut flows = MemberFlows::default();
-                for end in status.share.ends(group, member).filter(|_| !status.is_closed) {
-                    flows += counts.of(group, end);
-                    scoped
-                        .get(&group)
-                        .into_iter()
-                        .flatten()
-                        .for_each(|clients_use| flows += counts.of(*clients_use, end));
-                }
+                let flows = flows_of(counts, group, member, &status, redirected_from.get(&group));
                 (flows, counts.rate(flows))
             });
-            ListedMember { group, member, status, flows }
-        };
-        self.members.statuses().map(listed).collect()
+            listed.push(ListedMember { group, member, status, flows });
+        }
+        listed
+    }
+}
+
+/// The flows of a member, with those of the groups that redirect clients to its group.
+fn flows_of(
+    counts: &FlowCounts,
+    group: GroupAddress,
+    member: SocketAddrV4,
+    status: &MemberStatus,
+    redirected_from: Option<&BTreeSet<GroupAddress>>,
+) -> MemberFlows {
+    let mut flows = MemberFlows::default();
+    if status.is_closed {
+        return flows;
+    }
+    for end in status.share.ends(group, member) {
+        flows += counts.of(group, end);
+        for other_group in redirected_from.into_iter().flatten() {
+            flows += counts.of(*other_group, end);
+        }
+    }
+    flows
+}
+
+fn log_change(cx: &Context, change: &MemberChange) {
+    // The group's address as users know it, which may be its IPv6 address.
+    let group = cx.store.read(|replica| Ipv6View(replica).revealed(change.group));
+    let member = change.member;
+    match change.now {
+        Some(MemberState::Failing | MemberState::Silent | MemberState::Unreachable) => {
+            tracing::warn!(%group, %member, "member {change}");
+        }
+        _ => tracing::info!(%group, %member, "member {change}"),
     }
 }

@@ -1,4 +1,7 @@
-//! Requests to the actor about the members of anycast groups, and their answers.
+//! Requests to the actor about the members (backend servers) of anycast groups, and their answers.
+//!
+//! The operator API's `Groups` service sends them as `Input::Membership`, and so do its tasks that count and clear the
+//! switch's flows. `members/requests.rs` handles them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -11,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::actor::clock::SwitchClock;
 use crate::groups::TooManyMembers;
-use crate::internal::census::FlowCounts;
+use crate::internal::census::{FlowCounts, UsedCells};
 use crate::internal::members::ServerReport;
 use crate::internal::messages::MemberQuery;
 use crate::internal::model::{GroupAddress, NodeId, Refusal};
@@ -47,7 +50,7 @@ pub(crate) enum Membership {
     /// A task can read the switch's flows. The answer, once the switch's entries are known, is whether it has to.
     CanReadFlows(oneshot::Sender<bool>),
     /// The flows of a restarted switch.
-    FlowsKept(crate::internal::census::UsedCells),
+    FlowsKept(UsedCells),
     /// Returns the planned entries of these keys, and the switch's clock, to the operator API.
     Planned(Vec<Key>, oneshot::Sender<(Vec<Option<Entry>>, Option<SwitchClock>)>),
     /// Returns a random sample of the members here, and the controllers of gateways with further members, the closest
@@ -57,12 +60,14 @@ pub(crate) enum Membership {
     Serving(oneshot::Sender<BTreeMap<GroupAddress, FlowTargets>>),
 }
 
-/// The members and gateways whose flows have ended, as a number that grows with each.
+/// What the task needs that clears the flows of departed members.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Departures {
+    /// Grows whenever a member or a gateway leaves the plan, so a change means that there are flows to clear.
     pub count: u64,
     /// At the last count of flows, the table of TCP was full.
     pub is_full: bool,
+    /// The switch's clock, which shows the flows that have expired.
     pub clock: SwitchClock,
 }
 
@@ -80,7 +85,9 @@ pub(crate) struct FlowTargets {
 /// Reason why a host cannot join a group.
 #[derive(Debug)]
 pub(crate) enum JoinError {
+    /// The group does not exist.
     Refused(Refusal),
+    /// The group or the gateway has its maximum of members.
     TooMany(TooManyMembers),
     /// The switch's program has no tables for groups.
     NoGroupsHere,

@@ -1,4 +1,17 @@
 //! Anycast groups: their members here and at other gateways.
+//!
+//! A *group* is a load-balanced address and port, and a *member* is one of its servers. A member joins at one gateway,
+//! and renews a lease there. The switch keeps each client's *flow* with its member. Other gateways tunnel their clients
+//! to a gateway with members.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `members`, `membership` | the members at this gateway; the requests about them |
+//! | `idle_leases` | long leases for a group's only server |
+//! | `member_checks` | checks of those members |
+//! | `kept_flows`, `flow_sweep` | flows that have outlasted a restart; the clearing of expired ones |
+//! | `peer_exchange` | the numbers of members at other gateways |
+//! | `gateway_checks`, `tunnel_checks` | checks of those members, and of the tunnels to them |
 
 mod flow_sweep;
 mod gateway_checks;
@@ -13,10 +26,13 @@ pub(crate) mod tunnel_checks;
 use super::context::Context;
 use crate::internal::census::EndedFlow;
 
-/// Makes the clients and servers of ended flows send a segment, which gets a reset.
+/// Lets the clients and servers of ended flows find out that their connections are gone. The gateway knows no sequence
+/// numbers for a reset. So it sends each end a segment that provokes an answer, and that answer gets the reset.
 pub(super) fn prod_ends(cx: &mut Context, flows: &[EndedFlow]) {
     let gateway = &cx.config.gateway;
     let flow_address = gateway.flow_addresses.map_or(gateway.address, |addresses| addresses.address());
     let prods: Vec<_> = cx.state.read(|model| flows.iter().flat_map(|flow| flow.prods(model, flow_address)).collect());
-    prods.iter().for_each(|prod| cx.send(prod));
+    for prod in &prods {
+        cx.send(prod);
+    }
 }

@@ -1,31 +1,40 @@
-//! Anycast groups: exchange of member counts with the controllers of other gateways.
+//! Anycast groups: the exchange of member counts with the controllers of this cluster's other gateways, which are
+//! called *peers* here. The actor calls it, and the counts decide to which gateway a group's clients are tunnelled.
+//!
+//! The pure [`Proxies`] and [`RemoteMembers`] keep the counts. This module carries their messages, of which there are
+//! three kinds:
+//!
+//! | message | way | content |
+//! | --- | --- | --- |
+//! | report | a call between the controllers | the counts of the members here |
+//! | long poll | the same | asks for the counts that the peer knows |
+//! | poll | a datagram between the switches | the same, while those calls fail |
 //!
 //! Each controller keeps a long poll open at every other gateway. It is answered when members there change, or after
-//! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is defined.
+//! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is
+//! defined.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller_core::internal::members::{Contact, RemoteMembers};
-use dmux_controller_core::internal::messages::Poll;
-use dmux_controller_core::internal::path_checks::frames::CheckReply;
-use dmux_tables::internal::{AnyEntry, GroupScopeTable, ProxySourceTable, Table};
-use dmux_wire::DMUX_PORT;
-use dmux_wire::GatewayId;
+use crate::internal::members::{Contact, RemoteMembers};
+use crate::internal::messages::{self, MemberQuery, PeerRequest, Poll};
+use crate::internal::path_checks::frames::CheckReply;
+use dmux_tables::internal::AnyEntry;
+use dmux_wire::{DMUX_PORT, GatewayId};
+use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::gateway_checks::GatewayChecking;
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::actor::inbox::{Input, PeerMessage, PeerReply};
+use crate::actor::inbox::{Input, PeerMessage, PeerReply, answer};
 use crate::calls::PeerServices;
-use crate::groups::STARTUP_DELAY;
-use crate::groups::{Count, Proxies};
-use crate::internal::messages::{self, MemberQuery, PeerRequest};
-use crate::model::{GroupAddress, NodeId};
+use crate::groups::{Count, Proxies, STARTUP_DELAY};
+use crate::internal::model::{GroupAddress, NodeId};
 use crate::random::random_u64;
-use crate::switch::io::Sizes;
 use crate::switch::packets;
 
 /// Maximum time for which a long poll waits for a change.
@@ -46,7 +55,9 @@ struct PeerState {
     node: NodeId,
     report_pending: bool,
     long_poll_pending: bool,
+    /// No request is sent before this time, because the last one has failed.
     not_before: Duration,
+    /// It has answered a long poll at some time.
     has_answered: bool,
     /// The latest times of its next answer, and of its next long poll.
     answer_due: Duration,
@@ -54,11 +65,14 @@ struct PeerState {
 }
 
 impl PeerState {
+    /// The contact works while the calls in both directions are on time.
     fn contact(&self, now: Duration) -> Contact {
-        match (now < self.answer_due.min(self.long_poll_due), self.has_answered) {
-            (true, true) => Contact::Working,
-            (true, false) => Contact::Awaited,
-            (false, _) => Contact::Failing,
+        if now >= self.answer_due.min(self.long_poll_due) {
+            Contact::Failing
+        } else if self.has_answered {
+            Contact::Working
+        } else {
+            Contact::Awaited
         }
     }
 }
@@ -66,6 +80,7 @@ impl PeerState {
 /// A long-polling peer.
 #[derive(Debug)]
 struct LongPoll {
+    /// The version of the counts that the peer has: the era of this process, and a sequence number.
     seen: (u64, u64),
     until: Duration,
     reply: PeerReply,
@@ -81,12 +96,14 @@ pub(crate) struct PeerExchange {
     addresses: BTreeMap<Ipv4Addr, GatewayId>,
     /// The secret that answers to polls repeat.
     nonce: u64,
-    /// The members in the switch have been restored.
+    /// The members in the switch's entries have been restored.
     is_restored: bool,
-    /// Their counts have followed.
+    /// A tick has passed since then, so their counts are known, and polls may be answered.
     has_own_counts: bool,
+    /// The time of the next [`Self::sync`] without a cause.
     next_sync: Duration,
     peers: BTreeMap<GatewayId, PeerState>,
+    /// The open long polls of other gateways.
     followers: BTreeMap<GatewayId, LongPoll>,
     /// gRPC services offered to peer controllers.
     offered: PeerServices,
@@ -94,21 +111,12 @@ pub(crate) struct PeerExchange {
     is_enabled: bool,
     /// Something has changed since the peers were last processed.
     is_dirty: bool,
+    /// The time of the next [`Self::exchange`] without a change.
     next_run: Duration,
 }
 
-/// Whether the switch's program can tunnel between gateways. True if the table sizes are unknown.
-pub(crate) fn supports_tunnels(sizes: &Sizes) -> bool {
-    sizes.is_empty() || sizes.contains_key(&ProxySourceTable::TABLE_ID)
-}
-
-/// Whether the switch's program can send some of a group's clients to another group. True if the table sizes are
-/// unknown.
-pub(crate) fn supports_scopes(sizes: &Sizes) -> bool {
-    sizes.is_empty() || sizes.contains_key(&GroupScopeTable::TABLE_ID)
-}
-
 impl PeerExchange {
+    /// `era` is a random number by which peers notice that this controller has restarted.
     pub fn new(own: GatewayId, now: Duration, era: u64, offered: PeerServices) -> Self {
         Self {
             // Not 0, which a peer sends in its first long poll.
@@ -131,17 +139,19 @@ impl PeerExchange {
 
     /// Registers the actor as the handler of requests from other controllers.
     pub fn register_handler(&self, cx: &Context) {
-        let (inputs, offered) = (cx.inputs.clone(), self.offered.clone());
+        let inputs = cx.inputs.clone();
+        let offered = self.offered.clone();
         cx.store.answer(Arc::new(move |from, question| {
-            if let Some(answer) = offered.answer(&question) {
-                return Box::pin(answer);
+            // A gRPC call from a controller of an earlier release is not for the actor.
+            if let Some(response) = offered.answer(&question) {
+                return Box::pin(response);
             }
             let inputs = inputs.clone();
             Box::pin(async move {
-                let (reply, answer) = oneshot::channel();
-                let request = Input::Controller(PeerMessage::Request { from, question, reply });
+                let (reply, response) = oneshot::channel();
+                let request = Input::FromController(PeerMessage::Request { from, question, reply });
                 inputs.send(request).await.map_err(|_| "this controller is stopping".to_owned())?;
-                answer.await.unwrap_or_else(|_| Err("a later request has replaced this one".to_owned()))
+                response.await.unwrap_or_else(|_| Err("a later request has replaced this one".to_owned()))
             })
         }));
     }
@@ -149,33 +159,37 @@ impl PeerExchange {
     /// Updates the set of peers after gateways were added, were removed, or changed their reachability, or groups were
     /// defined.
     pub fn sync(&mut self, cx: &Context, now: Duration) {
-        if !cx.store.read(|r| r.has_groups()) && self.peers.is_empty() {
+        if !cx.store.read(|replica| replica.has_groups()) && self.peers.is_empty() {
             return;
         }
-        let (nodes, groups, prefixes) = cx.store.read(|r| {
-            let nodes: BTreeMap<_, _> = r.gateways().map(|gateway| (gateway.id, gateway.node)).collect();
-            (nodes, r.has_groups(), r.anycast_prefixes().cloned().collect())
+        let (nodes, has_groups, prefixes) = cx.store.read(|replica| {
+            let nodes: BTreeMap<_, _> = replica.gateways().map(|gateway| (gateway.id, gateway.node)).collect();
+            (nodes, replica.has_groups(), replica.anycast_prefixes().cloned().collect())
         });
-        self.is_enabled = groups && cx.planner.local().proxies;
+        let can_tunnel = cx.planner.local().proxies;
+        self.is_enabled = has_groups && can_tunnel;
+
         let all: BTreeSet<_> = nodes.keys().copied().collect();
         self.proxies.set_gateways_of(now, &all, &cx.planner.local().unreachable, prefixes);
         self.peers.retain(|gateway, _| all.contains(gateway));
         self.followers.retain(|gateway, _| all.contains(gateway));
         for (gateway, node) in nodes.into_iter().filter(|(gateway, _)| *gateway != cx.gateway()) {
+            // A new peer gets the time that a controller needs after its start.
             let due = now + STARTUP_DELAY + MAX_DELAY;
-            self.peers
-                .entry(gateway)
-                .or_insert(PeerState { answer_due: due, long_poll_due: due, ..PeerState::default() })
-                .node = node;
+            let new_peer = PeerState { answer_due: due, long_poll_due: due, ..PeerState::default() };
+            self.peers.entry(gateway).or_insert(new_peer).node = node;
         }
-        self.addresses = cx.store.read(|r| r.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect());
+
+        self.addresses =
+            cx.store.read(|replica| replica.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect());
         self.follow_contacts(cx, now);
         self.is_dirty = true;
     }
 
     /// Adopts the entries, found in the switch, that forward clients to other gateways.
     pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry> + Clone) {
-        let gateways: BTreeMap<_, _> = cx.store.read(|r| r.gateways().map(|g| (g.unicast, g.id)).collect());
+        let gateways: BTreeMap<_, _> =
+            cx.store.read(|replica| replica.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect());
         self.is_restored = true;
         self.remote.adopt_entries(entries.clone(), |address| gateways.get(&address).copied());
         self.proxies.adopt_entries(entries, |address| gateways.get(&address).copied());
@@ -184,7 +198,11 @@ impl PeerExchange {
 
     /// Whether all other gateways have reported their members, or have failed to.
     pub fn has_heard_all(&self, now: Duration) -> bool {
-        !self.is_enabled || !self.is_dirty && self.peers.values().all(|peer| peer.contact(now) != Contact::Awaited)
+        if !self.is_enabled {
+            return true;
+        }
+        // While it is dirty, the plan may lack the last answers.
+        !self.is_dirty && self.peers.values().all(|peer| peer.contact(now) != Contact::Awaited)
     }
 
     /// Updates the member count of a group that other gateways receive.
@@ -194,24 +212,31 @@ impl PeerExchange {
         self.is_dirty = true;
     }
 
+    /// Tells [`RemoteMembers`] with which controllers the calls work.
     fn follow_contacts(&mut self, cx: &Context, now: Duration) {
-        let contacts =
-            self.peers.iter().filter(|_| self.is_enabled).map(|(gateway, peer)| (*gateway, peer.contact(now)));
-        self.remote.set_contacts(now, &contacts.collect(), &cx.planner.local().unreachable);
+        let mut contacts = BTreeMap::new();
+        if self.is_enabled {
+            contacts.extend(self.peers.iter().map(|(gateway, peer)| (*gateway, peer.contact(now))));
+        }
+        self.remote.set_contacts(now, &contacts, &cx.planner.local().unreachable);
     }
 
     /// Handles a control datagram. Returns whether it is another gateway's poll, or an answer to one.
     pub fn on_datagram(&mut self, cx: &mut Context, now: Duration, from: SocketAddrV4, message: &[u8]) -> bool {
         let Some(&gateway) = self.addresses.get(from.ip()) else { return false };
-        match Poll::decode(message) {
-            Some(Poll { nonce, seen, news: Some(news) }) if nonce == self.nonce => {
-                self.remote.on_answer(now, gateway, seen, news);
+        let Some(poll) = Poll::decode(message) else { return false };
+
+        // A poll has no news, and its answer has.
+        match poll.news {
+            Some(news) if poll.nonce == self.nonce => {
+                self.remote.on_answer(now, gateway, poll.seen, news);
                 self.is_dirty = true;
             }
-            Some(poll @ Poll { seen, news: None, .. }) if self.has_own_counts => {
-                send_poll(cx, gateway, Poll { news: Some(self.remote.answer(seen)), ..poll });
+            None if self.has_own_counts => {
+                let news = Some(self.remote.answer(poll.seen));
+                send_poll(cx, gateway, Poll { nonce: poll.nonce, seen: poll.seen, news });
             }
-            other => return other.is_some(),
+            Some(_) | None => {}
         }
         true
     }
@@ -231,55 +256,72 @@ impl PeerExchange {
     ) {
         self.is_dirty = true;
         match message {
-            PeerMessage::Request { from, question, reply } => {
-                let asker = cx.store.read(|r| r.gateways().find(|g| g.node == from).map(|gateway| gateway.id));
-                let asked = asker.ok_or_else(|| format!("no gateway of node {from} is registered"));
-                // The receiver may have been dropped.
-                match asked.and_then(|asker| Ok((asker, PeerRequest::decode(question)?))) {
-                    Ok((asker, PeerRequest::Joined(joined))) => {
-                        let inaccuracy = self.proxies.handle_report(now, asker, joined);
-                        let _ = reply.send(Ok(messages::encode_inaccuracy(inaccuracy)));
-                    }
-                    Ok((asker, PeerRequest::Follow(seen))) => {
-                        self.peers
-                            .entry(asker)
-                            .and_modify(|peer| peer.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY);
-                        self.followers.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
-                    }
-                    Ok((_, PeerRequest::Draw(query))) => {
-                        let _ = reply.send(Ok(messages::encode_drawn(&sample(&query))));
-                    }
-                    Err(why) => drop(reply.send(Err(why))),
-                }
+            PeerMessage::Request { from, question, reply } => self.on_request(cx, now, from, question, reply, sample),
+            PeerMessage::ReportAnswer(gateway, outcome) => self.on_report_answer(now, gateway, outcome),
+            PeerMessage::LongPollAnswer(gateway, outcome) => self.on_long_poll_answer(now, gateway, outcome),
+        }
+    }
+
+    fn on_request(
+        &mut self,
+        cx: &Context,
+        now: Duration,
+        from: NodeId,
+        question: Bytes,
+        reply: PeerReply,
+        sample: impl FnOnce(&MemberQuery) -> Vec<SocketAddrV4>,
+    ) {
+        let asker =
+            cx.store.read(|replica| replica.gateways().find(|gateway| gateway.node == from).map(|gateway| gateway.id));
+        let Some(asker) = asker else {
+            answer(reply, Err(format!("no gateway of node {from} is registered")));
+            return;
+        };
+
+        match PeerRequest::decode(question) {
+            Ok(PeerRequest::Joined(report)) => {
+                let inaccuracy = self.proxies.handle_report(now, asker, report);
+                answer(reply, Ok(messages::encode_inaccuracy(inaccuracy)));
             }
-            PeerMessage::ReportAnswer(by, answer) => {
-                let Some(peer) = self.peers.get_mut(&by) else { return };
-                peer.report_pending = false;
-                match answer.and_then(messages::decode_inaccuracy) {
-                    Ok(inaccuracy) => self.proxies.report_received(by, inaccuracy),
-                    Err(why) => {
-                        tracing::debug!(gateway = %by, %why, "a gateway has not accepted the member counts");
-                        self.proxies.report_lost(by);
-                        peer.not_before = now + RETRY_PAUSE;
-                    }
+            Ok(PeerRequest::Follow(seen)) => {
+                if let Some(peer) = self.peers.get_mut(&asker) {
+                    peer.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
                 }
+                self.followers.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
             }
-            PeerMessage::LongPollAnswer(by, answer) => {
-                let Some(peer) = self.peers.get_mut(&by) else { return };
-                peer.long_poll_pending = false;
-                match answer.and_then(messages::decode_news) {
-                    Ok(news) => {
-                        peer.has_answered = true;
-                        peer.answer_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
-                        self.proxies.handle_changes(by, news);
-                    }
-                    Err(why) => {
-                        tracing::debug!(gateway = %by, %why, "a gateway has not answered the request for member counts");
-                        self.proxies.silent(by);
-                        peer.answer_due = now;
-                        peer.not_before = now + RETRY_PAUSE;
-                    }
-                }
+            Ok(PeerRequest::Draw(query)) => answer(reply, Ok(messages::encode_drawn(&sample(&query)))),
+            Err(why) => answer(reply, Err(why)),
+        }
+    }
+
+    /// The answer says by how much the counts may change before the peer needs another report.
+    fn on_report_answer(&mut self, now: Duration, gateway: GatewayId, outcome: Result<Bytes, String>) {
+        let Some(peer) = self.peers.get_mut(&gateway) else { return };
+        peer.report_pending = false;
+        match outcome.and_then(messages::decode_inaccuracy) {
+            Ok(inaccuracy) => self.proxies.report_received(gateway, inaccuracy),
+            Err(why) => {
+                tracing::debug!(%gateway, %why, "a gateway has not accepted the member counts");
+                self.proxies.report_lost(gateway);
+                peer.not_before = now + RETRY_PAUSE;
+            }
+        }
+    }
+
+    fn on_long_poll_answer(&mut self, now: Duration, gateway: GatewayId, outcome: Result<Bytes, String>) {
+        let Some(peer) = self.peers.get_mut(&gateway) else { return };
+        peer.long_poll_pending = false;
+        match outcome.and_then(messages::decode_news) {
+            Ok(news) => {
+                peer.has_answered = true;
+                peer.answer_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
+                self.proxies.handle_changes(gateway, news);
+            }
+            Err(why) => {
+                tracing::debug!(%gateway, %why, "a gateway has not answered the request for member counts");
+                self.proxies.silent(gateway);
+                peer.answer_due = now;
+                peer.not_before = now + RETRY_PAUSE;
             }
         }
     }
@@ -289,13 +331,18 @@ impl PeerExchange {
         self.has_own_counts = self.is_restored;
         let has_controller = |gateway| self.peers.get(&gateway).is_some_and(|peer| now < peer.answer_due);
         let checks_due = self.through_gateways.tick(cx, &self.remote, has_controller, now);
-        self.is_dirty |= !self.through_gateways.checks.take_changes().is_empty();
+        let new_verdicts = self.through_gateways.checks.take_changes();
+        if !new_verdicts.is_empty() {
+            self.is_dirty = true;
+        }
+
         if self.is_dirty || now >= self.next_run {
             self.exchange(cx, now);
         }
-        checks_due.into_iter().chain([self.next_run]).min()
+        earliest([checks_due, Some(self.next_run)])
     }
 
+    /// Sends and answers what is due, and plans the counts that have changed.
     fn exchange(&mut self, cx: &mut Context, now: Duration) {
         if now >= self.next_sync {
             self.next_sync = now + LONG_POLL_TIMEOUT;
@@ -304,16 +351,21 @@ impl PeerExchange {
         }
         self.is_dirty = false;
         self.next_run = if self.is_enabled { now + CONTACTS_EVERY } else { self.next_sync };
+
         let requests = self.due_requests(now);
         self.answer_long_polls(now);
+
         self.follow_contacts(cx, now);
         self.remote.set_failed(self.through_gateways.checks.failed());
         let changes = self.remote.take_changes(now, &mut self.proxies);
-        self.next_run = self.proxies.due().map_or(self.next_run, |due| self.next_run.min(due));
+        if let Some(due) = self.proxies.due() {
+            self.next_run = self.next_run.min(due);
+        }
         if !changes.is_empty() {
             cx.replan(|planner, model| planner.update_members_elsewhere(model, changes));
             cx.watch_selection_dirty = true;
         }
+
         for (gateway, node, request) in requests {
             send_request(cx, gateway, node, &request);
         }
@@ -325,7 +377,11 @@ impl PeerExchange {
     /// The requests to send now, each with the gateway and its node.
     fn due_requests(&mut self, now: Duration) -> Vec<(GatewayId, NodeId, PeerRequest)> {
         let mut requests = Vec::new();
-        for (&gateway, peer) in self.peers.iter_mut().filter(|_| self.is_enabled) {
+        if !self.is_enabled {
+            return requests;
+        }
+
+        for (&gateway, peer) in &mut self.peers {
             if now < peer.not_before {
                 self.next_run = self.next_run.min(peer.not_before);
                 continue;
@@ -349,8 +405,7 @@ impl PeerExchange {
         for (gateway, follower) in std::mem::take(&mut self.followers) {
             let news = self.proxies.news(now, gateway, follower.seen);
             if news.is_some() || now >= follower.until {
-                // The receiver may have been dropped.
-                let _ = follower.reply.send(Ok(messages::encode_news(news)));
+                answer(follower.reply, Ok(messages::encode_news(news)));
             } else {
                 self.next_run = self.next_run.min(follower.until);
                 self.followers.insert(gateway, follower);
@@ -359,24 +414,31 @@ impl PeerExchange {
     }
 }
 
+/// Sends a poll, or the answer to one, through the switch.
 fn send_poll(cx: &mut Context, gateway: GatewayId, poll: Poll) {
     let Some(to) = cx.state.read(|model| Some(model.gateway(gateway)?.unicast)) else { return };
-    let [from, to] = [cx.config.gateway.address, to].map(|address| SocketAddrV4::new(address, DMUX_PORT));
-    packets::control(from, to, &poll.encode()).iter().for_each(|frame| cx.send(frame));
+    let from = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
+    if let Ok(frame) = packets::control(from, SocketAddrV4::new(to, DMUX_PORT), &poll.encode()) {
+        cx.send(&frame);
+    }
 }
 
+/// Calls another controller in a task. The answer returns as a [`PeerMessage`].
 fn send_request(cx: &Context, gateway: GatewayId, node: NodeId, request: &PeerRequest) {
-    let (store, inputs, bytes) = (cx.store.clone(), cx.inputs.clone(), request.encode());
     let to_message = match request {
         PeerRequest::Joined(_) => PeerMessage::ReportAnswer,
         PeerRequest::Follow(_) => PeerMessage::LongPollAnswer,
         // Sent by the operator API only.
         PeerRequest::Draw(_) => return,
     };
+
+    let store = cx.store.clone();
+    let inputs = cx.inputs.clone();
+    let bytes = request.encode();
     tokio::spawn(async move {
-        let answer = store.ask(node, bytes, LONG_POLL_TIMEOUT + ANSWER_GRACE).await.map_err(|error| error.to_string());
+        let outcome = store.ask(node, bytes, LONG_POLL_TIMEOUT + ANSWER_GRACE).await.map_err(|error| error.to_string());
         // Fails only when the controller stops.
-        let _ = inputs.send(Input::Controller(to_message(gateway, answer))).await;
+        let _ = inputs.send(Input::FromController(to_message(gateway, outcome))).await;
     });
 }
 

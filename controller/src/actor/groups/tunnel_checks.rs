@@ -1,5 +1,11 @@
-//! Sends the [checks of the tunnels](dmux_controller_core::internal::path_checks::tunnels) to other gateways, and
-//! acknowledges theirs.
+//! Sends the [checks of the tunnels](dmux_controller_core::internal::path_checks::tunnels) by which clients of groups
+//! go to other gateways, and acknowledges the checks of those gateways. The results are only for `dmux status`.
+//!
+//! A firewall decides about each IP protocol by itself, so IPv4 in IPv4 and IPv6 in IPv4 count as two tunnels:
+//!
+//!  - An IPv4 tunnel is checked by a query about a group, which the other switch returns.
+//!  - An IPv6 tunnel is checked by a SYN whose hop limit ends at the other switch. That switch punts it, and its
+//!    controller acknowledges it by a datagram.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4, SocketAddrV6};
@@ -10,10 +16,10 @@ use dmux_wire::internal::twin;
 
 use crate::actor::context::Context;
 use crate::arp_icmp::Outgoing;
+use crate::internal::model::{GroupAddress, Model, Transport};
 use crate::internal::path_checks::frames::{self, ExpiringSyn};
 use crate::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelCheck};
 use crate::internal::{Ipv6View, icmpv6};
-use crate::model::{GroupAddress, Model, Transport};
 use crate::switch::packets;
 
 /// Each tunnel that a group's clients take, or would take after a failure, with that group.
@@ -22,6 +28,7 @@ pub(crate) fn uses<'a>(cx: &'a Context, model: &'a Model) -> impl Iterator<Item 
     cx.planner.proxies_by_group().flat_map(move |(group, to)| {
         // The other IPv6 address is that of the public ports, whose servers join at every gateway.
         let has_ipv6 = gets_ipv6 && Ipv6View(model).given().contains_key(group.address.ip());
+        // A group with only an IPv6 address has a reserved IPv4 one inside dmux.
         let has_ipv4 = !twin::HIDDEN.contains(*group.address.ip());
         let families = [(Encapsulation::Ipv4, has_ipv4), (Encapsulation::Ipv6, has_ipv6)];
         families.into_iter().filter(|(_, is_used)| *is_used).map(move |(carries, _)| (Tunnel { to, carries }, group))
@@ -48,6 +55,7 @@ pub(crate) fn checkable(cx: &Context) -> BTreeMap<Tunnel, GroupAddress> {
     tunnels
 }
 
+/// Sends the frames of one check.
 pub(super) fn send(cx: &mut Context, check: TunnelCheck) {
     for frame in frames_of(cx, check).unwrap_or_default() {
         cx.send(&frame);

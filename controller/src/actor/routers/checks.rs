@@ -1,25 +1,38 @@
-//! Checks of routers. Rounds check the routers that send no keepalives to this gateway. A quick series checks a router
-//! when the switch's counters or ICMP errors show unanswered clients.
+//! Checks of protocol routers: small datagrams that a router answers. The pure state machines of `path_checks` decide
+//! when to send them and who has failed. The actor calls this module, and `observations` plans the verdicts.
+//!
+//! There are two kinds:
+//!
+//!  - **Rounds** check, once in each keepalive interval, the routers whose keepalives this gateway does not receive.
+//!    Routers of earlier releases answer no checks, so their own gateway is asked to *vouch* for them.
+//!  - A quick **series** checks one router when there is a suspicion: the switch's counters show packets to it but
+//!    none from it, or an ICMP error names it.
+//!
+//! A router is *unheard* if it has sent no keepalive since an outage of its own gateway, which therefore cannot vouch
+//! for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_p4rt::client::Session;
+use dmux_raft_store::Store;
 use dmux_wire::control::{self, Kind};
 use dmux_wire::frame::Datagram;
-use dmux_wire::{ProtocolId, ShimKind};
-use tokio::sync::watch;
+use dmux_wire::{GatewayId, ProtocolId, ShimKind};
+use tokio::sync::{mpsc, watch};
 
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::actor::inbox::{Input, PeerReply};
+use crate::actor::inbox::{Input, PeerReply, answer};
 use crate::internal::messages;
+use crate::internal::model::{Model, NodeId, RegistrationKey};
 use crate::internal::path_checks::rounds::Rounds;
 use crate::internal::path_checks::traffic::{RouterCounters, Traffic};
 use crate::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
-use crate::model::{NodeId, RegistrationKey};
 use crate::random::random_u64;
 use crate::registration::Registrar;
+use crate::replicated::Replicated;
 use crate::selection::{SelectionState, Side};
 use crate::switch::router_counters;
 
@@ -33,25 +46,30 @@ const ENTRIES_PER_ROUTER: usize = 32;
 const POLICY: CheckPolicy =
     CheckPolicy { routine: Duration::from_mins(1), must_answer: false, routine_spacing: Duration::from_millis(10) };
 
+/// The state of both kinds of checks.
 pub(crate) struct RouterChecking {
     pub rounds: Rounds,
     pub series: PathChecks<RegistrationKey>,
     /// The routers that have clients of this gateway, or would after a failure.
     in_use: BTreeSet<RegistrationKey>,
+    /// Compares each reading of the counters with the last one.
     traffic: Traffic,
     /// The session with the switch, for reading counters; `None` without one.
     session: watch::Receiver<Option<Session>>,
-    /// `None` while a reading is pending.
+    /// The time of the next reading of the counters; `None` while one is pending.
     next_reading: Option<Duration>,
 }
 
 /// A control message of the checks, with its nonce.
 pub(crate) enum CheckMessage {
+    /// A router's answer.
     Answer(RegistrationKey, u64),
+    /// A check that this gateway has sent to itself, to prove that its own switch passes frames.
     SelfTest(u32),
 }
 
 impl CheckMessage {
+    /// `None` if the control message is of another kind.
     pub fn decode(cx: &Context, from: SocketAddrV4, message: &[u8]) -> Option<Self> {
         if message.len() > MAX_ANSWER {
             return None;
@@ -114,16 +132,20 @@ impl RouterChecking {
     pub fn on_undeliverable(&mut self, now: Duration, to: SocketAddrV4, payload: &[u8]) {
         let datagram = Datagram::parse(payload).ok();
         let protocol = datagram.as_ref().map(|datagram| datagram.shim.protocol);
-        let message = datagram.filter(|datagram| datagram.shim.kind == ShimKind::Control);
-        if let Some(message) = message {
-            if let Ok((nonce, Kind::Check(_))) = control::decode(message.payload)
+        // An undeliverable check counts as a refusal, because its nonce proves that the error is not forged.
+        if let Some(datagram) = datagram
+            && datagram.shim.kind == ShimKind::Control
+        {
+            if let Ok((nonce, Kind::Check(_))) = control::decode(datagram.payload)
                 && let Some(key) = self.with_nonce(nonce)
             {
                 self.series.on_refusal(now, key);
             }
             return;
         }
-        // Without the shim, the error is about every protocol of that address.
+
+        // An error about a client's packet is only a suspicion. Without the shim, it is about every protocol
+        // of that address.
         let suspects: Vec<ProtocolId> = match protocol {
             Some(protocol) => vec![protocol],
             None => self.series.targets().filter(|key| key.router == to).map(|key| key.protocol).collect(),
@@ -139,16 +161,19 @@ impl RouterChecking {
         if !cx.reconciler.is_fully_programmed() {
             return next_round;
         }
+
         if self.next_reading.is_some_and(|due| due <= now) {
             self.forget_unused(cx);
             self.start_reading(cx, registrar, now);
         }
         for key in self.series.take_changes() {
-            match self.series.failed().contains(&key) {
-                true => tracing::warn!(router = %key.router, "a router answers neither its clients nor checks"),
-                false => tracing::info!(router = %key.router, "a router answers checks again"),
+            if self.series.failed().contains(&key) {
+                tracing::warn!(router = %key.router, "a router answers neither its clients nor checks");
+            } else {
+                tracing::info!(router = %key.router, "a router answers checks again");
             }
         }
+
         let (due, next) = self.series.tick(now);
         for frame in due {
             match frame {
@@ -156,28 +181,39 @@ impl RouterChecking {
                 Outbound::SelfTest(nonce) => cx.send_self_test(nonce),
             }
         }
-        next.into_iter().chain(self.next_reading).chain(next_round).min()
+        earliest([next, self.next_reading, next_round])
     }
 
     fn with_nonce(&self, nonce: u64) -> Option<RegistrationKey> {
         self.series.with_nonce(nonce.try_into().ok()?)
     }
 
-    /// Failed routers have no clients, and stay as long as their registrations.
+    /// Ends the series of routers that are no longer in use. Failed routers have no clients, so they stay for as long
+    /// as their registrations.
     fn forget_unused(&mut self, cx: &Context) {
-        let is_unused = |key: &RegistrationKey| match self.series.failed().contains(key) {
-            true => cx.state.read(|model| model.registration(key).is_none()),
-            false => !self.in_use.contains(key),
-        };
-        let unused: Vec<_> = self.series.targets().filter(is_unused).collect();
-        unused.iter().for_each(|key| self.series.remove(key));
+        let unused: Vec<_> = self.series.targets().filter(|key| !self.needs_series(cx, key)).collect();
+        for key in &unused {
+            self.series.remove(key);
+        }
     }
 
+    fn needs_series(&self, cx: &Context, key: &RegistrationKey) -> bool {
+        if self.series.failed().contains(key) {
+            cx.state.read(|model| model.registration(key).is_some())
+        } else {
+            self.in_use.contains(key)
+        }
+    }
+
+    /// Reads the counters of the routers in use in a task, whose result reaches [`Self::on_counted`].
     fn start_reading(&mut self, cx: &Context, registrar: &Registrar, now: Duration) {
         let session = self.session.borrow().clone();
-        let Some(session) = session.filter(|_| !self.in_use.is_empty()) else {
-            return self.on_counted(registrar, now, RouterCounters::new(), 0);
+        let session = match session {
+            Some(session) if !self.in_use.is_empty() => session,
+            // An empty reading sets the time of the next one.
+            _ => return self.on_counted(registrar, now, RouterCounters::new(), 0),
         };
+
         let routers: Vec<_> = cx
             .state
             .read(|model| self.in_use.iter().filter_map(|key| Some((*key, model.registration(key)?.router))).collect());
@@ -189,67 +225,100 @@ impl RouterChecking {
                 (RouterCounters::new(), 0)
             });
             // Fails only when the controller stops.
-            let _ = inputs.send(Input::RoutersCounted(counters, other_entries)).await;
+            let _ = inputs.send(Input::RoutersCounted { counters, other_entries }).await;
         });
     }
 
+    /// Sends the checks of the current round, or begins the next one. Returns when to call again.
     fn tick_rounds(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration) -> Option<Duration> {
-        if registrar.total_outage().is_none() || cx.frames.silent_since().is_some() {
+        // While this gateway receives nothing, missing answers say nothing about the routers.
+        let has_outage = registrar.total_outage().is_none();
+        if has_outage || cx.frames.silent_since().is_some() {
             self.rounds.pause();
             return None;
         }
+
         let interval = Duration::from_millis(cx.state.read(|model| model.config().timers.keepalive_ms).into());
         if self.rounds.is_round_over(now) {
             self.begin_round(cx, registrar, now, interval);
         }
         let (checks, due) = self.rounds.tick(now, interval);
-        checks.into_iter().for_each(|(key, nonce)| cx.send_check(key, nonce));
+        for (key, nonce) in checks {
+            cx.send_check(key, nonce);
+        }
         Some(due)
     }
 
+    /// Selects the routers of the next round, and asks other gateways to vouch for those that have never answered.
     fn begin_round(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration, interval: Duration) {
         let is_outdated = std::mem::take(&mut cx.checked_routers_dirty);
-        let by_node = cx.state.read(|model| {
-            if is_outdated {
-                self.in_use = routers_in_use(cx);
-            }
-            let owner = |key: &RegistrationKey| Some(model.registration(key)?.registration.gateway);
-            // Failed routers have no clients, and are checked for their return.
-            let routers = self.in_use.iter().chain(self.rounds.failed());
-            let remote = routers.filter(|key| owner(key).is_some_and(|at| at != cx.gateway()));
-            let routers = remote.chain(registrar.silent()).copied();
-            let routers = routers.chain(registrar.unheard(now, model).take(MAX_UNHEARD)).collect();
-            self.rounds.begin_round(&routers, random_u64);
-            let mut by_node: BTreeMap<NodeId, Vec<RegistrationKey>> = BTreeMap::new();
-            for key in self.rounds.in_doubt() {
-                if let Some(gateway) =
-                    owner(&key).filter(|at| *at != cx.gateway()).and_then(|gateway| model.gateway(gateway))
-                {
-                    by_node.entry(gateway.node).or_default().push(key);
-                }
-            }
-            by_node
-        });
-        for (node, mut routers) in by_node.into_iter().filter(|_| cx.store.has_quorum()) {
-            let store = cx.store.clone();
-            let inputs = cx.inputs.clone();
-            tokio::spawn(async move {
-                let has_quorum = store.member_has_quorum(node, interval);
-                let (has_quorum, unheard) =
-                    tokio::join!(has_quorum, store.ask(node, messages::unheard_request(&routers), interval));
-                // Earlier releases refuse the request.
-                let unheard = unheard.ok().and_then(messages::decode_unheard).unwrap_or_default();
-                routers.retain(|key| !unheard.contains(key));
-                if has_quorum {
-                    // Fails only when the controller stops.
-                    let _ = inputs.send(Input::Vouched(routers)).await;
-                }
-            });
+        if is_outdated {
+            self.in_use = routers_in_use(cx);
         }
+
+        let in_doubt = cx.state.read(|model| {
+            // Failed routers have no clients, and are checked for their return.
+            let used_or_failed = self.in_use.iter().chain(self.rounds.failed());
+            let elsewhere = used_or_failed.filter(|key| other_gateway_of(model, key, cx.gateway()).is_some());
+            let mut routers: BTreeSet<_> = elsewhere.copied().collect();
+            routers.extend(registrar.silent());
+            routers.extend(registrar.unheard(now, model).take(MAX_UNHEARD));
+            self.rounds.begin_round(&routers, random_u64);
+
+            self.in_doubt_by_node(model, cx.gateway())
+        });
+
+        for (node, routers) in in_doubt {
+            if cx.store.has_quorum() {
+                tokio::spawn(ask_to_vouch(cx.store.clone(), cx.inputs.clone(), node, routers, interval));
+            }
+        }
+    }
+
+    /// The routers of other gateways for which the rounds need a voucher, by the node of their gateway.
+    fn in_doubt_by_node(&self, model: &Model, own: GatewayId) -> BTreeMap<NodeId, Vec<RegistrationKey>> {
+        let mut by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for key in self.rounds.in_doubt() {
+            if let Some(id) = other_gateway_of(model, &key, own)
+                && let Some(gateway) = model.gateway(id)
+            {
+                by_node.entry(gateway.node).or_default().push(key);
+            }
+        }
+        by_node
     }
 }
 
-/// Names the routers for which this gateway does not vouch to another one.
+/// The gateway at which a router is registered, unless that is `own`.
+fn other_gateway_of(model: &Model, key: &RegistrationKey, own: GatewayId) -> Option<GatewayId> {
+    let gateway = model.registration(key)?.registration.gateway;
+    if gateway == own { None } else { Some(gateway) }
+}
+
+/// Asks the controller of a gateway about some of its routers. If it has a quorum, it would have reported their failure,
+/// so it vouches for all that its answer does not name.
+async fn ask_to_vouch(
+    store: Store<Replicated>,
+    inputs: mpsc::Sender<Input>,
+    node: NodeId,
+    mut routers: Vec<RegistrationKey>,
+    within: Duration,
+) {
+    let (has_quorum, unheard) = tokio::join!(
+        store.member_has_quorum(node, within),
+        store.ask(node, messages::unheard_request(&routers), within)
+    );
+    // Earlier releases refuse the request.
+    let unheard = unheard.ok().and_then(messages::decode_unheard).unwrap_or_default();
+    routers.retain(|key| !unheard.contains(key));
+    if has_quorum {
+        // Fails only when the controller stops.
+        let _ = inputs.send(Input::RoutersVouchedFor(routers)).await;
+    }
+}
+
+/// Answers another gateway that doubts some routers of this one. The answer names those for which this gateway does not
+/// vouch: the unheard ones, and those that should have answered the other gateway's checks.
 pub(crate) fn answer_unheard(
     cx: &Context,
     registrar: &Registrar,
@@ -261,8 +330,7 @@ pub(crate) fn answer_unheard(
     let unheard = cx
         .state
         .read(|model| messages::encode_unheard(registrar.unheard(now, model).take(MAX_UNHEARD).chain(in_doubt)));
-    // The receiver may have been dropped.
-    let _ = reply.send(Ok(unheard));
+    answer(reply, Ok(unheard));
 }
 
 fn routers_in_use(cx: &Context) -> BTreeSet<RegistrationKey> {
@@ -272,8 +340,12 @@ fn routers_in_use(cx: &Context) -> BTreeSet<RegistrationKey> {
 /// The routers that have the clients of a destination, or would after a failure.
 pub(crate) fn routers_of(chosen: &SelectionState) -> BTreeSet<RegistrationKey> {
     let mut routers = BTreeSet::new();
-    let sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some());
-    routers.extend(sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
+    // One side is the chosen gateway, and the other its backup. Each bucket of clients belongs to one router.
+    for side in Side::ALL {
+        if chosen.at(side).is_some() {
+            routers.extend(chosen.owners[side.number()].buckets().iter().flatten());
+        }
+    }
     routers.extend(chosen.leaving.values());
     routers
 }

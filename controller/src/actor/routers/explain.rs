@@ -1,21 +1,27 @@
-//! Explanation of a packet's path from the plan, for the operator API.
+//! The path that the plan gives a packet, for `dmux explain`.
+//!
+//! The operator API follows the packet through the tables of the real switch, and sends a [`PathQuestion`] to the
+//! actor. The actor follows the same packet through the planned entries, so that the API can show where the two differ.
+//! A [`Walk`] is such a series of table lookups.
 
 use tokio::sync::oneshot;
 
 use crate::internal::explain::{self, Hop, Ingress, Lookup, Presence, Question, Walk};
+use crate::internal::model::Mli;
 use crate::internal::plan::{Entry, Planner, Reconciler, State};
-use crate::model::Mli;
 use crate::selection::{Choice, LocalState};
 
 /// The path of a packet.
 #[derive(Debug)]
 pub(crate) struct PacketPath {
+    /// The lookups of the packet itself.
     pub(crate) there: Walk,
     /// The path of the answer, if the packet comes by a metalink.
     pub(crate) back: Option<Walk>,
 }
 
 impl PacketPath {
+    /// The lookups of both directions.
     pub(crate) fn hops(&self) -> impl Iterator<Item = &Hop> {
         self.there.hops().iter().chain(self.back.iter().flat_map(Walk::hops))
     }
@@ -24,6 +30,7 @@ impl PacketPath {
 /// A request to explain a packet's path.
 #[derive(Debug)]
 pub(crate) struct PathQuestion {
+    /// The packet, and where it enters.
     pub(crate) question: Question,
     /// Whether the switch has seen the client at a draining router.
     pub(crate) presence: Presence,
@@ -35,7 +42,9 @@ pub(crate) struct PathQuestion {
 /// The actor's answer: a consistent view of its plan and of the inputs of that plan.
 #[derive(Debug)]
 pub(crate) struct PlannedPath {
+    /// This controller's observations.
     pub(crate) local: LocalState,
+    /// The gateway and routers that are selected for the packet's destination.
     pub(crate) choice: Option<Choice>,
     /// The choice that replaces `choice` if it fails.
     pub(crate) backup: Option<Choice>,
@@ -44,7 +53,9 @@ pub(crate) struct PlannedPath {
     pub(crate) planned_entries: Vec<Option<Entry>>,
     /// Reason why the switch may lack the metalink, if the question is about one.
     pub(crate) not_programmed: Option<String>,
+    /// The log index that the plan includes.
     pub(crate) applied: u64,
+    /// Whether the switch has the plan.
     pub(crate) switch: State,
 }
 
@@ -59,8 +70,9 @@ impl PathQuestion {
             Ingress::Metalink(metaframe) => explain::not_programmed(planner, reconciler, Mli(metaframe.mli.get())),
             Ingress::Outside | Ingress::Controller => None,
         };
+
         let chosen = planner.selection().chosen(self.question.destination);
-        let decision = PlannedPath {
+        let path = PlannedPath {
             local: planner.local().clone(),
             choice: chosen.map(|chosen| chosen.choice.clone()),
             backup: chosen.and_then(|chosen| chosen.backup.clone()),
@@ -71,6 +83,6 @@ impl PathQuestion {
             switch: reconciler.status().state,
         };
         // The receiver may have been dropped.
-        let _ = self.answer.send(decision);
+        let _ = self.answer.send(path);
     }
 }

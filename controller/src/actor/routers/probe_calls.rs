@@ -1,4 +1,8 @@
-//! Pending `Probe` calls of the operator API, by source port.
+//! Pending `Probe` calls of the operator API.
+//!
+//! Such a call sends a packet through the switch as if it came from a client at the gateway's own address. Each call
+//! has a source port of its own. The answer, or the report of a drop, is punted to the actor, which finds the call by
+//! that port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -38,7 +42,9 @@ pub(crate) struct Probes {
 
 #[derive(Debug, Default)]
 struct PendingProbes {
+    /// The port that was reserved last, as an offset from [`FIRST_PORT`].
     last: u16,
+    /// The receiver gets the result and the time of its arrival.
     by_port: BTreeMap<u16, oneshot::Sender<(ProbeResult, Instant)>>,
 }
 
@@ -58,6 +64,8 @@ impl Probes {
         let mut waiting = self.lock();
         // Cancelled probes have left their ports behind.
         waiting.by_port.retain(|_, waiter| !waiter.is_closed());
+
+        // The ports are used in turn, so that a late answer to one call does not reach the next.
         let after = waiting.last;
         let port = (1..=MAX_PROBES)
             .map(|step| FIRST_PORT + (after + step) % MAX_PROBES)

@@ -1,5 +1,15 @@
-//! Provisional registrations: keeps the [`KnownState`](crate::known_state::KnownState) and the plan in step with them,
-//! and proposes them while there is a quorum.
+//! Provisional registrations: those of routers that this gateway serves although the cluster has no quorum to record
+//! them.
+//!
+//! They live in an *overlay*: a copy of the replica with these registrations added, which replaces the replica in the
+//! [`KnownState`](crate::known_state::KnownState). `registration` calls `accept` when a proposal has failed, and the
+//! actor calls `tick`.
+//!
+//! ```text
+//!   accept ──▶ the overlay and the plan have the router ──quorum──▶ proposed ──▶ the replica has it
+//!                       ▲                                                              │
+//!                       └──────── the overlay is made anew, or dropped ◀───────────────┘
+//! ```
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,6 +23,15 @@ use crate::registration::Registrar;
 /// Minimum interval between copies of the replica, and between batches of proposals.
 const STEP: Duration = Duration::from_millis(100);
 
+/// The result of [`ProvisionalRegistrations::tick`].
+pub(crate) struct Step {
+    /// When to call again.
+    pub due: Option<Duration>,
+    /// The overlay was made anew or dropped, so all subsystems have to read the known state again.
+    pub has_state_changed: bool,
+}
+
+/// The registrations that wait for the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ProvisionalRegistrations {
     waiting: Provisional,
@@ -22,6 +41,7 @@ pub(crate) struct ProvisionalRegistrations {
 }
 
 impl ProvisionalRegistrations {
+    /// The number of provisional registrations.
     pub fn len(&self) -> usize {
         self.waiting.keys().len()
     }
@@ -34,19 +54,24 @@ impl ProvisionalRegistrations {
         let registration = requested_registration(cx, registrar, command);
         let command = registration.as_ref().unwrap_or(command);
         let is_first = self.waiting.is_empty();
+
+        // The block releases the overlay's lock before the planner reads the overlay.
         let (key, reply) = {
             let mut overlay = cx.state.overlay();
             let copy = || Overlay { model: cx.store.read(|replica| replica.0.clone()), provisional: BTreeSet::new() };
             let overlay = overlay.get_or_insert_with(copy);
             let (key, reply) = self.waiting.accept(&mut overlay.model, cx.clock.unix_ms(), command)?;
-            overlay.provisional.extend(reply.refusal().is_none().then_some(key));
+            if reply.refusal().is_none() {
+                overlay.provisional.insert(key);
+            }
             (key, reply)
         };
         if reply.refusal().is_some() {
-            // An overlay without registrations goes with the next step.
+            // An overlay that was made only for this command is dropped by the next tick.
             self.is_stale |= is_first;
             return Some(reply);
         }
+
         if is_first {
             tracing::warn!(
                 "no quorum: routers that register here are served by this gateway until the cluster records them"
@@ -64,28 +89,26 @@ impl ProvisionalRegistrations {
         }
     }
 
+    /// Notes that the overlay, if there is one, is a copy of an older replica.
     pub fn replicated_changed(&mut self, cx: &Context) {
         self.is_stale |= cx.state.has_overlay();
     }
 
-    /// Returns when to call again, and whether the known state has changed.
-    pub fn tick(&mut self, cx: &mut Context, registrar: &mut Registrar, now: Duration) -> (Option<Duration>, bool) {
+    /// Brings the overlay up to date, and proposes the registrations if there is a quorum.
+    pub fn tick(&mut self, cx: &mut Context, registrar: &mut Registrar, now: Duration) -> Step {
         let is_proposing = !self.waiting.is_empty() && cx.store.has_quorum();
         if !self.is_stale && !is_proposing {
-            return (None, false);
+            return Step { due: None, has_state_changed: false };
         }
         if now < self.next_step {
-            return (Some(self.next_step), false);
+            return Step { due: Some(self.next_step), has_state_changed: false };
         }
         self.next_step = now + STEP;
+
         let at = cx.clock.unix_ms();
-        let is_rebased = std::mem::take(&mut self.is_stale);
-        if is_rebased {
-            let model = cx.store.read(|replica| self.waiting.rebase(replica, at));
-            let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });
-            registrar.set_provisional(overlay.is_some());
-            let before = std::mem::replace(&mut *cx.state.overlay(), overlay);
-            replan(cx, registrar, before.map(|overlay| overlay.provisional).unwrap_or_default());
+        let was_stale = std::mem::take(&mut self.is_stale);
+        if was_stale {
+            self.renew_overlay(cx, registrar, at);
         }
         if is_proposing {
             for command in cx.store.read(|replica| self.waiting.due(replica, now, at)) {
@@ -93,24 +116,37 @@ impl ProvisionalRegistrations {
                 cx.propose_detached(command, "a provisional registration was not recorded; it is proposed again");
             }
         }
-        (Some(self.next_step), is_rebased)
+        Step { due: Some(self.next_step), has_state_changed: was_stale }
+    }
+
+    /// Copies the replica again, and adds the registrations that it still lacks. If there are none, the overlay is dropped.
+    fn renew_overlay(&mut self, cx: &mut Context, registrar: &mut Registrar, at: u64) {
+        let model = cx.store.read(|replica| self.waiting.rebase(replica, at));
+        let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });
+        registrar.set_provisional(overlay.is_some());
+        let before = std::mem::replace(&mut *cx.state.overlay(), overlay);
+        replan(cx, registrar, before.map(|overlay| overlay.provisional).unwrap_or_default());
     }
 }
 
-/// The registration behind an adoption. The attributes must wait with it, because the cluster's may change meanwhile.
+/// The whole registration behind an adoption, by which a router moves here from another gateway. An adoption names only
+/// the router, and the cluster's attributes of it may change before the command can be proposed.
 fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command) -> Option<Command> {
     let (Command::Adopt { at, key, sequence, .. } | Command::AdoptExcused { at, key, sequence, .. }) = command else {
         return None;
     };
     let registration = cx.state.read(|model| registrar.requested(model, key))?;
-    (registration.sequence == *sequence).then_some(Command::Register { at: *at, registration })
+    if registration.sequence != *sequence {
+        return None;
+    }
+    Some(Command::Register { at: *at, registration })
 }
 
 /// Follows changes of registrations that the replica's journal does not have.
 fn replan(cx: &mut Context, registrar: &mut Registrar, keys: BTreeSet<RegistrationKey>) {
     registrar.recheck(keys.iter().copied());
-    let chosen = cx.choices_for_events();
+    let choices_before = cx.choices_for_events();
     cx.replan(|planner, model| planner.update_with(model, keys));
-    cx.publish_choices(chosen);
+    cx.publish_choices(choices_before);
     cx.selection_changed();
 }

@@ -1,4 +1,15 @@
-//! Registration of routers: messages and calls of the `Registry` service, and the effects of both.
+//! Registration of protocol routers. They send datagrams through the switch, or call the gRPC service `Registry`.
+//! Members of anycast groups join by the same datagrams.
+//!
+//! The pure [`Registrar`] decides. This module gives it the actor's inputs, and performs the [`Effect`]s that it
+//! returns:
+//!
+//! ```text
+//!   datagram, call, timeout ──▶ Registrar ──┬─▶ an answer to the router
+//!                                  ▲        ├─▶ a member's request ──▶ AnycastGroups
+//!                                  │        └─▶ a proposal ──▶ the cluster, or without a quorum `provisional`
+//!                                  └───────────── its outcome ◀──┘
+//! ```
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -10,13 +21,14 @@ use tokio::sync::oneshot;
 use super::provisional::ProvisionalRegistrations;
 use crate::actor::context::Context;
 use crate::actor::groups::members::AnycastGroups;
-use crate::actor::inbox::Input;
+use crate::actor::inbox::{Input, answer};
 use crate::events::ClusterEvent;
-use crate::internal::Ipv6View;
-use crate::internal::Refused;
 use crate::internal::model::table_sizes::TableSizes;
 use crate::internal::model::{Command, Reply};
-use crate::registration::{CallId, Effect, Level, Now, ProposalFailed, Registrar, RegistrarConfig, Token};
+use crate::internal::{Ipv6View, Refused};
+use crate::registration::{
+    CallId, Effect, Level, MemberRequest, Now, ProposalFailed, Registrar, RegistrarConfig, Token,
+};
 use crate::switch::packets;
 
 /// Maximum number of pending calls of the `Registry` service. Each waits for at most one proposal.
@@ -27,6 +39,7 @@ pub(crate) struct RouterRegistration {
     /// Sessions and keepalives of routers.
     pub registrar: Registrar,
     pub provisional: ProvisionalRegistrations,
+    /// The smallest tables among the cluster's switches. A registration must fit all of them.
     pub smallest_tables: TableSizes,
     /// Pending calls of the `Registry` service.
     calls: BTreeMap<CallId, oneshot::Sender<Kind>>,
@@ -52,11 +65,12 @@ impl RouterRegistration {
         cx: &mut Context,
         groups: &mut AnycastGroups,
         now: Now,
-        (from, to): (SocketAddrV4, SocketAddrV4),
+        from: SocketAddrV4,
+        to: SocketAddrV4,
         message: &[u8],
     ) {
         self.registrar.set_meters(cx.planner.local().loans.clone(), cx.meter_overhead);
-        let effects = cx.state.read(|r| self.registrar.handle(now, r, from, to, message));
+        let effects = cx.state.read(|model| self.registrar.handle(now, model, from, to, message));
         self.perform(cx, groups, effects);
     }
 
@@ -71,18 +85,18 @@ impl RouterRegistration {
     ) {
         if !cx.owns_gateway() {
             let text = "this controller has no gateway at present, according to its log; use another controller";
-            // The receiver may have been dropped.
-            let _ = reply.send(Refused::retry(RefusalCode::ClusterUnavailable, text).to_router());
+            answer(reply, Refused::retry(RefusalCode::ClusterUnavailable, text).to_router());
             return;
         }
         if self.calls.len() >= MAX_CALLS {
             // Dropping `reply` ends the call with an error.
             return;
         }
+
         self.last_call += 1;
         let call = CallId(self.last_call);
         self.calls.insert(call, reply);
-        let effects = cx.state.read(|r| self.registrar.handle_call(now, r, call, kind));
+        let effects = cx.state.read(|model| self.registrar.handle_call(now, model, call, kind));
         self.perform(cx, groups, effects);
     }
 
@@ -92,7 +106,8 @@ impl RouterRegistration {
         cx: &mut Context,
         groups: &mut AnycastGroups,
         now: Now,
-        (token, command): (Token, &Command),
+        token: Token,
+        command: &Command,
         outcome: Result<Reply, ProposalFailed>,
     ) {
         let outcome = outcome.or_else(|failed| self.provisional.accept(cx, &mut self.registrar, command).ok_or(failed));
@@ -102,10 +117,13 @@ impl RouterRegistration {
 
     /// Passes the drained gateways to the registrar.
     pub fn follow_drains(&mut self, cx: &Context, now: Duration) {
-        let drained = cx.store.read(|r| r.gateways().map(|g| g.id).filter(|id| cx.is_drained(r, *id)).collect());
+        let drained = cx.store.read(|replica| {
+            replica.gateways().map(|gateway| gateway.id).filter(|id| cx.is_drained(replica, *id)).collect()
+        });
         self.registrar.set_drained(now, &drained);
     }
 
+    /// Proposes a command of the registrar, whose outcome reaches [`Self::on_proposal`] now or later.
     fn propose(&mut self, cx: &mut Context, groups: &mut AnycastGroups, token: Token, command: Command) {
         if let Command::Expire { key, .. } | Command::ExpireExcused { key, .. } | Command::Deregister { key, .. } =
             &command
@@ -113,17 +131,20 @@ impl RouterRegistration {
             self.provisional.withdraw(cx, key);
         }
         if let Command::Register { registration, .. } | Command::RegisterSigned { registration, .. } = &command
-            && let Err(refusal) = cx.state.read(|r| self.smallest_tables.check(r, registration))
+            && let Err(refusal) = cx.state.read(|model| self.smallest_tables.check(model, registration))
         {
-            return self.on_proposal(cx, groups, cx.clock.now(), (token, &command), Ok(Reply::Refused(refusal)));
+            return self.on_proposal(cx, groups, cx.clock.now(), token, &command, Ok(Reply::Refused(refusal)));
         }
+
         if cx.store.has_quorum() {
             let proposed = Box::new(command.clone());
-            let command = self.registrar.with_authority(cx.store.read(|r| r.level()), command);
-            cx.propose(command, move |outcome| Input::Proposed(token, proposed, outcome.map(|(_, reply)| reply)));
+            let command = self.registrar.with_authority(cx.store.read(|replica| replica.level()), command);
+            cx.propose(command, move |outcome| {
+                Input::RegistrationProposed(token, proposed, outcome.map(|(_, reply)| reply))
+            });
         } else {
             let failed = ProposalFailed("this controller has no quorum".to_owned());
-            self.on_proposal(cx, groups, cx.clock.now(), (token, &command), Err(failed));
+            self.on_proposal(cx, groups, cx.clock.now(), token, &command, Err(failed));
         }
     }
 
@@ -135,7 +156,7 @@ impl RouterRegistration {
 
     /// Handles timeouts. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, groups: &mut AnycastGroups, now: Now) -> Option<Duration> {
-        let (effects, due) = cx.state.read(|r| self.registrar.tick(now, r));
+        let (effects, due) = cx.state.read(|model| self.registrar.tick(now, model));
         self.perform(cx, groups, effects);
         due
     }
@@ -160,28 +181,30 @@ impl RouterRegistration {
                 },
                 Effect::Answer { call, kind } => {
                     if let Some(reply) = self.calls.remove(&call) {
-                        // The receiver may have been dropped.
-                        let _ = reply.send(*kind);
+                        answer(reply, *kind);
                     }
                 }
                 Effect::Propose { token, command } => self.propose(cx, groups, token, command),
                 // The registrar keeps the set of silent routers; `Observations` compares it with what was planned.
                 Effect::Liveness { key, alive } => {
                     tracing::info!(router = %key.router, alive, "liveness");
-                    cx.hub.publish([ClusterEvent::Liveness(key, alive)]);
+                    cx.events.publish([ClusterEvent::Liveness(key, alive)]);
                 }
-                Effect::Join(mut request) => {
-                    request.ipv6 = cx.store.read(|r| Ipv6View(r).address_of(*request.group.address.ip()));
-                    let now = cx.clock.now();
-                    let outcome = groups.on_request(cx, self.registrar.listening_clock(now.mono), &request);
-                    let answers = self.registrar.joined(now, &request, cx.config.gateway.address, outcome);
-                    self.perform(cx, groups, answers);
-                }
+                Effect::Join(request) => self.join_group(cx, groups, request),
                 Effect::Log { level, text } => match level {
                     Level::Info => tracing::info!("{text}"),
                     Level::Warn => tracing::warn!("{text}"),
                 },
             }
         }
+    }
+
+    /// Carries out the request of a group's member that the registrar has authenticated, and answers it.
+    fn join_group(&mut self, cx: &mut Context, groups: &mut AnycastGroups, mut request: MemberRequest) {
+        request.ipv6 = cx.store.read(|replica| Ipv6View(replica).address_of(*request.group.address.ip()));
+        let now = cx.clock.now();
+        let outcome = groups.on_request(cx, self.registrar.listening_clock(now.mono), &request);
+        let answers = self.registrar.joined(now, &request, cx.config.gateway.address, outcome);
+        self.perform(cx, groups, answers);
     }
 }

@@ -1,5 +1,13 @@
-//! Announcement of the anycast prefixes that this gateway serves: collects the facts for [`Health`], and sends test
-//! frames through the switch.
+//! Announcement of the anycast prefixes that this gateway serves. The actor calls it, and `speaker` sends the result to
+//! the upstream routers.
+//!
+//! ```text
+//!   ownership, switch, links, next hops, drain ──▶ Health ──┬─▶ Announcement ──▶ BGP sessions, or the kernel's routes
+//!                      test frames ◀──▶ switch ────▲        └─▶ AnnouncementStatus ──▶ operator API, log, events
+//! ```
+//!
+//! The pure [`Health`] decides. This module collects the facts for it, and sends its *test frames*: frames that the
+//! switch returns at once, so that their absence shows a hanging or overloaded switch.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -13,6 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::next_hops::NextHops;
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
 use crate::actor::inbox::Input;
 use crate::agent_hop::agent_port;
@@ -20,9 +29,8 @@ use crate::announce::health::{Conditions, Health, State};
 use crate::announce::{Announcement, bgp};
 use crate::config::AnnounceVia;
 use crate::events::ClusterEvent;
-use crate::internal::{Ipv6Announcement, Ipv6View};
-use crate::model::{Ipv4Prefix, Model};
-use crate::plan;
+use crate::internal::model::{Ipv4Prefix, Model};
+use crate::internal::{Ipv6Announcement, Ipv6View, plan};
 use crate::random::random_u64;
 use crate::site::{PortRole, SiteConfig};
 use crate::speaker::Sessions;
@@ -67,12 +75,36 @@ impl AnnouncementStatus {
     }
 }
 
+/// What the replicated state says about this gateway.
+struct ClusterFacts {
+    /// The log index of that state.
+    applied: u64,
+    owns_gateway: bool,
+    is_drained: bool,
+    /// The prefixes that it serves; `None` if the state has not changed.
+    new_prefixes: Option<BTreeSet<Ipv4Prefix>>,
+}
+
+impl ClusterFacts {
+    /// `last_applied` is the log index of the previous facts.
+    fn of(cx: &Context, model: &Model, last_applied: Option<u64>) -> Self {
+        let has_changed = last_applied != Some(model.applied());
+        Self {
+            applied: model.applied(),
+            owns_gateway: model.is_held_by(cx.gateway(), cx.config.node),
+            is_drained: cx.is_drained(model, cx.gateway()),
+            new_prefixes: if has_changed { Some(served_prefixes(model, cx.gateway())) } else { None },
+        }
+    }
+}
+
 /// Announces and withdraws the gateway's prefixes.
 #[derive(Debug)]
 pub(crate) struct PrefixAnnouncement {
     health: Health,
     /// The health of the IPv6 next hops. Paths to routers and members are IPv4, so the IPv6 prefix needs both.
     ipv6_health: Health,
+    /// Input of the BGP sessions for the IPv6 prefix.
     pub ipv6: watch::Sender<Ipv6Announcement>,
     /// `None`: the configuration has no `[announce]`, and the state is computed for operators only.
     via: Option<AnnounceVia>,
@@ -163,6 +195,8 @@ impl PrefixAnnouncement {
         self.health.on_api_answer();
     }
 
+    /// Calls the switch's API, unless a call is pending. An answer shows that a switch without test frames is
+    /// overloaded, not frozen.
     fn call_switch(&mut self, cx: &Context) {
         if self.call.as_ref().is_some_and(|call| !call.is_finished()) {
             return;
@@ -189,28 +223,11 @@ impl PrefixAnnouncement {
         has_groups_ready: bool,
         now: Duration,
     ) -> Option<Duration> {
-        let (gateway, node, applied) = (cx.gateway(), cx.config.node, self.applied);
-        let (owns_gateway, is_drained, applied, prefixes) = cx.store.read(|r| {
-            let prefixes = (applied != Some(r.applied())).then(|| served_prefixes(r, gateway));
-            (r.is_held_by(gateway, node), cx.is_drained(r, gateway), r.applied(), prefixes)
-        });
-        self.applied = Some(applied);
+        let facts = cx.store.read(|replica| ClusterFacts::of(cx, replica, self.applied));
+        self.applied = Some(facts.applied);
+        let conditions = self.conditions(cx, &facts, next_hops, has_groups_ready);
 
-        let is_programmed = cx.reconciler.is_fully_programmed();
-        let (site, local) = (&cx.config.site, cx.planner.local());
-        // The cable to an agent says nothing about the way to the site's routers.
-        let cable = agent_port(site);
-        let conditions = Conditions {
-            owns_gateway: owns_gateway && cx.store.replaced_by().is_none(),
-            is_connected: cx.frames.is_connected()
-                && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
-            is_programmed: is_programmed && has_groups_ready,
-            has_link: has_link(site, cable, &local.ports_down),
-            has_next_hop: has_next_hop(site, cable, &local.ports_down, |name| next_hops.may_be_alive(name)),
-            is_drained,
-            shuts_down: self.shuts_down,
-        };
-
+        // A long read of the switch delays the test frames, which must not count against it.
         if cx.is_switch_busy() && self.health.state() != State::Withdrawn {
             self.health.on_packet_in();
         }
@@ -223,44 +240,95 @@ impl PrefixAnnouncement {
         }
         cx.is_switch_overloaded = self.health.is_switch_overloaded();
 
-        let has_next_hop =
-            cx.planner.ipv6().is_some_and(|(_, routes)| routes.iter().any(|route| Some(route.port) != cable));
-        let ipv6_step =
-            cx.planner.ipv6().map(|_| self.ipv6_health.tick(now, &Conditions { has_next_hop, ..conditions }));
-        self.publish(cx, is_drained, prefixes);
-        step.due.into_iter().chain(ipv6_step.and_then(|step| step.due)).min()
+        let ipv6_due = self.tick_ipv6(cx, conditions, now);
+        self.publish(cx, facts.is_drained, facts.new_prefixes);
+        earliest([step.due, ipv6_due])
     }
 
-    /// Returns the state for operators.
+    /// The facts by which the health is judged.
+    fn conditions(
+        &self,
+        cx: &Context,
+        facts: &ClusterFacts,
+        next_hops: &NextHops,
+        has_groups_ready: bool,
+    ) -> Conditions {
+        let is_programmed = cx.reconciler.is_fully_programmed();
+        let site = &cx.config.site;
+        let ports_down = &cx.planner.local().ports_down;
+        // The link to this machine's agent says nothing about the way to the site's routers.
+        let agent = agent_port(site);
+
+        Conditions {
+            owns_gateway: facts.owns_gateway && cx.store.replaced_by().is_none(),
+            is_connected: cx.frames.is_connected()
+                && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
+            is_programmed: is_programmed && has_groups_ready,
+            has_link: has_link(site, agent, ports_down),
+            has_next_hop: has_next_hop(site, agent, ports_down, |name| next_hops.may_be_alive(name)),
+            is_drained: facts.is_drained,
+            shuts_down: self.shuts_down,
+        }
+    }
+
+    /// Judges the same conditions with the IPv6 next hops, if the site has IPv6. Returns when to call again.
+    fn tick_ipv6(&mut self, cx: &Context, conditions: Conditions, now: Duration) -> Option<Duration> {
+        let (_, routes) = cx.planner.ipv6()?;
+        let agent = agent_port(&cx.config.site);
+        let has_next_hop = routes.iter().any(|route| Some(route.port) != agent);
+        self.ipv6_health.tick(now, &Conditions { has_next_hop, ..conditions }).due
+    }
+
+    /// Passes the IPv6 prefix to the BGP sessions. Returns it for [`AnnouncementStatus::ipv6`].
     fn announce_ipv6(&self, cx: &Context) -> Option<(Ipv6Prefix, Option<&'static str>)> {
-        let prefix = cx.planner.ipv6().and_then(|_| cx.store.read(|r| Ipv6View(r).announced_prefix()));
-        let states = [self.health.state(), self.ipv6_health.state()];
-        let announcement = match prefix.filter(|_| !states.contains(&State::Withdrawn)) {
-            None if states[0] != State::Starting => Ipv6Announcement::Withdrawn,
-            Some(prefix) if !states.contains(&State::Starting) => {
-                let draining = states.contains(&State::Draining) || self.health.is_switch_suspect();
-                Ipv6Announcement::Prefix { prefix, draining }
-            }
-            _ => Ipv6Announcement::Undecided,
-        };
-        self.ipv6.send_if_modified(|known| std::mem::replace(known, announcement) != announcement);
+        let has_ipv6 = cx.planner.ipv6().is_some();
+        let prefix = if has_ipv6 { cx.store.read(|replica| Ipv6View(replica).announced_prefix()) } else { None };
+        let announcement = self.ipv6_announcement(prefix);
+        if *self.ipv6.borrow() != announcement {
+            self.ipv6.send_replace(announcement);
+        }
 
         let (addresses, _) = cx.planner.ipv6()?;
-        let fault = match self.via {
-            _ if states[0] != State::Announced => None,
-            None => None,
-            Some(AnnounceVia::Kernel) => Some("via = \"kernel\" has only IPv4 routes"),
-            _ if addresses.is_empty() => Some("site.ipv6.addresses has no address for the route's next hop"),
-            _ if states[1] == State::Withdrawn => Some("no IPv6 next hop answers, or one has only just returned"),
-            _ if !self.sessions.borrow().values().any(|session| session.carries_ipv6) => {
-                Some("no BGP neighbour has the address family IPv6 unicast")
-            }
-            _ => None,
-        };
-        Some((prefix?, fault))
+        Some((prefix?, self.ipv6_fault(!addresses.is_empty())))
     }
 
-    /// Publishes the state if it has changed. `prefixes`: new ones.
+    /// The IPv6 prefix is announced while neither health is withdrawn or still starting.
+    fn ipv6_announcement(&self, prefix: Option<Ipv6Prefix>) -> Ipv6Announcement {
+        let is_either = |state| self.health.state() == state || self.ipv6_health.state() == state;
+        match prefix {
+            Some(prefix) if !is_either(State::Withdrawn) => {
+                if is_either(State::Starting) {
+                    return Ipv6Announcement::Undecided;
+                }
+                let draining = is_either(State::Draining) || self.health.is_switch_suspect();
+                Ipv6Announcement::Prefix { prefix, draining }
+            }
+            // A controller that starts leaves the neighbours the routes of the previous one.
+            _ if self.health.state() == State::Starting => Ipv6Announcement::Undecided,
+            _ => Ipv6Announcement::Withdrawn,
+        }
+    }
+
+    /// Why the neighbours lack the IPv6 prefix, although they have the IPv4 ones.
+    fn ipv6_fault(&self, has_own_address: bool) -> Option<&'static str> {
+        if self.health.state() != State::Announced {
+            return None;
+        }
+        if self.via? == AnnounceVia::Kernel {
+            Some("via = \"kernel\" has only IPv4 routes")
+        } else if !has_own_address {
+            Some("site.ipv6.addresses has no address for the route's next hop")
+        } else if self.ipv6_health.state() == State::Withdrawn {
+            Some("no IPv6 next hop answers, or one has only just returned")
+        } else if !self.sessions.borrow().values().any(|session| session.carries_ipv6) {
+            Some("no BGP neighbour has the address family IPv6 unicast")
+        } else {
+            None
+        }
+    }
+
+    /// Publishes the announcement and the status, each if it has changed. `prefixes` is `None` if they are the same as
+    /// before.
     fn publish(&mut self, cx: &Context, is_drained: bool, prefixes: Option<BTreeSet<Ipv4Prefix>>) {
         let before = self.status.borrow().clone();
         let mut status = AnnouncementStatus {
@@ -275,20 +343,13 @@ impl PrefixAnnouncement {
         if self.via == Some(AnnounceVia::Bgp) {
             status.account_for(&self.sessions.borrow(), before.state);
         }
-        // Before the comparison, because the announcement changes also while no session is there to show it.
-        let mut announcement = self.health.announcement(&status.prefixes);
-        // The kernel's routes have no preference, and a suspicion must not remove them.
-        if let Announcement::Prefixes { draining, .. } = &mut announcement
-            && self.via == Some(AnnounceVia::Kernel)
-        {
-            *draining = self.health.state() == State::Draining;
-        }
-        if *self.announcement.borrow() != announcement {
-            self.announcement.send_replace(announcement);
-        }
+
+        // The announcement changes also while no session is there to show it, and the status stays the same.
+        self.announce_ipv4(&status.prefixes);
         if status == before {
             return;
         }
+
         if status.state != before.state {
             status.since_ms = cx.clock.unix_ms();
         }
@@ -298,11 +359,27 @@ impl PrefixAnnouncement {
         self.status.send_replace(status);
     }
 
+    fn announce_ipv4(&self, prefixes: &BTreeSet<Ipv4Prefix>) {
+        let mut announcement = self.health.announcement(prefixes);
+        // The kernel's routes have no preference, and a suspicion must not remove them.
+        if let Announcement::Prefixes { draining, .. } = &mut announcement
+            && self.via == Some(AnnounceVia::Kernel)
+        {
+            *draining = self.health.state() == State::Draining;
+        }
+        if *self.announcement.borrow() != announcement {
+            self.announcement.send_replace(announcement);
+        }
+    }
+
+    /// Logs a change that operators care about, and publishes a change of the state as an event.
     fn report(&self, cx: &Context, before: &AnnouncementStatus, now: &AnnouncementStatus) {
         let has_new_preference = now.state == State::Announced && before.reason != now.reason;
-        if (before.state, &before.prefixes) == (now.state, &now.prefixes) && !has_new_preference {
+        let is_news = before.state != now.state || before.prefixes != now.prefixes || has_new_preference;
+        if !is_news {
             return;
         }
+
         let prefixes = now.prefixes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match now.state {
             State::Withdrawn if !now.is_drained => {
@@ -311,8 +388,8 @@ impl PrefixAnnouncement {
             state => tracing::info!(%prefixes, why = now.reason, "anycast prefixes: {state}"),
         }
         if before.state != now.state {
-            let (before, now, detail) = (before.state, now.state, now.reason.clone());
-            cx.hub.publish([ClusterEvent::Announcement { before, now, detail }]);
+            let detail = now.reason.clone();
+            cx.events.publish([ClusterEvent::Announcement { before: before.state, now: now.state, detail }]);
         }
     }
 }
@@ -324,19 +401,19 @@ pub(crate) fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv
 }
 
 /// Whether packets can arrive. A site without WAN ports serves its access LANs only, so it depends on none.
-fn has_link(site: &SiteConfig, cable: Option<u16>, ports_down: &BTreeSet<u16>) -> bool {
-    let mut wan = site.ports.iter().filter(|port| port.role == PortRole::Wan && Some(port.number) != cable).peekable();
+fn has_link(site: &SiteConfig, agent: Option<u16>, ports_down: &BTreeSet<u16>) -> bool {
+    let mut wan = site.ports.iter().filter(|port| port.role == PortRole::Wan && Some(port.number) != agent).peekable();
     wan.peek().is_none() || wan.any(|port| !ports_down.contains(&port.number))
 }
 
 /// Whether packets can leave. Next hops with a configured MAC address are not checked, apart from their links.
 fn has_next_hop(
     site: &SiteConfig,
-    cable: Option<u16>,
+    agent: Option<u16>,
     ports_down: &BTreeSet<u16>,
     may_be_alive: impl Fn(&str) -> bool,
 ) -> bool {
-    let mut hops = site.next_hops.iter().filter(|(_, hop)| Some(hop.port) != cable).peekable();
+    let mut hops = site.next_hops.iter().filter(|(_, hop)| Some(hop.port) != agent).peekable();
     hops.peek().is_none()
         || hops.any(|(name, hop)| {
             let answers = hop.mac != MacAddr::ZERO || may_be_alive(name);
@@ -368,7 +445,7 @@ fn test_frame(gateway: GatewayId, own: Ipv4Addr, sequence: u32) -> Result<Vec<u8
 mod tests {
     use super::*;
     use crate::config::ConfigBuilder;
-    use crate::model::{AnycastPrefix, Command, Gateway};
+    use crate::internal::model::{AnycastPrefix, Command, Gateway};
 
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
@@ -448,8 +525,8 @@ mod tests {
         let alone = || ConfigBuilder::default().neighbour(100, MAC, "agent", MAC, &["198.19.0.0/16"]);
         let facts = |draft: ConfigBuilder, down| {
             let site = draft.site().unwrap();
-            let cable = agent_port(&site);
-            [has_link(&site, cable, &[down].into()), has_next_hop(&site, cable, &[down].into(), |_| false)]
+            let agent = agent_port(&site);
+            [has_link(&site, agent, &[down].into()), has_next_hop(&site, agent, &[down].into(), |_| false)]
         };
         assert_eq!(facts(alone(), 100), [true; 2]);
         assert_eq!(facts(alone().neighbour(1, MAC, "upstream", MAC, &["0.0.0.0/0"]), 1), [false; 2]);

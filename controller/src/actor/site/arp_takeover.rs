@@ -1,7 +1,10 @@
-//! Several gateways on a LAN without BGP: the first that works answers ARP and neighbour solicitations for the anycast prefixes,
-//! and announces that.
+//! Failover between several gateways on a LAN without BGP. The actor calls it.
 //!
-//! The probes between the switches decide, so neither a quorum nor the first one's controller is needed.
+//! The configuration lists the gateways in their order of preference. The first one that works answers ARP requests and
+//! neighbour solicitations for the anycast prefixes; the others are on *standby*. It also sends unsolicited
+//! announcements, so that the hosts' caches point to it.
+//!
+//! The probes between the switches decide, so neither a quorum nor the first gateway's controller is needed.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,11 +24,14 @@ const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration:
 /// Maximum announced addresses. Hosts ask for further ones when their entries expire.
 const MAX_ANNOUNCED: usize = 256;
 
+/// Which gateway answers, and when it announces that again.
 #[derive(Debug, Default)]
 pub(crate) struct ArpTakeover {
+    /// The configured gateways, the preferred one first. Empty if this gateway shares no LAN.
     gateways: Vec<GatewayId>,
-    /// The reachable ones, the drained last.
+    /// Those of them that are reachable, with the drained ones last. The first one answers.
     ranking: Vec<GatewayId>,
+    /// The pause after the next announcement.
     pause: Duration,
     next_announcement: Duration,
 }
@@ -35,15 +41,18 @@ impl ArpTakeover {
         Self { gateways, ..Self::default() }
     }
 
-    /// Returns when to call again.
+    /// Follows changes of the ranking, and sends the announcements that are due. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
         let mut ranking = self.gateways.clone();
-        ranking
-            .retain(|at| !cx.planner.local().unreachable.contains(at) && cx.store.read(|r| r.gateway(*at).is_some()));
-        ranking.sort_by_key(|at| cx.store.read(|r| cx.is_drained(r, *at)));
-        let is_standby = *ranking.first()? != cx.gateway();
+        ranking.retain(|gateway| !cx.planner.local().unreachable.contains(gateway));
+        ranking.retain(|gateway| cx.store.read(|replica| replica.gateway(*gateway).is_some()));
+        // The sort is stable, so it only moves the drained gateways to the end.
+        ranking.sort_by_key(|gateway| cx.store.read(|replica| cx.is_drained(replica, *gateway)));
+
+        let active = *ranking.first()?;
+        let is_standby = active != cx.gateway();
         if is_standby != cx.planner.is_arp_standby() {
-            tracing::info!(gateway = %ranking[0], "another gateway than before answers ARP for the dmux-prefix");
+            tracing::info!(gateway = %active, "another gateway than before answers ARP for the dmux-prefix");
             cx.replan(|planner, model| planner.set_arp_standby(model, is_standby));
         }
 
@@ -68,15 +77,18 @@ impl ArpTakeover {
 
 /// Sends an ARP announcement (RFC 5227 §2.3), or a neighbour advertisement, for each address in use.
 fn announce(cx: &mut Context) {
-    let addresses: Vec<_> = cx.store.read(|r| {
-        let groups: BTreeSet<_> = r.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip()).collect();
-        let all = r.config().services.values().copied().chain([r.config().registration]).chain(groups);
-        all.filter(|address| r.anycast_prefix(*address).is_none()).take(MAX_ANNOUNCED).collect()
+    let addresses: Vec<_> = cx.store.read(|replica| {
+        let groups: BTreeSet<_> =
+            replica.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip()).collect();
+        let all = replica.config().services.values().copied().chain([replica.config().registration]).chain(groups);
+        // Further anycast prefixes are assigned to gateways of their own, and are not taken over.
+        all.filter(|address| replica.anycast_prefix(*address).is_none()).take(MAX_ANNOUNCED).collect()
     });
     let mut ipv6_addresses = Vec::new();
     if cx.planner.ipv6().is_some() {
-        cx.store
-            .read(|r| ipv6_addresses.extend(Ipv6View(r).addresses().map(|(_, address)| address).take(MAX_ANNOUNCED)));
+        cx.store.read(|replica| {
+            ipv6_addresses.extend(Ipv6View(replica).addresses().map(|(_, address)| address).take(MAX_ANNOUNCED))
+        });
     }
 
     for port in cx.config.clone().site.ports.iter().filter(|port| port.role == PortRole::Wan) {

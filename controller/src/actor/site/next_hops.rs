@@ -1,5 +1,8 @@
-//! Next hops that the site's configuration gives by IPv4 address: ARP requests through the switch, and their results
-//! for the plan.
+//! The next hops that the site's configuration gives by IPv4 address. The actor calls it.
+//!
+//! The pure [`Resolver`] finds their MAC addresses by ARP, and keeps checking that they answer. This module sends its
+//! requests through the switch, passes it the replies, and gives the results to the [`Observations`], which plan the
+//! routes. `ipv6` does the same for IPv6.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +10,9 @@ use std::time::Duration;
 use dmux_api::states::NextHopState;
 use dmux_api::v1;
 use dmux_tables::internal::{NexthopAction, PortId};
-use dmux_wire::MacAddr;
 
 use super::ipv6::Ipv6NextHops;
+use crate::actor::clock::earliest;
 use crate::actor::context::Context;
 use crate::actor::observations::Observations;
 use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
@@ -43,8 +46,10 @@ impl NextHops {
         let mut resolver = Resolver::with_routing(&file.site, &file.routing, file.gateway.address);
         resolver.inherit(&self.resolver);
         self.prepared = Some(resolver);
-        if let Some((hops, ipv6)) = self.ipv6.as_mut().zip(file.routing.ipv6.clone()) {
-            hops.reload(&file.site, ipv6);
+        if let Some(hops) = &mut self.ipv6
+            && let Some(ipv6) = &file.routing.ipv6
+        {
+            hops.reload(&file.site, ipv6.clone());
         }
     }
 
@@ -63,18 +68,20 @@ impl NextHops {
 
     /// Adopts the MAC addresses that the switch had when this controller started, so that a restart interrupts nothing.
     pub fn adopt<'a>(&mut self, site: &SiteConfig, now: Duration, entries: impl Iterator<Item = &'a Entry>) {
-        let held: BTreeMap<u16, (u16, MacAddr)> = entries
-            .filter_map(|entry| match entry {
-                Entry::Nexthop(key, NexthopAction::SetNexthop { port, dst_mac, .. }) => {
-                    Some((key.nexthop.0, (port.get(), *dst_mac)))
-                }
-                _ => None,
-            })
-            .collect();
+        // Each next hop has a numbered cell in the switch, with its port and its MAC address.
+        let mut in_switch = BTreeMap::new();
+        for entry in entries {
+            if let Entry::Nexthop(key, NexthopAction::SetNexthop { port, dst_mac, .. }) = entry {
+                in_switch.insert(key.nexthop.0, (port.get(), *dst_mac));
+            }
+        }
+
         for (cell, name, hop) in own_cells(site) {
             // An earlier configuration may have used the cell for a next hop behind a different port.
-            if let Some((_, mac)) = held.get(&cell).filter(|(port, _)| *port == hop.port) {
-                self.resolver.adopt(now, name, *mac);
+            if let Some(&(port, mac)) = in_switch.get(&cell)
+                && port == hop.port
+            {
+                self.resolver.adopt(now, name, mac);
             }
         }
     }
@@ -108,15 +115,19 @@ impl NextHops {
         let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
         let is_ready = is_answering && cx.reconciler.is_fully_programmed() && !cx.is_switch_busy();
         let ports_down = &observations.ports_down;
+
         let mut due = self.ipv6.as_mut().and_then(|ipv6| ipv6.tick(cx, ports_down, is_ready, now));
         for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
             if cx.is_switch_overloaded {
                 resolver.excuse_silence();
             }
             let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
-            frames.iter().for_each(|frame| cx.send(frame));
-            due = due.into_iter().chain(next).min();
+            for frame in &frames {
+                cx.send(frame);
+            }
+            due = earliest([due, next]);
         }
+
         let entries = self.resolver.entries();
         if entries != observations.next_hops {
             observations.next_hops = entries;
@@ -142,33 +153,48 @@ impl NextHops {
     pub fn list(&self, cx: &Context, observations: &Observations, now: Duration) -> Vec<v1::NextHop> {
         let resolved: BTreeMap<_, _> = self.resolver.statuses().map(|status| (status.name.clone(), status)).collect();
         let unix_ms = cx.clock.unix_ms();
-        let hops = cx.config.site.next_hops.iter().map(|(name, hop)| {
+
+        let mut listed = Vec::new();
+        for (name, hop) in &cx.config.site.next_hops {
+            // A next hop whose MAC address is configured has no status.
             let status = resolved.get(name);
-            let has_link = !observations.ports_down.contains(&hop.port);
+            let (state, since_ms) = match status {
+                _ if observations.ports_down.contains(&hop.port) => (NextHopState::NoLink, 0),
+                None => (NextHopState::Static, 0),
+                Some(status) => {
+                    let age_ms = u64::try_from(now.saturating_sub(status.since).as_millis()).unwrap_or(u64::MAX);
+                    (shown_state(status.state), unix_ms.saturating_sub(age_ms))
+                }
+            };
             let mac = status.map_or(Some(hop.mac), |status| status.mac);
-            let since = status.filter(|_| has_link).map(|status| now.saturating_sub(status.since).as_millis());
-            v1::NextHop {
+            listed.push(v1::NextHop {
                 gateway: cx.gateway().0.into(),
                 name: name.clone(),
                 port: hop.port.into(),
                 ipv6: false,
                 address: status.map(|status| status.address.to_string()).unwrap_or_default(),
                 mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
-                state: match status.map(|status| status.state) {
-                    _ if !has_link => NextHopState::NoLink,
-                    None => NextHopState::Static,
-                    Some(State::Resolving) => NextHopState::Resolving,
-                    Some(State::Reachable) => NextHopState::Reachable,
-                    Some(State::Unreachable) => NextHopState::Unreachable,
-                }
-                .into(),
-                since_ms: since.map_or(0, |age| unix_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX))),
-            }
-        });
-        hops.chain(self.ipv6.iter().flat_map(|ipv6| ipv6.list(cx, &observations.ports_down, now))).collect()
+                state: state.into(),
+                since_ms,
+            });
+        }
+
+        if let Some(ipv6) = &self.ipv6 {
+            listed.extend(ipv6.list(cx, &observations.ports_down, now));
+        }
+        listed
     }
 }
 
+fn shown_state(state: State) -> NextHopState {
+    match state {
+        State::Resolving => NextHopState::Resolving,
+        State::Reachable => NextHopState::Reachable,
+        State::Unreachable => NextHopState::Unreachable,
+    }
+}
+
+/// Logs that a next hop has begun or ceased to answer.
 fn log(site: &SiteConfig, reachability: Reachability<'_>, change: &Status) {
     let Status { name, address, mac, state, .. } = change;
     match (state, mac) {

@@ -1,7 +1,18 @@
-//! Answers to punted frames: ARP requests, ICMP errors, packets without a route, and results of `Probe` calls.
+//! Answers to frames that the switch has *punted* to the controller, because it cannot answer them itself.
+//! `switch_events` calls it.
+//!
+//! | frame | what happens |
+//! | --- | --- |
+//! | an ARP request for an address of this gateway | a reply |
+//! | a packet that nothing receives | a reset, or "port unreachable" |
+//! | a packet whose TTL has expired, or that is too big | an ICMP error |
+//! | an ICMP error about a packet from a group's address | forwarded to the gateways with members |
+//! | a packet for a protocol without a router | noted for the log and for `dmux status` |
+//!
+//! A packet from the gateway's own address is a probe of the operator API. Its fate goes to the waiting call instead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_tables::PortId;
@@ -12,9 +23,8 @@ use dmux_wire::{Ethernet, Ipv4, ProtocolId, ProviderId};
 use crate::actor::context::Context;
 use crate::actor::routers::probe_calls::{ProbeResult, Probes};
 use crate::arp_icmp::{self, Outgoing, Unanswered};
+use crate::internal::model::{GroupAddress, Transport};
 use crate::internal::{Ipv6View, icmpv6};
-use crate::model::GroupAddress;
-use crate::model::Transport;
 use crate::switch::packets;
 
 /// Minimum interval between log lines about packets without a route.
@@ -99,55 +109,71 @@ impl PuntReplies {
     pub fn on_arp(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
         let port = cx.config.site.ports.iter().find(|port| port.number == ingress.get());
         let Some(mac) = port.map(|port| port.mac) else { return };
-        let is_own = |address| address == cx.config.gateway.address || cx.planner.is_port_address(address);
-        let is_left_to_other =
-            |address| cx.planner.is_arp_standby() && cx.store.read(|r| r.anycast_prefix(address).is_none());
-        let is_ours = |address| {
-            is_own(address) || !is_left_to_other(address) && cx.store.read(|r| r.is_announced(cx.gateway(), address))
-        };
-        let answer = arp_icmp::answer_arp(frame, ingress, mac, is_ours);
+        let answer = arp_icmp::answer_arp(frame, ingress, mac, |address| answers_arp_for(cx, address));
         send_answer(cx, ingress, answer);
     }
 
     /// Answers a packet that nothing receives with a reset or "port unreachable".
     pub fn on_unreachable(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
         match icmpv6::packet(frame) {
-            Some(packet) => icmpv6::refuse(packet).iter().for_each(|answer| cx.send(answer)),
+            Some(packet) => {
+                if let Some(answer) = icmpv6::refuse(packet) {
+                    cx.send(&answer);
+                }
+            }
             None => send_answer(cx, ingress, arp_icmp::refuse(frame)),
         }
     }
 
-    /// Handles a frame that needs an ICMP error.
+    /// Handles a frame that needs an ICMP error, or that is an ICMP error for a group.
     pub fn on_icmp(&self, cx: &mut Context, ingress: PortId, frame: &[u8], error: Icmpv4Error) {
         if let Some(packet) = icmpv6::packet(frame) {
             return answer_ipv6(cx, frame, packet, error);
         }
+
         let own = cx.config.gateway.address;
-        match (arp_icmp::group_of_icmp_error(frame), packets::sent_from(frame, own)) {
-            (Some(group), _) => forward_icmp_error(cx, frame, group),
-            // The error is for a probe of the operator API. An ICMP error to this gateway itself would have no receiver.
-            (None, Some(port)) => {
-                let reason = match error {
-                    Icmpv4Error::TimeExceeded => DropReason::TtlExpired,
-                    Icmpv4Error::FragmentationNeeded { .. } => DropReason::TooBig,
-                };
-                self.probes.deliver(port, ProbeResult::Dropped(reason));
-            }
-            (None, None) => send_answer(cx, ingress, arp_icmp::answer_icmp(frame, own, error)),
+        if let Some(group) = arp_icmp::group_of_icmp_error(frame) {
+            forward_icmp_error(cx, frame, group);
+        } else if let Some(port) = packets::sent_from(frame, own) {
+            // The frame is a probe of the operator API. An ICMP error to this gateway itself would have no receiver.
+            let reason = match error {
+                Icmpv4Error::TimeExceeded => DropReason::TtlExpired,
+                Icmpv4Error::FragmentationNeeded { .. } => DropReason::TooBig,
+            };
+            self.probes.deliver(port, ProbeResult::Dropped(reason));
+        } else {
+            send_answer(cx, ingress, arp_icmp::answer_icmp(frame, own, error));
         }
     }
 }
 
+/// Whether this gateway answers ARP requests for an address.
+fn answers_arp_for(cx: &Context, address: Ipv4Addr) -> bool {
+    if address == cx.config.gateway.address || cx.planner.is_port_address(address) {
+        return true;
+    }
+    // On standby, another gateway of the LAN answers, except for the prefixes that are assigned to this one.
+    let is_left_to_other =
+        cx.planner.is_arp_standby() && cx.store.read(|replica| replica.anycast_prefix(address).is_none());
+    !is_left_to_other && cx.store.read(|replica| replica.is_announced(cx.gateway(), address))
+}
+
+/// As [`PuntReplies::on_icmp`], for the IPv6 `packet` in a frame.
 fn answer_ipv6(cx: &mut Context, frame: &[u8], packet: &[u8], error: Icmpv4Error) {
+    // Inside dmux, a group is known by an IPv4 address: the twin of its IPv6 address.
     if let Some((address, protocol, port)) = icmpv6::quoted_source(packet)
-        && let Some((twin, transport)) =
-            cx.store.read(|r| Ipv6View(r).twin_of(address)).zip(Transport::numbered(protocol))
+        && let Some(twin) = cx.store.read(|replica| Ipv6View(replica).twin_of(address))
+        && let Some(transport) = Transport::numbered(protocol)
     {
         return forward_icmp_error(cx, frame, GroupAddress { address: SocketAddrV4::new(twin, port), transport });
     }
+
+    // The error comes from the site's own IPv6 address, or else from the first one of the network's prefix.
     let own = cx.planner.ipv6().and_then(|(addresses, _)| addresses.first().copied());
-    let own = own.or_else(|| cx.store.read(|r| Some(Ipv6View(r).prefix()?.address())));
-    icmpv6::error(packet, own, error).iter().for_each(|answer| cx.send(answer));
+    let own = own.or_else(|| cx.store.read(|replica| Some(Ipv6View(replica).prefix()?.address())));
+    if let Some(answer) = icmpv6::error(packet, own, error) {
+        cx.send(&answer);
+    }
 }
 
 fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unanswered>) {
@@ -157,18 +183,20 @@ fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unans
     }
 }
 
-/// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so all gateways with members
-/// of the group or of its scopes get the error.
+/// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so the error goes to all
+/// gateways with members of the group, or of the groups to which its scopes redirect clients.
 fn forward_icmp_error(cx: &mut Context, frame: &[u8], group: GroupAddress) {
     let serving = cx.state.read(|model| {
         let group = model.group_with_port(group);
         let ipv6_scopes = Ipv6View(model).scopes(group).map(|(_, to)| to);
         model.scopes(group).values().copied().chain(ipv6_scopes).chain([group]).collect::<BTreeSet<_>>()
     });
+
     let elsewhere = serving.iter().filter_map(|group| cx.planner.local().elsewhere.get(group));
     let gateways: BTreeSet<_> = elsewhere.flat_map(BTreeMap::keys).collect();
     let gateways = gateways.into_iter().take(MAX_ICMP_TARGETS);
-    let addresses: Vec<_> = cx.store.read(|r| gateways.filter_map(|&id| Some(r.gateway(id)?.unicast)).collect());
+    let addresses: Vec<_> =
+        cx.store.read(|replica| gateways.filter_map(|&id| Some(replica.gateway(id)?.unicast)).collect());
     for to in addresses {
         // The frame was parsed before, so encapsulation succeeds.
         if let Ok(outgoing) = arp_icmp::encapsulate(frame, cx.config.gateway.address, to) {

@@ -1,4 +1,12 @@
-//! Reconciliation: passes the reconciler's actions to the switch task, and sorts out answers of earlier sessions.
+//! Connects the reconciler, which makes the switch match the plan, to the task that has the P4Runtime session. The
+//! actor calls it.
+//!
+//! ```text
+//!   reconciler ──tick──▶ an action ──▶ session task ──▶ an event ──accepts──▶ reconciler
+//! ```
+//!
+//! Each session has the next *generation* number. Actions and events carry it, so that the answer of a lost session is
+//! not taken for one of the present session.
 
 use std::time::Duration;
 
@@ -31,12 +39,14 @@ impl Reconciliation {
                 tracing::info!(switch = cx.config.switch.p4runtime, "primary controller of the switch");
             }
             Event::Disconnected { why } => {
+                // Only the loss of the present session, or a failure of the first one, is logged; not each new attempt.
                 if self.generation == generation || self.generation == 0 {
                     tracing::warn!(switch = cx.config.switch.p4runtime, %why, "not in control of the switch");
                 }
             }
             _ => return generation == self.generation,
         }
+
         self.generation = generation;
         // It may be another switch, or one that has restarted.
         cx.switch_clock = None;

@@ -3,6 +3,9 @@
 //! 1. New ports are added to the plan, and new next hops are resolved, while the routes stay.
 //! 2. The plan gets the new site, with spare numbers for next hops and access links.
 //! 3. When the switch has that plan, they get their final numbers.
+//!
+//! Entries refer to next hops and access links by number. With spare numbers, old and new entries can be in the switch
+//! together. The actor calls this module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +18,8 @@ use crate::actor::access::attachment::EndpointAttachment;
 use crate::actor::access::mac_learning::MacLearning;
 use crate::actor::context::Context;
 use crate::actor::observations::Observations;
-use crate::config::ConfigFile;
-use crate::config::RoutingConfig;
-use crate::internal::plan::TrafficClasses;
-use crate::plan::State;
+use crate::config::{ConfigFile, RoutingConfig};
+use crate::internal::plan::{State, TrafficClasses};
 use crate::selection::LocalState;
 use crate::switch::io::Sizes;
 
@@ -71,12 +72,15 @@ impl SiteReload {
     /// Takes the step that is due. Has to follow the reconciler's tick, because the reconciler's state is stale between
     /// a change of the plan and that tick. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, users: SiteUsers<'_>, now: Duration) -> Option<Duration> {
+        // The third step, once the reconciler has nothing more to write.
         if cx.planner.uses_spare_numbers()
             && matches!(cx.reconciler.status().state, State::Synced | State::Refused | State::Disconnected)
         {
             cx.replan(|planner, model| planner.leave_spare_numbers(model));
             return Some(now);
         }
+
+        // The second step, once the first one is complete or has taken too long.
         let deadline = self.pending.as_ref()?.deadline;
         let is_writing = cx.reconciler.status().state == State::Writing;
         let is_prepared = users.next_hops.is_prepared() && !cx.planner.uses_spare_numbers() && !is_writing;
@@ -91,6 +95,7 @@ impl SiteReload {
     }
 }
 
+/// The second step: plans the new site, and makes the file the current configuration.
 fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
     let SiteUsers { next_hops, observations, mac_learning, attachment } = users;
     next_hops.adopt_prepared(observations);
@@ -104,6 +109,7 @@ fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
         cx.replan(|planner, model| planner.replace_site(model, file.site.clone(), local));
         attachment.provisioning.state_changed();
     }
+
     let addresses = file.routing.port_addresses.values().map(|own| own.address).collect();
     cx.replan(|planner, model| planner.set_port_addresses(model, addresses));
     if let Some(classes) = traffic_classes(&cx.sizes, &file.routing) {
@@ -112,7 +118,7 @@ fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
     cx.config = Arc::new(file.controller.clone());
 }
 
-/// `None` if the program has no table for them.
+/// The settings for queues and DSCP marks; `None` if the program has no table for them.
 pub(crate) fn traffic_classes(sizes: &Sizes, routing: &RoutingConfig) -> Option<TrafficClasses> {
     let classes =
         TrafficClasses { metalink_dscp: routing.metalink_dscp, has_port_rates: !routing.port_rates.is_empty() };

@@ -1,0 +1,291 @@
+//! The tasks of a controller. `start` calls [`spawn_all`] with the channels of `wiring`.
+//!
+//! ```text
+//!   gateway's claim ──epoch──▶ switch session ◀──actions──┌───────┐──prefixes──▶ BGP speaker
+//!                                 │     └───────events───▶│       │──events────▶ `dmux watch` ◀── watchers' task
+//!                         session ├─▶ links' task ─ports─▶│ actor │──snapshot──▶ operator API, metrics
+//!                                 ├─▶ user tables' task   │       │◀─requests─── operator API
+//!                                 └─▶ shapers' task       │       │◀─CAs──────── renewal of certificates
+//!                                          │ speeds       └───────┘                   ▲ files of CAs
+//!                                          ▼                │   ▲                revocations' task
+//!                                     uplink's task  leases ▼   │ outcomes
+//!                                                       renewals' task
+//!
+//!   clocks' task ──agreed time──▶ leases' task      drain's task    rules' task    peering    certificates' task
+//! ```
+//!
+//! The replicated store is not drawn: nearly every task reads it or proposes commands to it. The controller stops when
+//! any task ends, except the gateway's claim.
+
+use std::sync::Arc;
+
+use dmux_tls::FileWatch;
+use dmux_tls::internal::Recheck;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::listeners::{ApiListeners, Listeners};
+use super::own_certificates::OwnCertificates;
+use super::renewal::Renewal;
+use super::trust;
+use super::wiring::{ChannelEnds, ClusterEnds, Handles, Shared};
+use crate::actor::access::{leases, uplink};
+use crate::actor::cluster::{clock_offsets, gateway_claim};
+use crate::actor::event_bus::{ChangeFeed, SubscribeHandle};
+use crate::actor::inbox::Input;
+use crate::actor::{Actor, ActorOutputs};
+use crate::api::audit_log::AuditLog;
+use crate::api::routers::registry::RegistryService;
+use crate::api::site::own_announcement::OwnAnnouncement;
+use crate::api::{AccessService, DmuxService, GroupsService, metrics};
+use crate::internal::model::NodeId;
+use crate::registration::Authorities;
+use crate::switch::counters::RedCounters;
+use crate::switch::session::SwitchTask;
+use crate::switch::{links, shaping};
+use crate::{certificates, kernel_rules, speaker};
+
+/// What the start has loaded or opened for a single task.
+pub(super) struct Resources {
+    pub listeners: Listeners,
+    /// The state of the certificates' files before they were read.
+    pub certificate_files: FileWatch,
+    pub own_certificates: OwnCertificates,
+    /// The CAs of routers, members and endpoints.
+    pub authorities: Authorities,
+    /// The key of the cookies for routers and endpoints.
+    pub secret: [u8; 32],
+    pub audit_log: AuditLog,
+    /// The lost node whose gateway this one takes over.
+    pub replaces: Option<NodeId>,
+}
+
+/// Spawns all tasks. A task of the result that ends returns its name.
+pub(super) fn spawn_all(
+    shared: &Shared,
+    handles: &Handles,
+    ends: ChannelEnds,
+    resources: Resources,
+) -> JoinSet<&'static str> {
+    let Resources { listeners, certificate_files, own_certificates, authorities, secret, audit_log, replaces } =
+        resources;
+    let actor = Actor::new(shared.config.clone(), shared.store.clone(), authorities, secret, ends.actor);
+    let outputs = actor.outputs();
+    let renewal = Renewal {
+        config: shared.current.borrow().clone(),
+        store: shared.store.clone(),
+        wall: shared.wall.clone(),
+        endings: shared.expiries.clone(),
+        own: Mutex::new(own_certificates),
+        remote: listeners.remote_identity,
+        switch: ends.switch_target,
+        actor: handles.inputs.clone(),
+        status: shared.status.clone(),
+    };
+
+    let mut spawner = Spawner { shared, handles, actor: &outputs, tasks: JoinSet::new() };
+    if let Some(listener) = listeners.metrics {
+        spawner.metrics(listener);
+    }
+    spawner.certificates(renewal, certificate_files, listeners.operator_recheck);
+    spawner.switch(ends.switch_session, ends.cut_off);
+    spawner.spawn("actor", actor.run(ends.inputs));
+    spawner.routing();
+
+    let (change_feed, subscriptions) = ChangeFeed::new(shared.store.clone(), handles.events.clone());
+    spawner.operator_api(listeners.api, audit_log, subscriptions);
+    let peering = listeners.peering_files.run(
+        handles.peering.clone(),
+        shared.config.gateway_id(),
+        listeners.peering,
+        shared.current.subscribe(),
+    );
+    spawner.spawn("peering", peering);
+    spawner.spawn("watchers' task", change_feed.run());
+
+    spawner.cluster(ends.cluster, replaces);
+    spawner.tasks
+}
+
+/// Each method spawns the tasks of one subject.
+struct Spawner<'a> {
+    shared: &'a Shared,
+    handles: &'a Handles,
+    actor: &'a ActorOutputs,
+    tasks: JoinSet<&'static str>,
+}
+
+impl Spawner<'_> {
+    /// `name` is for the error if the task ends.
+    fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(async move {
+            task.await;
+            name
+        });
+    }
+
+    /// The HTTP server for Prometheus.
+    fn metrics(&mut self, listener: TcpListener) {
+        let current = self.shared.current.subscribe();
+        let store = self.shared.store.clone();
+        let status = self.shared.status.clone();
+        let expiries = self.shared.expiries.clone();
+        let clocks = self.handles.clocks.clone();
+        let peering = self.handles.peering.clone();
+        let snapshot = self.actor.snapshot.clone();
+        let announcement = self.own_announcement();
+        let render = move || {
+            let config = current.borrow().clone();
+            let expiries = [expiries.read().clone(), status.certificates.lock().clone()].concat();
+            metrics::scrape(&config, &store, &snapshot, &announcement, &expiries, clocks.borrow().own)
+                + &metrics::disk(&status, &store)
+                + &metrics::findings(&status)
+                + &metrics::peers::peers(&store, &peering)
+        };
+
+        let current = self.shared.current.subscribe();
+        let is_allowed = move |client| current.borrow().may_scrape(client);
+        self.spawn("metrics", dmux_metrics::serve_to(listener, is_allowed, render));
+    }
+
+    /// The tasks that load replaced certificates, warn of expiring ones, and refuse revoked ones.
+    fn certificates(&mut self, renewal: Renewal, files: FileWatch, operator_recheck: Recheck) {
+        let Shared { config, current, store, wall, expiries, .. } = self.shared;
+        self.spawn("renewal of certificates", renewal.follow(files, current.subscribe()));
+
+        let expiries = expiries.clone();
+        let wall = wall.clone();
+        self.spawn("certificates' task", certificates::warn_daily(move || expiries.read().clone(), move || wall.now()));
+        self.spawn("revocations' task", trust::follow(store.clone(), config.clone(), operator_recheck));
+    }
+
+    /// The session with the switch, and the tasks that use it beside the actor.
+    fn switch(&mut self, session_task: SwitchTask<Input>, cut_off: watch::Sender<bool>) {
+        let Shared { current, store, wall, .. } = self.shared;
+        let Handles { inputs, session, user_tables, .. } = self.handles;
+        self.spawn("switch session", session_task.run());
+        self.spawn("user tables' task", Arc::clone(user_tables).keep());
+
+        let (speeds_tx, speeds_rx) = watch::channel(None);
+        self.spawn("shapers' task", shaping::keep(session.clone(), current.subscribe(), store.clone(), speeds_tx));
+        let capacity = uplink::record_capacity(current.subscribe(), speeds_rx, store.clone(), wall.clone());
+        self.spawn("uplink's task", capacity);
+        self.spawn("links' task", links::follow(session.clone(), current.subscribe(), cut_off, inputs.clone()));
+    }
+
+    /// The tasks that lead packets to the switch: the kernel's routing rules, and the announcement of the prefixes.
+    fn routing(&mut self) {
+        let Shared { current, store, status, .. } = self.shared;
+        self.spawn("rules' task", kernel_rules::keep(current.subscribe(), store.clone(), status.missing_rule.clone()));
+
+        let announces = current.borrow().routing.announce.is_some();
+        if announces {
+            let ActorOutputs { prefixes, ipv6_prefix, bgp_sessions, .. } = self.actor;
+            let speaker =
+                speaker::run(current.subscribe(), prefixes.clone(), ipv6_prefix.clone(), bgp_sessions.clone());
+            self.spawn("BGP speaker", speaker);
+        }
+    }
+
+    /// The gRPC services, on all their listeners.
+    fn operator_api(&mut self, listeners: ApiListeners, audit_log: AuditLog, subscriptions: SubscribeHandle) {
+        let Shared { config, current, store, wall, pipeline, .. } = self.shared;
+        let Handles { inputs, session, .. } = self.handles;
+        let service = self.dmux_service(audit_log, subscriptions);
+        let registry = RegistryService::new(config.clone(), store.clone(), inputs.clone(), wall.clone());
+        let access = AccessService {
+            gateway: config.gateway_id(),
+            current: current.subscribe(),
+            session: session.clone(),
+            red_counters: RedCounters::of(pipeline.p4info()),
+            store: store.clone(),
+            wall: wall.clone(),
+            renewals: self.handles.lease_renewals.clone(),
+            inputs: inputs.clone(),
+            within: self.shared.propose_within(),
+        };
+        let groups = GroupsService {
+            current: current.subscribe(),
+            snapshot: self.actor.snapshot.clone(),
+            gateway: config.gateway_id(),
+            store: store.clone(),
+            session: session.clone(),
+            inputs: inputs.clone(),
+            wall: wall.clone(),
+            within: self.shared.propose_within(),
+        };
+
+        let ApiListeners { local, remote, issuer } = listeners;
+        let offered = self.handles.peer_services.clone();
+        self.spawn("operator API", service.serve((local, remote, issuer), offered, registry, access, groups));
+    }
+
+    fn dmux_service(&self, audit_log: AuditLog, subscriptions: SubscribeHandle) -> DmuxService {
+        let Self { shared, handles, actor, .. } = self;
+        let ports = shared.config.site.ports.iter().map(|port| port.number);
+
+        DmuxService {
+            config: shared.config.clone(),
+            current: shared.current.subscribe(),
+            store: shared.store.clone(),
+            wall: shared.wall.clone(),
+            status: shared.status.clone(),
+            endings: shared.expiries.clone(),
+            local_drain: shared.local_drain.clone(),
+            client_seen: shared.pipeline.client_seen(ports),
+            red_counters: RedCounters::of(shared.pipeline.p4info()),
+            tables: shared.pipeline.readable_ids(),
+            is_tofino: shared.pipeline.is_for_tofino(),
+            inputs: handles.inputs.clone(),
+            session: handles.session.clone(),
+            epoch: handles.epoch.clone(),
+            clocks: handles.clocks.clone(),
+            user_tables: handles.user_tables.clone(),
+            probes: handles.probes.clone(),
+            peering: handles.peering.clone(),
+            snapshot: actor.snapshot.clone(),
+            state: actor.known_state.clone(),
+            announcement: self.own_announcement(),
+            audit_log,
+            door: subscriptions,
+        }
+    }
+
+    /// The state of this gateway's announcement, for the operator API and the metrics.
+    fn own_announcement(&self) -> OwnAnnouncement {
+        OwnAnnouncement {
+            via: self.shared.current.borrow().routing.announce.as_ref().map(|announce| announce.via),
+            status: self.actor.announcement_status.clone(),
+            sessions: self.actor.bgp_sessions.subscribe(),
+        }
+    }
+
+    /// The tasks that talk only to the cluster.
+    fn cluster(&mut self, ends: ClusterEnds, replaces: Option<NodeId>) {
+        let Shared { config, store, wall, local_drain, .. } = self.shared;
+        self.spawn("clocks' task", clock_offsets::keep_synchronised(store.clone(), wall.clone(), ends.clocks));
+
+        let clocks = self.handles.clocks.clone();
+        let expire_leases = leases::expire_leases(config.clone(), store.clone(), wall.clone());
+        self.spawn("leases' task", async move {
+            // With a clock that is ahead, this controller would end all leases.
+            clock_offsets::settled(clocks).await;
+            expire_leases.await;
+        });
+        self.spawn("renewals' task", ends.renewal_batches);
+        let within = self.shared.propose_within();
+        self.spawn("drain's task", local_drain.clone().run(store.clone(), config.gateway_id(), wall.clone(), within));
+
+        // Not in `tasks`, because the end of any of those stops the controller, and the claim may end without a fault.
+        tokio::spawn(gateway_claim::claim_gateway(
+            config.clone(),
+            replaces,
+            store.clone(),
+            ends.epoch,
+            ends.accepted_epoch,
+            wall.clone(),
+        ));
+    }
+}
