@@ -24,7 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 
-use crate::model::NodeId;
+use crate::internal::model::NodeId;
 use crate::replicated::Replicated;
 
 pub(crate) use earlier_releases::PeerServices;

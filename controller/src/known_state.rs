@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dmux_raft_store::Store;
 use parking_lot::{RwLock, RwLockWriteGuard};
 
-use crate::model::{Model, RegistrationKey};
+use crate::internal::model::{Model, RegistrationKey};
 use crate::replicated::Replicated;
 
 /// A copy of the replica with further registrations.

@@ -19,8 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::actor::clock::WallClock;
 use crate::disk;
-use crate::internal::model::Reply;
-use crate::model::Command;
+use crate::internal::model::{Command, Reply};
 use crate::replicated::Replicated;
 
 /// The file in the data directory, and its two contents. They differ in every position.

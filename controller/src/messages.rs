@@ -4,8 +4,8 @@ use dmux_api::states::PeerState;
 use dmux_api::v1;
 use dmux_wire::{ProtocolId, ProviderId};
 
-use crate::model::peering::PeerCluster;
-use crate::model::{Destination, Registered};
+use crate::internal::model::peering::PeerCluster;
+use crate::internal::model::{Destination, Registered};
 
 pub(crate) fn metanet_name(id: Destination) -> v1::MetanetName {
     v1::MetanetName { protocol: id.protocol.0.into(), provider: id.provider.0 }

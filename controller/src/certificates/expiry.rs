@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller_core::internal::{SeenCertificate, warn_from};
+use crate::internal::{SeenCertificate, warn_from};
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -30,7 +30,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use thiserror::Error;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::model::GroupAddress;
+use crate::internal::model::GroupAddress;
 use crate::registration::ChainError;
 use crate::registration::chain::{Certificate, endpoint_urn, group_urn};
 

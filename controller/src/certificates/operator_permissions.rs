@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::model::Fingerprint;
+use crate::internal::model::Fingerprint;
 use crate::registration::chain::{Certificate, certificate_fingerprint};
 
 /// Prefix of the URI name that holds the role.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dmux_wire::DMUX_PORT;
 
-use crate::model::GroupAddress;
+use crate::internal::model::GroupAddress;
 
 /// Time from an answer to the next check. An unanswered check is repeated in each round.
 const INTERVAL: Duration = Duration::from_secs(8);
@@ -131,7 +131,7 @@ mod tests {
     use std::net::SocketAddrV4;
 
     use super::*;
-    use crate::model::Transport;
+    use crate::internal::model::Transport;
 
     const OWN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 10));
     const ANYCAST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);

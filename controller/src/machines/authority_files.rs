@@ -28,7 +28,7 @@ fn is_of_gateway(block: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use dmux_controller_core::internal::SITE_AUTHORITY;
+    use crate::internal::SITE_AUTHORITY;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;

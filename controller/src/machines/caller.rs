@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::additions::{Additions, FullRequest};
 use super::decision::REMOVED;
 use super::{Answer, JOIN_PORT, MAX_MESSAGE, Refused, Request, issuer};
-use crate::model::Fingerprint;
+use crate::internal::model::Fingerprint;
 use crate::peering::Connection;
 use crate::peering::tls::{Tls, connect};
 use crate::registration::chain::certificate_fingerprint;

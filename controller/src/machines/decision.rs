@@ -15,7 +15,7 @@ use super::issuer::renewal_time;
 use super::{Grant, Issue, Join, Machine, MachineChange, MachineRefusal, Network, Refused, Request, Site};
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
-use crate::model::{Command, Fingerprint, GroupAddress, Model, Transport};
+use crate::internal::model::{Command, Fingerprint, GroupAddress, Model, Transport};
 use crate::peering::Token;
 
 /// Maximum error of the clock of a machine that joins, in seconds.

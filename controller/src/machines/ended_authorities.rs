@@ -13,7 +13,7 @@ use x509_parser::parse_x509_certificate;
 
 use super::Issuer;
 use crate::internal::machines::MachinesView;
-use crate::model::{Fingerprint, Model};
+use crate::internal::model::{Fingerprint, Model};
 use crate::registration::chain::certificate_fingerprint;
 
 /// The certificate of a CA.

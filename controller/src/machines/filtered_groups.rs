@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Answer, Grant, Machine};
 use crate::internal::model::filters::Service;
-use crate::model::{GroupAddress, Model};
+use crate::internal::model::{GroupAddress, Model};
 
 const FILE: &str = "filtered-groups.json";
 

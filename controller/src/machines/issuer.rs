@@ -1,11 +1,10 @@
 //! The two authorities of a site. Each site has its own, so no key that issues ever leaves a machine.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
-use dmux_controller_core::internal::SITE_AUTHORITY;
+use crate::internal::SITE_AUTHORITY;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{EncodePrivateKey, KeypairBytes};
 use rcgen::{

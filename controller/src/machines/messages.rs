@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Grants, Machine};
-use crate::model::{Fingerprint, GroupAddress};
+use crate::internal::model::{Fingerprint, GroupAddress};
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

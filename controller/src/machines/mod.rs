@@ -28,7 +28,7 @@ pub(crate) use operators::check_operator;
 use tokio::sync::watch;
 
 pub use crate::agent_hop::AGENT_HOP;
-use crate::model::Model;
+use crate::internal::model::Model;
 use crate::peering::tls::{Identity, Tls};
 
 /// For the crates of dmux: any release may change it.

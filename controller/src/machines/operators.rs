@@ -9,7 +9,7 @@ use super::{Authority, EndedAuthorities, Grant};
 use crate::certificates::{Operator, Role};
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
-use crate::model::Model;
+use crate::internal::model::Model;
 
 /// The reason why an operator is refused. Its text continues "the key of NAME".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

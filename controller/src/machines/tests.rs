@@ -12,8 +12,8 @@ use super::*;
 use crate::certificates::Operator;
 use crate::internal::authorities_without;
 use crate::internal::machines::MachinesView;
-use crate::model::Fingerprint;
-use crate::model::{Command, Gateway, Level};
+use crate::internal::model::Fingerprint;
+use crate::internal::model::{Command, Gateway, Level};
 use crate::registration::chain::certificate_fingerprint;
 use crate::registration::{Authorities, ChainError};
 

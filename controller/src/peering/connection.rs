@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::tls::Identity;
-use crate::model::peering::{PeeringRefusal, Reason};
+use crate::internal::model::peering::{PeeringRefusal, Reason};
 
 /// Timeout of one message for a peer that does not read.
 const SEND_WITHIN: Duration = Duration::from_secs(30);

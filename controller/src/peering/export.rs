@@ -9,7 +9,7 @@ use tokio::time::sleep_until;
 
 use super::connection::{Connection, unavailable};
 use super::service::{AUTHENTICATE_EVERY, CLUSTER_WITHIN, GREET_WITHIN, Peering};
-use crate::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal};
+use crate::internal::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal};
 
 /// Minimum time between the connections of one peer, because each begins with all exports.
 const BEGIN_EVERY: Duration = Duration::from_millis(250);
@@ -25,17 +25,17 @@ impl Peering {
     pub(super) async fn serve(self, mut connection: Connection) {
         let Err(refusal) = self.answer(&mut connection).await else { return };
         self.count_refusal(&refusal);
-        let message = self.store.read(|r| peering::refusal(r, &refusal));
+        let message = self.store.read(|replica| peering::refusal(replica, &refusal));
         // The connection may be the fault.
         let _ = tokio::time::timeout(GREET_WITHIN, connection.send(&message)).await;
     }
 
     async fn answer(&self, connection: &mut Connection) -> Result<(), PeeringRefusal> {
         let hello = connection.receive_within(GREET_WITHIN).await?;
-        match self.store.read(|r| peering::admit(r, self.clock.now(), &connection.chain, hello))? {
+        match self.store.read(|replica| peering::admit(replica, self.clock.now(), &connection.chain, hello))? {
             Request::Redeem(cluster, change) => {
                 self.propose(*change).await?;
-                connection.send(&self.store.read(|r| peering::welcome(r, cluster))?).await
+                connection.send(&self.store.read(|replica| peering::welcome(replica, cluster))?).await
             }
             Request::Subscribe(description, subscription) => {
                 let (holder, replaced) = oneshot::channel();
@@ -61,7 +61,7 @@ impl Peering {
         self.store.linearizable(CLUSTER_WITHIN).await.map_err(|_| no_quorum())?;
         let known_at_start = self.known_description(peer);
         self.follow_addresses(&description).await?;
-        connection.send(&self.store.read(|r| peering::welcome(r, peer))?).await?;
+        connection.send(&self.store.read(|replica| peering::welcome(replica, peer))?).await?;
 
         let mut exporter = Exporter::new(peer, subscription);
         let mut changed = self.store.changed();
@@ -83,7 +83,7 @@ impl Peering {
             if self.known_description(peer) == known_at_start {
                 self.follow_addresses(&description).await?;
             }
-            for update in self.store.read(|r| exporter.poll(now, r))? {
+            for update in self.store.read(|replica| exporter.poll(now, replica))? {
                 connection.send(&update).await?;
             }
             sleep_until(self.clock.at(now.mono + COMPARE_EVERY)).await;
@@ -101,14 +101,14 @@ impl Peering {
     }
 
     fn known_description(&self, peer: ClusterId) -> Option<Description> {
-        self.store.read(|r| r.peer(peer).map(|peer| peer.description.clone()))
+        self.store.read(|replica| replica.peer(peer).map(|peer| peer.description.clone()))
     }
 
     /// Takes the addresses and authorities of a peer that this cluster cannot reach, because they may be the cause.
     async fn follow_addresses(&self, new: &Description) -> Result<(), PeeringRefusal> {
-        let lost = self
-            .store
-            .read(|r| r.peer(new.cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone()));
+        let lost = self.store.read(|replica| {
+            replica.peer(new.cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone())
+        });
         let Some(known) = lost else { return Ok(()) };
         let description = Description {
             addresses: new.addresses.clone(),

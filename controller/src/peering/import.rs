@@ -8,7 +8,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::connection::{Connection, unavailable};
 use super::service::{AUTHENTICATE_EVERY, Peering, Welcomed, at_address, more_informative};
-use crate::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusal, Reason};
+use crate::internal::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusal, Reason};
 
 /// Delay of a heartbeat after which a connection is lost.
 const PATIENCE: Patience = Patience::dead_after(HEARTBEAT.saturating_mul(2));
@@ -39,11 +39,13 @@ impl Import {
     }
 
     fn read<T>(&self, read: impl FnOnce(&PeerCluster) -> T) -> Option<T> {
-        self.peering.store.read(|r| r.peer(self.peer).map(read))
+        self.peering.store.read(|replica| replica.peer(self.peer).map(read))
     }
 
     fn own_addresses(&self) -> Vec<String> {
-        self.peering.store.read(|r| r.listeners().values().map(|listener| listener.address.clone()).collect())
+        self.peering
+            .store
+            .read(|replica| replica.listeners().values().map(|listener| listener.address.clone()).collect())
     }
 
     /// Runs until it is dropped.
@@ -129,7 +131,7 @@ impl Import {
                 biased;
                 message = receive_from(&mut connection, &self.peering, reads_from) => {
                     let message = message?;
-                    store.read(|r| importer.receive(clock.now(), r, message))?;
+                    store.read(|replica| importer.receive(clock.now(), replica, message))?;
                     heard = clock.mono();
                     exporter.heard(heard);
                 }
@@ -151,7 +153,7 @@ impl Import {
     /// Makes one change of the replica, if one is due. Returns the time of the next call.
     async fn step(&mut self, importer: &mut Importer) -> Duration {
         let now = self.peering.clock.now();
-        let wake = match self.peering.store.read(|r| importer.step(now, r, &mut self.log)) {
+        let wake = match self.peering.store.read(|replica| importer.step(now, replica, &mut self.log)) {
             Step::Wait(until) => until,
             Step::Propose(change) => {
                 if matches!(*change, PeeringChange::SetLost { .. }) {
@@ -178,7 +180,7 @@ impl Import {
 
     async fn count_refusals(&mut self) {
         let now = self.peering.clock.now();
-        if let Some(change) = self.peering.store.read(|r| self.log.take(now, r.peer(self.peer)?)) {
+        if let Some(change) = self.peering.store.read(|replica| self.log.take(now, replica.peer(self.peer)?)) {
             self.propose(change).await;
         }
     }

@@ -6,7 +6,7 @@ use dmux_controller_core::peering::Token;
 
 use super::connection::unavailable;
 use super::service::{Peering, Welcomed, at_address, more_informative};
-use crate::model::peering::{PeeringChange, PeeringRefusal, Reason};
+use crate::internal::model::peering::{PeeringChange, PeeringRefusal, Reason};
 use crate::random::random_bytes;
 
 impl Peering {
@@ -14,14 +14,14 @@ impl Peering {
     pub fn invite(&self, valid_for: Duration, name: Option<String>) -> Result<(Token, PeeringChange), PeeringRefusal> {
         let secret = random_bytes().ok_or_else(|| unavailable("the operating system provides no random numbers"))?;
         let expires_at = self.clock.unix_ms().saturating_add(valid_for.as_millis() as u64);
-        let token = Token::new(self.store.read(|r| r.description(None))?, secret, expires_at);
+        let token = Token::new(self.store.read(|replica| replica.description(None))?, secret, expires_at);
         let change = PeeringChange::Invite { invitation: token.invitation(), expires_at, name };
         Ok((token, change))
     }
 
     /// Presents a token to its cluster. Returns the change that completes the peering here.
     pub async fn accept(&self, token: &Token, name: Option<String>) -> Result<PeeringChange, PeeringRefusal> {
-        self.store.read(|r| token.check(r, self.clock.unix_ms(), name.as_deref()))?;
+        self.store.read(|replica| token.check(replica, self.clock.unix_ms(), name.as_deref()))?;
         let mut failure = None;
         for address in &token.addresses {
             match self.greet(address, token.cluster, &token.authorities, Some(token)).await {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller_core::internal::{SeenCertificate, warn_from};
+use crate::internal::{SeenCertificate, warn_from};
 use dmux_controller_core::peering::{self, Side, Subscription, Token};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
@@ -117,10 +117,10 @@ impl Peering {
         peer: ClusterId,
         side: Side,
     ) -> Result<Option<Duration>, PeeringRefusal> {
-        let name = self.store.read(|r| {
-            let Some(known) = r.peer(peer) else { return Ok(None) };
+        let name = self.store.read(|replica| {
+            let Some(known) = replica.peer(peer) else { return Ok(None) };
             peering::authenticate(
-                r,
+                replica,
                 self.clock.now(),
                 &connection.chain,
                 side,
@@ -155,13 +155,18 @@ impl Peering {
     ) -> Result<Welcomed, PeeringRefusal> {
         let dialled = tokio::time::timeout(CONNECT_WITHIN, self.network.dial(address)).await;
         let mut connection = dialled.map_err(|_| unavailable("it does not answer"))?.map_err(unavailable)?;
-        let (authority, hello, subscription) = self.store.read(|r| {
-            let authority = peering::authenticate(r, self.clock.now(), &connection.chain, Side::Server, authorities)?;
-            Ok::<_, PeeringRefusal>((authority, peering::hello(r, cluster, token)?, Subscription::of(r, cluster)))
+        let (authority, hello, subscription) = self.store.read(|replica| {
+            let authority =
+                peering::authenticate(replica, self.clock.now(), &connection.chain, Side::Server, authorities)?;
+            Ok::<_, PeeringRefusal>((
+                authority,
+                peering::hello(replica, cluster, token)?,
+                Subscription::of(replica, cluster),
+            ))
         })?;
         connection.send(&hello).await?;
         let answer = connection.receive_within(GREET_WITHIN).await?;
-        let (description, applied) = self.store.read(|r| peering::welcomed(r, cluster, answer))?;
+        let (description, applied) = self.store.read(|replica| peering::welcomed(replica, cluster, answer))?;
         Ok(Welcomed { connection, description, applied, authority, subscription })
     }
 }

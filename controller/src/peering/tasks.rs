@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::connection::Connection;
 use super::import::Import;
 use super::service::Peering;
-use crate::model::peering::{ClusterId, Listener, MAX_LISTENERS, PeeringChange};
-use crate::model::{Level, Model};
+use crate::internal::model::peering::{ClusterId, Listener, MAX_LISTENERS, PeeringChange};
+use crate::internal::model::{Level, Model};
 use crate::random::random_u64;
 
 /// Interval at which a controller with peers checks whether it leads.
@@ -51,7 +51,7 @@ impl Peering {
                 let has_room = published.is_some() || model.listeners().len() < MAX_LISTENERS;
                 published != listener.as_ref() && has_room && model.is_held_by(gateway, self.store.id())
             };
-            if self.store.read(|r| r.level() >= Level::V21 && is_due(r)) {
+            if self.store.read(|replica| replica.level() >= Level::V21 && is_due(replica)) {
                 if let Err(error) =
                     self.propose(PeeringChange::PutListener { gateway, listener, nonce: random_u64() }).await
                 {
@@ -76,8 +76,9 @@ impl Peering {
         loop {
             changed.mark_unchanged();
             while tasks.try_join_next().is_some() {}
-            let mut peers: BTreeSet<_> =
-                self.store.read(|r| r.peers().map(|peer| (peer.description.cluster, peer.invitation)).collect());
+            let mut peers: BTreeSet<_> = self
+                .store
+                .read(|replica| replica.peers().map(|peer| (peer.description.cluster, peer.invitation)).collect());
             let has_peers = !peers.is_empty();
             if has_peers && !self.store.is_leader() {
                 peers.clear();

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::bgp::{ConnectedSession, Connection};
 use super::socket;
 use crate::announce::bgp::{PathConfig, ReceivedRoute, SessionConfig, State};
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 
 /// Hold time that the collector proposes.
 const HOLD_S: u16 = 9;

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 
 /// A network of this machine.
 #[derive(Debug, Clone, Copy)]

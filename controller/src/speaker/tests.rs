@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::config::ConfigBuilder;
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 
 const ROUTER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
 const CONTROLLER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);

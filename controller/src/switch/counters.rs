@@ -12,9 +12,9 @@ use dmux_tables::internal::{MetalinkRxTable, MetalinkTxTable, Table, counters};
 use tonic::Code;
 
 use super::io::{Counted, meter_rate};
+use crate::internal::model::{Cell, Mli};
 use crate::internal::plan::{Entry, Key};
 use crate::lending;
-use crate::model::{Cell, Mli};
 
 /// Maximum counters in one read, because a switch accepts no writes while it prepares an answer.
 const READ_AT_ONCE: usize = 1_024;

@@ -19,9 +19,9 @@ use dmux_wire::internal::DropReason;
 use super::{member_keys, static_entities};
 use crate::groups::Cell;
 use crate::internal::explain::Lookup;
+use crate::internal::model::GroupAddress;
 use crate::internal::plan::{Entry, Key, MeterRate, PuntRate, ReadBack, UnknownEntry, Update, UpdateError};
 use crate::mac_table;
-use crate::model::GroupAddress;
 
 /// Packet and byte count of an entry or a counter cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

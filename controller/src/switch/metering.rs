@@ -8,8 +8,8 @@ use dmux_tables::internal::{
     DiscoveryPortTable, MetalinkRxAction, MetalinkRxTable, MetalinkTxAction, MetalinkTxTable, Table,
 };
 
+use crate::internal::model::METALINK_CELLS;
 use crate::internal::plan::Entry;
-use crate::model::METALINK_CELLS;
 
 /// The ids of a program's meter arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

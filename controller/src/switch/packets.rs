@@ -13,10 +13,9 @@ use dmux_wire::{
 use thiserror::Error;
 
 use crate::arp_icmp::{Egress, Outgoing};
-use crate::internal::ClockUnit;
-use crate::internal::icmpv6;
+use crate::internal::model::Destination;
 use crate::internal::path_checks::frames::CheckReply;
-use crate::model::Destination;
+use crate::internal::{ClockUnit, icmpv6};
 use crate::probing::{ProbeRequest, Stamps};
 
 /// Reason why a packet-in was ignored.

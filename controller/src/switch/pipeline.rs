@@ -19,8 +19,8 @@ use thiserror::Error;
 
 use super::metering::MeterArrays;
 use crate::config::MAX_FLOW_ADDRESSES;
-use crate::explain::ClientSeen;
 use crate::internal::ClockUnit;
+use crate::internal::explain::ClientSeen;
 use crate::site::{PortRole, SiteConfig};
 use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
 use files::{Files, Target};
@@ -267,7 +267,7 @@ impl Pipeline {
     }
 
     /// Whether the program distinguishes the groups of a server. Without that, a server that leaves one of two groups keeps
-    /// its flows ([`Planner::share_member_entries`](crate::plan::Planner::share_member_entries)).
+    /// its flows ([`Planner::share_member_entries`](crate::internal::plan::Planner::share_member_entries)).
     pub(crate) fn has_group_numbers(&self) -> bool {
         has_group_numbers(&self.p4info)
     }

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::internal::codec::KeyReader;
-use dmux_tables::internal::{GroupFilterTable, Ipv6GroupFilterTable, Ipv6ProtocolFilterTable, ProtocolFilterTable};
-use dmux_tables::internal::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
+use dmux_tables::internal::{
+    GroupFilterTable, Ipv6GroupFilterTable, Ipv6ProtocolFilterTable, ProtocolFilterTable, ReturnSourceKey,
+    ReturnSourceTable, RouterKey, RouterTable, Table,
+};
 
 use super::counters::of_entries;
+use crate::internal::model::{RegistrationKey, RouterIndex};
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::plan::Key;
-use crate::model::{RegistrationKey, RouterIndex};
 
 /// Reads the counters of these routers. Entries that the switch does not have count as zero. Also returns the number
 /// of other entries that the switch has sent.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::config::ConfigFile;
 use crate::internal::lines::{Line, lines};
-use crate::model::Model;
+use crate::internal::model::Model;
 use crate::replicated::Replicated;
 
 /// Interval at which the lines are compared with those before.
@@ -55,7 +55,7 @@ pub(crate) async fn keep(
     let mut retry_until = Instant::now() + AUDIT_INTERVAL;
     while let Ok(Some(session)) = sessions.wait_for(Option::is_some).await.map(|session| session.clone()) {
         let file = config.borrow().clone();
-        let wanted = store.read(|r| wanted_shapers(&file, r));
+        let wanted = store.read(|replica| wanted_shapers(&file, replica));
         if wanted != written || audit_at <= Instant::now() {
             let is_set = reconcile(&session, &wanted, &speeds).await;
             // A switch that has just connected may have no program yet.

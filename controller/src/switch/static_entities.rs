@@ -13,8 +13,8 @@ use dmux_p4rt::p4::v1::{
 };
 use dmux_tables::{MulticastGroup, PortId, SuspicionDigest, Value};
 
+use crate::internal::plan::{DIGESTS, DigestRate, FixtureKey, StaticEntity};
 use crate::internal::user_tables::USER_MULTICAST_GROUPS;
-use crate::plan::{DIGESTS, DigestRate, FixtureKey, StaticEntity};
 
 /// The instance of all replicas, which the program ignores.
 const INSTANCE: u32 = 1;
@@ -108,7 +108,7 @@ fn rate(config: digest_entry::Config) -> Option<DigestRate> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::MAC_LEARNING_DIGESTS;
+    use crate::internal::plan::MAC_LEARNING_DIGESTS;
 
     fn entry_of(entity: Entity) -> MulticastGroupEntry {
         match entity.entity {

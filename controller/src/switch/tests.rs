@@ -38,8 +38,8 @@ use super::metering::{MeterArrays, tests as metering};
 use super::pipeline::Pipeline;
 use super::{clone_session, router_counters};
 use crate::internal::explain::{Ingress, Question, Walk};
+use crate::internal::model::{self, Destination, RegistrationKey};
 use crate::internal::plan::{Entry, MeterRate, Update};
-use crate::model::{self, Destination, RegistrationKey};
 
 /// The server's maximum message size.
 const MAX_MESSAGE: usize = 256 << 20;

@@ -161,7 +161,7 @@ impl UserTables {
             let retry_at = Instant::now() + pause;
             pause = if must_retry { RETRY.after(pause) } else { RETRY.min };
 
-            let is_outdated = || !self.store.read(|r| wanted.is_current(user_entries(r), self.gateway));
+            let is_outdated = || !self.store.read(|replica| wanted.is_current(user_entries(replica), self.gateway));
             extent = tokio::select! {
                 // A stream of changes must not put off the audit.
                 biased;
@@ -181,7 +181,7 @@ impl UserTables {
     /// What the switch should have now.
     pub async fn wanted(&self) -> Wanted {
         let mut translated = self.translated.lock().await;
-        if self.store.read(|r| translated.is_current(user_entries(r), self.gateway)) {
+        if self.store.read(|replica| translated.is_current(user_entries(replica), self.gateway)) {
             return translated.clone();
         }
 
@@ -190,7 +190,7 @@ impl UserTables {
         let pipeline = self.pipeline.clone();
         let gateway = self.gateway;
         let translation = tokio::task::spawn_blocking(move || {
-            let untranslated = store.read(|r| Untranslated::since(&before, user_entries(r), gateway));
+            let untranslated = store.read(|replica| Untranslated::since(&before, user_entries(replica), gateway));
             untranslated.translate(Program(pipeline.p4info()))
         });
         // It fails only when the runtime ends.
