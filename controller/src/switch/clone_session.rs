@@ -1,7 +1,10 @@
-//! The Tofino program's port to the controller, which depends on the chip's number of pipes. Ingress has it as a default
-//! action. Programs of earlier releases also punt in egress, by a clone session (P4Runtime §9.5.2).
+//! Tells the Tofino program its port to the controller, which depends on the chip's number of pipes. `session` does
+//! that before each read-back.
+//!
+//! Ingress has the port as the parameter of a table's default action. Programs of earlier releases also punt in egress,
+//! by a clone session (P4Runtime §9.5.2).
 
-use dmux_p4rt::client::{Session, insert, modify};
+use dmux_p4rt::client::{Session, SessionError, insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::packet_replication_engine_entry::Type;
 use dmux_p4rt::p4::v1::replica::PortKind;
@@ -11,34 +14,50 @@ use dmux_p4rt::p4::v1::{
 };
 use dmux_p4rt::{P4Info, bytestring};
 
-/// `CPU_SESSION` of those programs.
+/// The id of the clone session: `CPU_SESSION` of those programs.
 const SESSION: u32 = 1;
 /// The table without a key whose default action has the port as its parameter.
 const TABLE: &str = "cpu_port";
 
-/// Sets both to `port`, if the switch has another one.
+/// Sets the default action and the clone session to `port`.
 ///
 /// # Errors
 /// The switch's reason for refusing it.
 pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Result<(), String> {
-    let sessions = session.read(vec![clone_session(CloneSessionEntry::default())]).await.map_err(|e| e.to_string())?;
-    let held = sessions.into_iter().find_map(|entity| match entity.entity {
-        Some(Kind::PacketReplicationEngineEntry(PacketReplicationEngineEntry {
-            r#type: Some(Type::CloneSessionEntry(held)),
-        })) if held.session_id == SESSION => Some(held),
-        _ => None,
-    });
+    let held = read_clone_session(session).await.map_err(|error| error.to_string())?;
     let wanted = to_cpu(port);
-    let mut updates: Vec<_> = default_action(p4info, port).map(modify).into_iter().collect();
+
+    let mut updates = Vec::new();
+    if let Some(entry) = default_action(p4info, port) {
+        updates.push(modify(entry));
+    }
     match held {
         Some(held) if held == wanted => {}
         Some(_) => updates.push(modify(clone_session(wanted))),
         None => updates.push(insert(clone_session(wanted))),
     }
-    let results = session.write(updates).await.map_err(|e| e.to_string())?;
-    results.into_iter().find_map(Result::err).map_or(Ok(()), |refused| Err(refused.to_string()))
+
+    for result in session.write(updates).await.map_err(|error| error.to_string())? {
+        result.map_err(|refusal| refusal.to_string())?;
+    }
+    Ok(())
 }
 
+/// The switch's clone session with the id [`SESSION`], if it has one.
+async fn read_clone_session(session: &Session) -> Result<Option<CloneSessionEntry>, SessionError> {
+    let all_sessions = clone_session(CloneSessionEntry::default());
+    for entity in session.read(vec![all_sessions]).await? {
+        if let Some(Kind::PacketReplicationEngineEntry(entry)) = entity.entity
+            && let Some(Type::CloneSessionEntry(held)) = entry.r#type
+            && held.session_id == SESSION
+        {
+            return Ok(Some(held));
+        }
+    }
+    Ok(None)
+}
+
+/// The clone session that sends one copy to the controller's port.
 #[expect(deprecated, reason = "Stratum supports port numbers only")]
 fn to_cpu(port: u16) -> CloneSessionEntry {
     let port_kind = Some(PortKind::EgressPort(port.into()));

@@ -1,4 +1,9 @@
-//! Use of metalinks: the switch's counters and programmed rates.
+//! Reads how metalinks (links of endpoints, with a guaranteed rate) are used: for the operator API, and for the lending
+//! of unused bandwidth.
+//!
+//! A metalink has one entry in `metalink_rx`, for frames from the endpoint, and one in `metalink_tx`, for frames to it.
+//! Each entry has a direct counter and a meter. Frames above the meter's rate are *red*; counter arrays count those, in
+//! the metalink's *cell*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +35,7 @@ pub(crate) struct Direction {
 }
 
 impl Direction {
+    /// The message of the operator API.
     pub(crate) fn to_api(self) -> v1::DirectionUse {
         let Self { counted, red, rate } = self;
         v1::DirectionUse { packets: counted.packets, bytes: counted.bytes, out_of_profile: red, rate }
@@ -47,10 +53,12 @@ pub(crate) struct RedCounters {
 }
 
 impl RedCounters {
+    /// The counters of this program.
     pub(crate) fn of(p4info: &P4Info) -> Self {
         Self { egress: p4info.counter_named("metalink_egress_red").map(|counter| counter.id) }
     }
 
+    /// The ids of the counter arrays whose sum is the number of those frames.
     fn of_frames_to_endpoints(self) -> Vec<u32> {
         let mut ids = vec![counters::METALINK_TX_RED.id];
         ids.extend(self.egress);
@@ -108,6 +116,7 @@ pub(crate) async fn count(session: &Session, keys: &[Key]) -> Result<lending::By
 
 /// The direct counters of these entries, as far as the switch has them, and maybe those of the rest of their tables.
 pub(super) async fn of_entries(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
+    // Such a switch fetches all counters of a table from its chip for each requested entry.
     if session.synchronises_counters() {
         return of_whole_tables(session, keys).await;
     }
@@ -118,6 +127,7 @@ pub(super) async fn of_entries(session: &Session, keys: &[Key]) -> Result<Vec<(T
     }
 }
 
+/// Reads the tables of these keys, with the counters of all entries.
 async fn of_whole_tables(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
     let mut found = Vec::new();
     for table in keys.iter().map(Key::table_id).collect::<BTreeSet<_>>() {
@@ -130,12 +140,13 @@ async fn of_whole_tables(session: &Session, keys: &[Key]) -> Result<Vec<(TableEn
     Ok(found)
 }
 
+/// Reads the counters of exactly these keys.
 async fn of_single_entries(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
     let mut found = Vec::new();
     for keys in keys.chunks(READ_AT_ONCE) {
         let wanted = keys.iter().map(|key| DirectCounterEntry { table_entry: Some(key.encode()), data: None });
-        for entity in session.read_present(wanted.map(|entry| Kind::DirectCounterEntry(entry).into()).collect()).await?
-        {
+        let wanted = wanted.map(|entry| Kind::DirectCounterEntry(entry).into()).collect();
+        for entity in session.read_present(wanted).await? {
             if let Some(Kind::DirectCounterEntry(DirectCounterEntry { table_entry: Some(entry), data })) = entity.entity
             {
                 found.push((entry, Counted::from(&data.unwrap_or_default())));
@@ -178,10 +189,13 @@ fn all_entries(table_id: u32) -> TableEntry {
 
 /// The matching entries, with their counters and meters.
 async fn read_entries(session: &Session, wanted: TableEntry) -> Result<Vec<TableEntry>, SessionError> {
-    let (counter_data, meter_config) = (Some(CounterData::default()), Some(MeterConfig::default()));
+    // A switch returns these two fields only if the request has them.
+    let counter_data = Some(CounterData::default());
+    let meter_config = Some(MeterConfig::default());
     session.read_table_with(TableEntry { counter_data, meter_config, ..wanted }).await
 }
 
+/// The counter and the rate of an entry. The caller adds the red frames.
 fn direction(entry: &TableEntry) -> Direction {
     let counted = entry.counter_data.as_ref().map_or(Counted { packets: 0, bytes: 0 }, Counted::from);
     Direction { counted, red: 0, rate: entry.meter_config.as_ref().map_or(0, |config| meter_rate(config).bits()) }
@@ -200,6 +214,7 @@ async fn sum_cells(
 
     let mut indices: Vec<_> = cells.iter().map(|cell| Some(Index { index: cell.0.into() })).collect();
     if indices.len() > 1 && session.synchronises_counters() {
+        // A request without an index reads the whole array, which costs such a switch no more than one cell.
         indices = vec![None];
     }
 

@@ -1,13 +1,22 @@
-//! Reads and clears the flow cells of anycast groups (p4src/arch/v1model/flows.p4).
+//! Reads and clears the flows of anycast groups in the switch (p4src/arch/v1model/flows.p4), for the operator API and
+//! its tasks.
+//!
+//! The switch keeps each flow in one *cell*: the same index in several registers, which hold its client, its group, its
+//! member, and the time `until` which it lasts. A switch has up to two million cells, and most are unused. So a read
+//! has two steps:
+//!
+//!  1. It reads the register of the expiry times, which shows the cells in use.
+//!  2. It reads the other registers: only those cells if they are few, or else the whole registers.
+
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 
 use dmux_p4rt::client::{Session, SessionError, WriteError, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
-use dmux_p4rt::p4::v1::{Entity, Index, P4Data, RegisterEntry, p4_data};
+use dmux_p4rt::p4::v1::{Entity, Index, P4Data, RegisterEntry, Update, p4_data};
 use dmux_p4rt::register_cells::{self, Window};
 use dmux_tables::{Array, registers};
 use dmux_wire::internal::twin;
-use std::collections::BTreeMap;
-use std::net::Ipv6Addr;
 use thiserror::Error;
 use tonic::Code;
 
@@ -65,16 +74,18 @@ impl ReadError {
     }
 }
 
-/// A register, and the part of a cell that it has.
-type Field = (&'static Array, fn(&mut Cell, u64));
+/// The registers that say to which flow a cell belongs.
+const FLOW_REGISTERS: [&Array; 3] = [&registers::FLOW_CLIENT, &registers::FLOW_GROUP, &registers::FLOW_MEMBER];
 
-/// The flow that a cell belongs to.
-fn flow_fields() -> [Field; 3] {
-    [
-        (&registers::FLOW_CLIENT, |cell, value| cell.client = value),
-        (&registers::FLOW_GROUP, |cell, value| cell.group = value as u32),
-        (&registers::FLOW_MEMBER, |cell, value| cell.member = value),
-    ]
+/// Stores the value of one of [`FLOW_REGISTERS`] in a cell.
+fn set_field(cell: &mut Cell, register: u32, value: u64) {
+    if register == registers::FLOW_CLIENT.id {
+        cell.client = value;
+    } else if register == registers::FLOW_GROUP.id {
+        cell.group = value as u32;
+    } else if register == registers::FLOW_MEMBER.id {
+        cell.member = value;
+    }
 }
 
 /// The cells with a flow at the switch's time. They are read one register after the other, so a cell that changes
@@ -89,7 +100,9 @@ pub(crate) async fn read_all(session: &Session) -> Result<UsedCells, ReadError> 
     read_within(session, Window { length: any_time.mask + 1, ..any_time }).await
 }
 
+/// The cells whose expiry time lies in the window.
 async fn read_within(session: &Session, window: Window) -> Result<UsedCells, ReadError> {
+    // The packed form is an extern of the embedded switch, so other switches need a second attempt.
     let packed = Reading::Unexpired(window);
     let (reading, mut used) = match read_expiries(session, packed, window).await {
         Ok(used) if used.size > 0 => (packed, used),
@@ -97,26 +110,29 @@ async fn read_within(session: &Session, window: Window) -> Result<UsedCells, Rea
         // Switches answer an unknown extern with different errors, or with nothing.
         _ => (Reading::AllCells, read_expiries(session, Reading::AllCells, window).await?),
     };
-    let fields = flow_fields();
+
     let is_dense = used.cells.len() > used.size / reading.cost_of_one();
     let indexes: Vec<_> = used.cells.iter().map(|(index, _)| *index).collect();
-    let mut store = |register, index, value| {
-        let field = fields.iter().find(|(array, _)| array.id == register);
-        if let (Some((_, set)), Ok(place)) = (field, indexes.binary_search(&index)) {
-            set(&mut used.cells[place].1, value);
-        }
-    };
+    let mut store = |register, index, value| store_if_used(&mut used, &indexes, register, index, value);
     if is_dense {
-        for (array, _) in fields {
+        for array in FLOW_REGISTERS {
             read_values(session, vec![reading.request(array)], &mut store).await?;
         }
     } else {
         for batch in indexes.chunks(BATCH) {
-            let wanted = batch.iter().flat_map(|index| fields.map(|(array, _)| request(array, Some(*index))));
+            let wanted = batch.iter().flat_map(|index| FLOW_REGISTERS.map(|array| request(array, Some(*index))));
             read_values(session, wanted.collect(), &mut store).await?;
         }
     }
     Ok(used)
+}
+
+/// Stores a register's value in the cell with this index. `indexes` are those of `used`, which are sorted.
+fn store_if_used(used: &mut UsedCells, indexes: &[usize], register: u32, index: usize, value: u64) {
+    if let Ok(position) = indexes.binary_search(&index) {
+        let (_, cell) = &mut used.cells[position];
+        set_field(cell, register, value);
+    }
 }
 
 /// The addresses of the IPv6 clients in these cells.
@@ -128,10 +144,13 @@ pub(crate) async fn ipv6_clients(session: &Session, cells: &[usize]) -> Result<V
         read_values(session, wanted.collect(), &mut |register, cell, value| _ = values.insert((register, cell), value))
             .await?;
     }
-    Ok(cells
-        .iter()
-        .map(|cell| twin::from_halves(halves.map(|half| values.get(&(half.id, *cell)).copied().unwrap_or(0))))
-        .collect())
+
+    let mut clients = Vec::new();
+    for &cell in cells {
+        let address = halves.map(|half| values.get(&(half.id, cell)).copied().unwrap_or(0));
+        clients.push(twin::from_halves(address));
+    }
+    Ok(clients)
 }
 
 /// Those of these few cells that no packet has renewed or taken since they were read.
@@ -145,19 +164,20 @@ pub(crate) async fn unchanged(session: &Session, cells: &[(usize, Cell)]) -> Res
 
 /// Frees these cells.
 pub(crate) async fn clear(session: &Session, cells: &[usize]) -> Result<(), WriteError> {
-    let unused = |cell: &usize| {
-        let entry = RegisterEntry {
-            register_id: registers::FLOW_UNTIL.id,
-            // At most MAX_CELLS.
-            index: Some(Index { index: *cell as i64 }),
-            data: Some(P4Data { data: Some(p4_data::Data::Bitstring(vec![0])) }),
-        };
-        modify(Kind::RegisterEntry(entry))
-    };
     for batch in cells.chunks(BATCH) {
-        session.write(batch.iter().map(unused).collect()).await?;
+        session.write(batch.iter().map(|cell| mark_unused(*cell)).collect()).await?;
     }
     Ok(())
+}
+
+/// The update that sets a cell's expiry time to 0, which means that it has no flow.
+fn mark_unused(cell: usize) -> Update {
+    modify(Kind::RegisterEntry(RegisterEntry {
+        register_id: registers::FLOW_UNTIL.id,
+        // At most MAX_CELLS.
+        index: Some(Index { index: cell as i64 }),
+        data: Some(P4Data { data: Some(p4_data::Data::Bitstring(vec![0])) }),
+    }))
 }
 
 /// The cells that expire within the window, each with only `until`.
@@ -222,8 +242,12 @@ fn cell_value(entity: &Entity) -> Option<(u32, usize, u64)> {
     let Some(Kind::RegisterEntry(entry)) = &entity.entity else { return None };
     let index = usize::try_from(entry.index.as_ref()?.index).ok()?;
     let Some(p4_data::Data::Bitstring(bytes)) = &entry.data.as_ref()?.data else { return None };
-    let number = bytes.iter().try_fold(0_u64, |n, &byte| n.checked_mul(256)?.checked_add(byte.into()))?;
-    Some((entry.register_id, index, number))
+    Some((entry.register_id, index, big_endian(bytes)?))
+}
+
+/// The number in a P4Runtime byte string; `None` if it is wider than 64 bits.
+pub(super) fn big_endian(bytes: &[u8]) -> Option<u64> {
+    bytes.iter().try_fold(0_u64, |number, &byte| number.checked_mul(256)?.checked_add(byte.into()))
 }
 
 #[cfg(test)]

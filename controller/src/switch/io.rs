@@ -1,21 +1,28 @@
 //! Reads and writes of a switch, converted from and to the plan's types.
+//!
+//!  - For the reconciler, through `session`: [`read_back`] reads all that a plan can contain, and [`write()`] writes
+//!    updates.
+//!  - For the operator API: single entries, counters and register cells, and the usage of the tables.
+//!
+//! An error that is a `String` is shown to the operator, after words that name the switch.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use dmux_api::v1::{DropCount, TableUse};
-use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{Session, SessionError, delete, insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{self, CounterData, Index, MeterConfig, MeterEntry, TableEntry};
+use dmux_p4rt::{P4Info, status};
 use dmux_tables::internal::codec::KeyReader;
 use dmux_tables::internal::{
-    Array, DiscoveryPortTable, MemberKey, MemberTable, MetalinkRxTable, MetalinkTxTable, RouterKey, RouterTable,
-    SuspicionDigest, TABLES, Table, counters, meters, registers,
+    Array, MemberKey, MemberTable, RouterKey, RouterTable, SuspicionDigest, TABLES, Table, counters, meters, registers,
 };
 use dmux_wire::PuntReason;
 use dmux_wire::internal::DropReason;
 
+use super::flow_cells::big_endian;
+use super::metering::is_metered;
 use super::{member_keys, static_entities};
 use crate::groups::Cell;
 use crate::internal::explain::Lookup;
@@ -46,42 +53,47 @@ pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
 /// The same, for the tables and optional digests with these ids only: some switches fail to read those that their program lacks.
 pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool) -> Result<ReadBack, SessionError> {
     let mut read = ReadBack::default();
-    let mut take = |entry: TableEntry| {
-        // Entries of the program itself (`const entries`) cannot be deleted.
-        if entry.is_const {
-            return;
-        }
-        match member_keys::decode(&entry) {
-            Ok(ours) => {
-                if let Some(config) = &entry.meter_config {
-                    read.meters.insert(ours.key(), meter_rate(config));
-                }
-                read.entries.insert(ours.key(), ours);
-            }
-            Err(why) => read.foreign.push(UnknownEntry { entry, why: why.to_string() }),
-        }
-    };
     for table in TABLES.iter().filter(|table| has(table.id)) {
         if !is_metered(table.id) {
-            session.for_each_table_entry(table.id, &mut take).await?;
+            session.for_each_table_entry(table.id, &mut |entry| add_entry(&mut read, entry)).await?;
             continue;
         }
         // Some switches keep meters apart from the entries, and the session joins the two.
         for entry in read_table(session, table.id).await? {
             // A large table takes longer than a packet-in may wait for this thread.
             tokio::task::coop::consume_budget().await;
-            take(entry);
+            add_entry(&mut read, entry);
         }
     }
 
     for cell in session.read_meter(meters::PUNT_METER.id, None).await? {
-        let reason = cell.index.and_then(|i| u8::try_from(i.index).ok()).and_then(PuntReason::from_code);
-        if let (Some(reason), Some(rate)) = (reason, cell.config.as_ref().and_then(punt_rate)) {
+        // The meter has a cell for each reason to punt.
+        let code = cell.index.and_then(|index| u8::try_from(index.index).ok());
+        if let Some(reason) = code.and_then(PuntReason::from_code)
+            && let Some(rate) = cell.config.as_ref().and_then(punt_rate)
+        {
             read.punt_rates.insert(reason, rate);
         }
     }
     read.fixtures = static_entities::read(session, has(SuspicionDigest::ID)).await?;
     Ok(read)
+}
+
+/// Adds an entry of the switch. One that the bindings cannot decode is kept as it is, so that it can be deleted.
+fn add_entry(read: &mut ReadBack, entry: TableEntry) {
+    // Entries of the program itself (`const entries`) cannot be deleted.
+    if entry.is_const {
+        return;
+    }
+    match member_keys::decode(&entry) {
+        Ok(decoded) => {
+            if let Some(config) = &entry.meter_config {
+                read.meters.insert(decoded.key(), meter_rate(config));
+            }
+            read.entries.insert(decoded.key(), decoded);
+        }
+        Err(why) => read.foreign.push(UnknownEntry { entry, why: why.to_string() }),
+    }
 }
 
 /// The matching entry with the highest precedence in the switch. Fails if our program's bindings cannot decode an
@@ -90,28 +102,33 @@ pub(crate) async fn best_entry(session: &Session, lookup: &Lookup) -> Result<Opt
     // A key that matches everything has no fields, and a read without fields is a wildcard (§9.1.6). So such an entry
     // is searched among all entries of its table, if no longer prefix matches.
     let keys = lookup.keys().iter().map(member_keys::encode_key);
-    let (all, some): (Vec<_>, Vec<_>) = keys.partition(|key| key.r#match.is_empty());
-    let some = some.into_iter().map(Into::into).collect();
-    let entities = session.read_present(some).await.map_err(|e| e.to_string())?;
-    let read = entities.iter().filter_map(|entity| match &entity.entity {
-        Some(Kind::TableEntry(entry)) => Some(member_keys::decode(entry)),
+    let (catch_alls, specific): (Vec<_>, Vec<_>) = keys.partition(|key| key.r#match.is_empty());
+
+    let wanted = specific.into_iter().map(Into::into).collect();
+    let entities = session.read_present(wanted).await.map_err(|error| error.to_string())?;
+    let entries = entities.iter().filter_map(|entity| match &entity.entity {
+        Some(Kind::TableEntry(entry)) => Some(entry),
         _ => None,
     });
-    let read: BTreeMap<Key, Entry> = decoded(read)?;
-    if let Some(best) = lookup.best(|key| read.get(key).copied()) {
+    let found = decode_all(entries)?;
+    if let Some(best) = lookup.best(|key| found.get(key).copied()) {
         return Ok(Some(best));
     }
-    let Some(any) = all.first() else { return Ok(None) };
-    let table = session.read_table(any.table_id).await.map_err(|e| e.to_string())?;
-    let read = decoded(table.iter().map(member_keys::decode))?;
-    Ok(lookup.best(|key| read.get(key).copied()))
+
+    let Some(catch_all) = catch_alls.first() else { return Ok(None) };
+    let table = session.read_table(catch_all.table_id).await.map_err(|error| error.to_string())?;
+    let found = decode_all(&table)?;
+    Ok(lookup.best(|key| found.get(key).copied()))
 }
 
-fn decoded(
-    entries: impl Iterator<Item = Result<Entry, dmux_tables::internal::DecodeError>>,
-) -> Result<BTreeMap<Key, Entry>, String> {
-    let foreign = |why| format!("it holds an entry that is not of the gateway program: {why}");
-    entries.map(|entry| entry.map(|entry| (entry.key(), entry)).map_err(foreign)).collect()
+fn decode_all<'a>(entries: impl IntoIterator<Item = &'a TableEntry>) -> Result<BTreeMap<Key, Entry>, String> {
+    let mut decoded = BTreeMap::new();
+    for entry in entries {
+        let entry = member_keys::decode(entry)
+            .map_err(|why| format!("it holds an entry that is not of the gateway program: {why}"))?;
+        decoded.insert(entry.key(), entry);
+    }
+    Ok(decoded)
 }
 
 /// Writes updates of one phase; returns the outcome of each.
@@ -138,9 +155,9 @@ pub(super) async fn write_for(
 }
 
 async fn write_encoded(session: &Session, updates: Vec<v1::Update>) -> Result<Vec<Result<(), UpdateError>>, String> {
-    let results = session.write(updates).await.map_err(|e| e.to_string())?;
-    let refused = |e: dmux_p4rt::status::UpdateError| UpdateError { code: e.code as i32, message: e.message };
-    Ok(results.into_iter().map(|r| r.map_err(refused)).collect())
+    let results = session.write(updates).await.map_err(|error| error.to_string())?;
+    let refused = |error: status::UpdateError| UpdateError { code: error.code as i32, message: error.message };
+    Ok(results.into_iter().map(|result| result.map_err(refused)).collect())
 }
 
 /// Deletes the members if their keys do not fit the program that the switch is about to load: in programs of earlier
@@ -155,6 +172,8 @@ pub(crate) async fn delete_incompatible_members(session: &Session, has_group_num
     if updates.is_empty() {
         return;
     }
+
+    // An entry without an index sets all cells of a register.
     let never_used = Some(v1::P4Data { data: Some(v1::p4_data::Data::Bitstring(vec![0])) });
     let all_flows = v1::RegisterEntry { register_id: registers::FLOW_UNTIL.id, index: None, data: never_used };
     updates.push(modify(Kind::RegisterEntry(all_flows)));
@@ -177,13 +196,13 @@ pub(super) async fn copy_punt_rates(session: &Session, p4info: &P4Info, updates:
         return Ok(());
     }
 
-    let results = session.write(copies).await.map_err(|e| e.to_string())?;
+    let results = session.write(copies).await.map_err(|error| error.to_string())?;
     results.into_iter().try_for_each(|result| result.map_err(|refused| refused.to_string()))
 }
 
 fn set_punt_rate(meter_id: u32, reason: PuntReason, rate: PuntRate) -> v1::Update {
     let index = Some(Index { index: reason.code().into() });
-    modify(MeterEntry { meter_id, index, config: Some(meter_config(rate)), ..Default::default() })
+    modify(MeterEntry { meter_id, index, config: Some(punt_config(rate)), ..Default::default() })
 }
 
 fn encode(update: Update) -> v1::Update {
@@ -213,44 +232,45 @@ fn without_action(entry: TableEntry) -> TableEntry {
     TableEntry { table_id: entry.table_id, r#match: entry.r#match, priority: entry.priority, ..Default::default() }
 }
 
-fn meter_config(rate: PuntRate) -> MeterConfig {
-    let (rate, burst) = (rate.per_second.into(), rate.burst.into());
-    MeterConfig { cir: rate, cburst: burst, pir: rate, pburst: burst, ..Default::default() }
+fn punt_config(rate: PuntRate) -> MeterConfig {
+    single_rate(rate.per_second.into(), rate.burst.into())
 }
 
 fn rate_config(rate: MeterRate) -> MeterConfig {
-    let signed = |n| i64::try_from(n).unwrap_or(i64::MAX);
-    let (cir, cburst) = (signed(rate.per_second), signed(rate.burst));
-    MeterConfig { cir, cburst, pir: cir, pburst: cburst, ..Default::default() }
+    let signed = |number| i64::try_from(number).unwrap_or(i64::MAX);
+    single_rate(signed(rate.per_second), signed(rate.burst))
+}
+
+/// A meter whose committed and peak rates are the same, so that it marks each packet green or red (RFC 2698).
+fn single_rate(rate: i64, burst: i64) -> MeterConfig {
+    MeterConfig { cir: rate, cburst: burst, pir: rate, pburst: burst, ..Default::default() }
+}
+
+/// This controller writes no other meters.
+fn is_single_rate(config: &MeterConfig) -> bool {
+    config.cir == config.pir && config.cburst == config.pburst
 }
 
 /// All zeros for a configuration that this controller cannot have written, so that it differs from every plan.
 pub(crate) fn meter_rate(config: &MeterConfig) -> MeterRate {
-    let ours = config.cir == config.pir && config.cburst == config.pburst;
-    let number = |n| u64::try_from(n).ok().filter(|_| ours).unwrap_or(0);
-    MeterRate { per_second: number(config.cir), burst: number(config.cburst) }
-}
-
-fn is_metered(table_id: u32) -> bool {
-    [DiscoveryPortTable::TABLE_ID, MetalinkRxTable::TABLE_ID, MetalinkTxTable::TABLE_ID].contains(&table_id)
+    if !is_single_rate(config) {
+        return MeterRate { per_second: 0, burst: 0 };
+    }
+    MeterRate { per_second: u64::try_from(config.cir).unwrap_or(0), burst: u64::try_from(config.cburst).unwrap_or(0) }
 }
 
 /// All entries of a table, with their meters, if any.
 async fn read_table(session: &Session, table_id: u32) -> Result<Vec<TableEntry>, SessionError> {
-    session
-        .read_table_with(TableEntry {
-            table_id,
-            meter_config: is_metered(table_id).then(MeterConfig::default),
-            ..Default::default()
-        })
-        .await
+    let meter_config = if is_metered(table_id) { Some(MeterConfig::default()) } else { None };
+    session.read_table_with(TableEntry { table_id, meter_config, ..Default::default() }).await
 }
 
 /// `None` for a configuration that this controller cannot have written, so that it differs from every plan.
 fn punt_rate(config: &MeterConfig) -> Option<PuntRate> {
-    let ours = config.cir == config.pir && config.cburst == config.pburst;
-    let rate = PuntRate { per_second: u32::try_from(config.cir).ok()?, burst: u32::try_from(config.cburst).ok()? };
-    ours.then_some(rate)
+    if !is_single_rate(config) {
+        return None;
+    }
+    Some(PuntRate { per_second: u32::try_from(config.cir).ok()?, burst: u32::try_from(config.cburst).ok()? })
 }
 
 /// Packets and bytes sent to each router, by router index.
@@ -271,6 +291,7 @@ impl MemberCounters {
     }
 }
 
+/// Reads the counters of all members.
 pub(crate) async fn member_counters(session: &Session) -> Result<MemberCounters, SessionError> {
     counters_of::<MemberTable, _>(session, |key| key).await.map(MemberCounters)
 }
@@ -281,14 +302,18 @@ async fn counters_of<T: Table, K: Ord>(
     session: &Session,
     named: impl Fn(T::Key) -> K,
 ) -> Result<BTreeMap<K, Counted>, SessionError> {
-    let (table_id, counter_data) = (T::TABLE_ID, Some(CounterData::default()));
-    let entries = session.read_table_with(TableEntry { table_id, counter_data, ..Default::default() }).await?;
-    let counted = |entry: &TableEntry| {
-        let complete = member_keys::with_group(entry);
-        let key = T::decode_key(&KeyReader::new(T::NAME, &complete, T::FIELDS).ok()?).ok()?;
-        Some((named(key), Counted::from(entry.counter_data.as_ref()?)))
-    };
-    Ok(entries.iter().filter_map(counted).collect())
+    let wanted = TableEntry { table_id: T::TABLE_ID, counter_data: Some(CounterData::default()), ..Default::default() };
+    let mut counters = BTreeMap::new();
+    for entry in session.read_table_with(wanted).await? {
+        let complete = member_keys::with_group(&entry);
+        let Ok(reader) = KeyReader::new(T::NAME, &complete, T::FIELDS) else { continue };
+        if let Ok(key) = T::decode_key(&reader)
+            && let Some(data) = &entry.counter_data
+        {
+            counters.insert(named(key), Counted::from(data));
+        }
+    }
+    Ok(counters)
 }
 
 /// One cell of the `client_seen` register: the tick of the client's last packet plus one, or 0.
@@ -309,13 +334,14 @@ pub(crate) async fn flow(session: &Session, cell: u32) -> Result<Cell, String> {
     })
 }
 
+/// Reads one cell of a register.
 async fn register(session: &Session, array: &Array, cell: u32) -> Result<u64, String> {
     let wanted = Kind::RegisterEntry(v1::RegisterEntry {
         register_id: array.id,
         index: Some(Index { index: cell.into() }),
         data: None,
     });
-    let entities = session.read(vec![wanted.into()]).await.map_err(|e| e.to_string())?;
+    let entities = session.read(vec![wanted.into()]).await.map_err(|error| error.to_string())?;
     let value = entities.into_iter().find_map(|entity| match entity.entity {
         Some(Kind::RegisterEntry(entry)) => match entry.data?.data? {
             v1::p4_data::Data::Bitstring(bytes) => Some(bytes),
@@ -324,22 +350,23 @@ async fn register(session: &Session, array: &Array, cell: u32) -> Result<u64, St
         _ => None,
     });
     let bytes = value.ok_or_else(|| format!("it does not return a cell of {}", array.name))?;
-    let number = bytes.iter().try_fold(0_u64, |n, &byte| n.checked_mul(256)?.checked_add(byte.into()));
-    number.ok_or_else(|| format!("a cell of {} is wider than 64 bits", array.name))
+    big_endian(&bytes).ok_or_else(|| format!("a cell of {} is wider than 64 bits", array.name))
 }
 
 /// Drop counters by reason, without zeros.
 pub(crate) async fn drops(session: &Session) -> Result<Vec<DropCount>, SessionError> {
-    let cells = session.read_counter(counters::DROPS.id, None).await?;
-    Ok(cells
-        .into_iter()
-        .filter_map(|cell| {
-            let counted = Counted::from(cell.data.as_ref()?);
-            let code = u8::try_from(cell.index?.index).ok()?;
-            let reason = DropReason::from_code(code).map_or_else(|| format!("reason {code}"), |r| r.to_string());
-            (counted.packets > 0).then_some(DropCount { reason, packets: counted.packets, bytes: counted.bytes })
-        })
-        .collect())
+    let mut drops = Vec::new();
+    for cell in session.read_counter(counters::DROPS.id, None).await? {
+        // The counter has a cell for each reason.
+        let Some(code) = cell.index.and_then(|index| u8::try_from(index.index).ok()) else { continue };
+        let Some(Counted { packets, bytes }) = cell.data.as_ref().map(Counted::from) else { continue };
+        if packets > 0 {
+            let reason =
+                DropReason::from_code(code).map_or_else(|| format!("reason {code}"), |known| known.to_string());
+            drops.push(DropCount { reason, packets, bytes });
+        }
+    }
+    Ok(drops)
 }
 
 /// The size of each table of a program, by table id.

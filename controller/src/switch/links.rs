@@ -1,5 +1,9 @@
 //! Link states of the switch's ports, if the target reports them. They decide whether the gateway can receive anything,
 //! and which next hops are usable.
+//!
+//! The task [`follow`] polls them for the actor. The other functions make the messages about ports and next hops that
+//! have failed, for the log and for the operator API. Their argument `ports` says for each port of the switch whether
+//! it has a link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +24,7 @@ use crate::site::{ArpEntry, NextHop, PortRole, SiteConfig};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Polling interval for a switch that does not report links. More frequent at first, because it may not have a program
 /// yet.
-const UNSUPPORTED_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const UNSUPPORTED_PAUSE: Backoff = Backoff { min: POLL_INTERVAL, max: Duration::from_secs(5) };
 /// Maximum routes that a message lists, and messages about next hops.
 const MAX_LISTED: usize = 4;
 
@@ -33,6 +37,11 @@ impl PortsDown {
         let down = |number: &u16| ports.get(&u32::from(*number)) != Some(&true);
         Self(site.ports.iter().map(|port| port.number).filter(down).collect())
     }
+
+    /// False for a site without WAN ports, which depends on none.
+    fn include_all_wan_ports(&self, site: &SiteConfig) -> bool {
+        wan_ports(site).next().is_some() && wan_ports(site).all(|number| self.0.contains(&number))
+    }
 }
 
 /// A text about the flows of the next hops for which `has_failed` holds; `None` if no route uses them.
@@ -42,16 +51,19 @@ fn rerouted(
     has_failed: impl Fn(&str, &NextHop) -> bool,
 ) -> Option<String> {
     let routes: Vec<_> = routes_by(site, reachability, has_failed).collect();
-    let stranded: Vec<_> = routes.iter().filter(|(_, elsewhere)| !elsewhere).map(|(route, _)| route.prefix).collect();
-    match (routes.len(), stranded.len()) {
-        (0, _) => None,
-        (_, 0) => Some("its flows go by other next hops".to_owned()),
-        (_, all) => {
-            let listed: Vec<_> = stranded.iter().take(MAX_LISTED).map(ToString::to_string).collect();
-            let more = if all > MAX_LISTED { format!(" and {} more", all - MAX_LISTED) } else { String::new() };
-            Some(format!("no other next hop leads to {}{more}", listed.join(", ")))
-        }
+    if routes.is_empty() {
+        return None;
     }
+    let stranded: Vec<_> =
+        routes.iter().filter(|(_, has_other_hop)| !has_other_hop).map(|(route, _)| route.prefix).collect();
+    if stranded.is_empty() {
+        return Some("its flows go by other next hops".to_owned());
+    }
+
+    let listed: Vec<_> = stranded.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+    let unlisted = stranded.len() - listed.len();
+    let more = if unlisted > 0 { format!(" and {unlisted} more") } else { String::new() };
+    Some(format!("no other next hop leads to {}{more}", listed.join(", ")))
 }
 
 /// A text about the next hop with this name, which does not answer ARP, and about its flows.
@@ -68,12 +80,14 @@ pub(crate) fn silent_next_hop(site: &SiteConfig, reachability: Reachability<'_>,
 
 /// Messages for the next hops that do not answer ARP though their ports have links.
 pub(crate) fn silent_next_hops(site: &SiteConfig, reachability: Reachability<'_>) -> Vec<String> {
-    let is_silent = |name: &str, entry: &ArpEntry| {
-        let port = site.next_hops.get(name).map(|hop| hop.port);
-        !entry.is_reachable && port.is_some_and(|port| !reachability.ports_down.contains(&port))
-    };
-    let silent = reachability.arp.iter().filter(|(name, entry)| is_silent(name, entry));
-    silent.take(MAX_LISTED).map(|(name, _)| silent_next_hop(site, reachability, name)).collect()
+    let mut messages = Vec::new();
+    for (name, entry) in reachability.arp {
+        let has_link = site.next_hops.get(name).is_some_and(|hop| !reachability.ports_down.contains(&hop.port));
+        if has_link && !entry.is_reachable && messages.len() < MAX_LISTED {
+            messages.push(silent_next_hop(site, reachability, name));
+        }
+    }
+    messages
 }
 
 /// Messages for the WAN ports without a link, and for next hops that do not answer. Needed because a switch can hold
@@ -85,19 +99,25 @@ pub(crate) fn dead_uplinks(
 ) -> Vec<String> {
     let down = PortsDown::of(site, ports);
     let reachability = Reachability { ports_down: &down.0, arp };
-    let wan = site.ports.iter().filter(|port| port.role == PortRole::Wan && down.0.contains(&port.number));
-    let dead = wan.map(|port| {
-        let number = port.number;
-        let what = match ports.contains_key(&number.into()) {
-            true => format!("WAN port {number} has no link"),
-            false => format!("the switch has no port {number}, which is to be a WAN port"),
+
+    let mut messages = Vec::new();
+    for number in wan_ports(site).filter(|number| down.0.contains(number)) {
+        let fault = if ports.contains_key(&number.into()) {
+            format!("WAN port {number} has no link")
+        } else {
+            format!("the switch has no port {number}, which is to be a WAN port")
         };
-        match rerouted(site, reachability, |_, hop| hop.port == number) {
-            Some(flows) => format!("{what}: {flows}"),
-            None => what,
-        }
-    });
-    dead.chain(silent_next_hops(site, reachability)).collect()
+        messages.push(match rerouted(site, reachability, |_, hop| hop.port == number) {
+            Some(flows) => format!("{fault}: {flows}"),
+            None => fault,
+        });
+    }
+    messages.extend(silent_next_hops(site, reachability));
+    messages
+}
+
+fn wan_ports(site: &SiteConfig) -> impl Iterator<Item = u16> {
+    site.ports.iter().filter(|port| port.role == PortRole::Wan).map(|port| port.number)
 }
 
 /// Messages for the site's ports that the switch does not have.
@@ -113,28 +133,30 @@ pub(crate) async fn follow<I: From<PortsDown>>(
     cut_off: watch::Sender<bool>,
     inputs: mpsc::Sender<I>,
 ) {
-    let (mut told, mut pause) = (PortsDown::default(), POLL_INTERVAL);
+    let mut reported = PortsDown::default();
+    let mut pause = POLL_INTERVAL;
     while let Ok(Some(current)) = session.wait_for(Option::is_some).await.map(|session| session.clone()) {
         pause = match current.read_port_states().await {
             Ok(ports) => {
                 let file = config.borrow().clone();
-                let wan = file.site.ports.iter().filter(|port| port.role == PortRole::Wan);
-                let wan: BTreeSet<_> = wan.map(|port| port.number).collect();
                 // The previous switch may have reported links and this one may not.
                 let down = ports.as_ref().map_or_else(PortsDown::default, |ports| PortsDown::of(&file.site, ports));
-                let all_dead = !wan.is_empty() && wan.is_subset(&down.0);
-                cut_off.send_if_modified(|before| std::mem::replace(before, all_dead) != all_dead);
-                if told != down {
-                    told = down.clone();
+                let is_cut_off = down.include_all_wan_ports(&file.site);
+                if *cut_off.borrow() != is_cut_off {
+                    cut_off.send_replace(is_cut_off);
+                }
+
+                if reported != down {
+                    reported = down.clone();
                     if inputs.send(down.into()).await.is_err() {
                         return;
                     }
                 }
-                let unsupported = Backoff { min: POLL_INTERVAL, max: UNSUPPORTED_POLL_INTERVAL };
-                if ports.is_some() { POLL_INTERVAL } else { unsupported.after(pause) }
+                if ports.is_some() { POLL_INTERVAL } else { UNSUPPORTED_PAUSE.after(pause) }
             }
             Err(_) => POLL_INTERVAL,
         };
+
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             changed = session.changed() => match changed {
@@ -149,6 +171,7 @@ pub(crate) async fn follow<I: From<PortsDown>>(
 /// The switch as a destination for the actor's packets.
 pub(crate) struct ActorSwitch {
     pub session: watch::Receiver<Option<Session>>,
+    /// Whether all WAN ports are down, from [`follow`].
     pub cut_off: watch::Receiver<bool>,
 }
 

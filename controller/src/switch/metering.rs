@@ -1,5 +1,8 @@
-//! Meters of metalinks and discovery: direct meters of the entries, or indirect meter arrays with the same names. The
-//! Tofino program has arrays, because the switch's software does not support direct meters.
+//! The meters of metalinks and of discovery, on a Tofino.
+//!
+//! The plan gives a rate to a table entry, as if the table had a direct meter. The Tofino program has meter arrays with
+//! the same names instead, because the switch's software does not support direct meters. This module tells the session
+//! which cell of which array belongs to an entry, and the session then reads and writes the two together.
 
 use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{MeterCell, MeterCells};
@@ -11,12 +14,19 @@ use dmux_tables::internal::{
 use crate::internal::model::METALINK_CELLS;
 use crate::internal::plan::Entry;
 
+/// Whether the entries of a table have meters.
+pub(super) fn is_metered(table_id: u32) -> bool {
+    [DiscoveryPortTable::TABLE_ID, MetalinkRxTable::TABLE_ID, MetalinkTxTable::TABLE_ID].contains(&table_id)
+}
+
 /// The ids of a program's meter arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MeterArrays {
+    /// For frames from endpoints, indexed by the cell of the metalink.
     rx: u32,
     /// For control MLIs, whose cells follow those of metalinks. Separate, because one array has no room for both.
     control: u32,
+    /// For frames to endpoints, likewise.
     tx: u32,
     /// The meters in egress, which get the rates of `tx` (p4src/arch/tna/metalink_meters.p4). Programs up to 0.1.2 lack them.
     to_client: Option<u32>,
@@ -50,13 +60,13 @@ impl MeterArrays {
         MeterCells::new(move |entry| self.cell_of(entry)).with_copies(self.tx, in_egress)
     }
 
+    /// The meter cell of an entry; `None` if its table has no meter.
     fn cell_of(self, entry: &TableEntry) -> Option<MeterCell> {
         // Skip the decoding of other tables, which have most entries.
-        if ![DiscoveryPortTable::TABLE_ID, MetalinkRxTable::TABLE_ID, MetalinkTxTable::TABLE_ID]
-            .contains(&entry.table_id)
-        {
+        if !is_metered(entry.table_id) {
             return None;
         }
+
         let (meter_id, index) = match Entry::decode(entry).ok()? {
             Entry::MetalinkRx(_, MetalinkRxAction::Metalink { cell, .. }) => (self.rx, cell),
             Entry::MetalinkRx(_, MetalinkRxAction::MetalinkControl { cell }) => {

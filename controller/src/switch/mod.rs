@@ -1,4 +1,5 @@
-//! The P4Runtime client: the session with the switch, and all reads and writes.
+//! The P4Runtime client: the session with the switch, and all reads and writes. The actor and the operator API call it,
+//! and no other module speaks P4Runtime.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -10,6 +11,7 @@
 //! | `user_tables` | the task that keeps the entries of users' tables in the switch |
 //! | `packets` | packet-ins and packet-outs, converted from and to the state machines' types |
 //! | `links`, `counters`, `flow_cells` | link states of the ports; use of metalinks; flows of anycast groups |
+//! | `router_counters`, `shaping` | packets to and from routers, and those of filters; the rates of the ports |
 //! | `metering`, `clone_session` | for the Tofino program: meter arrays, and the clone session to the controller |
 
 mod clone_session;

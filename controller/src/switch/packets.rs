@@ -1,4 +1,12 @@
 //! Conversion between the switch's packet messages and the types of the state machines.
+//!
+//! ```text
+//!   switch ──PacketIn──▶ Punt::decode ──▶ Packet ──▶ the actor's subsystems
+//!   switch ◀─PacketOut── packet_out ◀── Outgoing ◀── control, probe_request, and the state machines
+//! ```
+//!
+//! The switch *punts* a frame to the controller together with its reason. Datagrams of dmux begin with a *shim* header,
+//! whose kind has to fit that reason.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -43,34 +51,18 @@ pub(crate) struct Punt<'a> {
 /// The contents of a packet-in.
 #[derive(Debug)]
 pub(crate) enum Packet<'a> {
-    Control {
-        from: SocketAddrV4,
-        to: SocketAddrV4,
-        message: &'a [u8],
-    },
+    /// A message of the control protocol: a registration, a keepalive, a check or a poll.
+    Control { from: SocketAddrV4, to: SocketAddrV4, message: &'a [u8] },
     /// An answer to a check of a member, or an ICMP error about a packet to a router or member.
-    CheckReply {
-        frame: &'a [u8],
-        reply: CheckReply<'a>,
-    },
-    Arp {
-        frame: &'a [u8],
-    },
-    /// A frame on MLI 0 or a control MLI.
-    Endpoint {
-        reason: PuntReason,
-        frame: &'a [u8],
-    },
-    ProbeReply {
-        from: Ipv4Addr,
-        probe: Probe,
-        stamps: Stamps,
-    },
+    CheckReply { frame: &'a [u8], reply: CheckReply<'a> },
+    /// An ARP request or reply, or a neighbour advertisement.
+    Arp { frame: &'a [u8] },
+    /// A frame that an endpoint of an access LAN has sent to the gateway itself.
+    Endpoint { reason: PuntReason, frame: &'a [u8] },
+    /// Another gateway's reply to a probe, with the four time stamps of the two switches.
+    ProbeReply { from: Ipv4Addr, probe: Probe, stamps: Stamps },
     /// A packet that needs an ICMP error.
-    Icmp {
-        frame: &'a [u8],
-        error: Icmpv4Error,
-    },
+    Icmp { frame: &'a [u8], error: Icmpv4Error },
     /// A return to this gateway itself: the answer to a `Probe` call of the operator API.
     Returned {
         router: SocketAddrV4,
@@ -80,14 +72,9 @@ pub(crate) enum Packet<'a> {
         packet: &'a [u8],
     },
     /// A packet that nothing receives.
-    Unreachable {
-        frame: &'a [u8],
-    },
-    NoRoute {
-        client: SocketAddrV4,
-        protocol: ProtocolId,
-        provider: ProviderId,
-    },
+    Unreachable { frame: &'a [u8] },
+    /// A client's packet for a protocol and provider that no router serves.
+    NoRoute { client: SocketAddrV4, protocol: ProtocolId, provider: ProviderId },
 }
 
 impl<'a> Punt<'a> {
@@ -95,63 +82,80 @@ impl<'a> Punt<'a> {
     pub fn decode(packet: &'a v1::PacketIn, clock: ClockUnit) -> Result<Self, PuntError> {
         let header = PacketInHeader::decode(&packet.metadata)?;
         let frame = &packet.payload[..];
-        let may_concern_checks = matches!(header.reason, PuntReason::Control | PuntReason::Unreachable);
-        let reply = may_concern_checks.then(|| CheckReply::parse(frame)).flatten();
-        let packet = match header.reason {
-            _ if let Some(reply) = reply => Packet::CheckReply { frame, reply },
-            PuntReason::Control => {
-                let udp = UdpFrame::parse(frame)?;
-                let datagram = expect(&udp, ShimKind::Control)?;
-                Packet::Control { from: udp.from, to: udp.to, message: datagram.payload }
-            }
-            PuntReason::Arp | PuntReason::ArpReply => Packet::Arp { frame },
-            PuntReason::ProbeReply => {
-                let udp = UdpFrame::parse(frame)?;
-                let (probe, _) = Probe::parse(expect(&udp, ShimKind::Probe)?.payload)?;
-                let stamps = Stamps {
-                    out: probe.t_out,
-                    reflect_in: probe.t_reflect_in,
-                    reflect_out: probe.t_reflect_out,
-                    back: header.t_in.micros(),
-                };
-                Packet::ProbeReply { from: *udp.from.ip(), probe, stamps: clock.stamps(stamps) }
-            }
-            PuntReason::Unreachable => Packet::Unreachable { frame },
-            PuntReason::TtlExpired => Packet::Icmp { frame, error: Icmpv4Error::TimeExceeded },
-            PuntReason::TooBig => {
-                Packet::Icmp { frame, error: Icmpv4Error::FragmentationNeeded { mtu: header.path_mtu } }
-            }
-            PuntReason::NoRoute if let Some(packet) = icmpv6::packet(frame) => {
-                let (header, payload) = dmux_wire::Ipv6::parse(packet)?;
-                let (udp, payload) = dmux_wire::Udp::parse_v6(payload, header.src, header.dst)?;
-                let (Shim { protocol, provider, .. }, _) = Shim::parse(payload)?;
-                Packet::NoRoute {
-                    client: SocketAddrV4::new(twin::tunnel_client(header.src.into()), udp.src_port),
-                    protocol,
-                    provider,
-                }
-            }
-            PuntReason::NoRoute => {
-                let udp = UdpFrame::parse(frame)?;
-                let shim = expect(&udp, ShimKind::Data)?.shim;
-                Packet::NoRoute { client: udp.from, protocol: shim.protocol, provider: shim.provider }
-            }
-            PuntReason::Return => {
-                let udp = UdpFrame::parse(frame)?;
-                let datagram = expect(&udp, ShimKind::Return)?;
-                let Some(Origin::Client { address, port, .. }) = datagram.origin else {
-                    return Err(PuntError::Kind(ShimKind::Return));
-                };
-                let (client, packet) = (SocketAddrV4::new(address, port), datagram.payload);
-                Packet::Returned { router: udp.from, ttl: udp.ipv4.ttl, client, packet }
-            }
-            reason @ (PuntReason::Discovery | PuntReason::MetalinkControl) => Packet::Endpoint { reason, frame },
-            reason => return Err(PuntError::Reason(reason)),
-        };
-        Ok(Self { ingress_port: header.ingress_port, t_in_us: clock.micros(header.t_in.micros()), packet })
+        Ok(Self {
+            packet: Packet::decode(&header, frame, clock)?,
+            ingress_port: header.ingress_port,
+            t_in_us: clock.micros(header.t_in.micros()),
+        })
     }
 }
 
+impl<'a> Packet<'a> {
+    fn decode(header: &PacketInHeader, frame: &'a [u8], clock: ClockUnit) -> Result<Self, PuntError> {
+        // Answers to checks have no reason of their own.
+        let may_concern_checks = matches!(header.reason, PuntReason::Control | PuntReason::Unreachable);
+        if may_concern_checks && let Some(reply) = CheckReply::parse(frame) {
+            return Ok(Self::CheckReply { frame, reply });
+        }
+
+        match header.reason {
+            PuntReason::Control => Self::control(frame),
+            PuntReason::ProbeReply => Self::probe_reply(frame, header.t_in.micros(), clock),
+            PuntReason::NoRoute => Self::no_route(frame),
+            PuntReason::Return => Self::returned(frame),
+            PuntReason::Arp | PuntReason::ArpReply => Ok(Self::Arp { frame }),
+            PuntReason::Unreachable => Ok(Self::Unreachable { frame }),
+            PuntReason::TtlExpired => Ok(Self::Icmp { frame, error: Icmpv4Error::TimeExceeded }),
+            PuntReason::TooBig => {
+                Ok(Self::Icmp { frame, error: Icmpv4Error::FragmentationNeeded { mtu: header.path_mtu } })
+            }
+            reason @ (PuntReason::Discovery | PuntReason::MetalinkControl) => Ok(Self::Endpoint { reason, frame }),
+            reason => Err(PuntError::Reason(reason)),
+        }
+    }
+
+    fn control(frame: &'a [u8]) -> Result<Self, PuntError> {
+        let udp = UdpFrame::parse(frame)?;
+        let datagram = expect(&udp, ShimKind::Control)?;
+        Ok(Self::Control { from: udp.from, to: udp.to, message: datagram.payload })
+    }
+
+    /// `t_in` is the switch's time of the reply's arrival, in the unit of its clock.
+    fn probe_reply(frame: &'a [u8], t_in: u64, clock: ClockUnit) -> Result<Self, PuntError> {
+        let udp = UdpFrame::parse(frame)?;
+        let (probe, _) = Probe::parse(expect(&udp, ShimKind::Probe)?.payload)?;
+        let stamps =
+            Stamps { out: probe.t_out, reflect_in: probe.t_reflect_in, reflect_out: probe.t_reflect_out, back: t_in };
+        Ok(Self::ProbeReply { from: *udp.from.ip(), probe, stamps: clock.stamps(stamps) })
+    }
+
+    fn no_route(frame: &'a [u8]) -> Result<Self, PuntError> {
+        if let Some(packet) = icmpv6::packet(frame) {
+            let (header, payload) = dmux_wire::Ipv6::parse(packet)?;
+            let (udp, payload) = dmux_wire::Udp::parse_v6(payload, header.src, header.dst)?;
+            let (Shim { protocol, provider, .. }, _) = Shim::parse(payload)?;
+            // Inside dmux, an IPv4 address stands in for an IPv6 client.
+            let client = SocketAddrV4::new(twin::tunnel_client(header.src.into()), udp.src_port);
+            return Ok(Self::NoRoute { client, protocol, provider });
+        }
+
+        let udp = UdpFrame::parse(frame)?;
+        let Shim { protocol, provider, .. } = expect(&udp, ShimKind::Data)?.shim;
+        Ok(Self::NoRoute { client: udp.from, protocol, provider })
+    }
+
+    fn returned(frame: &'a [u8]) -> Result<Self, PuntError> {
+        let udp = UdpFrame::parse(frame)?;
+        let datagram = expect(&udp, ShimKind::Return)?;
+        let Some(Origin::Client { address, port, .. }) = datagram.origin else {
+            return Err(PuntError::Kind(ShimKind::Return));
+        };
+        let client = SocketAddrV4::new(address, port);
+        Ok(Self::Returned { router: udp.from, ttl: udp.ipv4.ttl, client, packet: datagram.payload })
+    }
+}
+
+/// The datagram in a frame, if its shim has this kind.
 fn expect<'a>(udp: &UdpFrame<'a>, kind: ShimKind) -> Result<Datagram<'a>, PuntError> {
     let datagram = Datagram::parse(udp.payload)?;
     if datagram.shim.kind == kind { Ok(datagram) } else { Err(PuntError::Kind(datagram.shim.kind)) }

@@ -1,4 +1,14 @@
-//! The compiled P4 program that a controller loads into its switch.
+//! The compiled P4 program that a controller loads into its switch. `runtime` reads it at the start, and `session`
+//! loads it.
+//!
+//! The program is the built-in one, or comes from files: for a Tofino, with a user's own tables, or of an earlier
+//! release. So it may lack features, and the methods of [`Pipeline`] tell from its P4Info which ones it has.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `files` | reads the files of each target |
+//! | `compatibility` | compares the P4Info with the one that this controller was built for |
+//! | `flow_cells` | resizes the built-in program's registers for more flows |
 
 mod compatibility;
 mod files;
@@ -142,13 +152,14 @@ impl Pipeline {
         Self::built_in_with(flow_addresses, true)
     }
 
-    /// Without IPv6, its registers have one cell.
+    /// As [`Self::built_in_for`]. Without IPv6, the registers for IPv6 clients get only one cell, to save memory.
     pub(crate) fn built_in_with(flow_addresses: u32, has_ipv6: bool) -> Result<Self, PipelineError> {
         let mut program = Self::built_in()?;
         let cells = FLOWS_OF_AN_ADDRESS * flow_addresses.clamp(1, MAX_FLOW_ADDRESSES).next_power_of_two();
         if cells == FLOWS_OF_AN_ADDRESS && has_ipv6 {
             return Ok(program);
         }
+
         program.device_config = resize_program(&program.device_config, cells, has_ipv6)
             .map_err(|error| PipelineError::Foreign { path: BUILT_IN.into(), what: error.to_string() })?;
         let mut p4info = program.p4info.raw().clone();
@@ -178,9 +189,7 @@ impl Pipeline {
 
     /// The encoding of the program's `client_seen` register, at a site with these ports.
     pub(crate) fn client_seen(&self, ports: impl IntoIterator<Item = u16>) -> ClientSeen {
-        let is_it = |r: &&Register| r.preamble.as_ref().is_some_and(|preamble| preamble.id == CLIENT_SEEN.id);
-        let register = self.p4info.raw().registers.iter().find(is_it);
-        let cells = register.map_or(0, |register| u32::try_from(register.size).unwrap_or(0));
+        let cells = self.register_size(CLIENT_SEEN.id);
         match self.target {
             Target::Bmv2 => ClientSeen::v1model(cells),
             Target::Tofino => ClientSeen::tofino(cells).for_ports(ports),
@@ -306,9 +315,14 @@ impl Pipeline {
 
     /// The number of flow addresses of the gateway that the program has cells for.
     pub(crate) fn flow_addresses(&self) -> u32 {
-        let is_it = |r: &&Register| r.preamble.as_ref().is_some_and(|preamble| preamble.id == FLOW_CLIENT.id);
-        let cells = self.p4info.raw().registers.iter().find(is_it).map_or(0, |register| register.size);
-        u32::try_from(cells).unwrap_or(0) / FLOWS_OF_AN_ADDRESS
+        self.register_size(FLOW_CLIENT.id) / FLOWS_OF_AN_ADDRESS
+    }
+
+    /// The number of cells of a register; 0 if the program lacks it.
+    fn register_size(&self, id: u32) -> u32 {
+        let has_id = |register: &&Register| register.preamble.as_ref().is_some_and(|preamble| preamble.id == id);
+        let register = self.p4info.raw().registers.iter().find(has_id);
+        register.map_or(0, |register| u32::try_from(register.size).unwrap_or(0))
     }
 
     /// The P4Info.
@@ -326,6 +340,7 @@ impl Pipeline {
     }
 }
 
+/// The first eight bytes of a hash of the program and its P4Info.
 fn cookie(device_config: &[u8], p4info: &str) -> u64 {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(&(device_config.len() as u64).to_be_bytes());

@@ -1,4 +1,7 @@
-//! The switch's counters of packets to routers and from them, and those of filters.
+//! Reads the switch's counters of packets to protocol routers and from them, and those of filters.
+//!
+//! The actor compares the two directions of each router: packets to it without any in return are a suspicion, which
+//! starts checks. The operator API shows the counters of filters.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,7 @@ pub(crate) async fn read(
     session: &Session,
     routers: &[(RegistrationKey, RouterIndex)],
 ) -> Result<(RouterCounters, usize), SessionError> {
+    // A router has an entry in `router` for packets to it, and one in `return_source` for packets from it.
     let mut owners = BTreeMap::new();
     for &(key, index) in routers {
         let source = ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol };
@@ -43,13 +47,16 @@ pub(crate) async fn read(
 
 /// The packets that have matched these entries.
 pub(crate) async fn packets(session: &Session, keys: &[Key]) -> Result<BTreeMap<Key, u64>, SessionError> {
-    Ok(of_entries(session, keys)
-        .await?
-        .iter()
-        .filter_map(|(entry, counted)| Some((key_of(entry)?, counted.packets)))
-        .collect())
+    let mut packets = BTreeMap::new();
+    for (entry, counted) in of_entries(session, keys).await? {
+        if let Some(key) = key_of(&entry) {
+            packets.insert(key, counted.packets);
+        }
+    }
+    Ok(packets)
 }
 
+/// The key of an entry in one of the tables that this module reads. The entry may lack its action.
 fn key_of(entry: &TableEntry) -> Option<Key> {
     fn decode<T: Table<Key: Into<Key>>>(entry: &TableEntry) -> Option<Key> {
         T::decode_key(&KeyReader::new(T::NAME, entry, T::FIELDS).ok()?).ok().map(Into::into)

@@ -1,5 +1,15 @@
-//! The P4Runtime session with the switch: connects, reconnects, and performs the reconciler's actions. Makes no
-//! decisions.
+//! The task that has the P4Runtime session with the switch: it connects, reconnects, and performs the reconciler's
+//! actions. It makes no decisions.
+//!
+//! ```text
+//!   waiting for an epoch ──▶ connecting ──▶ serving, as primary or as backup
+//!            ▲                   │ fails               │ the stream ends, or the gateway is lost
+//!            └──── a pause ◀─────┴─────────────────────┘
+//! ```
+//!
+//! The cluster gives the gateway's owner an *epoch*, from which the election id is made; the switch obeys the client
+//! with the highest id. Each attempt to connect has the next *generation* number, by which the actor recognises late
+//! answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +32,9 @@ const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Durati
 /// Timeout of reads for the operator API. Below the 5 s timeout of `dmux`, because an answer needs more than the
 /// switch's part.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Why a session ends when the actor has ended.
+const CONTROLLER_STOPS: &str = "the controller stops";
 
 /// An event from the switch with its session's generation, because answers from before a reconnect are obsolete.
 #[derive(Debug)]
@@ -104,6 +117,7 @@ enum ConnectError {
 pub(crate) struct SwitchTask<I> {
     /// The switch and the TLS identity for the next connection.
     pub target: watch::Receiver<Target>,
+    /// This controller's node id, which is part of the election id.
     pub node: u64,
     pub pipeline: Arc<Pipeline>,
     pub user_tables: Arc<UserTables>,
@@ -113,7 +127,9 @@ pub(crate) struct SwitchTask<I> {
     pub epoch: watch::Receiver<Option<u64>>,
     /// The highest epoch that the switch has accepted, if it therefore refuses ours and has no primary.
     pub accepted_epoch: watch::Sender<u64>,
+    /// The reconciler's reads and writes.
     pub actions: mpsc::Receiver<SwitchAction>,
+    /// The actor's queue.
     pub inputs: mpsc::Sender<I>,
     /// The current session, for packet-outs and for reads that fail fast while the switch hangs.
     pub session: watch::Sender<Option<Session>>,
@@ -125,28 +141,19 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
         let mut generation = 0;
         let mut pause = RECONNECT.min;
         loop {
-            let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|e| *e) else { return };
+            let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|epoch| *epoch) else { return };
             let election_id = epoch.map(|epoch| ElectionId::of_epoch(epoch, self.node));
             generation += 1;
+
             let target = self.target.borrow().clone();
             let why = match self.connect(target, election_id).await {
                 Ok((session, events)) => {
                     pause = RECONNECT.min;
-                    if let Some(arrays) = MeterArrays::of(self.pipeline.p4info()) {
-                        session.keep_meters_in(arrays.cells());
-                    }
-                    session.keep_alive();
-                    self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
-                    self.user_tables.set_session(Some(session.clone()));
-                    let why = self.serve(generation, session.clone(), events).await;
-                    // Other tasks may keep their clones, and the open stream would lock the next session out.
-                    session.close();
-                    self.session.send_replace(None);
-                    self.user_tables.set_session(None);
-                    why
+                    self.share_and_serve(generation, session, events).await
                 }
                 Err(error) => error.to_string(),
             };
+
             if !self.send_reconciler_event(generation, plan::Event::Disconnected { why }).await {
                 return;
             }
@@ -175,85 +182,109 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
         Ok((session, events))
     }
 
+    /// Offers a new session to the other tasks for as long as it lasts. Returns the reason of its end.
+    async fn share_and_serve(&mut self, generation: u64, session: Session, events: Events) -> String {
+        if let Some(arrays) = MeterArrays::of(self.pipeline.p4info()) {
+            session.keep_meters_in(arrays.cells());
+        }
+        session.keep_alive();
+        self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
+        self.user_tables.set_session(Some(session.clone()));
+
+        let why = self.serve(generation, &session, events).await;
+
+        // Other tasks may keep their clones, and the open stream would lock the next session out.
+        session.close();
+        self.session.send_replace(None);
+        self.user_tables.set_session(None);
+        why
+    }
+
     /// Handles one session until it ends. Returns the reason.
-    async fn serve(&mut self, generation: u64, session: Session, mut events: Events) -> String {
+    async fn serve(&mut self, generation: u64, session: &Session, mut events: Events) -> String {
         let mut arbitration = session.watch_arbitration();
-        let mut primary = false;
-        let mut verdict = session.arbitration();
+        let mut is_primary = false;
         loop {
-            match verdict {
-                Arbitration::Primary if !primary => {
-                    primary = true;
+            match session.arbitration() {
+                Arbitration::Primary if !is_primary => {
+                    is_primary = true;
                     self.send_reconciler_event(generation, plan::Event::Connected).await;
                 }
                 Arbitration::Primary | Arbitration::Pending => {}
-                Arbitration::Backup { primary: other } => {
-                    primary = false;
-                    let refused = "the switch does not accept this controller as its primary";
-                    let why = match (other, session.highest_election_id()) {
-                        (Some(id), _) => format!("another controller, with election id {id}, is its primary"),
-                        (None, Some(id)) => {
-                            self.accepted_epoch.send_replace(id.epoch());
-                            format!("{refused}: it had one with the higher election id {id}")
-                        }
-                        (None, None) => refused.into(),
-                    };
+                Arbitration::Backup { primary } => {
+                    is_primary = false;
+                    let why = self.on_backup(session, primary);
                     self.send_reconciler_event(generation, plan::Event::Disconnected { why }).await;
                 }
                 Arbitration::Closed { reason } => return reason,
             }
+
             tokio::select! {
                 changed = arbitration.changed() => {
                     if changed.is_err() {
                         return "the session is over".into();
                     }
                 }
-                event = events.next() => match event {
-                    Some(Event::StreamError(error)) => {
-                        tracing::debug!(code = error.canonical_code, why = error.message, "the switch rejected a message");
+                event = events.next() => {
+                    let Some(event) = event else { return closed_reason(session) };
+                    let is_actor_alive = self.on_stream_event(generation, session, event).await;
+                    if !is_actor_alive {
+                        return CONTROLLER_STOPS.into();
                     }
-                    Some(Event::PacketIn(packet)) => {
-                        if !self.forward_event(generation, SwitchEvent::PacketIn(packet)).await {
-                            return "the controller stops".into();
-                        }
+                }
+                action = self.actions.recv() => {
+                    let Some(action) = action else { return CONTROLLER_STOPS.into() };
+                    if action.generation == generation {
+                        self.start(generation, session, action.action);
                     }
-                    Some(Event::Digest(list)) => {
-                        // Acknowledged after the actor's queue has accepted it, which slows down a switch that sends
-                        // too many.
-                        let (digest_id, list_id) = (list.digest_id, list.list_id);
-                        if !self.forward_event(generation, SwitchEvent::Digest(list)).await {
-                            return "the controller stops".into();
-                        }
-                        if let Err(error) = session.try_acknowledge(digest_id, list_id) {
-                            tracing::debug!(%error, "a list of digests is not acknowledged; the switch gives up waiting for it");
-                        }
-                    }
-                    Some(Event::IdleTimeout(idle)) => {
-                        if !self.forward_event(generation, SwitchEvent::Idle(idle)).await {
-                            return "the controller stops".into();
-                        }
-                    }
-                    None => return closed_reason(&session),
-                },
-                action = self.actions.recv() => match action {
-                    Some(action) if action.generation == generation => self.start(generation, &session, action.action),
-                    Some(_) => {}
-                    None => return "the controller stops".into(),
-                },
+                }
                 changed = self.epoch.changed() => {
+                    if changed.is_err() {
+                        continue;
+                    }
                     let epoch = *self.epoch.borrow();
-                    match (changed, epoch) {
-                        (Ok(()), Some(epoch)) => {
-                            if let Err(error) = session.claim(Some(ElectionId::of_epoch(epoch, self.node))).await {
-                                return error.to_string();
-                            }
-                        }
-                        (Ok(()), None) => return "the gateway belongs to another node".into(),
-                        (Err(_), _) => {}
+                    let Some(epoch) = epoch else { return "the gateway belongs to another node".into() };
+                    if let Err(error) = session.claim(Some(ElectionId::of_epoch(epoch, self.node))).await {
+                        return error.to_string();
                     }
                 }
             }
-            verdict = session.arbitration();
+        }
+    }
+
+    /// Returns why the switch treats this controller as a backup. If it has no primary at all, it has seen a later
+    /// epoch, which the gateway's claim is told to overtake.
+    fn on_backup(&self, session: &Session, primary: Option<ElectionId>) -> String {
+        if let Some(id) = primary {
+            return format!("another controller, with election id {id}, is its primary");
+        }
+        let refused = "the switch does not accept this controller as its primary";
+        let Some(highest) = session.highest_election_id() else { return refused.into() };
+        self.accepted_epoch.send_replace(highest.epoch());
+        format!("{refused}: it had one with the higher election id {highest}")
+    }
+
+    /// Passes a message of the switch's stream to the actor. Returns whether its channel is still open.
+    async fn on_stream_event(&self, generation: u64, session: &Session, event: Event) -> bool {
+        match event {
+            Event::PacketIn(packet) => self.forward_event(generation, SwitchEvent::PacketIn(packet)).await,
+            Event::IdleTimeout(idle) => self.forward_event(generation, SwitchEvent::Idle(idle)).await,
+            Event::Digest(list) => {
+                let DigestList { digest_id, list_id, .. } = list;
+                if !self.forward_event(generation, SwitchEvent::Digest(list)).await {
+                    return false;
+                }
+                // Acknowledged only after the actor's queue has accepted it, which slows down a switch that sends too
+                // many.
+                if let Err(error) = session.try_acknowledge(digest_id, list_id) {
+                    tracing::debug!(%error, "a list of digests is not acknowledged; the switch gives up waiting for it");
+                }
+                true
+            }
+            Event::StreamError(error) => {
+                tracing::debug!(code = error.canonical_code, why = error.message, "the switch rejected a message");
+                true
+            }
         }
     }
 
@@ -303,35 +334,46 @@ fn closed_reason(session: &Session) -> String {
     }
 }
 
+/// Performs an action. Returns its outcome, or `None` if it asks for nothing.
 async fn perform(session: &Session, pipeline: &Pipeline, cpu_port: u16, action: Action) -> Option<plan::Event> {
-    let text = |e: SessionError| e.to_string();
-    Some(match action {
+    let event = match action {
         Action::Wait { .. } => return None,
         Action::CheckPipeline => {
-            let cookie = session.pipeline_cookie().await.map_err(text);
-            plan::Event::Pipeline(cookie.map(|c| c == Some(pipeline.cookie())))
+            let cookie = session.pipeline_cookie().await.map_err(|error| error.to_string());
+            plan::Event::Pipeline(cookie.map(|cookie| cookie == Some(pipeline.cookie())))
         }
         Action::SetPipeline => {
-            tracing::info!("the switch does not run our program: loading it");
-            io::delete_incompatible_members(session, pipeline.has_group_numbers()).await;
-            // Keeps the entries that still fit, so that forwarding continues. The read-back that follows finds them.
-            let set = session.set_pipeline(pipeline.to_config(), Commit::Reconcile).await;
-            plan::Event::PipelineSet(set.map(drop).map_err(text))
+            plan::Event::PipelineSet(load_program(session, pipeline).await.map_err(|error| error.to_string()))
         }
         Action::ReadBack => {
-            if pipeline.is_for_tofino()
-                && let Err(why) = clone_session::set_up(session, pipeline.p4info(), cpu_port).await
-            {
-                tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
-            }
-            let ids = pipeline.readable_ids();
-            plan::Event::ReadBack(io::read_back_where(session, |id| ids.contains(&id)).await.map_err(text))
+            plan::Event::ReadBack(read_back(session, pipeline, cpu_port).await.map_err(|error| error.to_string()))
         }
         Action::Write(updates) => {
-            plan::Event::Written(match io::copy_punt_rates(session, pipeline.p4info(), &updates).await {
+            let outcome = match io::copy_punt_rates(session, pipeline.p4info(), &updates).await {
                 Ok(()) => io::write_for(session, pipeline.p4info(), updates).await,
                 Err(why) => Err(why),
-            })
+            };
+            plan::Event::Written(outcome)
         }
-    })
+    };
+    Some(event)
+}
+
+async fn load_program(session: &Session, pipeline: &Pipeline) -> Result<(), SessionError> {
+    tracing::info!("the switch does not run our program: loading it");
+    io::delete_incompatible_members(session, pipeline.has_group_numbers()).await;
+    // Keeps the entries that still fit, so that forwarding continues. The read-back that follows finds them.
+    session.set_pipeline(pipeline.to_config(), Commit::Reconcile).await?;
+    Ok(())
+}
+
+/// Reads the switch's entries. A Tofino first gets its port to the controller, which is not part of the plan.
+async fn read_back(session: &Session, pipeline: &Pipeline, cpu_port: u16) -> Result<plan::ReadBack, SessionError> {
+    if pipeline.is_for_tofino()
+        && let Err(why) = clone_session::set_up(session, pipeline.p4info(), cpu_port).await
+    {
+        tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
+    }
+    let ids = pipeline.readable_ids();
+    io::read_back_where(session, |id| ids.contains(&id)).await
 }

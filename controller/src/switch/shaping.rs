@@ -1,5 +1,9 @@
-//! Keeps the shapers of the embedded switch and of a Tofino at the rates and reserves of the site's lines, and reports
-//! the speeds of their ports.
+//! The task that keeps the shapers of the switch's ports at the rates of the site's lines, and reports the speeds of
+//! the ports.
+//!
+//! A [`Line`] is the link behind a port, which may be slower than the port. The shaper makes the queue form in the
+//! switch, where the promises of metalinks can be kept: it limits the port's rate, and *reserves* a part of it for each
+//! queue. Only the embedded switch and dmux's adapter for Tofino have shapers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,13 +47,14 @@ pub(crate) fn own_lines(file: &ConfigFile, model: &Model) -> BTreeMap<u16, Line>
     lines(&file.site, &file.routing.port_rates, model, file.gateway_id())
 }
 
-/// Runs until the controller stops.
+/// Runs until the controller stops. `speeds` is `None` until the switch has answered.
 pub(crate) async fn keep(
     mut sessions: watch::Receiver<Option<Session>>,
     config: watch::Receiver<Arc<ConfigFile>>,
     store: Store<Replicated>,
     speeds: watch::Sender<Option<PortSpeeds>>,
 ) {
+    // The settings of the last attempt.
     let mut written = BTreeMap::new();
     let mut audit_at = Instant::now();
     let mut retry_until = Instant::now() + AUDIT_INTERVAL;
@@ -64,7 +69,9 @@ pub(crate) async fn keep(
             written = wanted;
         }
 
-        if tokio::time::timeout(POLL_INTERVAL, sessions.changed()).await.is_ok() {
+        let has_session_changed = tokio::time::timeout(POLL_INTERVAL, sessions.changed()).await.is_ok();
+        if has_session_changed {
+            // The next session may be with a switch that has lost its settings.
             let _ = sessions.wait_for(Option::is_some).await;
             audit_at = Instant::now();
             retry_until = audit_at + AUDIT_INTERVAL;

@@ -1,4 +1,6 @@
-//! Conversion of multicast groups and digest subscriptions from and to P4Runtime (§9.5.1, §9.8).
+//! Conversion of multicast groups and digest subscriptions from and to P4Runtime (§9.5.1, §9.8), for `io`.
+//!
+//! They are the parts of a plan that are no table entries. The plan calls them static entities, or *fixtures*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +35,12 @@ pub(crate) async fn read(
             fixtures.extend(read_group(&group));
         }
     }
-    for digest_id in DIGESTS.into_iter().chain(has_suspicions.then_some(SuspicionDigest::ID)) {
+
+    let mut digest_ids = DIGESTS.to_vec();
+    if has_suspicions {
+        digest_ids.push(SuspicionDigest::ID);
+    }
+    for digest_id in digest_ids {
         // One at a time, because PI has no wildcard for digests.
         let configured = session.read_digest(digest_id).await?;
         fixtures.extend(configured.map(|config| StaticEntity::Digest(digest_id, rate(config))));
@@ -69,6 +76,7 @@ fn replica(port: PortId) -> Replica {
 /// `None` for ids above 16 bits: no entry can refer to such a group.
 fn read_group(entry: &MulticastGroupEntry) -> Option<StaticEntity> {
     let id = MulticastGroup(u16::try_from(entry.multicast_group_id).ok()?);
+    // A group with a foreign or repeated replica is read as empty, so that it differs from every plan.
     let ports: Option<BTreeSet<_>> = entry.replicas.iter().map(port_of).collect();
     let ports = ports.filter(|ports| ports.len() == entry.replicas.len());
     Some(StaticEntity::Group(id, ports.unwrap_or_default()))
@@ -81,8 +89,10 @@ fn port_of(replica: &Replica) -> Option<PortId> {
         PortKind::EgressPort(port) => u128::from(*port),
         PortKind::Port(bytes) => bytestring::decode(bytes, PortId::BITS).ok()?,
     };
-    let ours = replica.instance == INSTANCE && replica.backup_replicas.is_empty();
-    PortId::from_bits(number).filter(|_| ours)
+    if replica.instance != INSTANCE || !replica.backup_replicas.is_empty() {
+        return None;
+    }
+    PortId::from_bits(number)
 }
 
 fn config(rate: DigestRate) -> digest_entry::Config {

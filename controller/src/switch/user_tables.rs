@@ -1,5 +1,7 @@
-//! Keeps the entries of users' tables in this gateway's switch. `dmux_controller_core`'s `user_tables/` decides what to
-//! write.
+//! Keeps the entries of users' tables in this gateway's switch: tables that a user has added to the P4 program, and
+//! whose entries the cluster stores. `dmux_controller_core`'s `user_tables/` decides what to write.
+//!
+//! A *resource* or *target* is one such table, or another object of the program that users can fill.
 //!
 //! ```text
 //!   session task ── the switch has our program ──┐
@@ -39,6 +41,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 /// The reason why a switch lacks one entry.
 #[derive(Debug, Clone, Error)]
 pub(crate) enum EntryFault {
+    /// The entry does not fit this gateway's program.
     #[error(transparent)]
     Unfit(EntryError),
     #[error("the switch refuses it: {0}")]
@@ -81,6 +84,7 @@ fn is_unanswered(error: &SessionError) -> bool {
 pub(crate) struct Outcome {
     /// The revision of the entries that it has written.
     pub revision: u64,
+    /// The entries that the switch lacks.
     pub faults: BTreeMap<EntryId, EntryFault>,
     pub error: Option<SyncError>,
 }
@@ -111,11 +115,13 @@ pub(crate) struct UserTables {
     translated: Mutex<Wanted>,
     /// Held during a synchronisation.
     turn: Mutex<()>,
+    /// Wakes the task for a comparison of all resources.
     audit: Notify,
     outcome: watch::Sender<Arc<Outcome>>,
 }
 
 impl UserTables {
+    /// The caller spawns [`Self::keep`].
     pub fn new(gateway: GatewayId, store: Store<Replicated>, pipeline: Arc<Pipeline>) -> Arc<Self> {
         Arc::new(Self {
             gateway,
@@ -134,10 +140,12 @@ impl UserTables {
         Program(self.pipeline.p4info())
     }
 
+    /// Receiver of the result of each synchronisation.
     pub fn outcome(&self) -> watch::Receiver<Arc<Outcome>> {
         self.outcome.subscribe()
     }
 
+    /// Called by the session task when a session begins or ends.
     pub(super) fn set_session(&self, session: Option<Session>) {
         self.session.send_replace(session);
     }
@@ -239,6 +247,8 @@ impl UserTables {
         (wanted, outcome)
     }
 
+    /// Reads the switch, writes what differs, and reads it again to see what it has kept. Adds each entry that is still
+    /// missing to `faults`.
     async fn write_all(&self, wanted: &Wanted, faults: &mut BTreeMap<EntryId, EntryFault>) -> Result<(), SyncError> {
         let session = self.session.borrow().clone();
         let session = session.filter(|session| session.arbitration() == Arbitration::Primary);
@@ -257,10 +267,8 @@ impl UserTables {
 
         for (id, presence) in wanted.presence(&reading.contents) {
             if presence == Presence::Absent {
-                faults.insert(
-                    id.clone(),
-                    refusals.of_entries.remove(id).map_or(EntryFault::Changed, EntryFault::Refused),
-                );
+                let fault = refusals.of_entries.remove(id).map_or(EntryFault::Changed, EntryFault::Refused);
+                faults.insert(id.clone(), fault);
             }
         }
         if let Some(refusal) = reading.refusal {

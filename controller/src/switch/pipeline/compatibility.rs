@@ -1,4 +1,9 @@
-//! Checks that a program matches the generated bindings.
+//! Checks that a program matches the generated bindings, before the controller uses it. `Pipeline::new` calls it.
+//!
+//! The bindings have the ids and the fields of the program that this controller was built for. Another program must
+//! define each of its *objects* (tables, actions, counters and so on) in the same way. But it may leave out whole
+//! features, as the programs of earlier releases and of other targets do. The lists below name the objects of each
+//! optional feature.
 
 use std::collections::BTreeMap;
 
@@ -106,64 +111,24 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
         Err(error) => return Some(format!("the one built in does not parse: {error}")),
     };
     let pair = [&built_for, p4info];
-    let arrays = MeterArrays::of(p4info).is_some();
-    let mut without = UNUSED_OBJECTS.to_vec();
-    if p4info.table_named("group").is_none() {
-        without.extend(GROUP_OBJECTS);
-    }
-    if arrays || p4info.table_named("group").is_none() {
-        without.extend(FLOW_OBJECTS);
-    }
-    if p4info.table_named("traffic_class").is_none() {
-        without.extend(CLASS_OBJECTS);
-    }
-    if p4info.table_named("proxy_source").is_none() {
-        without.extend(PROXY_OBJECTS);
-    }
-    if p4info.table_named("group_scope").is_none() {
-        without.extend(SCOPE_OBJECTS);
-    }
-    if p4info.table_named("second_chance").is_none() {
-        without.extend(SECOND_CHANCE_OBJECTS);
-    }
-    if p4info.table_named("group_filter").is_none() {
-        without.extend(FILTER_OBJECTS);
-    }
-    if p4info.table_named("ipv6_address").is_none() {
-        without.extend(IPV6_OBJECTS);
-    }
-    if p4info.counter_named(IPV6_CHECK_ANSWERS).is_none() {
-        without.push(IPV6_CHECK_ANSWERS);
-    }
-    if !has_register(p4info, TX_CREDIT) {
-        without.push(TX_CREDIT);
-    }
-    if !has_group_policies(p4info) {
-        without.extend(POLICY_OBJECTS);
-    }
-    if !has_suspicions(p4info) {
-        without.extend(SUSPICION_OBJECTS);
-    }
-    let numbers_groups = has_group_numbers(p4info);
-    if !numbers_groups {
-        // Their cells are narrower.
-        without.extend(["flow_member", "flow_until"]);
-    }
-    let lacks_group = |table: &Table, field: &str| !numbers_groups && table.name == "member" && field == "group";
-    let is_lacking = |id| built_for.actions().iter().any(|a| a.id == id && without.contains(&a.name.as_str()));
-    let without = without.as_slice();
-    // Ignore aliases, because they are not used for lookups.
+    let has_meter_arrays = MeterArrays::of(p4info).is_some();
+    let absent = absent_objects(p4info, has_meter_arrays);
+    let absent = absent.as_slice();
+
+    // Each kind of object is listed for both programs, without what may differ: sizes, and aliases, which no lookup
+    // uses.
     let alias = String::new;
-    let table = |t: &Table| Table {
-        alias: alias(),
-        size: 0,
-        direct_meter: t.direct_meter.filter(|_| !arrays),
-        idle_timeout: t.idle_timeout && !arrays,
-        fields: t.fields.iter().filter(|field| !lacks_group(t, &field.name)).cloned().collect(),
-        actions: t.actions.iter().filter(|action| !is_lacking(action.id)).cloned().collect(),
-        ..t.clone()
+    let form = TableForm {
+        has_meter_arrays,
+        has_group_numbers: has_group_numbers(p4info),
+        absent_actions: built_for
+            .actions()
+            .iter()
+            .filter(|a| absent.contains(&a.name.as_str()))
+            .map(|a| a.id)
+            .collect(),
     };
-    let tables = pair.map(|info| info.tables().iter().map(|t| (t.id, &t.name, table(t))).collect());
+    let tables = pair.map(|info| info.tables().iter().map(|t| (t.id, &t.name, form.comparable(t))).collect());
     let actions = pair
         .map(|info| info.actions().iter().map(|a| (a.id, &a.name, Action { alias: alias(), ..a.clone() })).collect());
     let headers = pair.map(|info| info.headers().iter().map(|h| (h.id, &h.name, h)).collect());
@@ -182,23 +147,92 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     let registers =
         pair.map(|info| info.raw().registers.iter().filter_map(|r| named(&r.preamble, &r.type_spec)).collect());
     let digests = pair.map(|info| info.raw().digests.iter().filter_map(|d| named(&d.preamble, &d.type_spec)).collect());
-    // Fields of digest messages are read by position.
-    let structs = pair.map(|info| {
-        let structs = info.raw().type_info.iter().flat_map(|types| &types.structs);
-        structs.filter(|(name, _)| !without.contains(&name.as_str())).collect::<BTreeMap<_, _>>()
-    });
-    first_different("table", &tables, without)
-        .or_else(|| first_different("action", &actions, without))
-        .or_else(|| first_different("packet header", &headers, without))
-        .or_else(|| first_different("counter", &counters, without))
-        .or_else(|| first_different("meter", &meters, without))
-        .or_else(|| first_different("direct counter", &direct_counters, without))
-        .or_else(|| first_different("direct meter", &direct_meters, without).filter(|_| !arrays))
-        .or_else(|| first_different("register", &registers, without))
-        .or_else(|| first_different("digest", &digests, without))
-        .or_else(|| (structs[0] != structs[1]).then(|| "its digests are different".to_owned()))
+
+    let differences = [
+        first_different("table", &tables, absent),
+        first_different("action", &actions, absent),
+        first_different("packet header", &headers, absent),
+        first_different("counter", &counters, absent),
+        first_different("meter", &meters, absent),
+        first_different("direct counter", &direct_counters, absent),
+        if has_meter_arrays { None } else { first_different("direct meter", &direct_meters, absent) },
+        first_different("register", &registers, absent),
+        first_different("digest", &digests, absent),
+    ];
+    if let Some(difference) = differences.into_iter().flatten().next() {
+        return Some(difference);
+    }
+
+    // The fields of digest messages are read by their positions, so their structs must be the same.
+    if structs(&built_for, absent) != structs(p4info, absent) {
+        return Some("its digests are different".to_owned());
+    }
+    None
 }
 
+/// The names of the objects that are not compared, because the program lacks their feature. One object of each feature
+/// shows whether it is there.
+fn absent_objects(p4info: &P4Info, has_meter_arrays: bool) -> Vec<&'static str> {
+    let has_table = |name| p4info.table_named(name).is_some();
+    let features: [(bool, &[&str]); 13] = [
+        (has_table("group"), &GROUP_OBJECTS),
+        (has_table("group") && !has_meter_arrays, &FLOW_OBJECTS),
+        (has_table("traffic_class"), &CLASS_OBJECTS),
+        (has_table("proxy_source"), &PROXY_OBJECTS),
+        (has_table("group_scope"), &SCOPE_OBJECTS),
+        (has_table("second_chance"), &SECOND_CHANCE_OBJECTS),
+        (has_table("group_filter"), &FILTER_OBJECTS),
+        (has_table("ipv6_address"), &IPV6_OBJECTS),
+        (p4info.counter_named(IPV6_CHECK_ANSWERS).is_some(), &[IPV6_CHECK_ANSWERS]),
+        (has_register(p4info, TX_CREDIT), &[TX_CREDIT]),
+        (has_group_policies(p4info), &POLICY_OBJECTS),
+        (has_suspicions(p4info), &SUSPICION_OBJECTS),
+        // Without group numbers, these registers have narrower cells.
+        (has_group_numbers(p4info), &["flow_member", "flow_until"]),
+    ];
+
+    let mut absent = UNUSED_OBJECTS.to_vec();
+    for (is_present, objects) in features {
+        if !is_present {
+            absent.extend(objects);
+        }
+    }
+    absent
+}
+
+/// The ways in which the tables of the checked program may differ from ours.
+struct TableForm {
+    /// Then its tables have no direct meters and no idle timeouts.
+    has_meter_arrays: bool,
+    /// Otherwise the key of `member` lacks the field `group`.
+    has_group_numbers: bool,
+    /// The ids of the actions of absent features.
+    absent_actions: Vec<u32>,
+}
+
+impl TableForm {
+    /// A table of either program, without those differences.
+    fn comparable(&self, table: &Table) -> Table {
+        let mut table = Table { alias: String::new(), size: 0, ..table.clone() };
+        if self.has_meter_arrays {
+            table.direct_meter = None;
+            table.idle_timeout = false;
+        }
+        if !self.has_group_numbers && table.name == "member" {
+            table.fields.retain(|field| field.name != "group");
+        }
+        table.actions.retain(|action| !self.absent_actions.contains(&action.id));
+        table
+    }
+}
+
+/// The struct types of a program, by name.
+fn structs<'a>(p4info: &'a P4Info, absent: &[&str]) -> BTreeMap<&'a String, &'a v1::P4StructTypeSpec> {
+    let structs = p4info.raw().type_info.iter().flat_map(|types| &types.structs);
+    structs.filter(|(name, _)| !absent.contains(&name.as_str())).collect()
+}
+
+/// Whether a program has a register of this name.
 pub(super) fn has_register(p4info: &P4Info, name: &str) -> bool {
     let mut preambles = p4info.raw().registers.iter().filter_map(|register| register.preamble.as_ref());
     preambles.any(|preamble| preamble.name == name)
@@ -206,13 +240,13 @@ pub(super) fn has_register(p4info: &P4Info, name: &str) -> bool {
 
 /// Whether a program has the objects of [`POLICY_OBJECTS`].
 pub(super) fn has_group_policies(p4info: &P4Info) -> bool {
-    p4info.actions().iter().any(|action| action.name == POLICY_OBJECTS[1])
+    p4info.actions().iter().any(|action| action.name == "to_members_by")
 }
 
 /// Whether a program has the objects of [`SUSPICION_OBJECTS`].
 pub(super) fn has_suspicions(p4info: &P4Info) -> bool {
     let mut preambles = p4info.raw().digests.iter().filter_map(|digest| digest.preamble.as_ref());
-    preambles.any(|preamble| preamble.name == SUSPICION_OBJECTS[0])
+    preambles.any(|preamble| preamble.name == "suspicion_t")
 }
 
 /// Whether the keys of members have a group. In older releases, a server has one entry for all groups that it serves.
@@ -227,17 +261,21 @@ fn named<'a, T>(preamble: &'a Option<v1::Preamble>, what: T) -> Option<Object<'a
     preamble.as_ref().map(|preamble| (preamble.id, &preamble.name, what))
 }
 
+/// The first of our objects that the other program lacks or defines differently. `kind` is for the message.
 fn first_different<T: PartialEq>(
     kind: &str,
     [ours, theirs]: &[Vec<Object<'_, T>>; 2],
-    without: &[&str],
+    absent: &[&str],
 ) -> Option<String> {
-    ours.iter().filter(|(_, name, _)| !without.contains(&name.as_str())).find_map(|object| {
-        let (id, name, _) = object;
-        match theirs.iter().find(|other| other.0 == *id) {
-            None => Some(format!("it has no {kind} {name} with id {id}")),
-            Some(other) if other != object => Some(format!("its {kind} {name} is different")),
-            Some(_) => None,
+    for object @ (id, name, _) in ours {
+        if absent.contains(&name.as_str()) {
+            continue;
         }
-    })
+        match theirs.iter().find(|(other_id, ..)| other_id == id) {
+            None => return Some(format!("it has no {kind} {name} with id {id}")),
+            Some(other) if other != object => return Some(format!("its {kind} {name} is different")),
+            Some(_) => {}
+        }
+    }
+    None
 }

@@ -1,4 +1,7 @@
-//! The files of a compiled program, and the device config that a target gets.
+//! Reads the files of a compiled program, for `Pipeline::read`.
+//!
+//! All files of a program share a prefix, such as `bmv2-configs/gateway`. Their suffixes show the target. The *device
+//! config* is the part of P4Runtime's pipeline message that only the target understands.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -53,6 +56,7 @@ pub(super) struct Files {
 }
 
 impl Files {
+    /// Reads the program of whichever target has files with this prefix.
     pub fn read(prefix: &Path) -> Result<Self, PipelineError> {
         let (target, device_config) = match (BMV2.is_there(prefix)?, TOFINO.is_there(prefix)?) {
             (true, false) => (Target::Bmv2, BMV2.text(prefix)?.into_bytes()),
@@ -64,6 +68,7 @@ impl Files {
     }
 }
 
+/// Packs the three files of a Tofino's program into its device config.
 fn tofino(prefix: &Path) -> Result<TofinoConfig, PipelineError> {
     Ok(TofinoConfig {
         p4_name: PROGRAM.to_owned(),
