@@ -55,25 +55,33 @@ impl PeerChannel {
     async fn call(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let start = Instant::now();
         let channel = self.store.channel(self.node, self.within.unwrap_or(CONNECT_TIMEOUT)).await;
+        // A controller of an earlier release has no such channel.
         let Some(mut peer) = channel.map_err(|error| Status::unavailable(error.to_string()))? else {
             return self.call_earlier_release(request).await;
         };
+
         let response = async {
             poll_fn(|cx| peer.poll_ready(cx)).await?;
             peer.call(request).await
         };
         let Some(within) = self.within else { return response.await };
-        let late = move || {
-            let why = format!("no answer within {within:?}");
-            Status::unavailable(AskError::NoAnswer { id: self.node, why }.to_string())
-        };
-        let response = timeout_at(start + within, response).await.map_err(|_| late())??;
-        Ok(response.map(|body| limit(body, start + within, late)))
+
+        // The deadline also covers the body of the response.
+        let deadline = start + within;
+        let late = move || too_late(self.node, within);
+        let response = timeout_at(deadline, response).await.map_err(|_| late())??;
+        Ok(response.map(|body| limit(body, deadline, late)))
     }
+}
+
+fn too_late(node: NodeId, within: Duration) -> Status {
+    let why = format!("no answer within {within:?}");
+    Status::unavailable(AskError::NoAnswer { id: node, why }.to_string())
 }
 
 /// Ends a body with an error at the deadline.
 fn limit(body: Body, deadline: Instant, late: impl Fn() -> Status + Send + 'static) -> Body {
+    // The state becomes `None` with the error, which ends the stream.
     let parts = stream::unfold(Some((body, late)), move |state| async move {
         let (mut body, late) = state?;
         match timeout_at(deadline, body.frame()).await {

@@ -1,5 +1,8 @@
-//! Calls from and to controllers of earlier releases, which serve no gRPC services to each other. The whole call is a
-//! request of the cluster's `Ask`, and streaming calls use long polling:
+//! Calls from and to controllers of earlier releases, which serve no gRPC services to each other. They have only the
+//! cluster's `Ask`: one request, and one answer.
+//!
+//! A call with a deadline is packed whole into one such request. A streaming call takes several, its *turns*, and
+//! fetches its response by long polling:
 //!
 //! ```text
 //!   calling controller                         called controller
@@ -7,7 +10,8 @@
 //!    response ◀── Listen, repeated ── respond ◀──── the service's response
 //! ```
 //!
-//! The file can be removed with the support for these releases. Other modules only use [`PeerServices`].
+//! The first half of this file is the called side, and the methods of [`PeerChannel`] are the calling side. The file
+//! can be removed with the support for these releases. Other modules only use [`PeerServices`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -56,6 +60,7 @@ pub(crate) struct PeerServices {
 }
 
 impl PeerServices {
+    /// Called by the operator API when it starts.
     pub(crate) fn offer(&self, services: Routes) {
         // Set only once, because there is one operator API.
         let _ = self.services.set(services);
@@ -70,7 +75,8 @@ impl PeerServices {
         if !matches!(what, question::What::Call(_) | question::What::Turn(_)) {
             return None;
         }
-        let (services, streams) = (self.services.get().cloned(), self.streams.clone());
+        let services = self.services.get().cloned();
+        let streams = self.streams.clone();
         Some(async move {
             let services = services.ok_or("this controller has no operator API yet")?;
             let answer = match what {
@@ -83,12 +89,13 @@ impl PeerServices {
     }
 }
 
+/// Calls a service with a whole request, and collects its whole response.
 async fn handle_call(mut services: Routes, path: String, body: Vec<u8>) -> Result<peers::Called, String> {
     let Ok::<_, Infallible>(response) = services.call(request(path, Full::new(Bytes::from(body)))?).await;
     let (parts, body) = response.into_parts();
     let body = body.collect().await.map_err(|e| e.to_string())?;
-    let trailers = body.trailers().map(fields).unwrap_or_default();
-    Ok(peers::Called { headers: fields(&parts.headers), body: body.to_bytes().into(), trailers, ended: true })
+    let trailers = body.trailers().map(to_fields).unwrap_or_default();
+    Ok(peers::Called { headers: to_fields(&parts.headers), body: body.to_bytes().into(), trailers, ended: true })
 }
 
 /// Builds a gRPC request.
@@ -97,29 +104,37 @@ fn request<B>(path: String, body: B) -> Result<Request<B>, String> {
     request.body(body).map_err(|e| e.to_string())
 }
 
-fn fields(map: &HeaderMap) -> Vec<peers::Field> {
+fn to_fields(map: &HeaderMap) -> Vec<peers::Field> {
     map.iter().map(|(name, value)| peers::Field { name: name.to_string(), value: value.as_bytes().to_vec() }).collect()
 }
 
-fn map(fields: Vec<peers::Field>) -> HeaderMap {
-    let field = |field: peers::Field| {
-        Some((HeaderName::try_from(field.name).ok()?, HeaderValue::from_bytes(&field.value).ok()?))
-    };
-    fields.into_iter().filter_map(field).collect()
+fn to_headers(fields: Vec<peers::Field>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for field in fields {
+        if let Ok(name) = HeaderName::try_from(field.name)
+            && let Ok(value) = HeaderValue::from_bytes(&field.value)
+        {
+            headers.append(name, value);
+        }
+    }
+    headers
 }
 
 /// Streaming calls from other controllers, by the callers' random call ids.
 #[derive(Debug, Clone, Default)]
 struct Streams(Arc<Mutex<BTreeMap<u64, Stream>>>);
 
+/// A streaming call that is in progress.
 #[derive(Debug, Clone)]
 struct Stream {
     /// The body of the request; `None` after its end.
     request: Option<mpsc::Sender<Result<Frame<Bytes>, Status>>>,
+    /// Passes long polls to [`respond`].
     polls: mpsc::Sender<oneshot::Sender<peers::Called>>,
 }
 
 impl Streams {
+    /// Handles one turn of a call. Only `Listen` has an answer with content.
     async fn handle(&self, services: Routes, Turn { call, what }: Turn) -> Result<peers::Called, String> {
         let over = || "the call is over".to_owned();
         let stream = || self.0.lock().get(&call).cloned().ok_or_else(over);
@@ -143,10 +158,12 @@ impl Streams {
         Ok(peers::Called::default())
     }
 
+    /// Calls the service in a task, with a request whose body the later turns fill.
     fn begin(&self, mut services: Routes, call: u64, path: String) -> Result<(), String> {
         let (parts, body) = mpsc::channel(QUEUE_CAPACITY);
         let request = request(path, Body::new(StreamBody::new(ReceiverStream::new(body))))?;
         let (polls, polled) = mpsc::channel(1);
+
         let mut streams = self.0.lock();
         if streams.len() >= MAX_STREAMS {
             return Err(format!(
@@ -174,7 +191,7 @@ async fn respond(
         let answer = if let Some(body) = &mut body {
             next_parts(body).await
         } else if let Ok(Ok(response)) = timeout(LONG_POLL_TIMEOUT, &mut response).await {
-            let headers = fields(response.headers());
+            let headers = to_fields(response.headers());
             body = Some(response.into_body());
             peers::Called { headers, ..Default::default() }
         } else {
@@ -196,9 +213,11 @@ async fn next_parts(body: &mut Body) -> peers::Called {
         && !parts.ended
         && let Ok(part) = timeout(wait, body.frame()).await
     {
-        match part.map(|part| part.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => parts.body.extend_from_slice(&data),
-            Some(Ok(Err(other))) => parts.trailers = other.trailers_ref().map(fields).unwrap_or_default(),
+        match part {
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => parts.body.extend_from_slice(&data),
+                Err(frame) => parts.trailers = frame.trailers_ref().map(to_fields).unwrap_or_default(),
+            },
             Some(Err(_)) | None => parts.ended = true,
         }
         wait = Duration::ZERO;
@@ -207,15 +226,17 @@ async fn next_parts(body: &mut Body) -> peers::Called {
 }
 
 impl PeerChannel {
+    /// Makes a gRPC call by `Ask`.
     pub(super) async fn call_earlier_release(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         if self.within.is_none() {
             return self.call_by_long_polls(request).await;
         }
+
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes().into();
         let call = peers::Call { path: parts.uri.path().to_owned(), body };
         let peers::Called { headers, body, trailers, .. } = self.ask(question::What::Call(call)).await?;
-        let trailers = map(trailers);
+        let trailers = to_headers(trailers);
         let body = Full::new(Bytes::from(body)).with_trailers(async { Some(Ok(trailers)) });
         Ok(response(headers, Body::new(body)))
     }
@@ -228,6 +249,7 @@ impl PeerChannel {
         peers::Called::decode(answer).map_err(|e| Status::internal(e.to_string()))
     }
 
+    /// Makes one turn of a streaming call.
     async fn exchange(&self, call: u64, what: What) -> Result<peers::Called, Status> {
         self.ask(question::What::Turn(Turn { call, what: Some(what) })).await
     }
@@ -237,27 +259,31 @@ impl PeerChannel {
         let (head, request) = request.into_parts();
         self.exchange(call, What::Begin(head.uri.path().to_owned())).await?;
         tokio::spawn(self.clone().send_request(call, request));
+
+        // Long polls end empty until the service has responded.
         let headers = loop {
             let answer = self.exchange(call, What::Listen(true)).await?;
             if !answer.headers.is_empty() {
                 break answer.headers;
             }
         };
-        let answers = stream::try_unfold(false, move |ended| {
+
+        // Each further long poll yields the next frames of the body.
+        let answers = stream::try_unfold(false, move |has_ended| {
             let peer = self.clone();
             async move {
-                if ended {
+                if has_ended {
                     return Ok::<_, Status>(None);
                 }
                 let answer = peer.exchange(call, What::Listen(true)).await?;
-                let data = (!answer.body.is_empty()).then(|| Frame::data(answer.body.into()));
-                let trailers = (!answer.trailers.is_empty()).then(|| Frame::trailers(map(answer.trailers)));
-                Ok(Some((stream::iter(data.into_iter().chain(trailers).map(Ok::<_, Status>)), answer.ended)))
+                let has_ended = answer.ended;
+                Ok(Some((stream::iter(body_frames(answer).map(Ok::<_, Status>)), has_ended)))
             }
         });
         Ok(response(headers, Body::new(StreamBody::new(answers.try_flatten()))))
     }
 
+    /// Sends the body of a request, part by part.
     async fn send_request(self, call: u64, mut request: Body) {
         while let Some(Ok(part)) = request.frame().await {
             if let Ok(data) = part.into_data()
@@ -271,9 +297,16 @@ impl PeerChannel {
     }
 }
 
+/// The data and the trailers in the answer to a long poll, as far as it has them.
+fn body_frames(answer: peers::Called) -> impl Iterator<Item = Frame<Bytes>> {
+    let data = if answer.body.is_empty() { None } else { Some(Frame::data(answer.body.into())) };
+    let trailers = if answer.trailers.is_empty() { None } else { Some(Frame::trailers(to_headers(answer.trailers))) };
+    data.into_iter().chain(trailers)
+}
+
 fn response(headers: Vec<peers::Field>, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    *response.headers_mut() = map(headers);
+    *response.headers_mut() = to_headers(headers);
     response
 }
 

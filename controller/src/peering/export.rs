@@ -1,4 +1,11 @@
-//! The listener's side of a connection: a token, or the exports of one peer.
+//! The listener's side of a connection from another operator's cluster. `tasks` calls [`Peering::serve`] for each
+//! accepted one.
+//!
+//! The first message asks for one of two things:
+//!
+//!  - To *redeem* a token of `dmux peer invite`. This cluster records the peer, answers, and closes the connection.
+//!  - To *subscribe* to this cluster's exports. The pure [`Exporter`] then makes an update whenever they change, and
+//!    heartbeats in between, until the connection fails.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,6 +37,7 @@ impl Peering {
         let _ = tokio::time::timeout(GREET_WITHIN, connection.send(&message)).await;
     }
 
+    /// Handles the first message, and all that follows from it.
     async fn answer(&self, connection: &mut Connection) -> Result<(), PeeringRefusal> {
         let hello = connection.receive_within(GREET_WITHIN).await?;
         match self.store.read(|replica| peering::admit(replica, self.clock.now(), &connection.chain, hello))? {
@@ -38,6 +46,8 @@ impl Peering {
                 connection.send(&self.store.read(|replica| peering::welcome(replica, cluster))?).await
             }
             Request::Subscribe(description, subscription) => {
+                // A peer has one connection here. Storing the sender drops that of an earlier connection, and so ends
+                // it.
                 let (holder, replaced) = oneshot::channel();
                 self.exports.lock().entry(description.cluster).or_default().holder = Some(holder);
                 tokio::select! {
@@ -48,6 +58,7 @@ impl Peering {
         }
     }
 
+    /// Sends a peer its exports. `description` is what the peer has said about itself.
     async fn export(
         &self,
         connection: &mut Connection,
@@ -65,27 +76,31 @@ impl Peering {
 
         let mut exporter = Exporter::new(peer, subscription);
         let mut changed = self.store.changed();
-        let mut had_quorum = self.clock.mono();
-        let mut authenticated = self.clock.mono();
+        let mut had_quorum_at = self.clock.mono();
+        let mut authenticated_at = self.clock.mono();
         loop {
             changed.mark_unchanged();
             let now = self.clock.now();
             if self.store.has_quorum() {
-                had_quorum = now.mono;
-            } else if now.mono > had_quorum + NO_QUORUM_FOR {
+                had_quorum_at = now.mono;
+            } else if now.mono > had_quorum_at + NO_QUORUM_FOR {
                 return Err(no_quorum());
             }
-            if now.mono > authenticated + AUTHENTICATE_EVERY {
+            if now.mono > authenticated_at + AUTHENTICATE_EVERY {
                 self.authenticate(connection, peer, Side::Client)?;
-                authenticated = now.mono;
+                authenticated_at = now.mono;
             }
-            // The import may fail only now. What it has learnt since this connection began is newer, though.
+
+            // This cluster's import from the peer may have failed only now, so the greeting's addresses are tried
+            // again. But a description that the import has learnt since this connection began is newer than the
+            // greeting.
             if self.known_description(peer) == known_at_start {
                 self.follow_addresses(&description).await?;
             }
             for update in self.store.read(|replica| exporter.poll(now, replica))? {
                 connection.send(&update).await?;
             }
+
             sleep_until(self.clock.at(now.mono + COMPARE_EVERY)).await;
             tokio::select! {
                 Ok(()) = changed.changed() => {}
@@ -94,22 +109,26 @@ impl Peering {
         }
     }
 
+    /// Waits until [`BEGIN_EVERY`] has passed since the last connection of this peer began.
     async fn await_turn(&self, peer: ClusterId) {
         let begin = self.exports.lock().entry(peer).or_default().next_begin;
         sleep_until(self.clock.at(begin)).await;
         self.exports.lock().entry(peer).or_default().next_begin = self.clock.mono() + BEGIN_EVERY;
     }
 
+    /// The addresses and CAs of a peer according to the replica.
     fn known_description(&self, peer: ClusterId) -> Option<Description> {
         self.store.read(|replica| replica.peer(peer).map(|peer| peer.description.clone()))
     }
 
     /// Takes the addresses and authorities of a peer that this cluster cannot reach, because they may be the cause.
     async fn follow_addresses(&self, new: &Description) -> Result<(), PeeringRefusal> {
-        let lost = self.store.read(|replica| {
-            replica.peer(new.cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone())
+        let known = self.store.read(|replica| {
+            let peer = replica.peer(new.cluster)?;
+            if peer.lost.is_some() { Some(peer.description.clone()) } else { None }
         });
-        let Some(known) = lost else { return Ok(()) };
+        let Some(known) = known else { return Ok(()) };
+
         let description = Description {
             addresses: new.addresses.clone(),
             controller_authorities: new.controller_authorities.clone(),

@@ -1,4 +1,14 @@
-//! The leader's side of a connection: the imports from one peer, and what happens to them without a connection.
+//! The imports from one peer (another operator's cluster). `tasks` runs an [`Import`] for each peer while this
+//! controller is the leader.
+//!
+//! ```text
+//!   connect to the next address ──▶ import: each update ──▶ Importer ──▶ proposals to this cluster
+//!       ▲         │ fails               │ the connection ends
+//!       │         ▼                     ▼
+//!       └─ a pause after all addresses have failed: the peer is recorded as lost, and its imports expire in time
+//! ```
+//!
+//! The pure [`Importer`] verifies the updates, and compares them with the replica.
 
 use std::time::Duration;
 
@@ -16,20 +26,26 @@ const PATIENCE: Patience = Patience::dead_after(HEARTBEAT.saturating_mul(2));
 /// Pause after all addresses have failed.
 const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
+/// Age from which the end of a connection is no reason to back off.
+const LONG_CONNECTION: Duration = PAUSE.max.saturating_mul(2);
+
 /// The imports from one peer.
 pub(super) struct Import {
     peering: Peering,
     peer: ClusterId,
+    /// Refusals that the cluster has not recorded yet.
     log: RefusalLog,
     /// Counts the failed attempts, to take the peer's addresses in turn.
     failures: usize,
+    /// The pause before the next round of attempts.
     pause: Duration,
 }
 
 impl Drop for Import {
     fn drop(&mut self) {
-        // A former leader would not see the renewal.
-        self.peering.certificates.lock().remove(&(self.peer, true));
+        // A former leader would keep warning of the peer's certificate, because it would not see its renewal.
+        let is_called = true;
+        self.peering.certificates.lock().remove(&(self.peer, is_called));
     }
 }
 
@@ -38,10 +54,12 @@ impl Import {
         Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: PAUSE.min }
     }
 
+    /// Reads the peer's record in the replica; `None` if the peer was removed.
     fn read<T>(&self, read: impl FnOnce(&PeerCluster) -> T) -> Option<T> {
         self.peering.store.read(|replica| replica.peer(self.peer).map(read))
     }
 
+    /// The addresses of this cluster's listeners.
     fn own_addresses(&self) -> Vec<String> {
         self.peering
             .store
@@ -68,6 +86,7 @@ impl Import {
         for _ in &description.addresses {
             let turn = self.failures % description.addresses.len();
             let address = &description.addresses[turn];
+
             let began = self.peering.clock.mono();
             let greeted_with = self.own_addresses();
             let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, None).await;
@@ -80,6 +99,7 @@ impl Import {
                 self.pause = PAUSE.min;
                 return None;
             };
+
             self.failures += 1;
             let refusal = at_address(address, &refusal);
             if !matches!(refusal.reason, Reason::Unavailable | Reason::NotPeer) {
@@ -88,15 +108,21 @@ impl Import {
             if was_open && self.read(|peer| peer.lost.is_none())? {
                 self.set_lost(&refusal).await;
             }
-            if was_open && refusal.reason == Reason::Unavailable && self.peering.clock.mono() > began + 2 * PAUSE.max {
+            let was_long_open = was_open && self.peering.clock.mono() > began + LONG_CONNECTION;
+            if was_long_open && refusal.reason == Reason::Unavailable {
                 self.pause = PAUSE.min;
                 return None;
             }
             failures.push((turn, refusal));
         }
+
         // In the order of the addresses, so that each round has the same text and writes nothing.
         failures.sort_by_key(|(turn, _)| *turn);
-        failures.into_iter().fold(None, |earlier, (_, later)| Some(more_informative(earlier, later)))
+        let mut best = None;
+        for (_, failure) in failures {
+            best = Some(more_informative(best, failure));
+        }
+        best
     }
 
     /// Follows the peer's updates. `Ok`: the connection no longer matches the settings, or is too old.
@@ -108,36 +134,40 @@ impl Import {
         let Peering { store, clock, .. } = self.peering.clone();
         let importer = self.read(|peer| Importer::new(clock.now(), peer, subscription, description, applied));
         let Some(mut importer) = importer.transpose()? else { return Ok(()) };
+
         let mut changed = store.changed();
-        let opened = clock.mono();
-        let mut exporter = Liveness::new(PATIENCE);
-        let mut heard = clock.mono();
-        let mut authenticated = clock.mono();
+        let opened_at = clock.mono();
+        let mut liveness = Liveness::new(PATIENCE);
+        let mut heard_at = clock.mono();
+        let mut authenticated_at = clock.mono();
         while self.read(|peer| importer.is_current(peer)) == Some(true) && self.own_addresses() == greeted_with {
             changed.mark_unchanged();
-            if clock.mono() > authenticated + AUTHENTICATE_EVERY {
+            if clock.mono() > authenticated_at + AUTHENTICATE_EVERY {
                 let max_age = self.peering.authenticate(&connection, self.peer, Side::Server)?;
-                if connection.is_outdated() || max_age.is_some_and(|max_age| clock.mono() > opened + max_age) {
+                // Only a new connection shows a renewed certificate, of either side.
+                let is_too_old = max_age.is_some_and(|max_age| clock.mono() > opened_at + max_age);
+                if connection.is_outdated() || is_too_old {
                     break;
                 }
-                authenticated = clock.mono();
+                authenticated_at = clock.mono();
             }
 
             let wake = self.step(&mut importer).await;
+            // The importer may pause the reading. The next heartbeat is due only after that pause.
             let reads_from = importer.reads_from();
-            exporter.asked(heard.max(reads_from) + HEARTBEAT);
-            let silent_at = exporter.deadline(Duration::ZERO).unwrap_or_default();
+            liveness.asked(heard_at.max(reads_from) + HEARTBEAT);
+            let silent_at = liveness.deadline(Duration::ZERO).unwrap_or_default();
             tokio::select! {
                 biased;
                 message = receive_from(&mut connection, &self.peering, reads_from) => {
                     let message = message?;
                     store.read(|replica| importer.receive(clock.now(), replica, message))?;
-                    heard = clock.mono();
-                    exporter.heard(heard);
+                    heard_at = clock.mono();
+                    liveness.heard(heard_at);
                 }
                 () = sleep_until(clock.at(silent_at)) => {
-                    exporter.woke(clock.mono(), silent_at);
-                    if exporter.verdict(clock.mono()) == Verdict::Dead {
+                    liveness.woke(clock.mono(), silent_at);
+                    if liveness.verdict(clock.mono()) == Verdict::Dead {
                         return Err(unavailable("it has fallen silent"));
                     }
                 }
@@ -178,6 +208,7 @@ impl Import {
         false
     }
 
+    /// Has the cluster record the refusals in the log, if that is due.
     async fn count_refusals(&mut self) {
         let now = self.peering.clock.now();
         if let Some(change) = self.peering.store.read(|replica| self.log.take(now, replica.peer(self.peer)?)) {
@@ -185,15 +216,20 @@ impl Import {
         }
     }
 
+    /// Has the cluster record why the peer's exports do not arrive, unless it has this reason already.
     async fn set_lost(&self, why: &PeeringRefusal) {
-        let is_news = |peer: &PeerCluster| peer.lost.as_ref().is_none_or(|lost| lost.why != why.text);
-        if let Some(name) = self.read(|peer| is_news(peer).then(|| peer.name.clone())).flatten() {
-            tracing::warn!(peer = name, %why, "a peer's exports do not arrive");
-            self.propose(PeeringChange::SetLost { peer: self.peer, why: Some(why.text.clone()) }).await;
-        }
+        let name = self.read(|peer| {
+            let is_recorded = peer.lost.as_ref().is_some_and(|lost| lost.why == why.text);
+            if is_recorded { None } else { Some(peer.name.clone()) }
+        });
+        let Some(name) = name.flatten() else { return };
+
+        tracing::warn!(peer = name, %why, "a peer's exports do not arrive");
+        self.propose(PeeringChange::SetLost { peer: self.peer, why: Some(why.text.clone()) }).await;
     }
 
-    /// Removes the imports whose time is up. Only after a failed attempt, because a new leader may not have tried yet.
+    /// Removes the imports whose time is up; all of them if the peer `is_removed`, which means that it no longer knows
+    /// this cluster. Called only after a failed attempt, because a new leader may not have tried yet.
     async fn expire(&self, is_removed: bool) {
         let now = self.peering.clock.now();
         let change = self.read(|peer| {
@@ -201,7 +237,7 @@ impl Import {
             if !is_removed && lost_for < u64::from(peer.settings.expire_after_ms) {
                 return lapsed_offers(now, peer);
             }
-            peer.has_imports().then_some(PeeringChange::Expire { peer: self.peer })
+            if peer.has_imports() { Some(PeeringChange::Expire { peer: self.peer }) } else { None }
         });
         if let Some(change) = change.flatten() {
             self.propose(change).await;

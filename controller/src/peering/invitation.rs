@@ -1,4 +1,10 @@
-//! The two steps by which operators begin a peering. The caller proposes the changes, so that they are in its audit log.
+//! The two steps by which the operators of two clusters begin a peering.
+//!
+//!  1. `dmux peer invite` makes a token with this cluster's addresses, its CAs and a secret. The operator sends it to
+//!     the other one.
+//!  2. `dmux peer accept`, at the other cluster, connects to those addresses and presents the secret.
+//!
+//! Each step returns a change of the replicated state. The operator API proposes it, so that it is in the audit log.
 
 use std::time::Duration;
 
@@ -31,6 +37,7 @@ impl Peering {
                 Err(refusal) => failure = Some(more_informative(failure, at_address(address, &refusal))),
             }
         }
+
         let PeeringRefusal { reason, text } = failure.unwrap_or_else(|| unavailable("the token has no address"));
         let remedy = if reason == Reason::Unavailable { "; the token stays valid, so repeat the command" } else { "" };
         Err(reason.because(format!("cluster {} at {text}{remedy}", token.name)))

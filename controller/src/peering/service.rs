@@ -1,4 +1,8 @@
-//! The state that the tasks of peering share.
+//! The state that the tasks of peering share, and the steps that several of them take: proposing a change, verifying a
+//! peer's certificate, and greeting a peer.
+//!
+//! A *peer* is another operator's cluster. `export`, `import`, `invitation` and `tasks` add further methods to
+//! [`Peering`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,9 +40,11 @@ pub struct Peering {
     pub(super) store: Store<Replicated>,
     pub(super) clock: Clock,
     network: Arc<dyn Dial>,
+    /// The connection of each peer to this controller.
     pub(super) exports: Arc<Mutex<BTreeMap<ClusterId, ExportSlot>>>,
     /// Refused connections and tokens. They are not replicated, because anybody can cause them.
     refused: Arc<Mutex<BTreeMap<Reason, u64>>>,
+    /// For the warnings of `dmux status`.
     pub(crate) certificates: PeerCertificates,
 }
 
@@ -67,6 +73,7 @@ pub(super) struct Welcomed {
 }
 
 impl Peering {
+    /// `network` dials other clusters. Nothing runs until [`Self::run`].
     pub fn new(store: Store<Replicated>, wall: WallClock, network: Arc<dyn Dial>) -> Self {
         Self {
             store,
@@ -83,6 +90,7 @@ impl Peering {
         self.refused.lock().clone()
     }
 
+    /// Counts and logs a refused request. A connection that merely fails is none.
     pub(crate) fn count_refusal(&self, refusal: &PeeringRefusal) {
         if refusal.reason == Reason::Unavailable {
             return;
@@ -119,33 +127,35 @@ impl Peering {
     ) -> Result<Option<Duration>, PeeringRefusal> {
         let name = self.store.read(|replica| {
             let Some(known) = replica.peer(peer) else { return Ok(None) };
-            peering::authenticate(
-                replica,
-                self.clock.now(),
-                &connection.chain,
-                side,
-                &known.description.controller_authorities,
-            )
-            .map(|_| Some(known.name.clone()))
+            let authorities = &known.description.controller_authorities;
+            peering::authenticate(replica, self.clock.now(), &connection.chain, side, authorities)?;
+            Ok::<_, PeeringRefusal>(Some(known.name.clone()))
         })?;
-        Ok(name.and_then(|name| self.note_certificate(connection, peer, &name, side)))
+        // The peer has been removed, which the caller finds out from the replica.
+        let Some(name) = name else { return Ok(None) };
+        Ok(self.note_certificate(connection, peer, &name, side))
     }
 
+    /// Stores when a peer's certificate expires. Returns the maximum age of the connection if that is soon.
     fn note_certificate(&self, connection: &Connection, peer: ClusterId, name: &str, side: Side) -> Option<Duration> {
         let (_, certificate) = x509_parser::parse_x509_certificate(connection.chain.first()?).ok()?;
         let not_after: u64 = certificate.validity().not_after.timestamp().try_into().ok()?;
-        let is_late_from = warn_from(&certificate);
-        let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - is_late_from) / 10);
+        let late_from = warn_from(&certificate);
+        let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - late_from) / 10);
 
-        // A warning needs a connection from after that time, and only the caller can make one.
+        // The peer may have renewed its certificate since this connection began. So a warning waits until a new
+        // connection has been made, and only the side that calls can make one.
         let is_called = matches!(side, Side::Server);
-        let warn_from = if is_called { is_late_from + (max_age + 2 * AUTHENTICATE_EVERY).as_secs() } else { not_after };
+        let warn_from = if is_called { late_from + (max_age + 2 * AUTHENTICATE_EVERY).as_secs() } else { not_after };
         let seen = SeenCertificate { warn_from, not_after, holder: format!("peer {name}") };
         self.certificates.lock().insert((peer, is_called), seen);
-        (self.clock.unix_ms() / 1000 >= is_late_from).then_some(max_age)
+
+        let expires_soon = self.clock.unix_ms() / 1000 >= late_from;
+        if expires_soon { Some(max_age) } else { None }
     }
 
-    /// Connects to a cluster, and requests its exports or presents its token. Nothing is sent to another cluster.
+    /// Connects to a cluster, and requests its exports or presents its token. Nothing is sent unless the other side has
+    /// a certificate of one of these `authorities`.
     pub(super) async fn greet(
         &self,
         address: &str,
@@ -164,6 +174,7 @@ impl Peering {
                 Subscription::of(replica, cluster),
             ))
         })?;
+
         connection.send(&hello).await?;
         let answer = connection.receive_within(GREET_WITHIN).await?;
         let (description, applied) = self.store.read(|replica| peering::welcomed(replica, cluster, answer))?;
@@ -171,11 +182,13 @@ impl Peering {
     }
 }
 
-/// The more informative of the refusals at two addresses of one cluster.
+/// The more informative of the refusals at two addresses of one cluster: any answer says more than none. Otherwise the
+/// earlier one.
 pub(super) fn more_informative(earlier: Option<PeeringRefusal>, later: PeeringRefusal) -> PeeringRefusal {
-    earlier
-        .filter(|earlier| earlier.reason != Reason::Unavailable || later.reason == Reason::Unavailable)
-        .unwrap_or(later)
+    match earlier {
+        Some(earlier) if earlier.reason != Reason::Unavailable || later.reason == Reason::Unavailable => earlier,
+        _ => later,
+    }
 }
 
 /// A refusal that names the address at which it happened.

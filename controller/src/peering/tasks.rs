@@ -1,4 +1,10 @@
-//! The tasks of peering: the listener, its publication, and on the leader one import for each peer.
+//! The tasks of peering with other operators' clusters. `runtime` spawns [`Peering::run`].
+//!
+//! ```text
+//!   publish               this controller's listener ──▶ the replicated state ──▶ peers learn its address
+//!   listen                each accepted connection ────▶ a task of `export`
+//!   import_while_leader   each peer ───────────────────▶ a task of `import`, on the leader only
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +18,7 @@ use super::connection::Connection;
 use super::import::Import;
 use super::service::Peering;
 use crate::internal::model::peering::{ClusterId, Listener, MAX_LISTENERS, PeeringChange};
-use crate::internal::model::{Level, Model};
+use crate::internal::model::{Level, Model, NodeId};
 use crate::random::random_u64;
 
 /// Interval at which a controller with peers checks whether it leads.
@@ -32,6 +38,7 @@ impl Peering {
         tokio::join!(self.publish(gateway, listener), self.listen(incoming), self.import_while_leader());
     }
 
+    /// Serves each accepted connection in a task of its own.
     async fn listen(&self, mut incoming: mpsc::Receiver<Connection>) {
         let mut connections = JoinSet::new();
         while let Some(connection) = incoming.recv().await {
@@ -46,15 +53,10 @@ impl Peering {
         loop {
             changed.mark_unchanged();
             let listener = own.borrow_and_update().clone();
-            let is_due = |model: &Model| {
-                let published = model.listeners().get(&gateway);
-                let has_room = published.is_some() || model.listeners().len() < MAX_LISTENERS;
-                published != listener.as_ref() && has_room && model.is_held_by(gateway, self.store.id())
-            };
-            if self.store.read(|replica| replica.level() >= Level::V21 && is_due(replica)) {
-                if let Err(error) =
-                    self.propose(PeeringChange::PutListener { gateway, listener, nonce: random_u64() }).await
-                {
+            let is_due = self.store.read(|replica| must_publish(replica, gateway, self.store.id(), listener.as_ref()));
+            if is_due {
+                let change = PeeringChange::PutListener { gateway, listener, nonce: random_u64() };
+                if let Err(error) = self.propose(change).await {
                     tracing::debug!(%error, "the listener for peers is not published yet");
                 }
                 sleep(PUBLISH_EVERY).await;
@@ -68,6 +70,7 @@ impl Peering {
         }
     }
 
+    /// Keeps one import running for each peer while this controller leads, and none otherwise.
     async fn import_while_leader(&self) {
         let mut changed = self.store.changed();
         let mut tasks = JoinSet::new();
@@ -83,10 +86,15 @@ impl Peering {
             if has_peers && !self.store.is_leader() {
                 peers.clear();
             }
-            imports.extract_if(.., |peer, _| !peers.contains(peer)).for_each(|(_, task)| task.abort());
-            for peer in peers {
-                imports.entry(peer).or_insert_with(|| tasks.spawn(Import::new(self.clone(), peer.0).run()));
+
+            for (_, task) in imports.extract_if(.., |peer, _| !peers.contains(peer)) {
+                task.abort();
             }
+            for peer @ (cluster, _) in peers {
+                imports.entry(peer).or_insert_with(|| tasks.spawn(Import::new(self.clone(), cluster).run()));
+            }
+
+            // A change of the leader does not change the replica, so it has to be polled.
             tokio::select! {
                 Ok(()) = changed.changed() => {}
                 () = sleep(LEADERSHIP_EVERY), if has_peers => {}
@@ -94,4 +102,12 @@ impl Peering {
             }
         }
     }
+}
+
+/// Whether the replicated state lacks this controller's listener, or its removal, and would accept the change.
+fn must_publish(model: &Model, gateway: GatewayId, node: NodeId, listener: Option<&Listener>) -> bool {
+    let published = model.listeners().get(&gateway);
+    let knows_peering = model.level() >= Level::V21;
+    let has_room = published.is_some() || model.listeners().len() < MAX_LISTENERS;
+    published != listener && knows_peering && has_room && model.is_held_by(gateway, node)
 }

@@ -45,6 +45,7 @@ impl Identity {
         Self::for_protocol(PROTOCOL, chain, key)
     }
 
+    /// The same with another application protocol (ALPN).
     pub fn for_protocol(
         protocol: &[u8],
         chain: Vec<CertificateDer<'static>>,
@@ -53,6 +54,7 @@ impl Identity {
         let provider = Arc::new(ring::default_provider());
         let verifier = Arc::new(Verifier(KeyHolder));
         let versions = [&rustls::version::TLS13];
+
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions)?
             .dangerous()
@@ -62,6 +64,7 @@ impl Identity {
             .with_protocol_versions(&versions)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key)?;
+
         client.alpn_protocols = vec![protocol.to_vec()];
         server.alpn_protocols = vec![protocol.to_vec()];
         // A resumed session would present the certificates of an earlier one.
@@ -130,6 +133,7 @@ impl Tls {
     async fn listen_with(self, pending: PendingConnections, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = pin!(handshakes(TcpListenerStream::new(listener), |tcp| {
+            // `None` closes the connection: there is no certificate, or there are too many connections.
             let identity = self.0.borrow().clone()?;
             let source = tcp.peer_addr().ok()?.ip().to_canonical();
             let permit = permits.clone().try_acquire_owned().ok()?;
@@ -145,6 +149,7 @@ impl Tls {
     }
 }
 
+/// Makes the server's handshake. `None` if it fails, times out, or is evicted from its `place` by newer connections.
 async fn accept(
     identity: Identity,
     tcp: TcpStream,
@@ -158,6 +163,7 @@ async fn accept(
         tracing::debug!("a TLS handshake at the listener for peers was evicted by newer connections");
         return None;
     };
+
     match result {
         Ok(Ok(stream)) => {
             let chain = presented(stream.get_ref().1);
@@ -176,6 +182,7 @@ async fn accept(
     None
 }
 
+/// The other side's certificates, in DER.
 fn presented(state: &CommonState) -> Vec<Vec<u8>> {
     state.peer_certificates().unwrap_or_default().iter().map(|certificate| certificate.to_vec()).collect()
 }

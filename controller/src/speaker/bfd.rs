@@ -1,6 +1,11 @@
-//! Sockets and clock of the BFD sessions.
+//! Sockets and clock of the BFD sessions (RFC 5880), which detect within a fraction of a second that a BGP neighbour is
+//! unreachable. The pure [`Sessions`] speak the protocol.
 //!
 //! They have a thread of their own: packets that wait behind other tasks of the runtime would end sessions.
+//!
+//! ```text
+//!   speaker::run ──peers──▶ BfdThread ──▶ Speaker, on the thread ──states──▶ the tasks of the BGP sessions
+//! ```
 
 mod socket;
 
@@ -63,6 +68,7 @@ impl BfdThread {
     }
 }
 
+/// The state of the thread.
 struct Speaker {
     start: Instant,
     sessions: Sessions,
@@ -90,6 +96,7 @@ impl Speaker {
         }
     }
 
+    /// Receives and sends packets until there are no peers left.
     fn serve(&mut self, receiver: &UdpSocket) {
         while self.follow_peers() {
             let until = self.sessions.deadline().unwrap_or(Duration::MAX);
@@ -98,7 +105,9 @@ impl Speaker {
                 tracing::warn!(%error, "BFD cannot wait for packets");
                 std::thread::sleep(wait);
             }
-            // Before the packets are read: if this thread was suspended, they may be all that keeps a session up.
+
+            // The time is taken before the packets are read. If this thread was suspended, they may be all that keeps
+            // a session up.
             let now = self.start.elapsed();
             self.receive(receiver, now);
             for (neighbour, packet) in self.sessions.poll(now, random_u64() as u8) {
@@ -136,12 +145,13 @@ impl Speaker {
 
     /// Opens the socket at the port of control packets. `None` if there are no sessions to serve.
     fn open(&mut self) -> Option<UdpSocket> {
-        let mut last = None;
+        let mut last_error = None;
         while self.follow_peers() {
             match socket::receiver() {
                 Ok(receiver) => return Some(receiver),
                 Err(error) => {
-                    if last.replace(error.kind()) != Some(error.kind()) {
+                    if last_error != Some(error.kind()) {
+                        last_error = Some(error.kind());
                         tracing::error!(
                             %error,
                             "no BFD, because UDP port {PORT} is not available; if a routing daemon of this machine \
@@ -150,7 +160,7 @@ impl Speaker {
                     }
                 }
             }
-            // Short, because the thread may have to end.
+            // The pause is taken in short steps, because the thread may have to end.
             let attempt = Instant::now();
             while attempt.elapsed() < RETRY && self.follow_peers() {
                 std::thread::sleep(MAX_WAIT);
@@ -159,6 +169,7 @@ impl Speaker {
         None
     }
 
+    /// Passes the packets that have arrived to their sessions.
     fn receive(&mut self, receiver: &UdpSocket, now: Duration) {
         for _ in 0..MAX_BATCH {
             let mut payload = [0; MAX_PACKET];
@@ -174,6 +185,7 @@ impl Speaker {
         }
     }
 
+    /// Publishes the states if they have changed, and logs sessions that come up or go down.
     fn publish(&self) {
         let new: BTreeMap<_, _> = self.sessions.iter().map(|(address, session)| (address, session.state())).collect();
         if *self.states.borrow() == new {
@@ -216,10 +228,13 @@ impl Transmitter {
         Self { peer, socket: None, last_error: None }
     }
 
+    /// Sends a packet. An error is logged only if it differs from the last one.
     fn send(&mut self, packet: &Packet) {
         let error = self.try_send(packet).err();
         let kind = error.as_ref().map(io::Error::kind);
-        if let Some(error) = error.filter(|_| kind != self.last_error) {
+        if kind != self.last_error
+            && let Some(error) = error
+        {
             let BfdPeer { address, source, .. } = &self.peer;
             tracing::warn!(neighbour = %address, ?source, %error, "BFD packets cannot be sent");
         }

@@ -1,4 +1,13 @@
-//! The task of a BGP session: connects, moves bytes between the connection and the state machine, publishes the state.
+//! The task of one BGP session. The pure state machine [`Session`] speaks the protocol; this module gives it a socket
+//! and a clock.
+//!
+//! ```text
+//!   announcement, configuration, BFD ──▶ Session ◀──bytes──▶ TCP connection to the neighbour
+//!                                           └──▶ SessionStatus, for the actor and the operator API
+//! ```
+//!
+//! `speaker::run` spawns [`run`] for each neighbour. The collector of the labs uses [`ConnectedSession`] for the
+//! connections that it accepts.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -45,11 +54,16 @@ pub(super) async fn run(
     let mut status = SessionStatus::new(&peer);
     // The BFD session may have its state already.
     bfd_states.mark_changed();
+
     loop {
         connected.session.announce_ipv6(connected.now(), *ipv6.borrow_and_update());
         connected.settle();
         status.update(&peer, &connected.session);
-        sessions.send_if_modified(|all| all.insert(address, status.clone()).as_ref() != Some(&status));
+        sessions.send_if_modified(|all| {
+            let before = all.insert(address, status.clone());
+            before.as_ref() != Some(&status)
+        });
+
         // The announcement comes first: a neighbour that sends without end must not delay a withdrawal.
         tokio::select! {
             biased;
@@ -60,6 +74,7 @@ pub(super) async fn run(
                 let next = announcement.borrow_and_update().clone();
                 connected.session.announce(connected.now(), next);
             }
+            // The next turn of the loop passes it to the session.
             Ok(()) = ipv6.changed() => {}
             changed = config.changed() => {
                 if changed.is_err() {
@@ -79,18 +94,13 @@ pub(super) async fn run(
             }
             Ok(()) = bfd_states.changed() => {
                 let state = bfd_states.borrow_and_update().get(&address).copied();
-                let was_up = status.bfd == Some(bfd::State::Up);
-                match state {
-                    Some(bfd::State::Up) if !was_up => connected.session.path_up(connected.now()),
-                    // Init: the state Down was too short to be seen.
-                    Some(bfd::State::Down | bfd::State::Init) if was_up => connected.session.path_down(connected.now()),
-                    _ => {}
-                }
+                connected.follow_bfd(status.bfd, state);
                 status.bfd = state;
             }
             () = connected.wait() => {}
         }
     }
+
     tracing::info!("BGP session with {address} ends, because the configuration no longer has the neighbour");
     connected.deconfigure();
     sessions.send_modify(|all| _ = all.remove(&address));
@@ -113,6 +123,7 @@ impl SessionStatus {
         status
     }
 
+    /// Copies the session's state, and logs its changes.
     fn update(&mut self, peer: &Peer, session: &Session) {
         let address = peer.neighbour.address;
         let last_error = session.last_error().map(ToString::to_string).unwrap_or_default();
@@ -122,19 +133,24 @@ impl SessionStatus {
                 // The interface may have got its address after the start.
                 self.check_next_hop(peer);
             }
-            (self.state, self.since) = (session.state(), Instant::now());
+            self.state = session.state();
+            self.since = Instant::now();
         }
         if self.last_error != last_error {
             tracing::warn!("BGP session with {address}: {last_error}");
             self.last_error = last_error;
         }
         self.carries_ipv6 = session.carries_ipv6();
-        (self.established, self.rejected) = (session.established(), session.rejected());
+        self.established = session.established();
+        self.rejected = session.rejected();
     }
 
+    /// Warns once if the routes' next hop is not on the neighbour's link.
     fn check_next_hop(&mut self, peer: &Peer) {
         let warning = off_link::warning(peer.neighbour.address, peer.session.path.next_hop);
-        if let Some(new) = warning.as_ref().filter(|_| warning != self.off_link) {
+        if warning != self.off_link
+            && let Some(new) = &warning
+        {
             tracing::warn!("{new}");
         }
         self.off_link = warning;
@@ -143,6 +159,7 @@ impl SessionStatus {
 
 type Connecting = Pin<Box<dyn Future<Output = Result<TcpStream, ConnectError>> + Send>>;
 
+/// The TCP connection of a session.
 pub(super) enum Connection {
     Closed,
     Connecting(Connecting),
@@ -155,11 +172,13 @@ pub(super) struct ConnectedSession {
     connection: Connection,
     /// `None`: the neighbour connects.
     neighbour: Option<NeighbourConfig>,
+    /// The zero of the session's clock.
     start: Instant,
     buffer: Box<[u8]>,
 }
 
 impl ConnectedSession {
+    /// `neighbour` is `None` for a connection that was accepted.
     pub(super) fn new(config: SessionConfig, connection: Connection, neighbour: Option<NeighbourConfig>) -> Self {
         let mut session = Session::new(config, Duration::ZERO, random_u64());
         if matches!(connection, Connection::Open(_)) {
@@ -176,8 +195,20 @@ impl ConnectedSession {
         connected
     }
 
+    /// The time of the session's clock.
     pub(super) fn now(&self) -> Duration {
         self.start.elapsed()
+    }
+
+    /// Tells the session when BFD finds that the path to the neighbour works or has failed.
+    fn follow_bfd(&mut self, before: Option<bfd::State>, state: Option<bfd::State>) {
+        let was_up = before == Some(bfd::State::Up);
+        match state {
+            Some(bfd::State::Up) if !was_up => self.session.path_up(self.now()),
+            // Init means that the state Down was too short to be seen.
+            Some(bfd::State::Down | bfd::State::Init) if was_up => self.session.path_down(self.now()),
+            _ => {}
+        }
     }
 
     /// Does all that is due and possible without waiting.
@@ -197,6 +228,7 @@ impl ConnectedSession {
         }
     }
 
+    /// Opens and closes connections, as the session asks.
     fn act(&mut self) {
         while let Some(action) = self.session.next_action() {
             match (action, self.neighbour.clone()) {
@@ -216,6 +248,7 @@ impl ConnectedSession {
         }
     }
 
+    /// Writes as much of the session's output as the socket takes.
     fn write(&mut self) -> io::Result<()> {
         while let Connection::Open(stream) = &self.connection
             && !self.session.output().is_empty()
@@ -238,10 +271,9 @@ impl ConnectedSession {
                 None => pending().await,
             }
         };
-        let interest = match self.session.output().is_empty() {
-            true => Interest::READABLE,
-            false => Interest::READABLE | Interest::WRITABLE,
-        };
+        let has_output = !self.session.output().is_empty();
+        let interest = if has_output { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+
         // Received bytes come before the timer: after a stall of this process they prove that the neighbour is there.
         tokio::select! {
             biased;
@@ -260,6 +292,7 @@ impl ConnectedSession {
     }
 }
 
+/// What has happened on a connection.
 enum Event {
     Connected,
     /// Length; 0: the neighbour has closed the connection.
@@ -268,6 +301,7 @@ enum Event {
 }
 
 impl Connection {
+    /// Waits until the connection is made, has bytes, or can take some. May be cancelled.
     async fn next(&mut self, interest: Interest, buffer: &mut [u8]) -> Result<Event, SessionError> {
         match self {
             Self::Closed => pending().await,

@@ -50,11 +50,13 @@ pub async fn collect(listener: TcpListener, config: CollectorConfig, routes: wat
                 continue;
             }
         };
+
         let IpAddr::V4(address) = address else { continue };
         let Some(remote_as) = config.neighbours.get(&address) else { continue };
         let session = session(&config, *remote_as);
         // A new connection replaces the previous one, whose end may not have arrived (RFC 4724 §4.2).
-        if let Some(previous) = sessions.insert(address, tasks.spawn(serve(stream, address, session, routes.clone()))) {
+        let task = tasks.spawn(serve(stream, address, session, routes.clone()));
+        if let Some(previous) = sessions.insert(address, task) {
             previous.abort();
         }
     }
@@ -88,11 +90,14 @@ async fn serve(stream: TcpStream, address: Ipv4Addr, config: SessionConfig, rout
         // Until the End-of-RIB marker, the routes of the previous session stay.
         if session.has_received_end_of_rib() {
             routes.send_if_modified(|all| {
-                all.insert(address, session.routes().clone()).as_ref() != Some(session.routes())
+                let before = all.insert(address, session.routes().clone());
+                before.as_ref() != Some(session.routes())
             });
         }
         connected.wait().await;
     }
+
+    // A neighbour that restarts keeps its routes for a while. Its next connection aborts this task.
     if let Some(time) = connected.session.kept_after_end() {
         sleep(time).await;
     }

@@ -1,4 +1,5 @@
-//! Sockets of the announcement: BGP and BFD sessions with the routers of the site, or routes in the kernel.
+//! Sockets of the announcement: BGP and BFD sessions with the routers of the site, or routes in the kernel. `runtime`
+//! spawns `run`, and the actor decides what is announced. The protocols' state machines are in [`crate::announce`].
 //!
 //! ```text
 //!   Announcement ─┬─▶ bgp: a task for each neighbour ─▶ Sessions
@@ -56,6 +57,7 @@ pub(crate) struct SessionStatus {
     pub(crate) rejected: u64,
     /// A warning if the routes' next hop is not on the neighbour's link.
     pub(crate) off_link: Option<String>,
+    /// The session has the address family IPv6 unicast.
     pub(crate) carries_ipv6: bool,
 }
 
@@ -72,28 +74,27 @@ pub(crate) async fn run(
     if first.routing.announce.as_ref().is_some_and(|announce| announce.via == AnnounceVia::Kernel) {
         return kernel_routes::run(first.gateway.address, announcement).await;
     }
+
     let mut bfd = bfd::BfdThread::default();
+    // The task of a session ends by itself when its neighbour leaves the configuration, and returns that address.
     let mut tasks = JoinSet::new();
     let mut running = BTreeSet::new();
     loop {
         let file = config.borrow_and_update().clone();
         bfd.set_peers(neighbours(&file).filter_map(bfd_peer).collect());
         for address in neighbours(&file).map(|neighbour| neighbour.address) {
-            if running.insert(address) {
-                let session = bgp::run(
-                    address,
-                    config.clone(),
-                    announcement.clone(),
-                    ipv6.clone(),
-                    bfd.states(),
-                    sessions.clone(),
-                );
-                tasks.spawn(async move {
-                    session.await;
-                    address
-                });
+            let is_new = running.insert(address);
+            if !is_new {
+                continue;
             }
+            let session =
+                bgp::run(address, config.clone(), announcement.clone(), ipv6.clone(), bfd.states(), sessions.clone());
+            tasks.spawn(async move {
+                session.await;
+                address
+            });
         }
+
         tokio::select! {
             biased;
             changed = announcement.changed() => if changed.is_err() { return },
@@ -129,6 +130,7 @@ fn neighbours(file: &ConfigFile) -> impl Iterator<Item = &NeighbourConfig> {
     file.routing.announce.iter().flat_map(|announce| &announce.neighbours)
 }
 
+/// `None` if the neighbour has no BFD.
 fn bfd_peer(neighbour: &NeighbourConfig) -> Option<bfd::BfdPeer> {
     let interval = Duration::from_millis(neighbour.bfd_ms?.into());
     Some(bfd::BfdPeer { address: neighbour.address, source: neighbour.source, interval })
@@ -169,10 +171,17 @@ impl Peer {
 
     /// Whether a connection that was opened for `earlier` serves this configuration: sockets and OPEN are the same.
     fn can_continue(&self, earlier: &Self) -> bool {
-        let socket = |n: &NeighbourConfig| (n.port, n.source, n.password_file.clone(), n.ttl_security);
+        // The attributes of the path are not in the OPEN message, so an UPDATE can change them.
         let with_earlier_path = SessionConfig { path: earlier.session.path.clone(), ..self.session.clone() };
-        socket(&self.neighbour) == socket(&earlier.neighbour)
+        have_same_socket(&self.neighbour, &earlier.neighbour)
             && with_earlier_path == earlier.session
             && self.ipv6_next_hop == earlier.ipv6_next_hop
     }
+}
+
+fn have_same_socket(one: &NeighbourConfig, other: &NeighbourConfig) -> bool {
+    one.port == other.port
+        && one.source == other.source
+        && one.password_file == other.password_file
+        && one.ttl_security == other.ttl_security
 }

@@ -29,7 +29,8 @@ fn network_without(networks: &[Network], neighbour: Ipv4Addr, next_hop: Ipv4Addr
     let shared = networks.iter().filter(|network| network.prefix.contains(neighbour) && !neighbour.is_loopback());
     let link = shared.max_by_key(|network| network.prefix.length())?;
     let mut on_link = networks.iter().filter(|network| network.interface == link.interface);
-    (!on_link.any(|network| network.prefix.contains(next_hop))).then_some(link.prefix)
+    let has_next_hop = on_link.any(|network| network.prefix.contains(next_hop));
+    if has_next_hop { None } else { Some(link.prefix) }
 }
 
 fn networks() -> io::Result<Vec<Network>> {

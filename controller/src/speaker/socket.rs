@@ -1,4 +1,5 @@
-//! TCP connections of BGP sessions.
+//! TCP connections of BGP sessions, with the options that routers expect: a TTL of 255 (RFC 5082), and a password by
+//! TCP-MD5 (RFC 2385). `bgp` and `collector` call it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,7 @@
-//! UDP sockets of BFD (RFC 5881 §4, §5).
+//! UDP sockets of BFD (RFC 5881 §4, §5), for the thread in `bfd.rs`.
+//!
+//! One socket receives the packets of all neighbours, with their TTL: only a packet with 255 has come from the link
+//! itself. Each session sends from a socket of its own, because it needs its own source port.
 
 use std::io;
 use std::mem;
@@ -28,6 +31,7 @@ pub(super) fn receiver() -> io::Result<UdpSocket> {
     receiver_at(PORT)
 }
 
+/// The same at any port, for tests.
 pub(super) fn receiver_at(port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
     socket.set_nonblocking(true)?;
