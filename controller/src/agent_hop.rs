@@ -1,4 +1,7 @@
-//! The way from a switch to its machine's agent, which is no uplink.
+//! The link from a switch to the *agent* on the same machine: the daemon that keeps the tunnels to joined machines.
+//!
+//! The site's configuration has that link as an ordinary port and next hop. It is no uplink, so the announcement, the
+//! log and `dmux status` have to tell it from the others.
 
 use dmux_wire::internal::INNER_PREFIX;
 
@@ -9,8 +12,12 @@ pub const AGENT_HOP: &str = "agent";
 
 /// The switch's port to the agent. `None` without an agent, even if a router's next hop is named [`AGENT_HOP`].
 pub(crate) fn agent_port(site: &SiteConfig) -> Option<u16> {
+    // The joined machines have their addresses in this prefix.
     let has_machines = site.routes.iter().any(|route| route.prefix == INNER_PREFIX);
-    site.next_hops.get(AGENT_HOP).filter(|_| has_machines).map(|hop| hop.port)
+    if !has_machines {
+        return None;
+    }
+    site.next_hops.get(AGENT_HOP).map(|hop| hop.port)
 }
 
 /// Whether the switch's default route leads to the agent, so that the switch has no uplink of its own.

@@ -58,6 +58,7 @@ pub(crate) fn in_this_task<T>(access: impl FnOnce() -> T) -> T {
 #[derive(Debug, Default)]
 pub(crate) struct LastText {
     text: Arc<Mutex<Option<String>>>,
+    /// Held by the thread that reads, so that a hanging disk holds only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -122,6 +123,7 @@ impl FreeSpace {
         Self(Mutex::new(free_bytes(dir)))
     }
 
+    /// `None` if the file system cannot be read.
     pub fn bytes(&self) -> Option<u64> {
         *self.0.lock()
     }
@@ -167,11 +169,13 @@ pub(crate) struct WriteTest {
 }
 
 impl WriteTest {
+    /// Whether a write has been running for so long that the disk may be why there is no quorum.
     pub fn is_slow(&self) -> bool {
         self.running_for.is_some_and(|time| time >= SLOW_WRITE)
     }
 }
 
+/// Writes a small file from time to time, so that `dmux status` knows whether the disk works.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTests(Mutex<WriteTimes>);
 
@@ -214,6 +218,7 @@ pub(crate) struct DiskWatch {
     dir: PathBuf,
     /// The time of the next test write; `None` while the store writes.
     next_write_test: Option<Instant>,
+    /// The pause between the last failure and its first test write.
     restart_pause: Duration,
     last_restart: Option<Instant>,
 }
@@ -227,6 +232,7 @@ impl DiskWatch {
     pub async fn may_restart(&mut self, error: &impl std::fmt::Display) -> bool {
         let now = Instant::now();
         let Some(due) = self.next_write_test else {
+            // The failure is new.
             tracing::error!("{}", unwritable_warning(error));
             let has_failed_again = self.last_restart.is_some_and(|at| now < at + RESTART_PAUSE.max);
             self.restart_pause =
@@ -237,6 +243,7 @@ impl DiskWatch {
         if now < due {
             return false;
         }
+
         self.next_write_test = Some(now + WRITE_TEST_INTERVAL);
         let dir = self.dir.clone();
         let test = move || free_bytes(&dir).is_none_or(|free| free >= SPACE_TO_START) && test_write(&dir).is_ok();

@@ -1,4 +1,8 @@
 //! The state from which this gateway serves: its replica, with its provisional registrations.
+//!
+//! Without a quorum, the cluster cannot record a router that registers here. The gateway serves it all the same, from
+//! an *overlay*: a copy of the replica with that registration added. The actor and the operator API read through
+//! [`KnownState`], which shows the overlay while there is one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +30,7 @@ pub(crate) struct KnownState {
 }
 
 impl KnownState {
+    /// Begins without an overlay.
     pub fn new(store: Store<Replicated>) -> Self {
         Self { store, overlay: Arc::default() }
     }
@@ -38,14 +43,17 @@ impl KnownState {
         }
     }
 
+    /// The registrations that only this gateway has.
     pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
         self.overlay.read_recursive().as_ref().map(|overlay| overlay.provisional.clone()).unwrap_or_default()
     }
 
+    /// Whether reads show an overlay in place of the replica.
     pub fn has_overlay(&self) -> bool {
         self.overlay.read_recursive().is_some()
     }
 
+    /// Locks the overlay for a change. Reading the state meanwhile would deadlock.
     pub fn overlay(&self) -> RwLockWriteGuard<'_, Option<Overlay>> {
         self.overlay.write()
     }

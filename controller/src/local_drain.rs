@@ -33,7 +33,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Copy)]
 enum Write {
     Running,
+    /// The file has this request; `None` means that there is no file.
     Done(Option<bool>),
+    /// This request could not be written.
     Failed(Option<bool>),
 }
 
@@ -57,10 +59,12 @@ impl LocalDrain {
         Self { file, requested: watch::Sender::new(requested), write: watch::Sender::new(Write::Running) }
     }
 
+    /// Receiver of [`Self::requested`].
     pub fn subscribe(&self) -> watch::Receiver<Option<bool>> {
         self.requested.subscribe()
     }
 
+    /// Whether the gateway is drained; `None` if the replicated state decides.
     pub fn requested(&self) -> Option<bool> {
         *self.requested.borrow()
     }
@@ -123,7 +127,16 @@ impl LocalDrain {
             };
             // Fails only when the controller stops.
             let _ = store.changed().wait_for(|applied| *applied >= index).await;
-            if self.requested.send_if_modified(|requested| requested.take_if(|last| *last == draining).is_some()) {
+
+            // The request is dropped, unless an operator has made the opposite one meanwhile.
+            let is_dropped = self.requested.send_if_modified(|requested| {
+                let is_recorded = *requested == Some(draining);
+                if is_recorded {
+                    *requested = None;
+                }
+                is_recorded
+            });
+            if is_dropped {
                 tracing::info!(draining, "the cluster has recorded the request to drain or undrain this gateway");
             }
         }

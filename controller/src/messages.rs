@@ -1,4 +1,5 @@
-//! Conversions for messages that several calls of the operator API contain.
+//! Conversions between the replicated state and those messages that both the operator API and the actor's events
+//! contain.
 
 use dmux_api::states::PeerState;
 use dmux_api::v1;
@@ -7,10 +8,12 @@ use dmux_wire::{ProtocolId, ProviderId};
 use crate::internal::model::peering::PeerCluster;
 use crate::internal::model::{Destination, Registered};
 
+/// The message for a metanet: the network of one protocol and provider.
 pub(crate) fn metanet_name(id: Destination) -> v1::MetanetName {
     v1::MetanetName { protocol: id.protocol.0.into(), provider: id.provider.0 }
 }
 
+/// The reverse. Provider 0 means any provider. The error is a text for the operator.
 pub(crate) fn metanet_id(name: Option<&v1::MetanetName>) -> Result<Destination, String> {
     let name = name.ok_or("give the metanet's protocol")?;
     let protocol = u16::try_from(name.protocol).ok().filter(|&p| p > 0);
@@ -19,6 +22,7 @@ pub(crate) fn metanet_id(name: Option<&v1::MetanetName>) -> Result<Destination, 
     Ok(Destination { protocol: ProtocolId(protocol), provider })
 }
 
+/// The short description of a registered router.
 pub(crate) fn to_considered(registered: &Registered) -> v1::Considered {
     let registration = &registered.registration;
     v1::Considered {
@@ -33,11 +37,12 @@ pub(crate) fn to_considered(registered: &Registered) -> v1::Considered {
 
 /// Whether a peer's exports arrive, and the reason if not.
 pub(crate) fn peer_state(peer: &PeerCluster, has_quorum: bool) -> (PeerState, String) {
-    // A cluster without a quorum imports nothing, and cannot record that.
-    let no_quorum = || (!has_quorum).then(|| "this controller has no quorum".to_owned());
-    match peer.lost.as_ref().map(|lost| lost.why.clone()).or_else(no_quorum) {
-        None => (PeerState::Connected, String::new()),
-        Some(why) if peer.has_imports() => (PeerState::Suspect, why),
-        Some(why) => (PeerState::Disconnected, why),
-    }
+    let why = match &peer.lost {
+        Some(lost) => lost.why.clone(),
+        // A cluster without a quorum imports nothing, and cannot record that.
+        None if !has_quorum => "this controller has no quorum".to_owned(),
+        None => return (PeerState::Connected, String::new()),
+    };
+    let state = if peer.has_imports() { PeerState::Suspect } else { PeerState::Disconnected };
+    (state, why)
 }

@@ -1,5 +1,6 @@
 //! A problem that an operator can mend, for `dmux status` and the log.
 
+/// What is wrong, and what to do about it. Both are parts of one sentence.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}: {remedy}")]
 pub(crate) struct Problem {

@@ -1,4 +1,8 @@
-//! The adapter between the model and the replicated log.
+//! The adapter between the model and the replicated log. `dmux-raft-store` replicates commands of any [`Application`];
+//! this makes dmux's [`Model`] one.
+//!
+//! A *level* is a version of the formats of commands and replies. The cluster raises its level only when all
+//! controllers know the next one, so everything is encoded for the cluster's present level.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -8,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::internal;
-use crate::model::{Command, Level, Model, Reply};
+use crate::internal::model::{Command, Level, Model};
 
 /// Maximum time for which the acknowledgement of a change waits until this controller has it for a restart without a
 /// quorum. The change is committed by then, so it is acknowledged even if the leader has just become unreachable.
@@ -28,13 +32,14 @@ impl Deref for Replicated {
 
 impl Application for Replicated {
     type Command = Command;
-    type Reply = Reply;
+    // The released copy of the reply, because users see this type. dmux itself uses `apply_and_reply` and `propose_as`.
+    type Reply = crate::model::Reply;
     // Version of the envelope. The model's snapshots inside have their own version.
     const SNAPSHOT_VERSION: u16 = 1;
     const FIRST_LEVEL: u8 = Level::FIRST.0;
     const NEWEST_LEVEL: u8 = Level::NEWEST.0;
 
-    fn apply(&mut self, index: u64, command: Command) -> Reply {
+    fn apply(&mut self, index: u64, command: Command) -> Self::Reply {
         self.0.apply(index, &command).downgraded_to(self.0.level())
     }
 

@@ -151,8 +151,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Supervises the tasks and handles reloads, until the controller has to end or to start again. Then stops the tasks
-    /// and the store.
+    /// Supervises the tasks and handles reloads, until the controller has to end or to start again. Then stops the
+    /// tasks and the store.
     async fn serve(
         &mut self,
         mut shutdown: impl Future<Output = ()> + Unpin,

@@ -1,4 +1,5 @@
-//! Expiry of certificates, with early warnings.
+//! When certificates expire, with early warnings: in the log once a day, and for `dmux status` and `--check`. All times
+//! are durations since the Unix epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +24,16 @@ pub struct Expiry {
 }
 
 impl Expiry {
+    /// The expiry of a file.
+    ///
     /// # Errors
     /// There is no certificate in the file.
     pub fn of(pem: &Pem) -> Result<Self, CertificateError> {
         let all = certificates(pem)?;
         let first = all.iter().filter_map(|der| Self::of_one(&pem.name, der)).min_by_key(|one| (one.at, one.warn_from));
-        let never = Duration::ZERO;
-        Ok(first.unwrap_or_else(|| Self { file: pem.name.clone(), at: never, warn_from: never, valid_from: never }))
+        // A file whose certificates cannot be parsed counts as expired.
+        let epoch = Duration::ZERO;
+        Ok(first.unwrap_or_else(|| Self { file: pem.name.clone(), at: epoch, warn_from: epoch, valid_from: epoch }))
     }
 
     fn of_one(file: &str, der: &CertificateDer<'_>) -> Option<Self> {
@@ -43,6 +47,7 @@ impl Expiry {
         })
     }
 
+    /// The expiry of a certificate that a router, a member, an endpoint or a peer has shown.
     pub(crate) fn of_seen(SeenCertificate { warn_from, not_after, holder }: SeenCertificate) -> Self {
         Self {
             file: holder,

@@ -23,7 +23,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring;
 use rustls::server::WebPkiClientVerifier;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError as Refused, Error as TlsError, InconsistentKeys, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -150,20 +150,33 @@ impl fmt::Display for Span {
 /// Checks a server's certificate: the dates of the chain, and that the key belongs to it.
 pub fn check_pair(certificate: &Pem, key: &Pem, unix: Duration) -> Result<(), CertificateError> {
     let chain = certificates(certificate)?;
-    let dates = chain.iter().try_for_each(|der| check_dates(&certificate.name, der, unix));
-    let private = PrivateKeyDer::from_pem_slice(key.text.as_bytes());
-    let signer = private.as_ref().ok().and_then(|private| ring::sign::any_supported_type(private).ok());
-    let signer = signer.ok_or_else(|| match (passphrase_fault(&key.text), &private) {
-        (Some(why), _) => unusable(key, why),
-        (None, Ok(private)) => unusable(key, unsupported_key(private.secret_der())),
-        (None, Err(_)) => CertificateError::NoKey(key.name.clone()),
-    })?;
-    match CertifiedKey::new(chain, signer).keys_match() {
-        Ok(()) | Err(TlsError::InconsistentKeys(InconsistentKeys::Unknown)) => dates,
+    // A wrong key is reported before wrong dates, because TLS cannot even use it.
+    match CertifiedKey::new(chain.clone(), signing_key(key)?).keys_match() {
+        Ok(()) | Err(TlsError::InconsistentKeys(InconsistentKeys::Unknown)) => {
+            chain.iter().try_for_each(|der| check_dates(&certificate.name, der, unix))
+        }
         Err(TlsError::InconsistentKeys(_)) => {
             Err(CertificateError::OtherKey { key: key.name.clone(), file: certificate.name.clone() })
         }
         Err(error) => Err(unusable(certificate, error)),
+    }
+}
+
+/// The private key in a file, if TLS can sign with it.
+fn signing_key(key: &Pem) -> Result<Arc<dyn SigningKey>, CertificateError> {
+    let private = PrivateKeyDer::from_pem_slice(key.text.as_bytes());
+    if let Ok(private) = &private
+        && let Ok(signer) = ring::sign::any_supported_type(private)
+    {
+        return Ok(signer);
+    }
+
+    if let Some(why) = passphrase_fault(&key.text) {
+        return Err(unusable(key, why));
+    }
+    match private {
+        Ok(private) => Err(unusable(key, unsupported_key(private.secret_der()))),
+        Err(_) => Err(CertificateError::NoKey(key.name.clone())),
     }
 }
 
@@ -185,15 +198,17 @@ pub fn check_member(
     unix: Duration,
 ) -> Result<(), CertificateError> {
     check_pair(certificate, key, unix)?;
+
     let mut roots = RootCertStore::empty();
     for root in certificates(authority)? {
-        roots.add(root).map_err(|e| unusable(authority, e))?;
+        roots.add(root).map_err(|error| unusable(authority, error))?;
     }
-    let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+    let roots = Arc::new(roots);
+    let provider = Arc::new(ring::default_provider());
     let server = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-    let server = server.map_err(|e| unusable(authority, e))?;
+    let server = server.map_err(|error| unusable(authority, error))?;
     let client = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-    let client = client.map_err(|e| unusable(authority, e))?;
+    let client = client.map_err(|error| unusable(authority, error))?;
     let wanted = ServerName::try_from(name).map_err(|_| CertificateError::Unusable {
         file: "cluster.tls.name".into(),
         why: format!("{name:?} is not a DNS name; give the one that every controller's certificate carries"),
@@ -289,9 +304,10 @@ pub fn wrong_dates(pem: &Pem, unix: Duration) -> Result<Vec<CertificateError>, C
     Ok(certificates(pem)?.iter().filter_map(|der| check_dates(&pem.name, der, unix).err()).collect())
 }
 
+/// The certificates of a file, of which there is at least one.
 fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.text.as_bytes()).collect();
-    let all = all.map_err(|e| unusable(pem, e))?;
+    let all = all.map_err(|error| unusable(pem, error))?;
     if all.is_empty() { Err(CertificateError::NoCertificate(pem.name.clone())) } else { Ok(all) }
 }
 
@@ -300,10 +316,12 @@ fn check_dates(file: &str, der: &[u8], unix: Duration) -> Result<(), Certificate
         file: file.to_owned(),
         why: format!("a certificate in it cannot be read: {e}"),
     })?;
-    let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or(0);
-    let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);
-    let (from, until, now) = (seconds(from.timestamp()), seconds(until.timestamp()), unix.as_secs());
-    let (file, subject) = (file.to_owned(), certificate.subject().to_string());
+    let from = u64::try_from(certificate.validity().not_before.timestamp()).unwrap_or(0);
+    let until = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+    let now = unix.as_secs();
+
+    let file = file.to_owned();
+    let subject = certificate.subject().to_string();
     if now > until {
         return Err(CertificateError::Expired { file, subject, ago: Duration::from_secs(now - until) });
     }

@@ -1,4 +1,5 @@
-//! Permissions of remote operators, from the role in the operator's certificate.
+//! Permissions of remote operators. An operator's certificate names a [`Role`], and the remote API compares it at each
+//! call with the role that the call requires.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,6 +9,41 @@ use crate::registration::chain::{Certificate, certificate_fingerprint};
 
 /// Prefix of the URI name that holds the role.
 const ROLE_URN: &str = "urn:dmux:role:";
+
+/// The first words of the gRPC methods that only read.
+const READ_PREFIXES: [&str; 6] = ["Get", "Stream", "List", "Explain", "Watch", "Discover"];
+
+/// The gRPC methods that need [`Role::Operate`].
+const OPERATE_METHODS: [&str; 28] = [
+    "AdjustMetalink",
+    "AwaitMetalink",
+    "ClaimMetalink",
+    "ClearPenalty",
+    "CloseFlows",
+    "DeleteGroup",
+    "DeleteScope",
+    "Deregister",
+    "Drain",
+    "DrainGateway",
+    "DrainMember",
+    "Join",
+    "Keepalive",
+    "Leave",
+    "Probe",
+    "PutAccessLink",
+    "PutEntry",
+    "PutGroup",
+    "PutScope",
+    "Register",
+    "RemoveAccessLink",
+    "RemoveEntries",
+    "RenewMetalink",
+    "RevokeMetalink",
+    "Serve",
+    "SetFilter",
+    "SetMemberWeight",
+    "SyncSwitch",
+];
 
 /// The permissions of an operator. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,41 +67,11 @@ impl Role {
 
     /// The role that a call requires, by its gRPC path. Unknown calls require the highest.
     pub fn needed_for(path: &str) -> Self {
-        const OPERATE: [&str; 28] = [
-            "AdjustMetalink",
-            "AwaitMetalink",
-            "ClaimMetalink",
-            "ClearPenalty",
-            "CloseFlows",
-            "DeleteGroup",
-            "DeleteScope",
-            "Deregister",
-            "Drain",
-            "DrainGateway",
-            "DrainMember",
-            "Join",
-            "Keepalive",
-            "Leave",
-            "Probe",
-            "PutAccessLink",
-            "PutEntry",
-            "PutGroup",
-            "PutScope",
-            "Register",
-            "RemoveAccessLink",
-            "RemoveEntries",
-            "RenewMetalink",
-            "RevokeMetalink",
-            "Serve",
-            "SetFilter",
-            "SetMemberWeight",
-            "SyncSwitch",
-        ];
         let Some((service, method)) = path.trim_start_matches('/').split_once('/') else { return Self::Admin };
-        let looks = ["Get", "Stream", "List", "Explain", "Watch", "Discover"];
-        if looks.iter().any(|verb| method.starts_with(verb)) || service.starts_with("grpc.reflection.") {
+        let only_reads = READ_PREFIXES.iter().any(|prefix| method.starts_with(prefix));
+        if only_reads || service.starts_with("grpc.reflection.") {
             Self::Read
-        } else if OPERATE.contains(&method) {
+        } else if OPERATE_METHODS.contains(&method) {
             Self::Operate
         } else {
             Self::Admin

@@ -37,6 +37,7 @@ const PADDING: usize = 256;
 /// IPv6, as any protocol would do.
 const ASKED_PROTOCOL: ProtocolId = ProtocolId(41);
 
+/// The checks and their results. One task runs the rounds, and `dmux status` reads the passages.
 #[derive(Debug)]
 pub(crate) struct EntranceChecks {
     started: Instant,
@@ -68,7 +69,8 @@ impl EntranceChecks {
         }
     }
 
-    /// `is_announced`: the site's router has been told the prefixes.
+    /// What the checks have shown about each route. `is_announced` says whether the site's router has been told the
+    /// prefixes.
     pub fn passages(&self, is_announced: bool) -> Vec<(Route, Passage)> {
         self.record.lock().passages(self.started.elapsed(), is_announced)
     }

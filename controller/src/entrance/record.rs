@@ -1,4 +1,7 @@
 //! When the checks of the entrance are due, and what they have shown. Pure.
+//!
+//! The *entrance* is the way by which clients reach the anycast addresses: through the site's router and its firewall.
+//! `entrance/mod.rs` checks it from this machine as a client would, and keeps the results here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -51,21 +54,26 @@ pub(crate) struct Route {
     pub to: Target,
 }
 
+/// Whether the checks of a route get through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passage {
     /// The age of the last answer.
     Answered(Duration),
+    /// No check has been answered yet, and too few have failed for a verdict.
     Awaited,
+    /// The checks have been unanswered for a while.
     Blocked,
     /// No check from this address has ever been answered, and that need not be a fault.
     Inconclusive,
 }
 
+/// The results of one route.
 #[derive(Debug, Default)]
 struct Checked {
     answered_at: Option<Duration>,
     /// The start of the first unanswered check since then.
     silent_since: Option<Duration>,
+    /// The number of unanswered checks since then.
     unanswered: u32,
 }
 
@@ -79,6 +87,7 @@ impl Checked {
     }
 }
 
+/// The results of all routes.
 #[derive(Debug, Default)]
 pub(super) struct Record {
     routes: BTreeMap<Route, Checked>,
@@ -102,6 +111,7 @@ impl Record {
         due
     }
 
+    /// Notes an answered check.
     pub fn on_answer(&mut self, now: Duration, route: Route) {
         self.routes.insert(route, Checked { answered_at: Some(now), ..Checked::default() });
         self.answered_sources.insert(route.from);

@@ -1,5 +1,8 @@
-//! What requests have gained since 0.1.1. [`Request`] is released, so it cannot gain fields. The additions share its JSON
-//! object, and a controller of that release ignores them.
+//! What the requests of machines to gateways have gained since 0.1.1. [`Request`] is released, so it cannot gain
+//! fields. The additions share its JSON object, and a controller of that release ignores them.
+//!
+//! Most of them come only from an *agent*, the daemon that keeps a joined machine's tunnels, to the controller on the
+//! same machine. The controller shows them in `dmux status`.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -9,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Request;
 
+/// The later fields of a request.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Additions {
@@ -16,17 +20,17 @@ pub struct Additions {
     pub version: String,
     /// The machine asks for its own removal. A success is answered like any request of a removed machine.
     pub leaves: bool,
-    /// From an agent to the controller of its site: the results of its checks that an operator should see.
+    /// The results of the agent's checks that an operator should see.
     pub findings: Vec<AgentFinding>,
-    /// Likewise: it has not finished its first checks, so the lack of findings means nothing.
+    /// The agent has not finished its first checks, so the lack of findings means nothing.
     pub is_checking: bool,
-    /// Likewise: sentences about what is no fault, such as what the machine's owner has opened.
+    /// The agent's sentences about what is no fault, such as what the machine's owner has opened.
     pub notes: Vec<String>,
-    /// Likewise: the IPv6 address at which it takes visitors, and the ports that it has opened there.
+    /// The IPv6 address at which the agent takes visitors, and the ports that it has opened there.
     pub ipv6_ports: Option<(Ipv6Addr, Vec<PortRange>)>,
-    /// Likewise: what servers have reported about its public ports.
+    /// What servers have reported about the gateway's public ports.
     pub port_tests: Vec<PortReport>,
-    /// Likewise: the inner addresses of the servers that do not answer in their tunnels.
+    /// The inner addresses of the servers that do not answer in their tunnels.
     pub silent_servers: Vec<Ipv4Addr>,
 }
 
@@ -40,9 +44,11 @@ pub struct PortReport {
     pub port: u16,
     /// Consecutive visits without an answer.
     pub misses: u32,
+    /// The time since the visit.
     pub age: Duration,
 }
 
+/// A fault that an agent has found, and how to mend it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentFinding {
     /// Otherwise it is a warning.
@@ -51,6 +57,7 @@ pub struct AgentFinding {
     pub remedy: String,
 }
 
+/// A request as it is sent: one JSON object with the fields of both parts.
 #[derive(Serialize)]
 pub(super) struct FullRequest<'a> {
     #[serde(flatten)]

@@ -1,4 +1,8 @@
 //! The file of CAs that a gateway's controller trusts, when another gateway supplies it. Pure.
+//!
+//! Such a file has two kinds of CAs: those that gateways have made for themselves, which have a common prefix in their
+//! names, and *hand-made* ones, which an operator has added. An agent merges the file of an answer into the one that it
+//! holds.
 
 use x509_parser::pem::parse_x509_pem;
 

@@ -1,4 +1,8 @@
-//! A machine's side of the exchange with a site.
+//! A machine's side of the exchange with a site (a gateway), for `dmux join` and the agent.
+//!
+//! The machine connects by TLS with a self-signed certificate, which only proves its key. It accepts the site if the
+//! key of that site's CA is among those that it knows, from its token or from an earlier answer. Then it sends one
+//! request in JSON, and reads one answer.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,11 +31,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// Maximum addresses of one name that are tried: both families of the most sites that a network can have.
 const MAX_ADDRESSES: usize = 24;
 
-/// A machine's side of the exchange.
+/// A machine's TLS identity for calling sites.
 #[derive(Clone)]
 pub struct Caller(Tls);
 
 impl Caller {
+    /// `key_pem` is the machine's private key.
     pub fn new(key_pem: &str) -> io::Result<Self> {
         let key = issuer::parse_key(key_pem)?;
         let certificate = rcgen::CertificateParams::default().self_signed(&key).map_err(io::Error::other)?;
@@ -54,6 +59,8 @@ impl Caller {
         let found = found.map_err(|_| unreachable(host, "the DNS does not answer"))?;
         let addresses = found.map_err(|error| unreachable(host, &error.to_string()))?;
         let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
+
+        // All addresses are tried at the same time, and the first site of this network wins.
         let has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
         let mut attempts = FuturesUnordered::new();
         for address in addresses {

@@ -1,5 +1,8 @@
 //! What a gateway answers to a machine. Pure: the listener in `api/machines/` and the simulation both call it.
 //!
+//! A machine's *grants* are the roles that its tokens have given it. A *site* is a gateway, and its *issuer* is its
+//! pair of CAs.
+//!
 //! ```text
 //!  request with a token ──▶ decide_join ──▶ command for the cluster
 //!  every request ─────────▶ Responder::decide ──▶ the network, and the certificates to keep or to issue

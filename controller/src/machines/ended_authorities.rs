@@ -40,6 +40,7 @@ impl Authority {
         })
     }
 
+    /// The two CAs of a gateway.
     fn of(issuer: &Issuer) -> impl Iterator<Item = Self> {
         [&issuer.machines_authority, &issuer.controllers_authority]
             .into_iter()
@@ -47,10 +48,14 @@ impl Authority {
     }
 }
 
+/// The CAs whose certificates are refused. A certificate names its issuer only by name, so they are known by their
+/// names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EndedAuthorities {
+    /// Their names, in DER.
     subjects: BTreeSet<Vec<u8>>,
-    /// The trusted CAs with one of these names. A gateway cannot take such a CA with it by publishing that CA as its own.
+    /// The trusted CAs with one of these names. Their certificates stay valid, or a gateway could publish the CA of
+    /// another as its own, and end that CA by being removed.
     namesakes: Vec<Authority>,
 }
 

@@ -1,5 +1,11 @@
-//! The two authorities of a site. Each site has its own, so no key that issues ever leaves a machine.
+//! The two CAs of a site (a gateway): one for machines, and one for controllers. Each site has its own, so no key that
+//! issues ever leaves a machine.
+//!
+//! `dmux up` and `dmux join` create their files. The controller loads them, and issues certificates to the machines
+//! that ask it. A certificate names its holder's grants as URIs, which gateways check when a router, a member or an
+//! endpoint registers.
 
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -21,21 +27,27 @@ use crate::peering::tls::Tls;
 use crate::random::{random_bytes, random_u64};
 use crate::registration::chain::{PROTOCOL_URN, PROVIDER_URN, certificate_fingerprint, endpoint_urn, group_urn};
 
-/// The cluster's port accepts every certificate of its authority, so machines need another one.
-const PURPOSES: [&str; 2] = ["machines", "controllers"];
-/// The validity of an authority in seconds since the Unix epoch: until 2200. It ends with its site.
-const AUTHORITY_VALIDITY: [u64; 2] = [0, 7_258_118_400];
+/// The file names of the two CAs. The cluster's port accepts every certificate of its CA, so machines need another one.
+const MACHINES: &str = "machines";
+const CONTROLLERS: &str = "controllers";
+/// The validity of a CA in seconds since the Unix epoch: until 2200. It ends with its site.
+const AUTHORITY_VALIDITY: Range<u64> = 0..7_258_118_400;
 /// Maximum time by which certificates are backdated in seconds, because other clocks may be behind.
 const MAX_BACKDATED_S: u64 = 3600;
 
+/// The CAs of this gateway, with their private keys.
 pub struct SiteIssuer {
     machines: rcgen::Issuer<'static, KeyPair>,
     controllers: rcgen::Issuer<'static, KeyPair>,
+    /// What the cluster records about them.
     pub public: Issuer,
+    /// The lifetime of the certificates that they issue, in seconds.
     pub(crate) lifetime_s: u32,
+    /// The identity of the listener for machines, which is the CA for machines itself.
     pub(crate) tls: Tls,
 }
 
+/// A machine's Ed25519 key, in the form that rcgen certifies.
 struct PublicKey([u8; 32]);
 
 impl PublicKeyData for PublicKey {
@@ -53,57 +65,80 @@ pub fn create_key(path: &Path) -> io::Result<String> {
     if !path.try_exists()? {
         let secret_key =
             random_bytes().ok_or_else(|| io::Error::other("the operating system provides no random numbers"))?;
-        replace_file(
-            path,
-            &KeypairBytes { secret_key, public_key: None }.to_pkcs8_pem(LineEnding::LF).map_err(io::Error::other)?,
-            0o600,
-        )?;
+        let pem =
+            KeypairBytes { secret_key, public_key: None }.to_pkcs8_pem(LineEnding::LF).map_err(io::Error::other)?;
+        replace_file(path, &pem, 0o600)?;
     }
     fs::read_to_string(path)
 }
 
+/// Parses an Ed25519 key in PKCS #8.
 pub(super) fn parse_key(pem: &str) -> io::Result<KeyPair> {
     KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ED25519).map_err(io::Error::other)
 }
 
-fn params(name: &str, validity: [u64; 2]) -> CertificateParams {
+/// The fields that all certificates have. `validity` is in seconds since the Unix epoch.
+fn params(name: &str, validity: Range<u64>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(random_u64().into());
-    [params.not_before, params.not_after] =
-        validity.map(|unix_s| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_s));
+    let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_before = unix_epoch + Duration::from_secs(validity.start);
+    params.not_after = unix_epoch + Duration::from_secs(validity.end);
     params
 }
 
+/// Creates the certificate of a CA, and its key, unless they exist.
+fn create_authority(directory: &Path, purpose: &str) -> io::Result<()> {
+    let file = directory.join(purpose).with_extension("crt");
+    if file.try_exists()? {
+        return Ok(());
+    }
+
+    // The random part tells the CAs of different sites apart.
+    let name = format!("{SITE_AUTHORITY}{:08x} {purpose}", random_u64() as u32);
+    let mut params = params(&name, AUTHORITY_VALIDITY);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+    let key = parse_key(&create_key(&file.with_extension("key"))?)?;
+    let certificate = params.self_signed(&key).map_err(io::Error::other)?;
+    replace_file(&file, &certificate.pem(), 0o644)
+}
+
+/// Reads a CA. Also returns its certificate in PEM.
+fn load_authority(directory: &Path, purpose: &str) -> io::Result<(rcgen::Issuer<'static, KeyPair>, String)> {
+    let file = directory.join(purpose);
+    let pem = fs::read_to_string(file.with_extension("crt"))?;
+    let key = parse_key(&fs::read_to_string(file.with_extension("key"))?)?;
+    let authority = rcgen::Issuer::from_ca_cert_pem(&pem, key).map_err(io::Error::other)?;
+    Ok((authority, pem))
+}
+
+/// A machine's certificate with these names, in PEM.
+fn sign(
+    authority: &rcgen::Issuer<'static, KeyPair>,
+    machine: &Machine,
+    names: Vec<SanType>,
+    validity: Range<u64>,
+) -> Result<String, rcgen::Error> {
+    let mut params = params(&machine.name, validity);
+    params.subject_alt_names = names;
+    Ok(params.signed_by(&PublicKey(machine.public_key), authority)?.pem())
+}
+
 impl SiteIssuer {
-    /// Creates the files that the folder lacks.
+    /// Creates the files that the directory lacks.
     pub fn create(config: &IssuerConfig) -> io::Result<Self> {
-        for purpose in PURPOSES {
-            let file = config.authorities.join(purpose).with_extension("crt");
-            if !file.try_exists()? {
-                let mut params =
-                    params(&format!("{SITE_AUTHORITY}{:08x} {purpose}", random_u64() as u32), AUTHORITY_VALIDITY);
-                params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-                params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-                let key = parse_key(&create_key(&file.with_extension("key"))?)?;
-                replace_file(&file, &params.self_signed(&key).map_err(io::Error::other)?.pem(), 0o644)?;
-            }
-        }
+        create_authority(&config.authorities, MACHINES)?;
+        create_authority(&config.authorities, CONTROLLERS)?;
         Self::load(config)
     }
 
+    /// Reads the files of both CAs.
     pub(crate) fn load(config: &IssuerConfig) -> io::Result<Self> {
-        let load = |purpose| {
-            let read = |extension| fs::read_to_string(config.authorities.join(purpose).with_extension(extension));
-            let pem = read("crt")?;
-            io::Result::Ok((
-                rcgen::Issuer::from_ca_cert_pem(&pem, parse_key(&read("key")?)?).map_err(io::Error::other)?,
-                pem,
-            ))
-        };
-        let (machines, machines_authority) = load(PURPOSES[0])?;
-        let (controllers, controllers_authority) = load(PURPOSES[1])?;
+        let (machines, machines_authority) = load_authority(&config.authorities, MACHINES)?;
+        let (controllers, controllers_authority) = load_authority(&config.authorities, CONTROLLERS)?;
 
         let der = CertificateDer::from_pem_slice(machines_authority.as_bytes()).map_err(io::Error::other)?;
         let (fingerprint, _) = certificate_fingerprint(&der).map_err(io::Error::other)?;
@@ -123,7 +158,8 @@ impl SiteIssuer {
         })
     }
 
-    /// The certificates of a machine, by the names of their files. `host` is that of a site.
+    /// The certificates of a machine, as the names and the texts of their files, and the [`Issue`] that describes them.
+    /// `host` is the address or name of a machine that is a site, and `unix_s` the present time.
     pub fn issue(
         &self,
         machine: &Machine,
@@ -132,32 +168,25 @@ impl SiteIssuer {
     ) -> Result<(Issue, Vec<(String, String)>), rcgen::Error> {
         let lifetime = u64::from(self.lifetime_s);
         let start = unix_s.saturating_sub(MAX_BACKDATED_S.min(lifetime / 6));
-        let sign = |file: &str, issuer, names| {
-            let mut params = params(&machine.name, [start, start + lifetime]);
-            params.subject_alt_names = names;
-            params
-                .signed_by(&PublicKey(machine.public_key), issuer)
-                .map(|certificate| (file.to_owned(), certificate.pem()))
-        };
+        let validity = start..start + lifetime;
 
         let mut names = vec![SanType::IpAddress(machine.address().into())];
         for urn in machine.grants.iter().flat_map(urns) {
             names.push(SanType::URI(urn.try_into()?));
         }
-        let mut files = vec![sign("machine.crt", &self.machines, names)?];
+        let mut files = vec![("machine.crt".to_owned(), sign(&self.machines, machine, names, validity.clone())?)];
         if machine.gateway().is_some() {
             let names = CertificateParams::new([host.clone(), "controllers.dmux".to_owned()])?.subject_alt_names;
-            files.push(sign("controller.crt", &self.controllers, names)?);
+            files.push(("controller.crt".to_owned(), sign(&self.controllers, machine, names, validity)?));
         }
-        Ok((
-            Issue {
-                issuer: self.public.fingerprint,
-                renew_at: renewal_time(start, self.lifetime_s),
-                grants: machine.grants.clone(),
-                host,
-            },
-            files,
-        ))
+
+        let issue = Issue {
+            issuer: self.public.fingerprint,
+            renew_at: renewal_time(start, self.lifetime_s),
+            grants: machine.grants.clone(),
+            host,
+        };
+        Ok((issue, files))
     }
 }
 
@@ -166,6 +195,7 @@ pub(super) fn renewal_time(start_s: u64, lifetime_s: u32) -> u64 {
     start_s + u64::from(lifetime_s) * 2 / 3
 }
 
+/// The URIs by which a certificate names a grant.
 fn urns(grant: &Grant) -> Vec<String> {
     match grant {
         Grant::Site { .. } | Grant::Client => Vec::new(),

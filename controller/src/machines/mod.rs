@@ -1,7 +1,19 @@
-//! Machines that join by a token: their exchange with a site, and the site's issuer.
+//! Machines that join by a token: their exchange with a gateway (a *site*), and the gateway's CAs (its *issuer*).
+//!
+//! ```text
+//!   machine: Caller ──Request──▶ the listener in `api/machines/` ──▶ decision ──▶ issuer
+//!                   ◀──Answer─── the network, and the machine's certificates
+//! ```
 //!
 //! A machine sends one request in a connection of mutual TLS, as between peers. It proves only that it has its key, and
 //! knows the sites by the keys of their authorities. So neither a clock nor a valid certificate is needed.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `messages`, `additions`, `filtered_groups` | the request and the answer, and what they have gained since their release |
+//! | `caller` | the machine's side |
+//! | `decision`, `issuer` | what the gateway answers; its CAs, which sign the certificates |
+//! | `authority_files`, `ended_authorities`, `operators` | which CAs and which operators a gateway still trusts |
 
 mod additions;
 mod authority_files;
@@ -55,16 +67,22 @@ pub mod internal {
 
 /// TCP port of a site's issuer.
 pub const JOIN_PORT: u16 = 51_712;
+/// The start of the text of a join token.
 pub const TOKEN_PREFIX: &str = "dmux-join-";
 /// Maximum length of a message that lists all machines.
 pub(crate) const MAX_MESSAGE: usize = 8 << 20;
+/// The application protocol (ALPN) of these connections.
 const PROTOCOL: &[u8] = b"dmux-machines";
 
 /// The certificates of all sites' authorities for machines, and for controllers.
 pub(crate) fn site_authorities(model: &Model) -> [String; 2] {
-    let all =
-        model.issuers().map(|(_, issuer)| (issuer.machines_authority.as_str(), issuer.controllers_authority.as_str()));
-    all.collect::<(String, String)>().into()
+    let mut for_machines = String::new();
+    let mut for_controllers = String::new();
+    for (_, issuer) in model.issuers() {
+        for_machines.push_str(&issuer.machines_authority);
+        for_controllers.push_str(&issuer.controllers_authority);
+    }
+    [for_machines, for_controllers]
 }
 
 /// Writes a file whole or not at all, unless it has this text. It gets the owner of its folder.
@@ -72,6 +90,7 @@ pub fn replace_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     dmux_kernel::file::replace(path, text.as_bytes(), mode)
 }
 
+/// The TLS identity of either side.
 fn tls(certificate: rustls_pki_types::CertificateDer<'static>, key: &rcgen::KeyPair) -> io::Result<Tls> {
     let key = rustls_pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = Identity::for_protocol(PROTOCOL, vec![certificate], key).map_err(io::Error::other)?;
