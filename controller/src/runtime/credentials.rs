@@ -65,7 +65,8 @@ impl Loaded {
     }
 }
 
-/// The configured program, or else the built-in one. It needs cells for the flows of each of the gateway's flow addresses.
+/// The configured program, or else the built-in one. It needs cells for the flows of each of the gateway's flow
+/// addresses.
 fn load_pipeline(config: &ControllerConfig, has_ipv6: bool) -> Result<Pipeline, ControllerError> {
     let flow_addresses = config.gateway.flow_addresses.map_or(0, |prefix| 1 << (32 - prefix.length()));
     let path = &config.switch.pipeline;

@@ -33,7 +33,8 @@ impl OwnCertificates {
         Ok((own, warnings.into_iter().flatten().collect()))
     }
 
-    /// Checks the files of the certificate for other controllers. Returns a warning if it is faulty, but has to be used.
+    /// Checks the files of the certificate for other controllers. Returns a warning if it is faulty, but has to be
+    /// used.
     ///
     /// # Errors
     /// The files are invalid, or the current certificate is better.

@@ -1,7 +1,7 @@
 //! The start of a controller, for [`Controller::start`].
 //!
-//! All steps that can fail come first: reading files, listening, and opening the store. Only then are the tasks spawned,
-//! so a failed start has not touched the switch.
+//! All steps that can fail come first: reading files, listening, and opening the store. Only then are the tasks
+//! spawned, so a failed start has not touched the switch.
 
 use std::sync::Arc;
 

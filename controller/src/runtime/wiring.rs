@@ -1,7 +1,8 @@
-//! The channels between the tasks of a controller. `start` makes them, and `tasks`, which has the drawing, hands them out.
+//! The channels between the tasks of a controller. `start` makes them, and `tasks`, which has the drawing, hands them
+//! out.
 //!
-//! [`Shared`] and [`Handles`] have what several tasks use, so each task takes a clone. [`ChannelEnds`] has the ends that
-//! belong to one task.
+//! [`Shared`] and [`Handles`] have what several tasks use, so each task takes a clone. [`ChannelEnds`] has the ends
+//! that belong to one task.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -62,8 +62,8 @@ pub(crate) async fn expire_leases(config: Arc<ControllerConfig>, store: Store<Re
     }
 }
 
-/// The end of the gateway's earliest lease, in ms since the Unix epoch. `None` while another node owns the gateway, because
-/// then that node's clock counts.
+/// The end of the gateway's earliest lease, in ms since the Unix epoch. `None` while another node owns the gateway,
+/// because then that node's clock counts.
 fn next_lease_end(model: &Model, config: &ControllerConfig) -> Option<u64> {
     if !model.is_held_by(config.gateway_id(), config.node) {
         return None;

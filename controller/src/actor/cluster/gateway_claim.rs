@@ -319,8 +319,8 @@ impl Claimant {
         Ok(())
     }
 
-    /// Takes over the gateway of a lost node, if there is one to inherit. The attempt then fails even after the hand-over,
-    /// because the runtime has to restart the controller with that gateway's id.
+    /// Takes over the gateway of a lost node, if there is one to inherit. The attempt then fails even after the
+    /// hand-over, because the runtime has to restart the controller with that gateway's id.
     async fn inherit_lost_gateway(&self) -> Result<(), Failure> {
         if !self.has_hand_overs() {
             return Ok(());

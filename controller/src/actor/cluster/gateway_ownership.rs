@@ -60,8 +60,8 @@ impl fmt::Display for OwnershipConflict {
     }
 }
 
-/// Ownership of `gateway`, as seen by `node`. `has_owned` says whether this process has owned it before, and `is_member`
-/// whether a node is still in the cluster.
+/// Ownership of `gateway`, as seen by `node`. `has_owned` says whether this process has owned it before, and
+/// `is_member` whether a node is still in the cluster.
 pub(crate) fn ownership(
     model: &Model,
     gateway: GatewayId,

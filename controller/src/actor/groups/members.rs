@@ -299,7 +299,8 @@ impl AnycastGroups {
 
     /// The members here, by group, with their flows.
     fn list(&self, model: &Model) -> Vec<ListedMember> {
-        // A scope sends some clients of one group to the members of another. Their flows have the first group's address.
+        // A scope sends some clients of one group to the members of another. Their flows have the first group's
+        // address.
         let mut redirected_from: BTreeMap<GroupAddress, BTreeSet<GroupAddress>> = BTreeMap::new();
         for (from, _, to) in Ipv6View(model).all_scopes() {
             redirected_from.entry(to).or_default().insert(from);

@@ -295,8 +295,8 @@ fn other_gateway_of(model: &Model, key: &RegistrationKey, own: GatewayId) -> Opt
     if gateway == own { None } else { Some(gateway) }
 }
 
-/// Asks the controller of a gateway about some of its routers. If it has a quorum, it would have reported their failure,
-/// so it vouches for all that its answer does not name.
+/// Asks the controller of a gateway about some of its routers. If it has a quorum, it would have reported their
+/// failure, so it vouches for all that its answer does not name.
 async fn ask_to_vouch(
     store: Store<Replicated>,
     inputs: mpsc::Sender<Input>,

@@ -119,7 +119,8 @@ impl ProvisionalRegistrations {
         Step { due: Some(self.next_step), has_state_changed: was_stale }
     }
 
-    /// Copies the replica again, and adds the registrations that it still lacks. If there are none, the overlay is dropped.
+    /// Copies the replica again, and adds the registrations that it still lacks. If there are none, the overlay is
+    /// dropped.
     fn renew_overlay(&mut self, cx: &mut Context, registrar: &mut Registrar, at: u64) {
         let model = cx.store.read(|replica| self.waiting.rebase(replica, at));
         let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });

@@ -122,5 +122,5 @@ fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
 pub(crate) fn traffic_classes(sizes: &Sizes, routing: &RoutingConfig) -> Option<TrafficClasses> {
     let classes =
         TrafficClasses { metalink_dscp: routing.metalink_dscp, has_port_rates: !routing.port_rates.is_empty() };
-    sizes.contains_key(&TrafficClassTable::TABLE_ID).then_some(classes)
+    if sizes.contains_key(&TrafficClassTable::TABLE_ID) { Some(classes) } else { None }
 }

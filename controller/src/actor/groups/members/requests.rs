@@ -97,7 +97,8 @@ impl AnycastGroups {
         report.is_idle = self.idle_leases.is_entitled(cx, &self.members, &self.checks, request);
         self.idle_leases.note(request, report.is_idle && !leaves);
 
-        // A server that has moved to another gateway only stays for its flows, so this controller has to know those first.
+        // A server that has moved to another gateway only stays for its flows, so this controller has to know those
+        // first.
         let knows_flows = !self.restored_until.is_zero() && !self.kept_flows.is_reading();
         if report.has_moved && !knows_flows {
             return Err(Refused::busy());
@@ -116,7 +117,8 @@ impl AnycastGroups {
         Ok(granted)
     }
 
-    /// Adds a member or renews its lease. Returns the lease, and why the gateway's checks of the member fail, if they do.
+    /// Adds a member or renews its lease. Returns the lease, and why the gateway's checks of the member fail, if they
+    /// do.
     /// `check` is the server's request for checks, with its question for UDP.
     fn join(
         &mut self,
