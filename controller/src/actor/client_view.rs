@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::internal::Diagnosis;
 use dmux_wire::{GatewayId, ProtocolId};
 
+use crate::internal::Diagnosis;
 use crate::internal::model::{GroupAddress, Model, Transport};
 use crate::internal::plan::Planner;
 use crate::selection::LocalState;

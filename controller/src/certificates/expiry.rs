@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::internal::{SeenCertificate, warn_from};
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CertificateError, Pem, Span, certificates};
+use crate::internal::{SeenCertificate, warn_from};
 
 /// The expiry of a certificate file: that of the certificate that expires first, since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,6 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::internal::SITE_AUTHORITY;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{EncodePrivateKey, KeypairBytes};
 use rcgen::{
@@ -23,6 +22,7 @@ use rustls_pki_types::pem::PemObject;
 use super::{Grant, Issue, Issuer, Machine, replace_file};
 use crate::certificates::Role;
 use crate::config::IssuerConfig;
+use crate::internal::SITE_AUTHORITY;
 use crate::peering::tls::Tls;
 use crate::random::{random_bytes, random_u64};
 use crate::registration::chain::{PROTOCOL_URN, PROVIDER_URN, certificate_fingerprint, endpoint_urn, group_urn};

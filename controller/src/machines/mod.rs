@@ -10,7 +10,7 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `messages`, `additions`, `filtered_groups` | the request and the answer, and what they have gained since their release |
+//! | `messages`, `additions`, `filtered_groups` | the request and the answer, and their later fields |
 //! | `caller` | the machine's side |
 //! | `decision`, `issuer` | what the gateway answers; its CAs, which sign the certificates |
 //! | `authority_files`, `ended_authorities`, `operators` | which CAs and which operators a gateway still trusts |

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::internal::{SeenCertificate, warn_from};
 use dmux_controller_core::peering::{self, Side, Subscription, Token};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
@@ -18,6 +17,7 @@ use super::connection::{Connection, Dial, unavailable};
 use crate::actor::clock::{Clock, WallClock};
 use crate::internal::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal, Reason};
 use crate::internal::model::{Fingerprint, Refusal, Reply};
+use crate::internal::{SeenCertificate, warn_from};
 use crate::replicated::Replicated;
 
 /// Timeout of a connection with its TLS handshake: two round trips of a line that is full.

@@ -28,13 +28,14 @@ use ring::digest;
 use thiserror::Error;
 
 use super::metering::MeterArrays;
+use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
+use files::{Files, Target};
+use flow_cells::{resize_p4info, resize_program};
+
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::internal::ClockUnit;
 use crate::internal::explain::ClientSeen;
 use crate::site::{PortRole, SiteConfig};
-use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
-use files::{Files, Target};
-use flow_cells::{resize_p4info, resize_program};
 
 /// Reason why a program cannot be loaded.
 #[derive(Debug, Error)]

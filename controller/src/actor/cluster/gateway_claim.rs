@@ -5,11 +5,11 @@
 //! that epoch, so the switch obeys only the controller with the latest claim.
 //!
 //! ```text
-//!           ┌───────────────── another node has taken the gateway ─────────────────┐
-//!           ▼                                                                      │
+//!            ┌──────────────── another node has taken the gateway ────────────────┐
+//!            ▼                                                                    │
 //!   start ─▶ claiming ──────────── the cluster grants an epoch ──────────────▶ owning
-//!            │  ▲  └─ no quorum for 2 s: the last epoch is used meanwhile       │  ▲
-//!            ▼  │                                                               ▼  │
+//!            │  ▲  └─ no quorum for 2 s: the last epoch is used meanwhile      │  ▲
+//!            ▼  │                                                              ▼  │
 //!   waiting while another node owns it          claiming further epochs, if the switch has seen a later one
 //! ```
 

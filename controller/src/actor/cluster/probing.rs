@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::internal::members::RemoteMembers;
 use dmux_tables::internal::AnyEntry;
 use dmux_wire::{GatewayId, Probe};
 
 use crate::actor::context::Context;
 use crate::actor::inbox::Input;
 use crate::coordinates::Mapper;
+use crate::internal::members::RemoteMembers;
 use crate::internal::model::{Command, Reply};
 use crate::probing::{ProbeTimers, Prober, Stamps};
 use crate::random::random_u64;

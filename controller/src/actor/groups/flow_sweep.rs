@@ -4,12 +4,12 @@
 //! A switch acts only on packets. So the controller sends it a *sweep* packet every four seconds, each for the next set
 //! of flow cells. `members` calls it.
 
-use crate::internal::path_checks::frames;
 use dmux_tables::Table;
 use dmux_tables::internal::SecondChanceTable;
 use dmux_wire::Ipv4Prefix;
 
 use crate::actor::context::Context;
+use crate::internal::path_checks::frames;
 
 /// Time for one set of cells. A round takes 18 hours for each flow address, so 12 days at most.
 const STEP_MS: u64 = 4_000;

@@ -13,15 +13,15 @@ use std::net::Ipv4Addr;
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::internal::members::RemoteMembers;
-use crate::internal::path_checks::frames::{self, CheckReply};
-use crate::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelChecks};
-use crate::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
 use dmux_wire::GatewayId;
 
 use super::tunnel_checks;
 use crate::actor::context::Context;
+use crate::internal::members::RemoteMembers;
 use crate::internal::model::{GroupAddress, Transport};
+use crate::internal::path_checks::frames::{self, CheckReply};
+use crate::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelChecks};
+use crate::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
 use crate::random::random_u64;
 use crate::selection::LocalState;
 

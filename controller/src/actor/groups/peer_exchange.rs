@@ -19,9 +19,6 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::internal::members::{Contact, RemoteMembers};
-use crate::internal::messages::{self, MemberQuery, PeerRequest, Poll};
-use crate::internal::path_checks::frames::CheckReply;
 use dmux_tables::internal::AnyEntry;
 use dmux_wire::{DMUX_PORT, GatewayId};
 use prost::bytes::Bytes;
@@ -33,7 +30,10 @@ use crate::actor::context::Context;
 use crate::actor::inbox::{Input, PeerMessage, PeerReply, answer};
 use crate::calls::PeerServices;
 use crate::groups::{Count, Proxies, STARTUP_DELAY};
+use crate::internal::members::{Contact, RemoteMembers};
+use crate::internal::messages::{self, MemberQuery, PeerRequest, Poll};
 use crate::internal::model::{GroupAddress, NodeId};
+use crate::internal::path_checks::frames::CheckReply;
 use crate::random::random_u64;
 use crate::switch::packets;
 

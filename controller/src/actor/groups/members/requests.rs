@@ -17,6 +17,7 @@ use dmux_tables::internal::{GroupTable, Table};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::failed_checks::FailedChecks;
 
+use super::AnycastGroups;
 use crate::actor::context::Context;
 use crate::actor::groups::membership::{
     Departures, FlowTargets, JoinError, Membership, NO_GRANT, ONLY_DIRECT, wrong_gateway_text,
@@ -27,8 +28,6 @@ use crate::internal::Refused;
 use crate::internal::members::{IDLE_LEASE, ServerReport};
 use crate::internal::model::{GroupAddress, Refusal};
 use crate::registration::MemberRequest;
-
-use super::AnycastGroups;
 
 impl AnycastGroups {
     /// Handles a request of the operator API.
