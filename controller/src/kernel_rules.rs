@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::actor::site::announcement::served_prefixes;
 use crate::config::ConfigFile;
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 use crate::replicated::Replicated;
 
 /// Intervals of the checks with and without a shared interface.

@@ -31,8 +31,6 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response, Uri};
 
-pub(super) use descriptions::describe;
-
 use self::dry_run::{DryRun, MAX_DESCRIPTION};
 use self::memberships::RecentMemberships;
 use super::audit_log::{AuditLog, LogEntry};
@@ -41,8 +39,9 @@ use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::certificates::{Operator, Role};
 use crate::config::ConfigFile;
-use crate::model::Command;
+use crate::internal::model::Command;
 use crate::replicated::Replicated;
+pub(super) use descriptions::describe;
 
 /// Calls that support a dry run: they propose one command and have no other effect. `Apply`, `PutEntry` and
 /// `RemoveEntries` have their own, and `RemoveMachine` leaves out its other step.

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::actor::inbox::Input;
-use crate::model::Level;
+use crate::internal::model::Level;
 use crate::replicated::Replicated;
 
 /// Time that an election takes at most. It is below the timeout of `dmux`, so that the operator gets the answer.

@@ -28,8 +28,8 @@ use crate::announce::{bfd, bgp};
 use crate::certificates::Expiry;
 use crate::config::ControllerConfig;
 use crate::internal::Ipv6View;
-use crate::model::Model;
-use crate::plan::{SiteConfig, State};
+use crate::internal::model::Model;
+use crate::internal::plan::{SiteConfig, State};
 use crate::replicated::Replicated;
 use crate::speaker::Sessions;
 
@@ -287,19 +287,19 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use dmux_api::v1::EndpointCount;
     use dmux_raft_store::Role;
     use dmux_wire::{MacAddr, ProtocolId};
 
     use super::*;
-    use crate::model::{
+    use crate::internal::model::{
         AccessLink, Admission, Claim, Command, Destination, Endpoint, Gateway, LeaseKind, LinkKey, Metanet,
         Registration, RegistrationKey,
     };
-    use crate::plan::{Reconciler, ReconcilerOptions};
+    use crate::internal::plan::{Reconciler, ReconcilerOptions};
     use crate::probing::PeerView;
     use crate::provisioning::Violations;
     use crate::speaker::SessionStatus;
-    use dmux_api::v1::EndpointCount;
 
     const SITE: &str = r#"
         ports = [

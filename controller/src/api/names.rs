@@ -5,7 +5,7 @@ use dmux_wire::GatewayId;
 use dmux_wire::text::is_printable;
 use thiserror::Error;
 
-use crate::model::{Fingerprint, Model};
+use crate::internal::model::{Fingerprint, Model};
 use crate::replicated::Replicated;
 
 /// The reason why a text names no gateway of the cluster.

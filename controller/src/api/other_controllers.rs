@@ -18,7 +18,7 @@ use tonic::{Code, Response, Status};
 
 use super::services::{DmuxService, GroupsService};
 use crate::calls::PeerChannel;
-use crate::model::{Gateway, Model, NodeId};
+use crate::internal::model::{Gateway, Model, NodeId};
 use crate::replicated::Replicated;
 
 /// Deadline for a sign of life from another controller.

@@ -38,12 +38,13 @@ pub(crate) fn split_list<T: Message, M>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::access::service::MAX_PAGE;
-    use crate::model::{MAX_GATEWAY_NAME, MAX_GATEWAYS, MAX_LINK_NAME, MAX_REVOCATION_NOTE, MAX_REVOCATIONS};
     use dmux_api::v1::{
         Gateway, Gateways, Metalink, MetalinkName, MetanetName, Revocation, Revocations, Router, Routers,
     };
+
+    use super::*;
+    use crate::api::access::service::MAX_PAGE;
+    use crate::internal::model::{MAX_GATEWAY_NAME, MAX_GATEWAYS, MAX_LINK_NAME, MAX_REVOCATION_NOTE, MAX_REVOCATIONS};
 
     /// The default limit of gRPC clients for one message.
     const MAX_MESSAGE: usize = 4 << 20;

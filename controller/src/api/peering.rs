@@ -17,12 +17,12 @@ use tonic::{Code, Request, Response, Status};
 use super::proposal::propose;
 use super::services::DmuxService;
 use super::{audit, backend};
-use crate::messages::peer_state;
-use crate::model::peering::{
-    ClusterId, ForeignGateway, PeerCluster, PeerSettings, PeeringChange, PeeringRefusal, Reason,
+use crate::internal::model::peering::{
+    ClusterId, ForeignGateway, PeerCluster, PeerSettings, PeeringChange, PeeringRefusal, Reason, destination_text,
+    parse_destination,
 };
-use crate::model::peering::{destination_text, parse_destination};
-use crate::model::{Level, Model};
+use crate::internal::model::{Level, Model};
+use crate::messages::peer_state;
 use crate::peering::Token;
 
 /// Time for which a token is valid, if the request names none.

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 
 use crate::calls::PeerChannel;
 use crate::internal::Ipv6View;
-use crate::model::{GroupAddress, Model, NodeId};
+use crate::internal::model::{GroupAddress, Model, NodeId};
 use crate::replicated::Replicated;
 
 /// Deadline for the IPv6 address of another gateway. A list that lacks it is better than one that hangs.

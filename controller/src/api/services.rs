@@ -26,7 +26,7 @@ use crate::actor::inbox::{Input, Snapshot};
 use crate::actor::routers::probe_calls::Probes;
 use crate::certificates::Endings;
 use crate::config::{ConfigFile, ControllerConfig};
-use crate::explain::ClientSeen;
+use crate::internal::explain::ClientSeen;
 use crate::known_state::KnownState;
 use crate::local_drain::LocalDrain;
 use crate::peering::Peering;

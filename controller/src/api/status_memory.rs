@@ -19,10 +19,10 @@ use crate::actor::inbox::Input;
 use crate::certificates::Expiry;
 use crate::disk::{self, FreeSpace, WriteTests};
 use crate::entrance::EntranceChecks;
+use crate::internal::model::{Destination, Fingerprint, Model};
 use crate::kernel_rules::MissingRule;
 use crate::machines::Report;
 use crate::machines::internal::Additions;
-use crate::model::{Destination, Fingerprint, Model};
 use crate::replicated::Replicated;
 
 /// Time for which a protocol that has lost its last router is reported, in ms.

@@ -17,7 +17,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::netlink::{MainTable, Route};
 use crate::announce::Announcement;
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 
 /// Interval for putting back routes that the kernel lost, which happens when an interface goes down.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,11 +12,11 @@ use dmux_api::v1;
 use dmux_wire::{GatewayId, MacAddr};
 use thiserror::Error;
 
-use crate::internal::{PolicyEffect, UplinkUse, is_automatic};
-use crate::messages::{metanet_id, metanet_name};
-use crate::model::{
+use crate::internal::model::{
     AccessLink, Admission, Claim, Endpoint, LinkKey, MAX_LINK_NAME, Metalink, MetalinkId, Metanet, Mli, Model,
 };
+use crate::internal::{PolicyEffect, UplinkUse, is_automatic};
+use crate::messages::{metanet_id, metanet_name};
 
 /// A wrong value in a request.
 #[derive(Debug, Error)]
@@ -202,7 +202,7 @@ mod tests {
     use dmux_wire::ProtocolId;
 
     use super::*;
-    use crate::model::Destination;
+    use crate::internal::model::Destination;
 
     #[test]
     fn parse_errors_name_the_invalid_value() {

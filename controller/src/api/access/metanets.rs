@@ -36,8 +36,8 @@ use crate::api::names::gateway_name;
 use crate::api::refusals::invalid_argument;
 use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
 use crate::calls::PeerChannel;
+use crate::internal::model::Destination;
 use crate::messages::metanet_id;
-use crate::model::Destination;
 use crate::replicated::Replicated;
 
 /// Maximum number of metanets of one stream.

@@ -32,9 +32,8 @@ use crate::api::services::AccessService;
 use crate::api::{audit, backend};
 use crate::attachment::NotProgrammed;
 use crate::calls::PeerChannel;
-use crate::internal::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
+use crate::internal::model::{AccessLink, Command, MetalinkId, Mli, Model, Refusal, Reply};
 use crate::messages::metanet_id;
-use crate::model::AccessLink;
 
 /// Maximum number of metalinks on a page, which keeps a page below gRPC's 4 MiB.
 pub(crate) const MAX_PAGE: usize = 10_000;

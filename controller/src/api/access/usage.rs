@@ -26,8 +26,8 @@ use crate::api::services::AccessService;
 use crate::api::{backend, parts};
 use crate::calls::PeerChannel;
 use crate::config::{ConfigFile, ControllerConfig};
+use crate::internal::model::{AccessLink, LinkKey, Metalink, MetalinkId, Mli, Model};
 use crate::lending::Loans;
-use crate::model::{AccessLink, LinkKey, Metalink, MetalinkId, Mli, Model};
 use crate::switch::counters;
 
 /// Deadline for another controller's answer. It is below the timeout of operators' tools.

@@ -17,7 +17,7 @@ use crate::actor::clock::WallClock;
 use crate::api::backend::up_to_date;
 use crate::api::proposal::propose;
 use crate::api::refusals::invalid_argument;
-use crate::model::{Command, Config, Policy, PrefixError, Timers};
+use crate::internal::model::{Command, Config, Policy, PrefixError, Timers};
 use crate::replicated::Replicated;
 
 /// The reason why a message is no configuration.
@@ -123,7 +123,7 @@ fn parse_address(text: &str) -> Result<Ipv4Addr, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::ProtocolConfig;
+    use crate::internal::model::ProtocolConfig;
 
     #[test]
     fn a_read_configuration_can_be_written_back() {

@@ -24,7 +24,7 @@ use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::proposal::propose;
 use crate::calls::PeerChannel;
 use crate::config::ControllerConfig;
-use crate::model::{Command, Model, NodeId, Registration};
+use crate::internal::model::{Command, Model, NodeId, Registration};
 use crate::replicated::Replicated;
 
 /// Maximum number of concurrent commands while a gateway's objects are removed.

@@ -23,14 +23,14 @@ use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::public_addresses::PublicAddresses;
 use crate::api::services::DmuxService;
 use crate::calls::PeerChannel;
-use crate::model::{Gateway, Model, NodeId};
+use crate::internal::model::{Gateway, Model, NodeId};
 use crate::probing::PeerView;
 
 /// Maximum number of other controllers that contribute probe results while this gateway's switch cannot probe.
 const MAX_PROBE_SOURCES: usize = 3;
 
 impl DmuxService {
-    /// The gateways, by id. [`MAX_GATEWAYS`](crate::model::MAX_GATEWAYS) of them fit into one message.
+    /// The gateways, by id. [`MAX_GATEWAYS`](crate::internal::model::MAX_GATEWAYS) of them fit into one message.
     pub(crate) async fn gateways(&self, local: bool) -> v1::Gateways {
         let own = self.config.gateway_id();
         let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
@@ -290,7 +290,7 @@ mod tests {
     use dmux_raft_store::Member;
 
     use super::*;
-    use crate::model::Command;
+    use crate::internal::model::Command;
 
     fn raft() -> Status {
         let members = |ids: &[u64]| ids.iter().map(|&id| (id, Member::default())).collect();

@@ -14,7 +14,7 @@ use crate::actor::clock::WallClock;
 use crate::api::audit::describe_command;
 use crate::api::backend::require_format;
 use crate::api::proposal::propose;
-use crate::model::{Command, Level, Model, NodeId};
+use crate::internal::model::{Command, Level, Model, NodeId};
 use crate::replicated::Replicated;
 
 /// Makes another node the owner of a gateway.
@@ -71,7 +71,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::model::Gateway;
+    use crate::internal::model::Gateway;
 
     #[test]
     fn a_gateway_can_be_transferred_only_to_a_node_without_one() {

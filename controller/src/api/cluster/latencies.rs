@@ -19,7 +19,7 @@ use dmux_wire::GatewayId;
 
 use crate::api::parts;
 use crate::coordinates::Coordinate;
-use crate::model::Model;
+use crate::internal::model::Model;
 use crate::probing::PeerView;
 
 /// Maximum number of pairs in a single answer: all pairs of a hundred gateways, with each direction counted.
@@ -163,9 +163,10 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::time::Duration;
 
-    use super::*;
-    use crate::model::{Command, Gateway, LatencySample};
     use dmux_api::Part;
+
+    use super::*;
+    use crate::internal::model::{Command, Gateway, LatencySample};
 
     /// Gateways on a line, one for each error. The `n`th is `n` · 10 ms from the first and has a height of 1 ms.
     fn model(errors: &[u16]) -> Model {

@@ -33,7 +33,7 @@ use crate::calls::PeerChannel;
 use crate::certificates::Endings;
 use crate::config::ControllerConfig;
 use crate::disk;
-use crate::model::{Model, NodeId};
+use crate::internal::model::{Model, NodeId};
 use crate::replicated::Replicated;
 
 /// Size of a backup's parts, in bytes.

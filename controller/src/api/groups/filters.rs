@@ -19,9 +19,8 @@ use crate::api::proposal::propose;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::internal::Ipv6View;
-use crate::internal::plan::Key;
-use crate::internal::plan::filter_entry;
-use crate::model::{Command, Level};
+use crate::internal::model::{Command, Level};
+use crate::internal::plan::{Key, filter_entry};
 use crate::switch::router_counters;
 
 /// Deadline for reading the counters of this gateway's switch.

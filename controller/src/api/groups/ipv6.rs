@@ -14,7 +14,7 @@ use crate::api::proposal::propose;
 use crate::api::refusals::status_of;
 use crate::api::services::GroupsService;
 use crate::internal::Ipv6View;
-use crate::model::{Command, GroupAddress, Level};
+use crate::internal::model::{Command, GroupAddress, Level};
 
 /// What a request does to a group's IPv6 address.
 #[derive(Debug, Clone, Copy)]

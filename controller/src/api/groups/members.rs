@@ -24,8 +24,8 @@ use crate::api::site::switches::no_packet_counts;
 use crate::api::{audit, backend, parts};
 use crate::calls::PeerChannel;
 use crate::internal::Ipv6View;
+use crate::internal::model::{Command, GroupAddress, Level, MemberSettings};
 use crate::internal::statistics::ListedMember;
-use crate::model::{Command, GroupAddress, Level, MemberSettings};
 use crate::switch::io;
 
 /// Deadline for reading the packet counts of this gateway's switch.

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use tonic::Status;
 
 use crate::api::refusals::invalid_argument;
-use crate::model::{GroupAddress, Ipv4Prefix};
+use crate::internal::model::{GroupAddress, Ipv4Prefix};
 
 /// Parses a group's address, such as `198.51.100.20:80/tcp`.
 pub(crate) fn parse_group(address: &str) -> Result<GroupAddress, Status> {

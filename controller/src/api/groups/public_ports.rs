@@ -9,7 +9,7 @@ use std::ops::Bound;
 use dmux_wire::internal::{MAX_PUBLIC_PORTS, RESERVED_PORTS};
 use thiserror::Error;
 
-use crate::model::{GroupAddress, Model, Transport};
+use crate::internal::model::{GroupAddress, Model, Transport};
 
 const SSH_PORT: u16 = 22;
 

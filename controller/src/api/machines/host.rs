@@ -14,7 +14,7 @@ use crate::api::proposal::propose;
 use crate::api::services::DmuxService;
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MAX_SUBNETS, MachinesView};
-use crate::model::{Command, Level};
+use crate::internal::model::{Command, Level};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Time for which an agent's report of open ports holds. Another application may take the ports of an agent that is gone.

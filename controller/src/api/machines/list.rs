@@ -15,8 +15,8 @@ use crate::api::other_controllers::CallError;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::internal::machines::{MachinesView, TokenMaker};
+use crate::internal::model::{Fingerprint, Model};
 use crate::machines::{Grant, MachineInvitation, TunnelReport};
-use crate::model::{Fingerprint, Model};
 
 /// Deadline for the traffic counts of another gateway.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);

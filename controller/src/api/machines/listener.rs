@@ -30,6 +30,8 @@ use crate::api::services::{DmuxService, GroupsService};
 use crate::disk::LastText;
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
+use crate::internal::model::peering::PeeringRefusal;
+use crate::internal::model::{Level, Model};
 use crate::machines::internal::{
     Additions, Applicant, Certificates, Decision, Denial, FilteredGroups, JoinStep, Responder, check_family,
     check_new_gateway, decide_join,
@@ -38,8 +40,6 @@ use crate::machines::{
     Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, MachineRefusal, Refused, Request,
     SiteIssuer, pem_blocks, site_authorities,
 };
-use crate::model::peering::PeeringRefusal;
-use crate::model::{Level, Model};
 use crate::peering::{Connection, Token};
 use crate::registration::chain::{Certificate, certificate_fingerprint};
 

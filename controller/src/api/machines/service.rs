@@ -21,9 +21,9 @@ use crate::api::services::GroupsService;
 use crate::api::status_memory::StatusMemory;
 use crate::certificates::Operator;
 use crate::internal::machines::TokenMaker;
+use crate::internal::model::peering::{ClusterId, MAX_LISTENERS};
+use crate::internal::model::{Command, Level, Model};
 use crate::machines::{Grant, Grants, MachineChange, MachineInvitation, TOKEN_PREFIX};
-use crate::model::peering::{ClusterId, MAX_LISTENERS};
-use crate::model::{Command, Level, Model};
 use crate::peering::Token;
 use crate::random::random_bytes;
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use dmux_metrics::Text;
 use dmux_wire::GatewayId;
 
-use crate::model::{LeaseKind, LinkKey, LinkUse, Model};
-use crate::plan::SiteConfig;
+use crate::internal::model::{LeaseKind, LinkKey, LinkUse, Model};
+use crate::internal::plan::SiteConfig;
 
 /// Metrics of the site's access links. Capacities and promises are shown for links that are configured in the cluster.
 /// `violations` are by port. Prometheus recommends bytes as the unit; these rates are in bit/s as everywhere in dmux,

@@ -5,8 +5,8 @@
 
 use dmux_metrics::Text;
 
+use crate::internal::model::GroupAddress;
 use crate::internal::statistics::GroupStatistics;
-use crate::model::GroupAddress;
 
 /// Writes all metrics of groups. `name` gives a group's label. There are samples of flows only if the switch shows
 /// them.

@@ -4,8 +4,8 @@ use dmux_api::states::PeerState;
 use dmux_metrics::Text;
 use dmux_raft_store::Store;
 
+use crate::internal::model::Model;
 use crate::messages::peer_state;
-use crate::model::Model;
 use crate::peering::Peering;
 use crate::replicated::Replicated;
 

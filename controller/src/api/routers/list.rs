@@ -9,8 +9,8 @@ use std::ops::Bound;
 use dmux_api::states::RouterState;
 use dmux_api::v1;
 
+use crate::internal::model::{Model, Registered, RegistrationKey};
 use crate::known_state::KnownState;
-use crate::model::{Model, Registered, RegistrationKey};
 use crate::selection::LocalState;
 use crate::switch::io::Counted;
 
@@ -119,7 +119,7 @@ mod tests {
     use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 
     use super::*;
-    use crate::model::{Registration, RouterIndex};
+    use crate::internal::model::{Registration, RouterIndex};
 
     #[test]
     fn the_state_agrees_with_the_explanation() {

@@ -20,7 +20,7 @@ use tonic::Status;
 use super::explain::Explainer;
 use super::explain::question::question;
 use crate::actor::routers::probe_calls::{MAX_PROBES, ProbeResult, Probes};
-use crate::explain::Question;
+use crate::internal::explain::Question;
 use crate::switch::packets;
 
 /// Maximum length of the new protocol's packet, in bytes. With all headers it fits an MTU of 1500.

@@ -19,7 +19,7 @@ use crate::api::names::gateway_name;
 use crate::api::proposal::propose;
 use crate::api::services::DmuxService;
 use crate::calls::PeerChannel;
-use crate::model::{Command, Level};
+use crate::internal::model::{Command, Level};
 
 /// Deadline for another controller's answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(1);

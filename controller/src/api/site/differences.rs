@@ -18,7 +18,7 @@ use crate::api::names::gateway_name;
 use crate::api::services::DmuxService;
 use crate::api::{audit, backend};
 use crate::calls::PeerChannel;
-use crate::plan::Difference;
+use crate::internal::plan::Difference;
 use crate::switch::io;
 
 /// Maximum number of differences in an answer.

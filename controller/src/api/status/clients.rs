@@ -19,9 +19,9 @@ use super::has_gateways_of_up;
 use crate::actor::client_view::{ClientView, GroupFault};
 use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
+use crate::internal::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::internal::{Ipv6View, NOT_EXPIRED, Server};
 use crate::machines::JOIN_PORT;
-use crate::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::problem::Problem;
 
 /// The remedy for a router or member that this gateway refuses.

@@ -17,7 +17,7 @@ use crate::config::RoutingConfig;
 use crate::entrance::{Route, Target, is_redirected, source_beside, source_to};
 use crate::internal::Ipv6View;
 use crate::internal::model::filters::Service;
-use crate::model::{GroupAddress, Model};
+use crate::internal::model::{GroupAddress, Model};
 
 /// Pause between two rounds of checks.
 const PAUSE: Duration = Duration::from_secs(1);

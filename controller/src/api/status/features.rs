@@ -14,7 +14,7 @@ use dmux_tables::{GroupScopeTable, GroupTable, Table};
 use super::own::OwnChecks;
 use crate::internal::Ipv6View;
 use crate::internal::model::filters::Service;
-use crate::model::{Group, Model};
+use crate::internal::model::{Group, Model};
 use crate::problem::Problem;
 
 impl OwnChecks<'_> {

@@ -6,7 +6,7 @@
 use dmux_api::states::FindingKind as Kind;
 
 use super::own::OwnChecks;
-use crate::model::Config;
+use crate::internal::model::Config;
 
 /// The version of the configuration that a founder has proposed. Later ones are an operator's choice.
 const FIRST_VERSION: u64 = 1;

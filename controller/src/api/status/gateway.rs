@@ -40,8 +40,8 @@ use crate::config::AnnounceVia;
 use crate::disk::WriteTest;
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
+use crate::internal::model::{Destination, Model};
 use crate::internal::statistics::ListedMember;
-use crate::model::{Destination, Model};
 use crate::problem::Problem;
 
 /// Deadline for the actor.

@@ -66,7 +66,7 @@ use super::status_memory::RecentProtocols;
 use crate::actor::client_view::ClientView;
 use crate::calls::PeerChannel;
 use crate::disk;
-use crate::model::{Model, NodeId};
+use crate::internal::model::{Model, NodeId};
 use crate::problem::Problem;
 
 /// Deadline for the other controllers. `dmux status` ends within 2 s.

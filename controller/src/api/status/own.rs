@@ -25,12 +25,12 @@ use crate::api::services::DmuxService;
 use crate::disk::{self, WriteTest};
 use crate::groups::MemberState;
 use crate::internal::census::CellUse;
+use crate::internal::model::NodeId;
+use crate::internal::plan::State;
 use crate::internal::statistics::ListedMember;
 use crate::internal::{Diagnosis, Server};
 use crate::kernel_rules::MissingRule;
 use crate::machines::internal::{Additions, PERSISTENT_DROPS};
-use crate::model::NodeId;
-use crate::plan::State;
 use crate::problem::Problem;
 
 /// Number of missing log entries above which a controller counts as behind.

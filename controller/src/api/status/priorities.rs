@@ -13,7 +13,7 @@ use crate::api::services::DmuxService;
 use crate::config::ConfigFile;
 use crate::internal::UplinkUse;
 use crate::internal::lines::{Line, needed_line_rate};
-use crate::model::Model;
+use crate::internal::model::Model;
 use crate::problem::Problem;
 use crate::switch::shaping::own_lines;
 

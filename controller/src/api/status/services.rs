@@ -7,9 +7,9 @@ use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_wire::units::date;
 
 use super::findings::Findings;
+use crate::internal::model::peering::{Lost, PeerCluster, RefusalCount};
+use crate::internal::model::{Group, Model, Registered, Registration, RegistrationKey};
 use crate::internal::statistics::ListedMember;
-use crate::model::peering::{Lost, PeerCluster, RefusalCount};
-use crate::model::{Group, Model, Registered, Registration, RegistrationKey};
 use crate::problem::Problem;
 
 /// Time for which a refusal of a peer is a finding.

@@ -49,7 +49,7 @@ mod tests {
     use tonic::Status;
 
     use super::*;
-    use crate::plan::{Reconciler, ReconcilerOptions};
+    use crate::internal::plan::{Reconciler, ReconcilerOptions};
 
     fn refusal(status: Status) -> String {
         SessionError::Refused { call: "StreamChannel", status: Box::new(status) }.to_string()

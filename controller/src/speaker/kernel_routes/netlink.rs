@@ -10,7 +10,7 @@ use dmux_kernel::prefix::{Family, Prefix};
 use dmux_kernel::route::{MAIN_TABLE, Protocol, Route as KernelRoute};
 
 use super::RouteTable;
-use crate::model::Ipv4Prefix;
+use crate::internal::model::Ipv4Prefix;
 
 /// Identifies our routes (`proto 211` in `ip route`). Free in /etc/iproute2/rt_protos.
 const PROTOCOL: Protocol = Protocol(211);

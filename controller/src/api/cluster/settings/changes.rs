@@ -11,7 +11,7 @@ use super::place::Placed;
 use super::wanted::Wanted;
 use crate::api::audit::describe;
 use crate::internal::Ipv6View;
-use crate::model::{Command, Ipv4Prefix, Level, MAX_PREFIXES, Model, RegistrationKey};
+use crate::internal::model::{Command, Ipv4Prefix, Level, MAX_PREFIXES, Model, RegistrationKey};
 
 /// Maximum number of changes that an answer describes.
 const MAX_DESCRIBED: usize = 10_000;

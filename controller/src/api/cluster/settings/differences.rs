@@ -12,9 +12,9 @@ use dmux_wire::internal::twin;
 use super::error::{Fault, SettingsError};
 use super::place::{Place, Placed};
 use super::wanted::{Wanted, WantedMember};
+use crate::internal::model::peering::{PeerSettings, PeeringChange};
+use crate::internal::model::{Command, GroupAddress, Model};
 use crate::internal::{Ipv6View, scope_command};
-use crate::model::peering::{PeerSettings, PeeringChange};
-use crate::model::{Command, GroupAddress, Model};
 
 /// One side of the comparison. The other is the `model` that each method takes.
 pub(super) struct Differences<'w, 'a> {

@@ -17,8 +17,8 @@ use super::file::{
 };
 use crate::api::names::GatewayNames;
 use crate::internal::Ipv6View;
-use crate::model::peering::{PeerCluster, PeerSettings};
-use crate::model::{AccessLink, Admission, Group, GroupPolicy, Metanet, Model, ProtocolConfig};
+use crate::internal::model::peering::{PeerCluster, PeerSettings};
+use crate::internal::model::{AccessLink, Admission, Group, GroupPolicy, Metanet, Model, ProtocolConfig};
 
 /// A key that comes from no file, and so has no position.
 fn key<T>(value: T) -> Key<T> {

@@ -17,9 +17,9 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Spanned;
 
+use crate::internal::model::peering::Import;
+use crate::internal::model::{Destination, GroupAddress, OutOfProfile, Policy};
 use crate::internal::user_tables::{NamedValues, Replica};
-use crate::model::peering::Import;
-use crate::model::{Destination, GroupAddress, OutOfProfile, Policy};
 
 /// A value with the spellings of the command line. TOML may have it as a string, a number or a boolean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub(super) struct WrittenGroup {
 }
 
 impl FromStr for WrittenGroup {
-    type Err = crate::model::NoGroupAddress;
+    type Err = crate::internal::model::NoGroupAddress;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Ok(Self { address: text.parse()?, ipv6: twin::split_brackets(text).map(|(address, _)| address) })

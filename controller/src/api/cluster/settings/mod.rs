@@ -37,7 +37,7 @@ use crate::api::proposal::propose_all;
 use crate::api::services::GroupsService;
 use crate::api::user_tables::{Concern, TablesService};
 use crate::api::{audit, backend};
-use crate::model::{Level, Model};
+use crate::internal::model::{Level, Model};
 
 /// Maximum size of the files of one call, in bytes: several times that of the largest cluster's settings.
 pub(crate) const MAX_FILES: usize = 64 << 20;

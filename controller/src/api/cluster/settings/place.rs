@@ -7,7 +7,7 @@ use dmux_api::v1;
 
 use super::error::{Fault, SettingsError};
 use super::file::Key;
-use crate::model::Command;
+use crate::internal::model::Command;
 
 /// Maximum objects of one kind in all files: more than a cluster can have.
 const MAX_OBJECTS: usize = 1 << 17;

@@ -5,8 +5,8 @@ use dmux_p4rt::P4Info;
 use dmux_wire::GatewayId;
 
 use super::*;
+use crate::internal::model::{Command, Gateway, Level};
 use crate::internal::user_tables::Program;
-use crate::model::{Command, Gateway, Level};
 
 /// A cluster with the gateways berlin and paris.
 pub(super) fn empty() -> Model {

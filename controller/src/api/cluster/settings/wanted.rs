@@ -23,8 +23,8 @@ use super::pieces::{Piece, pieces};
 use super::place::{Objects, Place, insert};
 use crate::api::groups::messages::parse_member;
 use crate::api::names::{GatewayNames, check_name};
-use crate::model::peering::{ClusterId, PeerSettings};
-use crate::model::{
+use crate::internal::model::peering::{ClusterId, PeerSettings};
+use crate::internal::model::{
     AccessLink, Admission, AnycastPrefix, Destination, Group, GroupAddress, GroupPolicy, Ipv4Prefix, LinkKey, Metanet,
     Model, ProtocolConfig, RegistrationKey,
 };

@@ -7,8 +7,8 @@ use dmux_wire::GatewayId;
 
 use crate::actor::routers::explain::PlannedPath;
 use crate::internal::explain::{self, Outcome, Presence, Question, Walk};
+use crate::internal::model::Model;
 use crate::messages::to_considered;
-use crate::model::Model;
 use crate::selection::{LocalState, client_hash};
 
 /// A tick of the switch's idle times is 2 to the power of this number, in µs.

@@ -15,8 +15,8 @@ use crate::api::access::messages::metalink_to_api;
 use crate::api::names::GatewayNames;
 use crate::config::ControllerConfig;
 use crate::internal::explain::{Question, Walk};
+use crate::internal::model::{Cell, Metalink, MetalinkId, Mli, Model, ReleasedMetalink};
 use crate::internal::plan::{Entry, Key};
-use crate::model::{Cell, Metalink, MetalinkId, Mli, Model, ReleasedMetalink};
 use crate::switch::counters;
 
 /// Tables in which each metalink has its own entries.

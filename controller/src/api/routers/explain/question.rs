@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::internal::Ipv6View;
 use crate::internal::explain::{Ingress, Question};
-use crate::model::{Destination, Model};
+use crate::internal::model::{Destination, Model};
 
 /// Maximum number of alternatives that an error message lists.
 pub(super) const MAX_LISTED: usize = 8;

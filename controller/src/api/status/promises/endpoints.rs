@@ -8,7 +8,7 @@ use dmux_wire::units::counted;
 
 use super::{Failure, Verdict};
 use crate::actor::access::endpoint_watch::EndpointFault;
-use crate::model::Endpoint;
+use crate::internal::model::Endpoint;
 use crate::problem::Problem;
 use crate::site::AccessLan;
 

@@ -23,8 +23,8 @@ use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::{Offer, Supply};
 use crate::disk::WriteTest;
 use crate::entrance::{Passage, Route, Target};
+use crate::internal::model::{Destination, GroupAddress};
 use crate::internal::path_checks::tunnels::Tunnel;
-use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
 use crate::site::AccessLan;
 

@@ -34,9 +34,9 @@ use crate::api::names::GatewayNames;
 use crate::disk::WriteTest;
 use crate::entrance::{Passage, Route, Target};
 use crate::internal::model::filters::Service;
+use crate::internal::model::{Destination, GroupAddress};
 use crate::internal::path_checks::tunnels::Tunnel;
 use crate::machines::internal::PortReport;
-use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
 use crate::site::{AccessLan, SiteConfig};
 

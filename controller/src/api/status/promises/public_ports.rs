@@ -7,8 +7,8 @@ use dmux_api::states::{FindingKind, Severity};
 
 use super::{Failure, Verdict};
 use crate::api::status::clients::{Offer, Supply};
+use crate::internal::model::{GroupAddress, Transport};
 use crate::machines::internal::PortReport;
-use crate::model::{GroupAddress, Transport};
 use crate::problem::Problem;
 
 /// A server tests every five minutes, and one report may be lost.

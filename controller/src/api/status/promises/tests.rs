@@ -9,8 +9,8 @@ use crate::api::status::clients::Supply;
 use crate::api::status::findings::Findings;
 use crate::config::ConfigBuilder;
 use crate::entrance::Target;
+use crate::internal::model::{Endpoint, Model};
 use crate::internal::path_checks::tunnels::Encapsulation;
-use crate::model::{Endpoint, Model};
 
 const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 const OTHER: GatewayId = GatewayId(2);
