@@ -31,21 +31,32 @@ pub struct Sources {
 }
 
 impl Sources {
+    /// Whether an address is one of the two.
     pub fn contains(&self, address: IpAddr) -> bool {
         address == self.ipv4 || address == self.ipv6
     }
 
-    /// `None` if the hash lacks its zero bits.
+    /// The addresses of a key. The first half of the hash is the proof of work, and the second half fills the host bits of
+    /// both addresses. `None` if the first half lacks its zero bits.
     fn of(public_key: &[u8; 32], modifier: u64) -> Option<Self> {
         let mut hash = Context::new(&SHA256);
-        [CONTEXT, public_key, &modifier.to_be_bytes()].into_iter().for_each(|part| hash.update(part));
+        hash.update(CONTEXT);
+        hash.update(public_key);
+        hash.update(&modifier.to_be_bytes());
         let hash = hash.finish();
-        let (first, last) = hash.as_ref().split_first_chunk()?;
-        let bits = u128::from_be_bytes(*last.first_chunk()?);
-        (u128::from_be_bytes(*first).leading_zeros() >= WORK_BITS).then(|| Self {
-            ipv4: (IPV4_SOURCES.0.to_bits() | (bits >> (Ipv6Addr::BITS - Ipv4Addr::BITS)) as u32 >> IPV4_SOURCES.1)
-                .into(),
-            ipv6: (IPV6_SOURCES.0.to_bits() | bits >> IPV6_SOURCES.1).into(),
+
+        let (first_half, second_half) = hash.as_ref().split_first_chunk()?;
+        if u128::from_be_bytes(*first_half).leading_zeros() < WORK_BITS {
+            return None;
+        }
+
+        let ipv6_bits = u128::from_be_bytes(*second_half.first_chunk()?);
+        let ipv4_bits = u32::from_be_bytes(*second_half.first_chunk()?);
+        let (ipv4_prefix, ipv4_prefix_len) = IPV4_SOURCES;
+        let (ipv6_prefix, ipv6_prefix_len) = IPV6_SOURCES;
+        Some(Self {
+            ipv4: (ipv4_prefix.to_bits() | ipv4_bits >> ipv4_prefix_len).into(),
+            ipv6: (ipv6_prefix.to_bits() | ipv6_bits >> ipv6_prefix_len).into(),
         })
     }
 }
@@ -54,6 +65,7 @@ impl Sources {
 #[derive(Debug, Clone)]
 pub struct Identity {
     key: SigningKey,
+    /// The first number with which the key's hash has its zero bits.
     modifier: u64,
     pub sources: Sources,
 }
@@ -97,6 +109,7 @@ impl Proof {
     }
 }
 
+/// The bytes that a host signs for a cookie.
 fn signed(cookie: u64) -> Vec<u8> {
     [CONTEXT, &cookie.to_be_bytes()].concat()
 }

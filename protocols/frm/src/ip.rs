@@ -1,18 +1,31 @@
 //! The parts of IPv4 and IPv6 packets that multicast forwarding needs.
+//!
+//! Hosts and routers check each packet with [`Packet::parse`], and routers decrement its TTL. A host that serves a LAN also
+//! replaces the source address of the LAN's datagrams, and fragments those that exceed the tunnel's MTU. The free functions
+//! build packets for IGMP, MLD and simulations.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use dmux_wire::checksum::Sum;
+use dmux_wire::ipv4::UDP;
+use dmux_wire::udp::UDP_LEN;
+use dmux_wire::{Ipv4, Ipv6};
 
+/// Lengths of the headers without options.
 pub const IPV4_LEN: usize = 20;
 pub const IPV6_LEN: usize = 40;
+/// IP protocol numbers.
 pub const HOP_BY_HOP: u8 = 0;
 pub const IGMP: u8 = 2;
 pub const ICMPV6: u8 = 58;
-const UDP: u8 = 17;
+/// The fragment header of IPv6 (RFC 8200 §4.5), and its length.
 const FRAGMENT: u8 = 44;
 const FRAGMENT_LEN: usize = 8;
-const UDP_CHECKSUM: usize = 6;
+/// The unit of a fragment's offset in bytes, and the highest offset.
+const OFFSET_UNIT: usize = 8;
+const MAX_OFFSET: u16 = 0x1fff;
+/// The places of the fields that are changed in a copy of a packet.
+const UDP_CHECKSUM: std::ops::Range<usize> = 6..8;
 const IPV4_TTL: usize = 8;
 const IPV4_CHECKSUM: std::ops::Range<usize> = 10..12;
 const IPV6_HOP_LIMIT: usize = 7;
@@ -27,28 +40,66 @@ pub struct Packet<'a> {
     /// The protocol after the IPv4 options, or after the hop-by-hop options of IPv6.
     pub protocol: u8,
     pub payload: &'a [u8],
+    /// The whole packet, without a frame's padding.
     bytes: &'a [u8],
+    /// Length of the IPv4 header with its options, or of the fixed IPv6 header.
     header_len: usize,
+    /// `None` for IPv6.
+    ipv4: Option<Ipv4>,
+}
+
+/// A part of a UDP datagram, or the whole datagram.
+#[derive(Debug, Clone, Copy)]
+struct Fragment<'a> {
+    identification: u32,
+    /// The place in the datagram, in units of [`OFFSET_UNIT`].
+    offset: u16,
+    has_more: bool,
+    data: &'a [u8],
+}
+
+impl Fragment<'_> {
+    fn is_whole(&self) -> bool {
+        self.offset == 0 && !self.has_more
+    }
+
+    /// The packet with this fragment. `None` if the addresses are of different families.
+    fn packet(&self, source: IpAddr, destination: IpAddr, has_fragment_header: bool) -> Option<Vec<u8>> {
+        match (source, destination) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => {
+                let header = Ipv4 {
+                    identification: self.identification as u16,
+                    dont_fragment: false,
+                    more_fragments: self.has_more,
+                    fragment_offset: self.offset,
+                    ..Ipv4::new(from, to, UDP)
+                };
+                header.packet(self.data).ok()
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) if has_fragment_header => {
+                let offset_and_flag = (self.offset << 3 | u16::from(self.has_more)).to_be_bytes();
+                let payload = [&[UDP, 0][..], &offset_and_flag, &self.identification.to_be_bytes(), self.data].concat();
+                Some(ipv6(from, to, FRAGMENT, &payload))
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) => Some(ipv6(from, to, UDP, self.data)),
+            _ => None,
+        }
+    }
 }
 
 impl<'a> Packet<'a> {
     /// `None` unless the bytes are exactly one packet, of at most [`MTU`](crate::MTU) bytes.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
-        Self::parse_any(bytes).filter(|_| bytes.len() <= crate::MTU.into())
+        if bytes.len() > crate::MTU.into() {
+            return None;
+        }
+        Self::in_frame(bytes).filter(|packet| packet.bytes.len() == bytes.len())
     }
 
     /// The packet in a frame of a LAN, which may be longer, and padded.
     pub fn in_frame(bytes: &'a [u8]) -> Option<Self> {
-        let length = if bytes.first()? >> 4 == 4 {
-            usize::from(word(bytes, 2)?)
-        } else {
-            IPV6_LEN + usize::from(word(bytes, 4)?)
-        };
-        Self::parse_any(bytes.get(..length)?)
-    }
-
-    fn parse_any(bytes: &'a [u8]) -> Option<Self> {
-        match bytes.first()? >> 4 {
+        let version = bytes.first()? >> 4;
+        match version {
             4 => Self::parse_ipv4(bytes),
             6 => Self::parse_ipv6(bytes),
             _ => None,
@@ -56,40 +107,64 @@ impl<'a> Packet<'a> {
     }
 
     fn parse_ipv4(bytes: &'a [u8]) -> Option<Self> {
-        let &[first, _, high, low, _, _, _, _, ttl, protocol, _, _, ref addresses @ ..] =
-            bytes.first_chunk::<IPV4_LEN>()?;
-        let header_len = usize::from(first & 0xf) * 4;
-        let (header, payload) = bytes.split_at_checked(header_len)?;
-        let is_whole = header_len >= IPV4_LEN && usize::from(u16::from_be_bytes([high, low])) == bytes.len();
-        let source = (*addresses.first_chunk::<4>()?).into();
-        let destination = (*addresses.last_chunk::<4>()?).into();
-        let packet = Self { source, destination, ttl, protocol, payload, bytes, header_len };
-        (is_whole && Sum::default().bytes(header).finish() == 0).then_some(packet)
+        let parsed = Ipv4::parse(bytes).ok()?;
+        let header_len = IPV4_LEN + parsed.options.len();
+        Some(Self {
+            source: parsed.header.src.into(),
+            destination: parsed.header.dst.into(),
+            ttl: parsed.header.ttl,
+            protocol: parsed.header.protocol,
+            payload: parsed.payload,
+            bytes: &bytes[..header_len + parsed.payload.len()],
+            header_len,
+            ipv4: Some(parsed.header),
+        })
     }
 
     fn parse_ipv6(bytes: &'a [u8]) -> Option<Self> {
-        let (&[_, _, _, _, high, low, next, ttl, ref addresses @ ..], rest) = bytes.split_first_chunk::<IPV6_LEN>()?;
-        let (protocol, payload) = match rest {
-            [protocol, units, ..] if next == HOP_BY_HOP => (*protocol, rest.get((usize::from(*units) + 1) * 8..)?),
-            _ => (next, rest),
+        let (header, rest) = Ipv6::parse(bytes).ok()?;
+        let (protocol, payload) = match *rest {
+            // The length of the options is in units of 8 bytes, without the first unit (RFC 8200 §4.3).
+            [next_header, length, ..] if header.next_header == HOP_BY_HOP => {
+                (next_header, rest.get((usize::from(length) + 1) * 8..)?)
+            }
+            _ => (header.next_header, rest),
         };
-        let source = (*addresses.first_chunk::<16>()?).into();
-        let destination = (*addresses.last_chunk::<16>()?).into();
-        let packet = Self { source, destination, ttl, protocol, payload, bytes, header_len: IPV6_LEN };
-        (usize::from(u16::from_be_bytes([high, low])) == rest.len()).then_some(packet)
+        Some(Self {
+            source: header.src.into(),
+            destination: header.dst.into(),
+            ttl: header.hop_limit,
+            protocol,
+            payload,
+            bytes: &bytes[..IPV6_LEN + rest.len()],
+            header_len: IPV6_LEN,
+            ipv4: None,
+        })
     }
 
-    /// The identification, the offset in units of 8 bytes, whether more fragments follow, and the data. `None` unless it is UDP.
-    fn as_fragment(&self, next_id: u32) -> Option<(u32, u16, bool, &'a [u8])> {
-        match (self.source, self.protocol, self.payload) {
-            (IpAddr::V4(_), UDP, data) => {
-                let bits = word(self.bytes, 6)?;
-                let id = if bits & 0x3fff == 0 { next_id } else { word(self.bytes, 4)?.into() };
-                Some((id, bits & 0x1fff, bits & 0x2000 != 0, data))
-            }
-            (IpAddr::V6(_), UDP, data) => Some((next_id, 0, false, data)),
-            (IpAddr::V6(_), FRAGMENT, &[UDP, _, high, low, a, b, c, d, ref data @ ..]) => {
-                Some((u32::from_be_bytes([a, b, c, d]), u16::from_be_bytes([high, low]) >> 3, low & 1 != 0, data))
+    /// The packet's part of a UDP datagram; `None` for other protocols. A whole datagram gets the identification `next_id`.
+    fn as_fragment(&self, next_id: u32) -> Option<Fragment<'a>> {
+        match (self.ipv4, self.protocol) {
+            (Some(header), UDP) if header.is_fragment() => Some(Fragment {
+                identification: header.identification.into(),
+                offset: header.fragment_offset,
+                has_more: header.more_fragments,
+                data: self.payload,
+            }),
+            (_, UDP) => Some(Fragment { identification: next_id, offset: 0, has_more: false, data: self.payload }),
+            (None, FRAGMENT) => {
+                let (&[next_header, _reserved, high, low, identification @ ..], data) =
+                    self.payload.split_first_chunk::<FRAGMENT_LEN>()?;
+                if next_header != UDP {
+                    return None;
+                }
+                let offset_and_flag = u16::from_be_bytes([high, low]);
+                Some(Fragment {
+                    identification: u32::from_be_bytes(identification),
+                    offset: offset_and_flag >> 3,
+                    has_more: offset_and_flag & 1 != 0,
+                    data,
+                })
             }
             _ => None,
         }
@@ -97,49 +172,52 @@ impl<'a> Packet<'a> {
 
     /// This UDP datagram or fragment from another source, in packets of at most `mtu` bytes. `next_id` is for new fragments.
     pub fn translated(&self, source: IpAddr, ttl: u8, mtu: usize, next_id: u32) -> Option<Vec<Vec<u8>>> {
-        let (id, offset, has_more, data) = self.as_fragment(next_id)?;
-        let is_whole = offset == 0 && !has_more;
-        let mut data = data.to_vec();
-        if offset == 0
-            && let before @ 1.. = word(&data, UDP_CHECKSUM)?
-        {
-            let sum = Sum::default().bytes(&octets(source));
-            // A sender on a virtual LAN leaves the checksum of a whole datagram to its interface.
-            let sum = if is_whole {
-                sum.bytes(&octets(self.destination)).word(UDP.into()).word(data.len() as u16).bytes(&data)
-            } else {
-                sum.word(Sum::default().bytes(&octets(self.source)).finish())
-            };
-            let checksum = Some(sum.word(!before).finish()).filter(|checksum| *checksum != 0).unwrap_or(u16::MAX);
-            data[UDP_CHECKSUM..][..2].copy_from_slice(&checksum.to_be_bytes());
+        let original = self.as_fragment(next_id)?;
+        let mut data = original.data.to_vec();
+
+        // Only the first fragment has the UDP header. A checksum of 0 means that the sender has computed none.
+        if original.offset == 0 {
+            let before = u16::from_be_bytes(data.get(UDP_CHECKSUM)?.try_into().ok()?);
+            if before != 0 {
+                let checksum = self.translated_checksum(&original, source, before);
+                data[UDP_CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+            }
         }
 
-        let fits = is_whole && self.header_len + data.len() <= mtu;
-        let parts = data.chunks(if fits { data.len() } else { (mtu - IPV6_LEN - FRAGMENT_LEN) / 8 * 8 });
-        let mut rest = data.len();
-        let packet = |part: &[u8]| {
-            let offset = Some(offset + ((data.len() - rest) / 8) as u16).filter(|offset| *offset <= 0x1fff)?;
-            rest -= part.len();
-            let more = u16::from(has_more || rest > 0);
-            let bytes = match (source, self.destination) {
-                (IpAddr::V4(from), IpAddr::V4(to)) => {
-                    let mut bytes = ipv4(from, to, &[], UDP, part);
-                    bytes[4..8].copy_from_slice([id as u16, more << 13 | offset].map(u16::to_be_bytes).as_flattened());
-                    set_checksum(&mut bytes[..IPV4_LEN]);
-                    bytes
-                }
-                (IpAddr::V6(from), IpAddr::V6(to)) if fits => ipv6(from, to, UDP, part),
-                (IpAddr::V6(from), IpAddr::V6(to)) => ipv6(
-                    from,
-                    to,
-                    FRAGMENT,
-                    &[&[UDP, 0][..], &(offset << 3 | more).to_be_bytes(), &id.to_be_bytes(), part].concat(),
-                ),
-                _ => return None,
-            };
-            Some(Packet::parse(&bytes)?.with_ttl(ttl))
-        };
-        parts.map(packet).collect()
+        let fits = original.is_whole() && self.header_len + data.len() <= mtu;
+        let part_len = if fits { data.len() } else { (mtu - IPV6_LEN - FRAGMENT_LEN) / OFFSET_UNIT * OFFSET_UNIT };
+        let mut packets = Vec::new();
+        for (number, part) in data.chunks(part_len).enumerate() {
+            let start = number * part_len;
+            let offset = original.offset + (start / OFFSET_UNIT) as u16;
+            if offset > MAX_OFFSET {
+                return None;
+            }
+            let has_more = original.has_more || start + part.len() < data.len();
+            let fragment = Fragment { offset, has_more, data: part, ..original };
+            let bytes = fragment.packet(source, self.destination, !fits)?;
+            packets.push(Packet::parse(&bytes)?.with_ttl(ttl));
+        }
+        Some(packets)
+    }
+
+    /// The UDP checksum for a new source address. `before` is the checksum in `first`, the datagram's first fragment.
+    fn translated_checksum(&self, first: &Fragment<'_>, source: IpAddr, before: u16) -> u16 {
+        let mut sum = Sum::default().bytes(&octets(source));
+        if first.is_whole() {
+            // A sender on a virtual LAN leaves the checksum of a whole datagram to its NIC, so it is computed anew.
+            let length = first.data.len() as u16;
+            sum = sum.bytes(&octets(self.destination)).word(UDP.into()).word(length).bytes(first.data);
+        } else {
+            // The other fragments are unknown, so the old address is subtracted (RFC 1624).
+            sum = sum.word(Sum::default().bytes(&octets(self.source)).finish());
+        }
+
+        // A result of 0 is sent as all ones (RFC 768).
+        match sum.word(!before).finish() {
+            0 => u16::MAX,
+            checksum => checksum,
+        }
     }
 
     /// A copy with another TTL.
@@ -158,8 +236,14 @@ impl<'a> Packet<'a> {
 /// An IPv4 packet with a TTL of 1. The options must be a multiple of four bytes.
 pub fn ipv4(source: Ipv4Addr, destination: Ipv4Addr, options: &[u8], protocol: u8, payload: &[u8]) -> Vec<u8> {
     let header_len = IPV4_LEN + options.len();
-    let [high, low] = ((header_len + payload.len()) as u16).to_be_bytes();
-    let fixed = [0x40 | (header_len / 4) as u8, 0, high, low, 0, 0, 0, 0, 1, protocol, 0, 0];
+    let version_and_length = 0x40 | (header_len / 4) as u8;
+    let [length_high, length_low] = ((header_len + payload.len()) as u16).to_be_bytes();
+    #[rustfmt::skip]
+    let fixed = [
+        version_and_length, 0, length_high, length_low, // The second byte is the type of service.
+        0, 0, 0, 0,                                     // Identification, flags and offset.
+        1, protocol, 0, 0,                              // TTL, protocol and checksum.
+    ];
     let mut bytes = [&fixed[..], &source.octets(), &destination.octets(), options, payload].concat();
     set_checksum(&mut bytes[..header_len]);
     bytes
@@ -167,28 +251,28 @@ pub fn ipv4(source: Ipv4Addr, destination: Ipv4Addr, options: &[u8], protocol: u
 
 /// An IPv6 packet with a hop limit of 1.
 pub fn ipv6(source: Ipv6Addr, destination: Ipv6Addr, next_header: u8, payload: &[u8]) -> Vec<u8> {
-    let [high, low] = (payload.len() as u16).to_be_bytes();
-    [&[0x60, 0, 0, 0, high, low, next_header, 1][..], &source.octets(), &destination.octets(), payload].concat()
+    const VERSION_CLASS_AND_LABEL: [u8; 4] = [0x60, 0, 0, 0];
+    const HOP_LIMIT: u8 = 1;
+    let length = (payload.len() as u16).to_be_bytes();
+    [&VERSION_CLASS_AND_LABEL[..], &length, &[next_header, HOP_LIMIT], &source.octets(), &destination.octets(), payload]
+        .concat()
 }
 
 /// A UDP datagram without a checksum, for simulations and benchmarks.
 pub fn udp(source: Ipv4Addr, group: Ipv4Addr, ttl: u8, payload: &[u8]) -> Vec<u8> {
     const DISCARD_PORT: u16 = 9;
-    let header = [DISCARD_PORT, DISCARD_PORT, payload.len() as u16 + 8, 0].map(u16::to_be_bytes);
+    let header = [DISCARD_PORT, DISCARD_PORT, payload.len() as u16 + UDP_LEN as u16, 0].map(u16::to_be_bytes);
     let mut bytes = ipv4(source, group, &[], UDP, &[header.as_flattened(), payload].concat());
     bytes[IPV4_TTL] = ttl;
     set_checksum(&mut bytes[..IPV4_LEN]);
     bytes
 }
 
+/// Computes the checksum of an IPv4 header in place.
 fn set_checksum(header: &mut [u8]) {
     header[IPV4_CHECKSUM].fill(0);
     let checksum = Sum::default().bytes(header).finish();
     header[IPV4_CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
-}
-
-fn word(bytes: &[u8], at: usize) -> Option<u16> {
-    bytes.get(at..)?.first_chunk().copied().map(u16::from_be_bytes)
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {

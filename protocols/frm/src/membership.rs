@@ -1,5 +1,7 @@
-//! The groups of one host, from its reports. The host is alone on its link, so a leave needs
-//! no query for other members (explicit tracking, RFC 3376 appendix A.2).
+//! The groups of one host, from its reports. A router keeps a [`Membership`] for each host, and the host keeps a copy for its
+//! status.
+//!
+//! The host is alone on its link, so a leave needs no query for other members (explicit tracking, RFC 3376 appendix A.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,15 +28,18 @@ pub struct SourceFilter {
 }
 
 impl SourceFilter {
+    /// Whether the host wants the packets of this source.
     pub fn accepts(&self, source: IpAddr) -> bool {
         self.excludes != self.sources.contains(&source)
     }
 
     /// Its share of [`MAX_ENTRIES`]; 0 if it accepts nothing.
     pub fn entries(&self) -> usize {
-        usize::from(self.excludes || !self.sources.is_empty()) + self.sources.len()
+        let accepts_nothing = !self.excludes && self.sources.is_empty();
+        if accepts_nothing { 0 } else { 1 + self.sources.len() }
     }
 
+    /// The filter after a record of the host.
     fn after(&self, record: &Record) -> Self {
         let named = record.sources.iter().copied().collect();
         match (record.change, self.excludes) {
@@ -45,27 +50,33 @@ impl SourceFilter {
             (Change::IsExclude | Change::Exclude | Change::OlderJoin | Change::OldestJoin, _) => {
                 Self { excludes: true, sources: named }
             }
-            (Change::Allow, excludes @ false) | (Change::Block, excludes @ true) => {
-                Self { excludes, sources: &self.sources | &named }
+            (Change::Allow, false) | (Change::Block, true) => {
+                Self { excludes: self.excludes, sources: &self.sources | &named }
             }
-            (_, excludes) => Self { excludes, sources: &self.sources - &named },
+            (Change::Allow, true) | (Change::Block, false) => {
+                Self { excludes: self.excludes, sources: &self.sources - &named }
+            }
         }
     }
 }
 
+/// A group that the host has joined.
 #[derive(Debug)]
 struct Group {
     filter: SourceFilter,
     /// Sequence number of its last report.
     sequence: u64,
+    /// Number of queries since that report.
     unanswered: u8,
-    /// The same for each included source that the last query has not confirmed.
+    /// For each included source, the number of queries since a report last named it.
     unconfirmed: BTreeMap<IpAddr, u8>,
 }
 
+/// The groups of one host, each with the sources that the host wants.
 #[derive(Debug, Default)]
 pub struct Membership {
     groups: BTreeMap<IpAddr, Group>,
+    /// The sum of the filters' [entries](SourceFilter::entries).
     entries: usize,
 }
 
@@ -79,20 +90,26 @@ impl Membership {
         if known.is_some_and(|group| sequence < group.sequence) {
             return Ok(None);
         }
+
         let before = known.map_or(&none, |group| &group.filter);
         let mut filter = before.after(record);
-        let mut unconfirmed =
-            known.filter(|_| !filter.excludes).map(|group| group.unconfirmed.clone()).unwrap_or_default();
+
+        // An included source expires when the host's answers no longer name it.
+        let mut unconfirmed = match known {
+            Some(group) if !filter.excludes => group.unconfirmed.clone(),
+            _ => BTreeMap::new(),
+        };
         unconfirmed.retain(|source, _| !record.sources.contains(source));
-        unconfirmed
-            .extract_if(.., |_, queries| *queries > MAX_UNANSWERED)
-            .for_each(|(source, _)| _ = filter.sources.remove(&source));
+        for (source, _) in unconfirmed.extract_if(.., |_, queries| *queries > MAX_UNANSWERED) {
+            filter.sources.remove(&source);
+        }
 
         let entries = self.entries - before.entries() + filter.entries();
         if filter.sources.len() > MAX_SOURCES || entries > MAX_ENTRIES.min(self.entries.saturating_add(room)) {
             return Err(DropReason::TooManyGroups);
         }
-        let changed = (filter != *before).then(|| filter.clone());
+
+        let changed = if filter == *before { None } else { Some(filter.clone()) };
         self.entries = entries;
         if filter == none {
             self.groups.remove(&record.group);
@@ -104,18 +121,24 @@ impl Membership {
 
     /// Notes a general query. Returns the groups that have expired.
     pub fn queried(&mut self) -> Vec<IpAddr> {
-        let is_expired = |_: &IpAddr, group: &mut Group| {
+        for group in self.groups.values_mut() {
             group.unanswered += 1;
-            for source in group.filter.sources.iter().filter(|_| !group.filter.excludes) {
-                *group.unconfirmed.entry(*source).or_default() += 1;
+            if !group.filter.excludes {
+                for source in &group.filter.sources {
+                    *group.unconfirmed.entry(*source).or_default() += 1;
+                }
             }
-            group.unanswered > MAX_UNANSWERED
-        };
-        let expired: Vec<_> = self.groups.extract_if(.., is_expired).collect();
-        self.entries -= expired.iter().map(|(_, group)| group.filter.entries()).sum::<usize>();
-        expired.into_iter().map(|(address, _)| address).collect()
+        }
+
+        let mut expired = Vec::new();
+        for (address, group) in self.groups.extract_if(.., |_, group| group.unanswered > MAX_UNANSWERED) {
+            self.entries -= group.filter.entries();
+            expired.push(address);
+        }
+        expired
     }
 
+    /// The joined groups, each with its wanted sources.
     pub fn groups(&self) -> impl Iterator<Item = (IpAddr, &SourceFilter)> {
         self.groups.iter().map(|(address, group)| (*address, &group.filter))
     }

@@ -1,4 +1,16 @@
 //! Messages between a host and its router: a header in postcard's encoding, then an IP packet or padding.
+//!
+//! ```text
+//!  host                                           router
+//!    ── Refresh, with a random cookie ──────────────▶
+//!    ◀────────────────── Challenge, with a cookie ──
+//!    ── Attach, with the signed cookie ─────────────▶
+//!    ◀───────────────────────────────── Attached ──
+//!    ── Report, Packet, and a Refresh each second ──▶
+//! ```
+//!
+//! A *path* is the return path in dmux, on which a router reaches a host. A *cookie* is a number that the router derives
+//! from the path and the time. A host that returns the cookie has proved that it receives on that path.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +30,7 @@ pub struct ToRouter {
     pub request: Request,
 }
 
+/// The kind of a host's message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// A packet for a group follows.

@@ -1,6 +1,9 @@
-//! The groups of a LAN with any number of hosts: the router's part of RFC 3376 §6 and §7.3.2, and RFC 3810 §7. Pure.
+//! The groups of a LAN with any number of hosts: the router's part of RFC 3376 §6 and §7.3.2, and RFC 3810 §7. A host that
+//! serves a LAN passes the LAN's reports to a [`Querier`], and sends the queries that it returns. There is no IO here.
 //!
-//! A query for a group also stands for one for some of its sources, because the answers name all that are wanted.
+//! A group is in mode INCLUDE, in which only the listed sources are wanted, or in mode EXCLUDE, in which all others are. A
+//! leave only shortens timers and causes queries, because other hosts may still be members. A query for a group also stands
+//! for a query for some of its sources, because the answers name all sources that are wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,23 +22,33 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(QUERY_INTERVAL_S as u64);
 const LIFETIME: Duration = Duration::from_secs(3 * QUERY_INTERVAL_S as u64 + 1);
 const LEAVE_TIME: Duration = Duration::from_secs(2);
 
+/// The state of a group (RFC 3376 §6.2). Each timer is the time at which it expires.
 #[derive(Debug, Clone, Default)]
 struct Group {
-    /// The group timer, in mode EXCLUDE.
+    /// The group timer in mode EXCLUDE; `None` in mode INCLUDE.
     excludes_until: Option<Duration>,
-    /// The source timers. In mode EXCLUDE, the sources whose timers have ended are the excluded ones.
+    /// The source timers. In mode EXCLUDE, the sources whose timers have expired are the excluded ones.
     sources: BTreeMap<IpAddr, Duration>,
-    /// The timers of hosts of IGMPv1, and of any earlier version.
+    /// A host of IGMPv1 is present until then.
     oldest_until: Duration,
+    /// A host of IGMPv1, IGMPv2 or MLDv1 is present until then.
     older_until: Duration,
+    /// The times of the pending queries for this group, the earliest last.
     queries: Vec<Duration>,
 }
 
 impl Group {
+    /// Applies a record that names these sources (RFC 3376 §6.4).
     fn apply(&mut self, now: Duration, change: Change, mut named: &[IpAddr]) {
+        let renewed = now + LIFETIME;
+
+        // Hosts of earlier versions name no sources, so newer hosts must not take any away from them (§7.3.2).
         match change {
-            Change::OldestJoin => (self.oldest_until, self.older_until) = (now + LIFETIME, now + LIFETIME),
-            Change::OlderJoin => self.older_until = now + LIFETIME,
+            Change::OldestJoin => {
+                self.oldest_until = renewed;
+                self.older_until = renewed;
+            }
+            Change::OlderJoin => self.older_until = renewed,
             Change::Block if now < self.older_until => return,
             Change::Include if now < self.oldest_until => return,
             Change::Exclude if now < self.older_until => named = &[],
@@ -44,60 +57,100 @@ impl Group {
 
         match change {
             Change::IsInclude | Change::Include | Change::Allow => {
-                self.sources.extend(named.iter().map(|source| (*source, now + LIFETIME)))
+                self.sources.extend(named.iter().map(|source| (*source, renewed)));
             }
-            Change::Block => self.excludes_until.into_iter().for_each(|until| self.add(named, until)),
+            Change::Block => {
+                if let Some(group_timer) = self.excludes_until {
+                    self.add_new_sources(named, group_timer);
+                }
+            }
             Change::IsExclude | Change::Exclude | Change::OlderJoin | Change::OldestJoin => {
-                let until = self
-                    .excludes_until
-                    .replace(now + LIFETIME)
-                    .map(|until| if change == Change::Exclude { until } else { now + LIFETIME });
+                let source_timer = match self.excludes_until {
+                    // No host has wanted the new sources so far, so they are excluded at once.
+                    None => Duration::ZERO,
+                    Some(group_timer) if change == Change::Exclude => group_timer,
+                    Some(_) => renewed,
+                };
+                self.excludes_until = Some(renewed);
                 self.sources.retain(|source, _| named.contains(source));
-                self.add(named, until.unwrap_or_default());
+                self.add_new_sources(named, source_timer);
             }
         }
 
-        if matches!(change, Change::Include | Change::Exclude | Change::Block) {
-            let is_leave = change == Change::Include;
-            let sources = self.sources.iter_mut().filter(|(source, _)| named.contains(source) != is_leave);
-            let timers = sources.map(|(_, until)| until).chain(self.excludes_until.as_mut().filter(|_| is_leave));
-            for until in timers.filter(|until| **until > now + LEAVE_TIME) {
-                *until = now + LEAVE_TIME;
+        self.query_for_other_members(now, change, named);
+    }
+
+    /// Shortens the timers of all that a host has ceased to want, and asks whether another host wants it (§6.6.3).
+    fn query_for_other_members(&mut self, now: Duration, change: Change, named: &[IpAddr]) {
+        let mut timers = Vec::new();
+        match change {
+            Change::Include => {
+                timers.extend(
+                    self.sources.iter_mut().filter(|(source, _)| !named.contains(source)).map(|(_, timer)| timer),
+                );
+                timers.extend(&mut self.excludes_until);
+            }
+            Change::Exclude | Change::Block => {
+                timers.extend(
+                    self.sources.iter_mut().filter(|(source, _)| named.contains(source)).map(|(_, timer)| timer),
+                );
+            }
+            _ => {}
+        }
+
+        for timer in timers {
+            if *timer > now + LEAVE_TIME {
+                *timer = now + LEAVE_TIME;
                 self.queries = vec![now + RESPONSE_TIME, now];
             }
         }
     }
 
-    fn add(&mut self, sources: &[IpAddr], until: Duration) {
-        sources.iter().for_each(|source| _ = self.sources.entry(*source).or_insert(until));
+    /// Starts timers for those of the sources that have none.
+    fn add_new_sources(&mut self, sources: &[IpAddr], until: Duration) {
+        for source in sources {
+            self.sources.entry(*source).or_insert(until);
+        }
     }
 
+    /// Returns to mode INCLUDE when the group timer expires (§6.5). In that mode, expired sources are removed.
     fn expire(&mut self, now: Duration) {
         self.excludes_until.take_if(|until| now >= *until);
         self.sources.retain(|_, until| self.excludes_until.is_some() || now < *until);
     }
 
+    /// The sources that some host wants.
     fn filter(&self, now: Duration) -> SourceFilter {
         let excludes = self.excludes_until.is_some();
-        let sources: BTreeSet<_> =
-            self.sources.iter().filter(|(_, until)| (now >= **until) == excludes).map(|(source, _)| *source).collect();
+        let mut sources = BTreeSet::new();
+        for (source, until) in &self.sources {
+            let is_listed = if excludes { now >= *until } else { now < *until };
+            if is_listed {
+                sources.insert(*source);
+            }
+        }
         SourceFilter { excludes, sources }
     }
 }
 
+/// The groups of a LAN.
 #[derive(Debug, Default)]
 pub struct Querier {
     groups: BTreeMap<IpAddr, Group>,
+    /// Time of the next general query.
     query_at: Duration,
 }
 
 impl Querier {
+    /// Applies a record of a report. A record that would exceed a limit changes nothing.
     pub fn apply(&mut self, now: Duration, record: &Record) -> Result<(), DropReason> {
         let known = self.groups.get(&record.group);
         let mut group = known.cloned().unwrap_or_default();
         group.expire(now);
         group.apply(now, record.change, &record.sources);
-        if group.sources.len() > MAX_SOURCES || known.is_none() && self.groups.len() >= MAX_GROUPS {
+
+        let lacks_room = known.is_none() && self.groups.len() >= MAX_GROUPS;
+        if group.sources.len() > MAX_SOURCES || lacks_room {
             return Err(DropReason::TooManyGroups);
         }
         self.groups.insert(record.group, group);
@@ -112,14 +165,18 @@ impl Querier {
             self.query_at = now + if now < QUERY_INTERVAL { QUERY_INTERVAL / 4 } else { QUERY_INTERVAL };
             queries.push(None);
         }
+
         self.groups.retain(|address, group| {
-            queries.extend(group.queries.pop_if(|at| now >= *at).map(|_| Some(*address)));
+            if group.queries.pop_if(|at| now >= *at).is_some() {
+                queries.push(Some(*address));
+            }
             group.expire(now);
             group.excludes_until.is_some() || !group.sources.is_empty()
         });
         queries
     }
 
+    /// The groups with members, each with the sources that some member wants.
     pub fn groups(&self, now: Duration) -> BTreeMap<IpAddr, SourceFilter> {
         self.groups.iter().map(|(address, group)| (*address, group.filter(now))).collect()
     }

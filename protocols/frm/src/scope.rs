@@ -1,4 +1,8 @@
 //! The groups that pass through the tunnel. The others stay on the host's LAN.
+//!
+//! A group is *wide* if its address is meant for more than one site. Wide groups are tunnelled, and so are the groups that the
+//! user names. Hosts and routers check each packet and each join against a [`Scope`], and a host routes its
+//! [prefixes](Scope::prefixes) to its device.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -29,54 +33,81 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// Whether a group is tunnelled.
     pub fn contains(&self, group: IpAddr) -> bool {
         let is_wide = match group {
-            IpAddr::V4(group) => !has(IPV4_LINK_LOCAL, group) && !has(IPV4_LOCAL_SCOPE, group),
+            IpAddr::V4(group) => !covers_ipv4(IPV4_LINK_LOCAL, group) && !covers_ipv4(IPV4_LOCAL_SCOPE, group),
             IpAddr::V6(group) => ipv6_prefixes().any(|prefix| prefix == group.segments()[0]),
         };
         let is_selected = self.only.is_empty() || self.only.iter().any(|prefix| covers(*prefix, group));
-        group.is_multicast() && (is_wide && is_selected || self.named.contains(&group))
+        group.is_multicast() && ((is_wide && is_selected) || self.named.contains(&group))
     }
 
+    /// As [`contains`](Self::contains), with the reason why a group is not tunnelled.
     pub fn check(&self, group: IpAddr) -> Result<(), DropReason> {
-        match self.contains(group) {
-            true => Ok(()),
-            false if group.is_multicast() => Err(DropReason::LocalScope),
-            false => Err(DropReason::NotAGroup),
+        if self.contains(group) {
+            Ok(())
+        } else if group.is_multicast() {
+            Err(DropReason::LocalScope)
+        } else {
+            Err(DropReason::NotAGroup)
         }
     }
 
     /// Prefixes that cover exactly these groups.
     pub fn prefixes(&self) -> Vec<(IpAddr, u8)> {
-        let mut prefixes = Vec::new();
-        let mut open = vec![IPV4_GROUPS];
-        while let Some(prefix @ (address, length)) = open.pop() {
-            let local = [IPV4_LINK_LOCAL, IPV4_LOCAL_SCOPE];
-            if !local.iter().any(|(local, _)| has(prefix, *local)) {
-                prefixes.push((address.into(), length));
-            } else if !local.contains(&prefix) {
-                let upper = address.to_bits() | 1 << (Ipv4Addr::BITS - 1) >> length;
-                open.extend([(address, length + 1), (upper.into(), length + 1)]);
-            }
-        }
+        let mut prefixes = wide_ipv4_prefixes();
         prefixes.extend(ipv6_prefixes().map(|first| (Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), 16)));
         if !self.only.is_empty() {
-            let pairs =
-                prefixes.iter().flat_map(|wide| self.only.iter().flat_map(|only| [(*wide, *only), (*only, *wide)]));
-            prefixes = pairs
-                .filter(|(outer, inner)| outer.1 <= inner.1 && covers(*outer, inner.0))
-                .map(|(_, inner)| masked(inner))
-                .collect();
+            prefixes = intersection(&prefixes, &self.only);
         }
         prefixes.extend(self.named.iter().map(|group| (*group, if group.is_ipv4() { 32 } else { 128 })));
         prefixes
     }
 }
 
+/// Prefixes that cover all IPv4 groups except the local ones. A prefix that contains local groups is split into halves.
+fn wide_ipv4_prefixes() -> Vec<(IpAddr, u8)> {
+    let local = [IPV4_LINK_LOCAL, IPV4_LOCAL_SCOPE];
+    let mut wide = Vec::new();
+    let mut unchecked = vec![IPV4_GROUPS];
+    while let Some(prefix @ (address, length)) = unchecked.pop() {
+        let has_local_groups = local.iter().any(|(local, _)| covers_ipv4(prefix, *local));
+        if !has_local_groups {
+            wide.push((address.into(), length));
+        } else if !local.contains(&prefix) {
+            let next_bit = 1 << (Ipv4Addr::BITS - 1 - u32::from(length));
+            let upper_half = Ipv4Addr::from(address.to_bits() | next_bit);
+            unchecked.extend([(address, length + 1), (upper_half, length + 1)]);
+        }
+    }
+    wide
+}
+
+/// Prefixes for the addresses that are in both lists. Two prefixes overlap only if one contains the other.
+fn intersection(first: &[(IpAddr, u8)], second: &[(IpAddr, u8)]) -> Vec<(IpAddr, u8)> {
+    let mut common = Vec::new();
+    for &a in first {
+        for &b in second {
+            if is_subnet(b, a) {
+                common.push(masked(b));
+            }
+            if is_subnet(a, b) {
+                common.push(masked(a));
+            }
+        }
+    }
+    common
+}
+
+fn is_subnet((address, length): (IpAddr, u8), outer @ (_, outer_length): (IpAddr, u8)) -> bool {
+    outer_length <= length && covers(outer, address)
+}
+
 /// Whether a group is valid on one link only. Receivers of such groups may insist on a TTL of 255.
 pub fn is_link_local(group: IpAddr) -> bool {
     match group {
-        IpAddr::V4(group) => has(IPV4_LINK_LOCAL, group),
+        IpAddr::V4(group) => covers_ipv4(IPV4_LINK_LOCAL, group),
         IpAddr::V6(group) => group.segments()[0] & 0xf <= IPV6_LINK_LOCAL,
     }
 }
@@ -93,14 +124,17 @@ fn masked((address, length): (IpAddr, u8)) -> (IpAddr, u8) {
     }
 }
 
+/// Whether an address is in a prefix, which is an address and a length.
 pub fn covers(prefix: (IpAddr, u8), address: IpAddr) -> bool {
     masked(prefix) == masked((address, prefix.1))
 }
 
-fn has((prefix, length): (Ipv4Addr, u8), address: Ipv4Addr) -> bool {
+/// As [`covers`], for IPv4.
+fn covers_ipv4((prefix, length): (Ipv4Addr, u8), address: Ipv4Addr) -> bool {
     (prefix.to_bits() ^ address.to_bits()).leading_zeros() >= length.into()
 }
 
+/// The first 16 bits of the wide IPv6 groups.
 fn ipv6_prefixes() -> impl Iterator<Item = u16> {
     IPV6_FLAGS.into_iter().flat_map(|flags| IPV6_SCOPES.map(|scope| 0xff00 | flags << 4 | scope))
 }

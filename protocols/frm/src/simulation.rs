@@ -1,4 +1,7 @@
 //! Routers and hosts in simulated time, for tests and for `dmux-bench multicast`. A seed determines a run.
+//!
+//! A *domain* is one router with its hosts. Domains and hosts are numbered from 0. Each step of time collects the datagrams
+//! that all machines have queued, and delivers those that are not lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -22,6 +25,7 @@ pub const DELAY: Duration = Duration::from_millis(5);
 /// Maximum sending rate of a host, bit/s.
 pub const HOST_RATE: u64 = 50_000_000;
 
+/// A datagram in flight.
 #[derive(Debug)]
 enum Datagram {
     ToRouter { host: usize, bytes: Vec<u8> },
@@ -43,6 +47,7 @@ pub struct SimulatedHost {
     pub received: Vec<Vec<u8>>,
 }
 
+/// The machines, and the network between them.
 #[derive(Debug)]
 pub struct Simulation {
     pub now: Duration,
@@ -55,9 +60,11 @@ pub struct Simulation {
     pub blocked: Vec<(usize, usize)>,
     /// The lengths of the datagrams between routers, if this is `Some`.
     pub backbone_lengths: Option<Vec<usize>>,
+    /// The pairs of domains that are configured as neighbours.
     links: Vec<(usize, usize)>,
+    /// All routers, as the cluster would list them.
     peers: Vec<Peer>,
-    under_way: VecDeque<Datagram>,
+    in_flight: VecDeque<Datagram>,
     random: StdRng,
 }
 
@@ -73,9 +80,11 @@ pub fn key(number: usize) -> SigningKey {
     SigningKey::from_bytes(&seed)
 }
 
-/// A return path for each number. Those of numbers that differ in the lowest 16 bits only share an address.
+/// A return path for each number. Numbers that differ only in their lowest 16 bits get paths with the same public address.
 pub fn path(number: usize) -> ReturnPath {
     let mut path = [0; PATH_LEN];
+
+    // A path ends with the host's address, its port, and two more bytes. The number's lowest 16 bits become the port.
     path[PATH_LEN - 10..PATH_LEN - 2].copy_from_slice(&(number as u64).to_be_bytes());
     ReturnPath(path)
 }
@@ -93,7 +102,7 @@ impl Simulation {
             backbone_lengths: None,
             links: links.to_vec(),
             peers: (0..domains).map(peer).collect(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             random: StdRng::seed_from_u64(seed),
         };
         (0..domains).for_each(|domain| simulation.start_router(domain, key(domain)));
@@ -136,6 +145,7 @@ impl Simulation {
         }
     }
 
+    /// Lets a host's application send a UDP datagram to a group.
     pub fn send(&mut self, host: usize, group: Ipv4Addr, ttl: u8, payload: &[u8]) {
         let SimulatedHost { host, source, .. } = &mut self.hosts[host];
         host.receive_from_kernel(self.now, &ip::udp(*source, group, ttl, payload));
@@ -145,21 +155,27 @@ impl Simulation {
     pub fn send_at_once(&mut self, host: usize, group: Ipv4Addr, payload: &[u8]) -> usize {
         self.send(host, group, u8::MAX, payload);
         let domain = self.hosts[host].domain;
-        let queued =
-            |routers: &mut [Option<Router>]| routers[domain].as_mut().map_or(0, |router| router.output().1.len());
-        let before = queued(&mut self.routers);
+        let before = self.queued_for_routers(domain);
         if let Some(bytes) = self.hosts[host].host.output.to_router.pop() {
             self.arrive(Datagram::ToRouter { host, bytes });
         }
-        queued(&mut self.routers) - before
+        self.queued_for_routers(domain) - before
     }
 
+    fn queued_for_routers(&mut self, domain: usize) -> usize {
+        let Some(router) = &mut self.routers[domain] else { return 0 };
+        let (_, to_routers) = router.output();
+        to_routers.len()
+    }
+
+    /// Lets this much time pass.
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
-            self.collect();
+            self.collect_from_hosts();
+            self.collect_from_routers();
             self.now += DELAY;
-            while let Some(datagram) = self.under_way.pop_front() {
+            while let Some(datagram) = self.in_flight.pop_front() {
                 if !self.random.random_bool(self.loss) {
                     self.arrive(datagram);
                 }
@@ -167,34 +183,46 @@ impl Simulation {
         }
     }
 
-    /// Runs timers, and takes the output of all machines.
-    fn collect(&mut self) {
+    /// Runs the hosts' timers, plays their kernels, and takes their datagrams.
+    fn collect_from_hosts(&mut self) {
         for (number, SimulatedHost { host, joined, received, .. }) in self.hosts.iter_mut().enumerate() {
             if self.now >= host.due() {
                 host.poll(self.now);
             }
+
             for bytes in std::mem::take(&mut host.output.to_kernel) {
                 match Packet::parse(&bytes).filter(igmp::is_control) {
+                    // The simulated kernel has only IPv4 groups.
                     Some(query) if query.source.is_ipv6() => {}
                     Some(_) => joined.values().for_each(|report| host.receive_from_kernel(self.now, report)),
                     None => received.push(bytes),
                 }
             }
-            self.under_way
-                .extend(host.output.to_router.drain(..).map(|bytes| Datagram::ToRouter { host: number, bytes }));
+
+            for bytes in host.output.to_router.drain(..) {
+                self.in_flight.push_back(Datagram::ToRouter { host: number, bytes });
+            }
         }
+    }
+
+    /// Runs the routers' timers, and takes their datagrams.
+    fn collect_from_routers(&mut self) {
         for (from, router) in self.routers.iter_mut().enumerate() {
             let Some(router) = router else { continue };
             if self.now >= router.due() {
                 router.poll(self.now);
             }
-            for (to, bytes) in router.output().1.drain(..) {
-                self.backbone_lengths.iter_mut().for_each(|lengths| lengths.push(bytes.len()));
+
+            let (to_hosts, to_routers) = router.output();
+            for (to, bytes) in to_routers.drain(..) {
+                if let Some(lengths) = &mut self.backbone_lengths {
+                    lengths.push(bytes.len());
+                }
                 let to = (to.to_bits() - address(0).to_bits()) as usize;
-                self.under_way.push_back(Datagram::Backbone { from, to, bytes });
+                self.in_flight.push_back(Datagram::Backbone { from, to, bytes });
             }
-            for (paths, bytes) in router.output().0.drain(..) {
-                self.under_way.extend(paths.into_iter().map(|path| Datagram::ToHost { path, bytes: bytes.clone() }));
+            for (paths, bytes) in to_hosts.drain(..) {
+                self.in_flight.extend(paths.into_iter().map(|path| Datagram::ToHost { path, bytes: bytes.clone() }));
             }
         }
     }
@@ -213,7 +241,9 @@ impl Simulation {
                 }
             }
             Datagram::Backbone { from, to, mut bytes } => {
-                if let Some(router) = self.routers[to].as_mut().filter(|_| !self.blocked.contains(&(from, to))) {
+                if let Some(router) = &mut self.routers[to]
+                    && !self.blocked.contains(&(from, to))
+                {
                     router.receive_from_router(self.now, address(from), &mut bytes);
                 }
             }

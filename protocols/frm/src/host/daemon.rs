@@ -1,4 +1,10 @@
-//! A host on its device: the program of `dmux client --socket --events`.
+//! The IO around a [`Host`]. `dmux client --multicast` calls [`Daemon::step`] in a loop.
+//!
+//! ```text
+//!  applications ── kernel ── TUN device ──┐
+//!                                         Host ── pipe ── dmux client ── tunnel ── router
+//!  LAN, if one is served ─ packet socket ─┘
+//! ```
 
 use std::io;
 use std::time::Duration;
@@ -18,15 +24,19 @@ use crate::scope::Scope;
 /// Interval at which removed addresses and routes are restored.
 const CONFIGURE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A host with its device, its way to the tunnel, and its LAN.
 pub struct Daemon {
     host: Host,
     client: Pipe,
-    /// Before the device, so that its groups are left first.
+    /// Declared before the device, so that the LAN's groups are left before the device is dropped.
     lan: Option<Lan>,
     device: Device,
+    /// The MTU that the device has now.
     mtu: u16,
+    /// Time at which the device's addresses and routes are next restored.
     configure_at: Duration,
     buffer: Vec<u8>,
+    /// The origin of all times.
     started: Instant,
 }
 
@@ -54,13 +64,31 @@ impl Daemon {
     /// Waits for packets or a timer, and handles them. Cancel safe. Fails if the device was removed.
     pub async fn step(&mut self) -> io::Result<()> {
         let due = self.lan.as_ref().map_or(Duration::MAX, |lan| lan.poll_at).min(self.host.due());
-        let mut first = tokio::select! {
+        let first_datagram = tokio::select! {
             datagram = self.client.receive() => Some(datagram),
             _ = self.device.tun.readable() => None,
-            Some(()) = async { self.lan.as_ref()?.readable().await } => None,
+            Some(()) = async { self.lan.as_ref()?.readable().await.ok() } => None,
             () = sleep_until(self.started + due) => None,
         };
+
+        // Each source gets its turn, whichever has ended the wait.
         let now = self.started.elapsed();
+        self.read_client(now, first_datagram);
+        self.read_device(now)?;
+        self.step_lan(now)?;
+        if now >= self.host.due() {
+            self.host.poll(now);
+            self.maintain_device(now)?;
+        }
+
+        self.flush();
+        // `dmux client` may run on this thread, and has these packets to send.
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    /// Handles a batch of datagrams from `dmux client`. `first` has been taken from the pipe already.
+    fn read_client(&mut self, now: Duration, mut first: Option<Vec<u8>>) {
         for _ in 0..MAX_BATCH {
             let Some(datagram) = first.take().or_else(|| self.client.try_receive()) else { break };
             match Message::parse(&datagram) {
@@ -69,32 +97,39 @@ impl Daemon {
                 _ => {}
             }
         }
+    }
+
+    /// Handles a batch of packets from the kernel.
+    fn read_device(&mut self, now: Duration) -> io::Result<()> {
         for _ in 0..MAX_BATCH {
-            match self.device.tun.try_recv(&mut self.buffer) {
-                Ok(length) => {
-                    self.host.receive_from_kernel(now, &self.buffer[..length]);
-                    self.lan.iter().for_each(|lan| lan.forward(&self.buffer[..length]));
-                }
+            let packet = match self.device.tun.try_recv(&mut self.buffer) {
+                Ok(length) => &self.buffer[..length],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
+            };
+            self.host.receive_from_kernel(now, packet);
+            if let Some(lan) = &self.lan {
+                lan.forward(packet);
             }
         }
-        if let Some(lan) = &mut self.lan {
-            let _none_waits = (0..MAX_BATCH).try_for_each(|_| lan.receive(now, &mut self.buffer, &mut self.host));
-            if now >= lan.poll_at {
-                lan.poll(now, self.device.tun.if_index()?, &mut self.host);
-            }
-        }
-        if now >= self.host.due() {
-            self.host.poll(now);
-            self.maintain_device(now)?;
-        }
-        self.flush();
-        // `dmux client` may run on this thread, and has these packets to send.
-        tokio::task::yield_now().await;
         Ok(())
     }
 
+    /// Handles a batch of frames from the LAN, and the LAN's timer.
+    fn step_lan(&mut self, now: Duration) -> io::Result<()> {
+        let Some(lan) = &mut self.lan else { return Ok(()) };
+        for _ in 0..MAX_BATCH {
+            if lan.receive(now, &mut self.buffer, &mut self.host).is_err() {
+                break;
+            }
+        }
+        if now >= lan.poll_at {
+            lan.poll(now, self.device.tun.if_index()?, &mut self.host);
+        }
+        Ok(())
+    }
+
+    /// Gives the device the MTU that the host has found, and from time to time its addresses and routes.
     fn maintain_device(&mut self, now: Duration) -> io::Result<()> {
         if self.mtu != self.host.mtu() {
             self.mtu = self.host.mtu();
@@ -111,20 +146,24 @@ impl Daemon {
         Ok(())
     }
 
+    /// Sends all that the host has queued.
     fn flush(&mut self) {
         self.host.output.to_router.drain(..).for_each(|message| self.client.send(message));
         for packet in self.host.output.to_kernel.drain(..) {
             log_loss(self.device.tun.try_send(&packet));
-            self.lan.iter().for_each(|lan| lan.forward(&packet));
+            if let Some(lan) = &self.lan {
+                lan.forward(&packet);
+            }
         }
     }
 
-    /// Ends the host's streams.
+    /// Tells the router that the host stops, so that its streams end at once.
     pub fn detach(&mut self) {
         self.host.detach();
         self.flush();
     }
 
+    /// The state and the counters, for `dmux client status`.
     pub fn status(&self) -> Status {
         self.host.status(self.started.elapsed())
     }

@@ -1,5 +1,14 @@
 //! A host's end of the tunnel: it passes the kernel's reports and packets to the router, and the router's queries and
-//! packets to the kernel. Pure, except for [`daemon`], its device and its LAN.
+//! packets to the kernel. [`Host`] has no IO: [`daemon`] feeds it, and sends its [`Output`].
+//!
+//! ```text
+//!  NoRouter ── Challenge: the host signs the cookie ──▶ Attached, or Refused if the router is full
+//!     ▲                                                    │
+//!     └────────────── no answer for 2.5 s ─────────────────┘
+//! ```
+//!
+//! A *cookie* is the router's number for the host's return path, and each request repeats it. A *refresh* is the host's
+//! keepalive. An *MTU probe* is a refresh that is padded to the longest packet; the router's answer is as long.
 
 pub mod daemon;
 mod device;
@@ -30,13 +39,14 @@ const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 /// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_LOST_PROBES: u8 = 4;
-/// The MTU on such a path, to a router of release 4118787. With later ones the tunnel halves long packets.
+/// The MTU on such a path. It is needed with routers of release 4118787; with later ones, the tunnel fragments long packets.
 const SMALL_MTU: u16 = 1280;
-/// Length of a packet's header.
+/// Length of the header before an IP packet in a message.
 const HEADER_LEN: usize = 9;
 /// Time for which the status shows a problem, and after which it is logged again.
 const PROBLEM_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The state of a host's attachment to its router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -47,6 +57,7 @@ pub enum State {
     Attached,
 }
 
+/// What `dmux client status` shows of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub state: State,
@@ -68,6 +79,14 @@ pub struct Output {
     pub to_kernel: Vec<Vec<u8>>,
 }
 
+/// A reason why packets or joins are lost, with its remedy.
+#[derive(Debug)]
+struct Problem {
+    since: Duration,
+    text: String,
+}
+
+/// The protocol's state on one host. Times are monotonic, from any common start.
 #[derive(Debug)]
 pub struct Host {
     identity: Identity,
@@ -75,14 +94,16 @@ pub struct Host {
     state: State,
     /// The cookie for requests, and the one before it.
     cookies: [u64; 2],
-    /// The router's instance. Packets of others are duplicates from the router before a move.
+    /// The random number of the router's process. Packets with another one are duplicates from the router before a move.
     instance: Option<u32>,
+    /// Time of the next refresh, and the earliest time of the next attachment.
     refresh_at: Duration,
     attach_at: Duration,
     router: Liveness,
     /// The router's silence is logged.
     is_router_lost: bool,
     mtu: u16,
+    /// Time of the next MTU probe, and the number of probes since the last answered one.
     probe_at: Duration,
     lost_probes: u8,
     /// A copy of the router's state, for the status.
@@ -92,7 +113,7 @@ pub struct Host {
     sent: u64,
     received: u64,
     dropped: Drops,
-    problem: Option<(Duration, String)>,
+    problem: Option<Problem>,
     pub output: Output,
 }
 
@@ -135,9 +156,12 @@ impl Host {
             None => Err(DropReason::Malformed),
         };
         // The kernel itself sends to local groups of each device.
-        count(&mut self.dropped, result.or_else(|why| if why == DropReason::LocalScope { Ok(()) } else { Err(why) }));
+        if result != Err(DropReason::LocalScope) {
+            count(&mut self.dropped, result);
+        }
     }
 
+    /// Passes a report on tunnelled groups to the router, and applies it to the copy of the membership.
     fn report(&mut self, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
         let mut records = igmp::records(packet)?;
         records.retain(|record| self.scope.contains(record.group));
@@ -145,10 +169,17 @@ impl Host {
             self.sequence += 1;
             self.send(Request::Report { sequence: self.sequence }, bytes);
         }
-        let results = records.iter().map(|record| self.membership.apply(record, self.sequence, usize::MAX).map(drop));
-        results.fold(Ok(()), Result::and)
+
+        // All records are applied, and the first error counts.
+        let mut result = Ok(());
+        for record in &records {
+            let applied = self.membership.apply(record, self.sequence, usize::MAX);
+            result = result.and(applied.map(drop));
+        }
+        result
     }
 
+    /// Passes an application's packet to the router.
     fn send_packet(&mut self, now: Duration, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
         let Packet { source, destination: group, ttl, .. } = *packet;
         self.scope.check(group)?;
@@ -158,6 +189,7 @@ impl Host {
             });
             return Err(DropReason::ForgedSource);
         }
+
         if self.scope.named.contains(&group) {
             self.send(Request::Packet, &packet.with_ttl(u8::MAX));
         } else if ttl > 1 {
@@ -177,6 +209,7 @@ impl Host {
         if packet.ttl <= 1 && !self.scope.named.contains(&packet.destination) {
             return count(&mut self.dropped, Err(DropReason::TtlExpired));
         }
+
         let Sources { ipv4, ipv6 } = self.identity.sources;
         let source = if packet.source.is_ipv4() { ipv4.into() } else { ipv6.into() };
         match packet.translated(source, packet.ttl.saturating_sub(1), self.mtu.into(), self.sent as u32) {
@@ -193,16 +226,11 @@ impl Host {
         count(&mut self.dropped, result);
     }
 
+    /// Handles a message of `length` bytes. An answer counts only if it repeats one of this host's cookies.
     fn handle(&mut self, now: Duration, header: ToHost, payload: &[u8], length: usize) -> Result<(), DropReason> {
         match header {
             ToHost::Packet { instance } if Some(instance) == self.instance => return self.deliver(payload),
-            ToHost::Challenge { refused, cookie } if self.cookies.contains(&refused) => {
-                self.set_cookie(cookie);
-                if now >= self.attach_at {
-                    self.attach_at = now + ATTACH_INTERVAL;
-                    self.send(Request::Attach { proof: self.identity.prove(cookie), scope: self.scope.clone() }, &[]);
-                }
-            }
+            ToHost::Challenge { refused, cookie } if self.cookies.contains(&refused) => self.on_challenge(now, cookie),
             ToHost::Full { cookie } if self.cookies.contains(&cookie) => {
                 self.answered(now, State::Refused);
                 self.warn(now, || "the router has no room for more hosts, or for more behind this address".into());
@@ -210,32 +238,49 @@ impl Host {
             ToHost::Attached { answered, cookie, instance, queries, exceeded } if self.cookies.contains(&answered) => {
                 self.set_cookie(cookie);
                 self.instance = Some(instance);
-                // Reports were lost during an outage.
+
+                // After an outage the kernel is queried in any case, because reports were lost.
                 if queries || self.state != State::Attached {
                     self.membership.queried();
                     self.output.to_kernel.extend(igmp::queries());
                 }
-                if length == usize::from(self.mtu) + HEADER_LEN {
+                if length == self.probe_len() {
                     self.lost_probes = 0;
                     self.probe_at = now + PROBE_INTERVAL;
                 }
+
                 self.answered(now, State::Attached);
-                exceeded.into_iter().for_each(|limit| self.warn(now, || exceeded_text(limit)));
+                if let Some(limit) = exceeded {
+                    self.warn(now, || exceeded_text(limit));
+                }
             }
             _ => return Err(DropReason::NotAttached),
         }
         Ok(())
     }
 
+    fn on_challenge(&mut self, now: Duration, cookie: u64) {
+        self.set_cookie(cookie);
+        if now >= self.attach_at {
+            self.attach_at = now + ATTACH_INTERVAL;
+            self.send(Request::Attach { proof: self.identity.prove(cookie), scope: self.scope.clone() }, &[]);
+        }
+    }
+
+    /// Length of an MTU probe, and of its answer.
+    fn probe_len(&self) -> usize {
+        usize::from(self.mtu) + HEADER_LEN
+    }
+
+    /// Passes a packet from the router to the kernel.
     fn deliver(&mut self, bytes: &[u8]) -> Result<(), DropReason> {
         let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
         self.scope.check(packet.destination)?;
         self.received += 1;
-        self.output.to_kernel.push(if is_link_local(packet.destination) {
-            packet.with_ttl(u8::MAX)
-        } else {
-            bytes.into()
-        });
+
+        // Receivers of link-local groups may insist on a TTL of 255.
+        let bytes = if is_link_local(packet.destination) { packet.with_ttl(u8::MAX) } else { bytes.into() };
+        self.output.to_kernel.push(bytes);
         Ok(())
     }
 
@@ -245,6 +290,7 @@ impl Host {
         }
     }
 
+    /// Notes an answer of the router, which leads to this state.
     fn answered(&mut self, now: Duration, state: State) {
         if state == State::Attached && self.state != state {
             let Sources { ipv4, ipv6 } = self.identity.sources;
@@ -280,15 +326,17 @@ impl Host {
             self.state = State::NoRouter;
             tracing::warn!("no multicast router answers; `dmux client status` names the cause");
         }
+
         let refresh = ToRouter { cookie: self.cookies[0], request: Request::Refresh { sequence: self.sequence } };
         self.output.to_router.push(padded(&refresh, MIN_REFRESH_LEN));
+
         // Only while short refreshes are answered do lost probes show a limit of the length.
         if self.state == State::Attached && is_answered && now >= self.probe_at {
             if self.lost_probes >= MAX_LOST_PROBES {
                 self.reduce_mtu(now);
             }
             self.lost_probes += 1;
-            self.output.to_router.push(padded(&refresh, usize::from(self.mtu) + HEADER_LEN));
+            self.output.to_router.push(padded(&refresh, self.probe_len()));
         }
 
         self.router.asked(now);
@@ -299,11 +347,13 @@ impl Host {
         self.lost_probes = 0;
         let failed = std::mem::replace(&mut self.mtu, SMALL_MTU);
         let remedy = if failed > SMALL_MTU { "the device's MTU is reduced" } else { "programs must send shorter ones" };
-        self.problem = self.problem.take().filter(|(_, text)| text.contains(remedy));
+
+        // This problem replaces any other one, but is not logged again while it is shown.
+        self.problem.take_if(|problem| !problem.text.contains(remedy));
         self.warn(now, || format!("the path to the router loses packets of {failed} bytes: {remedy}"));
     }
 
-    /// Ends the host's streams.
+    /// Tells the router that the host stops, so that its streams end at once.
     pub fn detach(&mut self) {
         self.send(Request::Detach, &[]);
     }
@@ -317,12 +367,14 @@ impl Host {
         if self.problem(now).is_none() {
             let text = text();
             tracing::warn!("{text}");
-            self.problem = Some((now, text));
+            self.problem = Some(Problem { since: now, text });
         }
     }
 
+    /// The last problem, while it is recent.
     fn problem(&self, now: Duration) -> Option<&String> {
-        self.problem.as_ref().filter(|(since, _)| now < *since + PROBLEM_LIFETIME).map(|(_, text)| text)
+        let recent = self.problem.as_ref().filter(|problem| now < problem.since + PROBLEM_LIFETIME)?;
+        Some(&recent.text)
     }
 
     pub fn status(&self, now: Duration) -> Status {
@@ -339,6 +391,7 @@ impl Host {
     }
 }
 
+/// The problem of a host that has exceeded one of the router's limits.
 fn exceeded_text(limit: DropReason) -> String {
     match limit {
         DropReason::SendingRate => "the router drops packets above its --host-rate: send more slowly".into(),

@@ -1,4 +1,8 @@
-//! The side of a router that faces other domains: neighbours, routes, and forwarding by trees.
+//! The side of a router that faces other domains: neighbours, routes, and forwarding by trees. The router calls it.
+//!
+//! A *domain* is one router with its hosts. Neighbours exchange routes, each with a Bloom filter of the groups that have
+//! members in its domain. From these, the sender's router computes a packet's *tree*: the paths to all domains with members.
+//! The tree travels in the packet's header, so routers in transit need no state for groups.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -28,7 +32,7 @@ const SESSIONS: Protocol = Protocol { name: "frm", interval: Duration::from_mill
 #[derive(Debug)]
 pub struct Routing {
     pub routes: Routes,
-    /// The trees of this domain's senders, by source and group. Transit routers have none.
+    /// The cached trees of this domain's senders, by source and group. Each tree has the neighbour that gets it.
     pub trees: HashMap<(IpAddr, IpAddr), Vec<(Domain, Tree)>>,
 }
 
@@ -37,7 +41,11 @@ impl Listener for Routing {
 
     fn changed(&mut self, neighbour: Domain, is_established: bool) {
         self.trees.clear();
-        if is_established { self.routes.add_neighbour(neighbour) } else { self.routes.remove_neighbour(neighbour) }
+        if is_established {
+            self.routes.add_neighbour(neighbour);
+        } else {
+            self.routes.remove_neighbour(neighbour);
+        }
     }
 
     fn has_updates(&self, neighbour: Domain) -> bool {
@@ -49,6 +57,7 @@ impl Listener for Routing {
     }
 }
 
+/// The sessions with the neighbours, and the routes that they have sent.
 #[derive(Debug)]
 pub struct Backbone {
     own: Domain,
@@ -61,27 +70,32 @@ pub struct Backbone {
 }
 
 impl Backbone {
+    /// With `configured` neighbours the router accepts no others. Without any, it selects some and accepts all.
     pub fn new(own: Domain, key: SigningKey, configured: &[Domain], mut random: StdRng) -> Self {
         let is_configured = !configured.is_empty();
         let salt = random.next_u64();
-        let mut mesh = Mesh::new(SESSIONS, own, key, if is_configured { 0 } else { MAX_NEIGHBOURS }, random);
+        let accepts_below = if is_configured { 0 } else { MAX_NEIGHBOURS };
+        let mut mesh = Mesh::new(SESSIONS, own, key, accepts_below, random);
         mesh.wanted.extend(configured);
         Self { own, is_configured, mesh, routing: Routing { routes: Routes::new(own), trees: HashMap::new() }, salt }
     }
 
-    /// Takes the list of the other registered routers.
+    /// Takes the list of the registered routers. Unless neighbours are configured, the nearest ones become neighbours.
     pub fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
         self.mesh.set_peers(now, peers);
-        if !self.is_configured {
-            let mut peers: Vec<_> = peers.iter().filter(|peer| peer.address != self.own).collect();
-            // The ring of addresses connects all routers, also distant groups of them.
-            let successor = peers.iter().map(|peer| peer.address).min_by_key(|address| (*address < self.own, *address));
-            peers.sort_by_key(|peer| (peer.distance_us.unwrap_or(u32::MAX), peer.address));
-            self.mesh.wanted = peers.iter().take(NEAREST).map(|peer| peer.address).chain(successor).collect();
+        if self.is_configured {
+            return;
         }
+
+        // Each router also calls the one with the next address. This ring connects distant groups of routers.
+        let mut peers: Vec<_> = peers.iter().filter(|peer| peer.address != self.own).collect();
+        let successor = peers.iter().map(|peer| peer.address).min_by_key(|address| (*address < self.own, *address));
+
+        peers.sort_by_key(|peer| (peer.distance_us.unwrap_or(u32::MAX), peer.address));
+        self.mesh.wanted = peers.iter().take(NEAREST).map(|peer| peer.address).chain(successor).collect();
     }
 
-    /// Handles a datagram. Returns its tree and its packet, if it has them.
+    /// Handles a neighbour's datagram. If it carries a packet, returns the bytes of the tree and the packet.
     pub fn receive<'a>(
         &mut self,
         now: Duration,
@@ -91,11 +105,13 @@ impl Backbone {
         match self.mesh.receive(now, from, datagram, &mut self.routing)? {
             Content::Packet(packet) => Ok(Some(packet)),
             Content::Updates(updates) => {
-                let receive = |update| {
+                // All updates are applied, and the first error counts.
+                let mut result = Ok(());
+                for update in updates {
                     self.routing.trees.clear();
-                    self.routing.routes.receive(from, update)
-                };
-                updates.into_iter().map(receive).fold(Ok(()), Result::and).map(|()| None)
+                    result = result.and(self.routing.routes.receive(from, update));
+                }
+                result.map(|()| None)
             }
         }
     }
@@ -107,22 +123,24 @@ impl Backbone {
         if trees.len() >= MAX_TREES {
             trees.clear();
         }
+
         let trees = trees.entry((source, group)).or_insert_with(|| {
             self.salt = dmux_wire::splitmix::finalise(self.salt);
-            tree::encode(
-                routes.paths_to_members([None, Some(source)].map(|source| Key::new(group, source))),
-                &routes.some_domains(tree::MAX_CHECKED),
-                !self.salt,
-            )
+            let paths = routes.paths_to_members([Key::new(group, None), Key::new(group, Some(source))]);
+            tree::encode(paths, &routes.some_domains(tree::MAX_CHECKED), !self.salt)
         });
-        trees.iter().for_each(|(neighbour, tree)| self.mesh.send(*neighbour, tree, bytes));
+        for (neighbour, tree) in trees.iter() {
+            self.mesh.send(*neighbour, tree, bytes);
+        }
     }
 
     /// Sends a packet in transit to the neighbours in its tree. Returns whether there is one.
     pub fn forward(&mut self, from: Domain, tree: &Tree, bytes: &[u8]) -> bool {
         let others = self.mesh.established().filter(|neighbour| *neighbour != from);
         let next: Vec<_> = others.filter_map(|neighbour| Some((neighbour, tree.towards(neighbour)?))).collect();
-        next.iter().for_each(|(neighbour, tree)| self.mesh.send(*neighbour, tree, bytes));
+        for (neighbour, tree) in &next {
+            self.mesh.send(*neighbour, tree, bytes);
+        }
         !next.is_empty()
     }
 }

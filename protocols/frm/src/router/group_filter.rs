@@ -1,6 +1,12 @@
-//! The Bloom filter of the groups that have members in a domain (FRM §4.1).
+//! The Bloom filter of the groups that have members in a domain (FRM §4.1). A router builds the [`OwnFilter`] from its hosts'
+//! joins, and each route has a [`GroupFilter`] of another domain.
 //!
-//! It consists of pages, and all bits of a group are in one page, so a join changes one page whatever the filter's size.
+//! A filter consists of pages, and all bits of a key are in one page, so a join changes one page whatever the filter's size.
+//!
+//! ```text
+//!  group, source ─▶ Key ─ salt ─▶ hash ─┬─ its highest `order` bits ─▶ one of 2^order pages
+//!                                       └─ 8 further hashes ─────────▶ 8 bits in that page
+//! ```
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,12 +17,13 @@ use dmux_wire::splitmix::finalise;
 /// 2,048 bits.
 pub type Page = [u64; 32];
 const PAGE_BITS: u64 = 8 * size_of::<Page>() as u64;
-/// Bits of a key.
+/// Number of bits that a key sets.
 const HASHES: u64 = 8;
 /// Mean keys of a page at most: 20 bits a key, for a false positive rate of 1 in 7,000.
 const KEYS_PER_PAGE: usize = 100;
 /// A filter has at most 2 to this power pages.
 const MAX_ORDER: u8 = 12;
+/// The capacity of the largest filter.
 pub const MAX_KEYS: usize = KEYS_PER_PAGE << MAX_ORDER;
 /// Maximum ones of a page: 60 %. That takes 230 keys, thirteen standard deviations above the mean.
 const MAX_ONES: u32 = PAGE_BITS as u32 * 6 / 10;
@@ -27,16 +34,20 @@ pub struct Key(u64);
 
 impl Key {
     pub fn new(group: IpAddr, source: Option<IpAddr>) -> Self {
-        let bits = |address| match address {
-            IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
-            IpAddr::V6(address) => address.to_bits(),
-        };
-        let halves = [group].into_iter().chain(source).map(bits).flat_map(|bits| [(bits >> 64) as u64, bits as u64]);
-        Self(halves.fold(1, |hash, half| finalise(hash ^ half)))
+        let mut hash = 1;
+        for address in [group].into_iter().chain(source) {
+            let bits = match address {
+                IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
+                IpAddr::V6(address) => address.to_bits(),
+            };
+            hash = finalise(hash ^ (bits >> 64) as u64);
+            hash = finalise(hash ^ bits as u64);
+        }
+        Self(hash)
     }
 }
 
-/// One page with its place, as routers exchange it.
+/// The place of a page in its filter, as routers exchange it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PageId {
     /// A secret of the routers, so that hosts cannot choose groups that fill one page.
@@ -47,9 +58,13 @@ pub struct PageId {
 }
 
 impl PageId {
-    /// The number of the filter's pages, if this is one of them.
+    /// The number of the filter's pages. `None` if the filter is too large, or has no page with this index.
     pub fn page_count(&self) -> Option<usize> {
-        (self.order <= MAX_ORDER && self.index >> self.order == 0).then(|| 1 << self.order)
+        if self.order > MAX_ORDER {
+            return None;
+        }
+        let count = 1 << self.order;
+        if usize::from(self.index) < count { Some(count) } else { None }
     }
 }
 
@@ -67,6 +82,7 @@ impl Default for GroupFilter {
 }
 
 impl GroupFilter {
+    /// Whether the key was added, or is a false positive.
     pub fn contains(&self, key: Key) -> bool {
         let hash = self.hash(key);
         let page = &self.pages[self.index(hash)];
@@ -90,16 +106,15 @@ impl GroupFilter {
         if id.salt != self.salt {
             *self = Self { salt: id.salt, ..Self::default() };
         }
+
+        // One more bit of the hash splits each page into two.
         while self.order() < id.order {
             self.pages = self.pages.iter().flat_map(|page| [page.clone(), page.clone()]).collect();
         }
         while self.order() > id.order {
-            let union = |[a, b]: &[Arc<Page>; 2]| {
-                let page = std::array::from_fn(|word| a[word] | b[word]);
-                Arc::new(if is_overfull(&page) { Page::default() } else { page })
-            };
-            self.pages = self.pages.as_chunks().0.iter().map(union).collect();
+            self.pages = self.pages.as_chunks().0.iter().map(merged).collect();
         }
+
         self.pages[usize::from(id.index)] = page;
     }
 
@@ -117,11 +132,19 @@ impl GroupFilter {
     }
 }
 
+/// The page with the keys of both. It is empty if it would be overfull, so that a neighbour cannot fill a filter by
+/// shrinking it.
+fn merged([a, b]: &[Arc<Page>; 2]) -> Arc<Page> {
+    let page = std::array::from_fn(|word| a[word] | b[word]);
+    Arc::new(if is_overfull(&page) { Page::default() } else { page })
+}
+
+/// Whether a page has more ones than an honest router sets. Such a page would attract the packets of many groups.
 pub fn is_overfull(page: &Page) -> bool {
     page.iter().map(|word| word.count_ones()).sum::<u32>() > MAX_ONES
 }
 
-/// The words and bits of a hash in its page.
+/// The bits of a hash in its page, each as the index of a word and a mask.
 fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     (0..HASHES)
         .map(move |n| finalise(hash.wrapping_add(n)) % PAGE_BITS)
@@ -142,6 +165,7 @@ impl OwnFilter {
         Self { filter: GroupFilter { salt, ..GroupFilter::default() }, counts: BTreeMap::new(), has_changed: true }
     }
 
+    /// Counts a host that wants this key.
     pub fn add(&mut self, key: Key) {
         let hash = self.filter.hash(key);
         let count = self.counts.entry(hash).or_default();
@@ -151,6 +175,7 @@ impl OwnFilter {
         }
     }
 
+    /// Undoes one [`add`](Self::add). The key leaves the filter with its last host.
     pub fn remove(&mut self, key: Key) {
         let hash = self.filter.hash(key);
         if let Some(count @ 2..) = self.counts.get_mut(&hash) {
@@ -161,35 +186,47 @@ impl OwnFilter {
         }
     }
 
+    /// Whether [`take_change`](Self::take_change) would return the filter.
     pub fn has_changed(&self) -> bool {
         self.has_changed
     }
 
     /// The filter, if it has changed since the last call.
     pub fn take_change(&mut self) -> Option<GroupFilter> {
-        std::mem::take(&mut self.has_changed).then(|| self.filter.clone())
+        if !self.has_changed {
+            return None;
+        }
+        self.has_changed = false;
+        Some(self.filter.clone())
     }
 
+    /// Computes the page of a hash that was added or removed, or all pages if the filter needs another size.
     fn rebuild(&mut self, changed: u64) {
         self.has_changed = true;
         let needed = self.counts.len().div_ceil(KEYS_PER_PAGE).next_power_of_two().min(1 << MAX_ORDER);
         let present = self.filter.pages.len();
+
         // It shrinks late, so that one group that comes and goes does not change all pages each time.
-        let indices = if needed > present || 4 * needed <= present {
+        if needed > present || 4 * needed <= present {
             self.filter.pages.resize(needed, Arc::default());
-            0..needed
-        } else {
-            self.filter.index(changed)..self.filter.index(changed) + 1
-        };
-        for index in indices {
-            let lowest = (index as u64).unbounded_shl(u64::BITS - u32::from(self.filter.order()));
-            let hashes = self.counts.range(lowest..).map(|(hash, _)| *hash);
-            let mut page = Page::default();
-            for (word, bit) in hashes.take_while(|hash| self.filter.index(*hash) == index).flat_map(bits) {
-                page[word] |= bit;
+            for index in 0..needed {
+                self.rebuild_page(index);
             }
-            self.filter.pages[index] = Arc::new(page);
+        } else {
+            self.rebuild_page(self.filter.index(changed));
         }
+    }
+
+    fn rebuild_page(&mut self, index: usize) {
+        // The hashes of a page begin with the same bits, so they are consecutive in `counts`.
+        let lowest = (index as u64).unbounded_shl(u64::BITS - u32::from(self.filter.order()));
+        let hashes = self.counts.range(lowest..).map(|(hash, _)| *hash);
+
+        let mut page = Page::default();
+        for (word, bit) in hashes.take_while(|hash| self.filter.index(*hash) == index).flat_map(bits) {
+            page[word] |= bit;
+        }
+        self.filter.pages[index] = Arc::new(page);
     }
 }
 

@@ -1,4 +1,8 @@
-//! The side of a router that faces its hosts: their attachments, the querier, and limits.
+//! The side of a router that faces its hosts: their attachments, their reports, and limits. The router passes each message of
+//! a host to [`Hosts::receive`].
+//!
+//! A host is known by its return *path*. It *attaches* by signing a *cookie*, which the router has sent on that path in a
+//! challenge. Afterwards it sends a *refresh* each second, and the answer may ask it to query its kernel for its groups.
 
 use std::collections::HashMap;
 use std::net::Ipv6Addr;
@@ -22,6 +26,7 @@ use crate::scope::{MAX_NAMED_GROUPS, Scope};
 const RECORD_COST: Duration = Duration::from_micros(500);
 const RECORD_BURST: Duration = Duration::from_secs(4);
 
+/// An attached host.
 #[derive(Debug)]
 struct Host {
     sources: Sources,
@@ -29,18 +34,23 @@ struct Host {
     membership: Membership,
     /// The highest sequence number of its reports.
     sequence: u64,
+    /// The first refresh after this time is answered with a query.
     query_at: Duration,
     /// Whether reports are missing. Each refresh is then answered with a query, until one arrives.
     lacks_reports: bool,
     records: RateLimiter,
+    /// The limit that it has exceeded, for the next answer.
     exceeded: Option<DropReason>,
 }
 
+/// The hosts of this router, and the members of each group.
 #[derive(Debug)]
 pub struct Hosts {
     attached: Attachments<Host>,
+    /// The path of each host, by its IPv6 source address.
     paths: HashMap<Ipv6Addr, ReturnPath>,
     pub members: Members,
+    /// A random number, by which hosts tell this process from other routers.
     pub instance: u32,
     /// Maximum sending rate of a host, bit/s.
     rate: u64,
@@ -48,6 +58,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
+    /// `secret` is the key of the cookies, and `salt` that of the group filter.
     pub fn new(secret: [u8; 32], instance: u32, salt: u64, rate: u64) -> Self {
         let attached = Attachments::new(secret);
         Self { attached, paths: HashMap::new(), members: Members::new(salt), instance, rate, output: Messages::new() }
@@ -74,6 +85,8 @@ impl Hosts {
             }
             attached?;
         }
+
+        // Only refreshes keep a host attached, and they need a recent cookie.
         let is_refresh = matches!(request, Request::Refresh { .. } | Request::Attach { .. });
         let found =
             if is_refresh { self.attached.refresh(now, path, cookie) } else { self.attached.get(now, path, cookie) };
@@ -83,6 +96,7 @@ impl Hosts {
             // Each host begins with such a refresh.
             return if is_refresh { Ok(None) } else { Err(DropReason::NotAttached) };
         };
+
         let result = match request {
             Request::Packet if !attachment.may_send(now, payload.len(), self.rate) => Err(DropReason::SendingRate),
             Request::Packet => attachment.state.check(payload).map(Some),
@@ -103,17 +117,22 @@ impl Hosts {
                 return Ok(None);
             }
         };
+
+        // The host learns of an exceeded limit from the next answer.
         if let Err(reason @ (DropReason::SendingRate | DropReason::JoinRate | DropReason::TooManyGroups)) = result {
             attachment.state.exceeded = Some(reason);
         }
         result
     }
 
-    /// Sends an answer, unless it is longer than its request.
+    /// Sends an answer, unless it is longer than its request: the path may be forged, and the router must not amplify.
     fn answer(&mut self, path: ReturnPath, request: &[u8], answer: Vec<u8>) {
-        self.output.extend((answer.len() <= request.len()).then(|| (vec![path], answer)));
+        if answer.len() <= request.len() {
+            self.output.push((vec![path], answer));
+        }
     }
 
+    /// Attaches a host whose cookie is valid. A repeated request changes nothing.
     fn attach(
         &mut self,
         now: Duration,
@@ -122,32 +141,24 @@ impl Hosts {
         proof: &Proof,
         scope: &Scope,
     ) -> Result<(), DropReason> {
-        let reason =
-            |refusal| if refusal == Refusal::TooFrequent { DropReason::JoinRate } else { DropReason::TooManyHosts };
-        self.attached.admit(now, path).map_err(reason)?;
+        self.attached.admit(now, path).map_err(drop_reason)?;
         if scope.named.len() > MAX_NAMED_GROUPS {
             return Err(DropReason::Malformed);
         }
         let sources = proof.verify(cookie).ok_or(DropReason::ForgedSource)?;
+
         let known = self.attached.get(now, path, cookie);
         if known.is_some_and(|host| host.state.sources == sources && host.state.scope == *scope) {
             return Ok(());
         }
-        // The host has moved, or a NAT has given it the port of another one.
-        for old in self.paths.get(&sources.ipv6).copied().into_iter().chain([path]) {
-            self.detach(old);
+
+        // The host may have moved here, and a NAT may have given it the port of another host.
+        if let Some(&old_path) = self.paths.get(&sources.ipv6) {
+            self.detach(old_path);
         }
-        let host = Host {
-            sources,
-            scope: scope.clone(),
-            membership: Membership::default(),
-            sequence: 0,
-            query_at: now,
-            lacks_reports: true,
-            records: RateLimiter::default(),
-            exceeded: None,
-        };
-        self.attached.insert(now, path, cookie, host).map_err(reason)?;
+        self.detach(path);
+
+        self.attached.insert(now, path, cookie, Host::new(now, sources, scope.clone())).map_err(drop_reason)?;
         self.paths.insert(sources.ipv6, path);
         Ok(())
     }
@@ -158,11 +169,14 @@ impl Hosts {
         }
     }
 
-    /// Ends the streams of silent hosts.
+    /// Detaches the hosts that have timed out.
     pub fn expire(&mut self, now: Duration) {
-        self.attached.expire(now).into_iter().for_each(|(path, host)| self.forget(path, &host));
+        for (path, host) in self.attached.expire(now) {
+            self.forget(path, &host);
+        }
     }
 
+    /// Lets a detached host leave all its groups.
     fn forget(&mut self, path: ReturnPath, host: &Host) {
         self.paths.remove(&host.sources.ipv6);
         for (group, _) in host.membership.groups() {
@@ -171,13 +185,35 @@ impl Hosts {
     }
 }
 
+fn drop_reason(refusal: Refusal) -> DropReason {
+    match refusal {
+        Refusal::TooFrequent => DropReason::JoinRate,
+        Refusal::TooManyHosts => DropReason::TooManyHosts,
+    }
+}
+
 impl Host {
+    fn new(now: Duration, sources: Sources, scope: Scope) -> Self {
+        Self {
+            sources,
+            scope,
+            membership: Membership::default(),
+            sequence: 0,
+            query_at: now,
+            lacks_reports: true,
+            records: RateLimiter::default(),
+            exceeded: None,
+        }
+    }
+
+    /// Parses a packet of this host, and checks its group and its source address.
     fn check<'a>(&self, bytes: &'a [u8]) -> Result<Packet<'a>, DropReason> {
         let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
         self.scope.check(packet.destination)?;
         if self.sources.contains(packet.source) { Ok(packet) } else { Err(DropReason::ForgedSource) }
     }
 
+    /// Applies the report with this sequence number.
     fn report(
         &mut self,
         now: Duration,
@@ -186,25 +222,41 @@ impl Host {
         bytes: &[u8],
         members: &mut Members,
     ) -> Result<(), DropReason> {
-        let records = igmp::records(&Packet::parse(bytes).filter(igmp::is_control).ok_or(DropReason::Malformed)?)?;
+        let packet = Packet::parse(bytes).filter(igmp::is_control).ok_or(DropReason::Malformed)?;
+        let records = igmp::records(&packet)?;
         if !self.records.admits(now, RECORD_COST * records.len().max(1) as u32, RECORD_BURST) {
             return Err(DropReason::JoinRate);
         }
+
+        // A gap in the sequence numbers shows that earlier reports were lost.
         self.lacks_reports = false;
         self.expect_reports(now, sequence.saturating_sub(1));
         self.sequence = self.sequence.max(sequence);
-        let apply = |record: &igmp::Record| match self.scope.check(record.group) {
+
+        // All records are applied, and the first error counts.
+        let mut result = Ok(());
+        for record in &records {
+            result = result.and(self.apply(path, record, sequence, members));
+        }
+        result
+    }
+
+    fn apply(
+        &mut self,
+        path: ReturnPath,
+        record: &igmp::Record,
+        sequence: u64,
+        members: &mut Members,
+    ) -> Result<(), DropReason> {
+        match self.scope.check(record.group) {
             // Kernels report local groups together with the others.
-            Err(DropReason::LocalScope) => Ok(()),
-            checked => {
-                checked?;
-                if let Some(wanted) = self.membership.apply(record, sequence, members.room())? {
-                    members.set(path, record.group, wanted);
-                }
-                Ok(())
-            }
-        };
-        records.iter().map(apply).fold(Ok(()), Result::and)
+            Err(DropReason::LocalScope) => return Ok(()),
+            checked => checked?,
+        }
+        if let Some(wanted) = self.membership.apply(record, sequence, members.room())? {
+            members.set(path, record.group, wanted);
+        }
+        Ok(())
     }
 
     /// Queries the host at its next refresh if a report up to this sequence number is missing.
@@ -216,7 +268,7 @@ impl Host {
         }
     }
 
-    /// Returns whether to query the host.
+    /// Returns whether to query the host. If so, the host leaves the groups that it has not reported for several queries.
     fn refresh(&mut self, now: Duration, path: ReturnPath, request: &Request, members: &mut Members) -> bool {
         if let Request::Refresh { sequence } = request {
             self.expect_reports(now, *sequence);
@@ -224,6 +276,7 @@ impl Host {
         if now < self.query_at {
             return false;
         }
+
         self.query_at = now + Duration::from_secs(if self.lacks_reports { 0 } else { QUERY_INTERVAL_S.into() });
         for group in self.membership.queried() {
             members.set(path, group, SourceFilter::default());

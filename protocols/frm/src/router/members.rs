@@ -1,4 +1,5 @@
-//! The members of each group in this domain.
+//! The members of each group in this domain, which is one router with its hosts. The reports of hosts change them, and the
+//! router asks them for the receivers of each packet.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -9,11 +10,13 @@ use super::group_filter::{Key, MAX_KEYS, OwnFilter};
 use crate::ip::Packet;
 use crate::membership::SourceFilter;
 
+/// The hosts that have joined each group, and the Bloom filter that announces these groups to other domains.
 #[derive(Debug)]
 pub struct Members {
+    /// For each group, the return paths of its members, with the sources that they want.
     groups: HashMap<IpAddr, BTreeMap<ReturnPath, SourceFilter>>,
     pub filter: OwnFilter,
-    /// The groups and sources of all hosts.
+    /// The number of groups and sources that all hosts have asked for.
     entries: usize,
 }
 
@@ -27,19 +30,23 @@ impl Members {
         MAX_KEYS.saturating_sub(self.entries)
     }
 
+    /// The number of groups with members.
     pub fn groups(&self) -> usize {
         self.groups.len()
     }
 
     /// Sets the sources that a host wants. Without any, it leaves the group.
     pub fn set(&mut self, path: ReturnPath, group: IpAddr, wanted: SourceFilter) {
+        // The new keys are added before the old ones are removed, so that the filter does not change for those that stay.
         self.entries += wanted.entries();
         keys(group, &wanted).for_each(|key| self.filter.add(key));
+
         let members = self.groups.entry(group).or_default();
         let before = if wanted.entries() > 0 { members.insert(path, wanted) } else { members.remove(&path) };
         if members.is_empty() {
             self.groups.remove(&group);
         }
+
         let before = before.unwrap_or_default();
         self.entries -= before.entries();
         keys(group, &before).for_each(|key| self.filter.remove(key));
@@ -52,8 +59,11 @@ impl Members {
     }
 }
 
-/// A host's keys in the domain's filter. Excluded sources are dropped in this domain only.
+/// A host's keys in the domain's filter: one for each included source, or one for the whole group. Other domains do not
+/// learn of excluded sources, so their packets are dropped here.
 fn keys(group: IpAddr, wanted: &SourceFilter) -> impl Iterator<Item = Key> {
-    let included = wanted.sources.iter().filter(|_| !wanted.excludes).copied().map(Some);
-    included.chain(wanted.excludes.then_some(None)).map(move |source| Key::new(group, source))
+    let (whole_group, included) =
+        if wanted.excludes { (Some(Key::new(group, None)), None) } else { (None, Some(&wanted.sources)) };
+    let source_keys = included.into_iter().flatten().map(move |source| Key::new(group, Some(*source)));
+    source_keys.chain(whole_group)
 }

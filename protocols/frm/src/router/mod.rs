@@ -1,4 +1,14 @@
-//! A multicast router, which is one domain. Pure.
+//! A multicast router. With its hosts it forms one *domain*. It has no IO: `dmux frm` and the simulation drive it through
+//! [`daemon::Router`].
+//!
+//! ```text
+//!  a host's packet ─────── originate ─┬─▶ this domain's members
+//!                                     └─▶ neighbours, with a tree of the paths to all domains with members
+//!  a neighbour's packet ── forward ───┬─▶ this domain's members, if the tree says so
+//!                                     └─▶ the next neighbours in the tree
+//! ```
+//!
+//! `hosts` and `members` face the hosts. `backbone`, `routes` and `tree` face the other domains.
 
 mod backbone;
 mod group_filter;
@@ -28,6 +38,7 @@ pub use backbone::MAX_NEIGHBOURS;
 use hosts::Hosts;
 use tree::Tree;
 
+/// The settings of a router.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub address: Ipv4Addr,
@@ -39,6 +50,7 @@ pub struct Config {
     pub host_rate: u64,
 }
 
+/// The state and the counters of a router, for its operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub address: Ipv4Addr,
@@ -82,6 +94,7 @@ impl Router {
         }
     }
 
+    /// Sends the packet of one of this domain's hosts to all members of its group.
     fn originate(&mut self, sender: ReturnPath, packet: &Packet<'_>) -> Result<(), DropReason> {
         let bytes = decremented(packet)?;
         self.from_hosts += 1;
@@ -90,17 +103,23 @@ impl Router {
         Ok(())
     }
 
+    /// Handles a neighbour's packet, whose header is its tree.
     fn forward(&mut self, from: Ipv4Addr, bytes: &[u8]) -> Result<(), DropReason> {
         let (tree, bytes): (Tree, _) = decode(bytes)?;
         tree.check()?;
         let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
         let bytes = decremented(&packet)?;
+
         let is_transit = self.backbone.forward(from, &tree, &bytes);
         if tree.reaches_hosts() {
-            self.deliver(&packet, &bytes, None).then_some(()).ok_or(DropReason::NoMembers)
-        } else {
-            is_transit.then_some(()).ok_or(DropReason::OffTree)
+            let has_members = self.deliver(&packet, &bytes, None);
+            if !has_members {
+                return Err(DropReason::NoMembers);
+            }
+        } else if !is_transit {
+            return Err(DropReason::OffTree);
         }
+        Ok(())
     }
 
     /// Copies a packet to this domain's members, except for its sender. Returns whether there is one.
@@ -123,7 +142,8 @@ impl daemon::Router for Router {
 
     /// Routes may lead around a missing neighbour, unless it is the last.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
-        (self.backbone.mesh.unreachable(), self.backbone.mesh.established().next().is_none())
+        let is_isolated = self.backbone.mesh.established().next().is_none();
+        (self.backbone.mesh.unreachable(), is_isolated)
     }
 
     fn set_key(&mut self, key: SigningKey) {
@@ -135,14 +155,20 @@ impl daemon::Router for Router {
     }
 
     fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]) {
-        let received = self.hosts.receive(now, path, message);
-        let result = received.and_then(|packet| packet.map_or(Ok(()), |packet| self.originate(path, &packet)));
+        let result = match self.hosts.receive(now, path, message) {
+            Ok(Some(packet)) => self.originate(path, &packet),
+            Ok(None) => Ok(()),
+            Err(reason) => Err(reason),
+        };
         count(&mut self.dropped, result);
     }
 
     fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
-        let received = self.backbone.receive(now, from, datagram);
-        let result = received.and_then(|packet| packet.map_or(Ok(()), |bytes| self.forward(from, bytes)));
+        let result = match self.backbone.receive(now, from, datagram) {
+            Ok(Some(bytes)) => self.forward(from, bytes),
+            Ok(None) => Ok(()),
+            Err(reason) => Err(reason),
+        };
         count(&mut self.dropped, result);
     }
 
@@ -180,7 +206,7 @@ impl daemon::Router for Router {
     }
 }
 
-/// A packet as it leaves this router.
+/// A copy of a packet with its TTL decremented.
 fn decremented(packet: &Packet<'_>) -> Result<Vec<u8>, DropReason> {
     if packet.ttl > 1 { Ok(packet.with_ttl(packet.ttl - 1)) } else { Err(DropReason::TtlExpired) }
 }

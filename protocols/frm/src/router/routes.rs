@@ -1,4 +1,9 @@
-//! Routes between domains, by a path vector as in BGP. Each has the group filter of its domain.
+//! Routes between domains, by a path vector as in BGP. Each route has the group filter of its domain: a Bloom filter of the
+//! groups with members there, which is sent in *pages*.
+//!
+//! The backbone passes the updates of neighbours to [`Routes::receive`], and takes those for them from
+//! [`Routes::next_update`]. Updates are not queued. A change only marks its domain as *pending* for each neighbour, and an
+//! update is the difference between the best route and what the neighbour was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -10,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::group_filter::{GroupFilter, Key, Page, PageId, is_overfull};
 use crate::DropReason;
 
-/// A domain has one router, and the address of that router.
+/// A domain is one router with its hosts, and is named by the address of that router.
 pub type Domain = Ipv4Addr;
 
 /// Maximum number of domains on a path.
@@ -23,19 +28,14 @@ const MAX_PAGES: usize = 1 << 18;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
     /// The path from the sender to the domain. An empty one withdraws the route.
-    Path {
-        domain: Domain,
-        path: Vec<Domain>,
-    },
-    Page {
-        domain: Domain,
-        id: PageId,
-        page: Box<Page>,
-    },
+    Path { domain: Domain, path: Vec<Domain> },
+    /// One page of the domain's group filter.
+    Page { domain: Domain, id: PageId, page: Box<Page> },
 }
 
 #[derive(Debug, Default)]
 struct Route {
+    /// The domains from the neighbour to the destination. Empty while only pages have arrived.
     path: Vec<Domain>,
     filter: GroupFilter,
 }
@@ -52,6 +52,7 @@ struct Neighbour {
     last: Option<Domain>,
 }
 
+/// The routes of all neighbours, and the best one to each domain.
 #[derive(Debug)]
 pub struct Routes {
     own: Domain,
@@ -67,16 +68,19 @@ impl Routes {
         Self { own, local: Route::default(), neighbours: BTreeMap::new(), best: BTreeMap::new() }
     }
 
+    /// Announces a new filter of this domain.
     pub fn set_own_filter(&mut self, filter: GroupFilter) {
         self.local.filter = filter;
         self.mark_pending(self.own);
     }
 
+    /// Adds a neighbour whose session has begun. It gets all routes.
     pub fn add_neighbour(&mut self, neighbour: Domain) {
         let pending = self.best.keys().copied().chain([self.own]).collect();
         self.neighbours.insert(neighbour, Neighbour { pending, ..Neighbour::default() });
     }
 
+    /// Removes a neighbour, with its routes.
     pub fn remove_neighbour(&mut self, neighbour: Domain) {
         for domain in self.neighbours.remove(&neighbour).unwrap_or_default().received.into_keys() {
             self.select(domain);
@@ -87,16 +91,23 @@ impl Routes {
     pub fn receive(&mut self, from: Domain, update: Update) -> Result<(), DropReason> {
         let (Update::Path { domain, .. } | Update::Page { domain, .. }) = update;
         let Some(neighbour) = self.neighbours.get_mut(&from) else { return Err(DropReason::NotANeighbour) };
+
+        // The route is taken out, and is put back only if the update is valid.
         let known = neighbour.received.remove(&domain);
         neighbour.pages -= known.as_ref().map_or(0, |route| route.filter.pages().len());
         let room = if neighbour.received.len() < MAX_DOMAINS { MAX_PAGES - neighbour.pages } else { 0 };
-        let updated = self.updated(from, known.unwrap_or_default(), update, room);
-        let result = updated.map(|route| {
-            if let Some((route, neighbour)) = route.zip(self.neighbours.get_mut(&from)) {
-                neighbour.pages += route.filter.pages().len();
-                neighbour.received.insert(domain, route);
+        let result = match self.updated(from, known.unwrap_or_default(), update, room) {
+            Ok(Some(route)) => {
+                if let Some(neighbour) = self.neighbours.get_mut(&from) {
+                    neighbour.pages += route.filter.pages().len();
+                    neighbour.received.insert(domain, route);
+                }
+                Ok(())
             }
-        });
+            Ok(None) => Ok(()),
+            Err(reason) => Err(reason),
+        };
+
         self.select(domain);
         result
     }
@@ -112,28 +123,49 @@ impl Routes {
         match update {
             Update::Path { path, .. } if path.is_empty() => return Ok(None),
             Update::Path { domain, path } => {
-                if path.first() != Some(&from) || path.last() != Some(&domain) {
-                    return Err(DropReason::Malformed);
-                }
-                let distinct: BTreeSet<_> = path.iter().chain([&self.own]).collect();
-                if path.len() > MAX_PATH || distinct.len() <= path.len() {
-                    return Err(DropReason::RoutingLoop);
-                }
+                self.check_path(from, domain, &path)?;
                 route.path = path;
             }
             Update::Page { page, .. } if is_overfull(&page) => return Err(DropReason::FullFilter),
             Update::Page { domain, id, page } => {
                 id.page_count().ok_or(DropReason::Malformed)?;
-                // Neighbours send the same pages, which are stored once.
-                let others = self.neighbours.values().filter_map(|neighbour| neighbour.received.get(&domain));
-                let mut pages = others.filter_map(|route| route.filter.pages().get(usize::from(id.index)));
-                route.filter.set(id, pages.find(|other| ***other == *page).cloned().unwrap_or_else(|| page.into()));
+                route.filter.set(id, self.shared_page(domain, id, page));
             }
         }
-        if route.filter.pages().len() > room { Err(DropReason::TooManyDomains) } else { Ok(Some(route)) }
+
+        if route.filter.pages().len() > room {
+            return Err(DropReason::TooManyDomains);
+        }
+        Ok(Some(route))
     }
 
-    /// Selects the shortest path to a domain.
+    /// Checks that a path leads from the neighbour to the domain, and has no loop.
+    fn check_path(&self, from: Domain, domain: Domain, path: &[Domain]) -> Result<(), DropReason> {
+        if path.first() != Some(&from) || path.last() != Some(&domain) {
+            return Err(DropReason::Malformed);
+        }
+        let distinct: BTreeSet<_> = path.iter().chain([&self.own]).collect();
+        let has_loop = distinct.len() < path.len() + 1;
+        if path.len() > MAX_PATH || has_loop {
+            return Err(DropReason::RoutingLoop);
+        }
+        Ok(())
+    }
+
+    /// An equal page of another neighbour's route, or else this page. Neighbours send the same pages, which are stored once.
+    fn shared_page(&self, domain: Domain, id: PageId, page: Box<Page>) -> Arc<Page> {
+        for neighbour in self.neighbours.values() {
+            if let Some(route) = neighbour.received.get(&domain)
+                && let Some(known) = route.filter.pages().get(usize::from(id.index))
+                && **known == *page
+            {
+                return known.clone();
+            }
+        }
+        page.into()
+    }
+
+    /// Selects the shortest path to a domain, and among equally short ones that of the lowest neighbour.
     fn select(&mut self, domain: Domain) {
         let paths = self.neighbours.values().filter_map(|neighbour| Some(&neighbour.received.get(&domain)?.path));
         match paths.filter_map(|path| Some((path.len(), *path.first()?))).min() {
@@ -149,6 +181,7 @@ impl Routes {
         }
     }
 
+    /// The best route to a domain.
     fn route(&self, domain: Domain) -> Option<&Route> {
         if domain == self.own {
             return Some(&self.local);
@@ -156,6 +189,7 @@ impl Routes {
         self.neighbours.get(self.best.get(&domain)?)?.received.get(&domain)
     }
 
+    /// Whether [`next_update`](Self::next_update) may have an update for a neighbour.
     pub fn has_pending(&self, to: Domain) -> bool {
         self.neighbours.get(&to).is_some_and(|neighbour| !neighbour.pending.is_empty())
     }
@@ -164,9 +198,12 @@ impl Routes {
     pub fn next_update(&mut self, to: Domain) -> Option<Update> {
         loop {
             let neighbour = self.neighbours.get_mut(&to)?;
+
+            // The next pending domain after the last one, or else the first.
             let later = neighbour.pending.range((neighbour.last.map_or(Unbounded, Excluded), Unbounded));
             let domain = *later.chain(&neighbour.pending).next()?;
             neighbour.last = Some(domain);
+
             let sent = neighbour.sent.remove(&domain);
             let (update, sent) = self.difference(to, domain, sent);
             let neighbour = self.neighbours.get_mut(&to)?;
@@ -180,10 +217,14 @@ impl Routes {
 
     /// The next update of a route that a neighbour has, and that route afterwards.
     fn difference(&self, to: Domain, domain: Domain, sent: Option<Route>) -> (Option<Update>, Option<Route>) {
-        let Some(route) = self.route(domain).filter(|route| route.path.len() < MAX_PATH && !route.path.contains(&to))
-        else {
-            return (sent.map(|_| Update::Path { domain, path: Vec::new() }), None);
+        // A route that the neighbour would refuse is withdrawn.
+        let is_acceptable = |route: &&Route| route.path.len() < MAX_PATH && !route.path.contains(&to);
+        let Some(route) = self.route(domain).filter(is_acceptable) else {
+            let withdrawal = sent.map(|_| Update::Path { domain, path: Vec::new() });
+            return (withdrawal, None);
         };
+
+        // A new route gets its pages first, and a known route its new path.
         let mut sent = sent.unwrap_or_default();
         let path = [&[self.own], &route.path[..]].concat();
         let update = match route.filter.next_difference(&sent.filter) {
@@ -220,6 +261,7 @@ impl Routes {
     pub fn bytes(&self) -> usize {
         let routes =
             self.neighbours.values().flat_map(|neighbour| neighbour.received.values().chain(neighbour.sent.values()));
+
         let mut pages = BTreeSet::new();
         let mut bytes = 0;
         for Route { path, filter } in routes.chain([&self.local]) {

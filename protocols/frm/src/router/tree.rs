@@ -1,9 +1,15 @@
-//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2).
+//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2). The sender's router [encodes](encode) the paths to all
+//! domains with members. Each further router sends a copy to the neighbours whose edges are in the filter.
 //!
-//! An edge is hashed with the whole path before it, which has the effect of the bit permutations of Särelä et al.
-//! ("Forwarding anomalies in Bloom filter-based multicast", 2011). A copy that a false positive has led astray therefore
-//! meets neither the tree nor its own path again. At most half of the bits are ones, so it passes each further edge with a
-//! probability of 1 in 256 at most, and dies out.
+//! An edge is hashed with the whole path before it, and this hash is its *trail*:
+//!
+//! ```text
+//!  salt ── step(B) ──▶ trail of the edge to B ── step(C) ──▶ trail of the edge to C ── hosts_edge ──▶ C's hosts
+//! ```
+//!
+//! That has the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based multicast",
+//! 2011). A copy that a false positive has led astray therefore meets neither the tree nor its own path again. At most half of
+//! the bits are ones, so it passes each further edge with a probability of 1 in 256 at most, and dies out.
 
 use std::collections::BTreeSet;
 
@@ -39,24 +45,31 @@ pub struct Tree {
 impl Tree {
     /// Refuses the headers that could cause a storm or a loop.
     pub fn check(&self) -> Result<(), DropReason> {
-        let ones: u32 = self.filter.iter().map(|byte| byte.count_ones()).sum();
-        match self.filter.len() {
-            _ if usize::from(self.hops) > MAX_PATH => Err(DropReason::RoutingLoop),
-            length @ MIN_FILTER..=MAX_FILTER if ones as usize > length * 8 / 2 => Err(DropReason::FullFilter),
-            MIN_FILTER..=MAX_FILTER => Ok(()),
-            _ => Err(DropReason::Malformed),
+        if usize::from(self.hops) > MAX_PATH {
+            return Err(DropReason::RoutingLoop);
         }
+        if !(MIN_FILTER..=MAX_FILTER).contains(&self.filter.len()) {
+            return Err(DropReason::Malformed);
+        }
+        let ones: u32 = self.filter.iter().map(|byte| byte.count_ones()).sum();
+        if ones as usize > self.filter.len() * 8 / 2 {
+            return Err(DropReason::FullFilter);
+        }
+        Ok(())
     }
 
     /// Whether the packet is for the hosts of the domain that has it.
     pub fn reaches_hosts(&self) -> bool {
-        self.contains(finalise(self.trail ^ TO_HOSTS))
+        self.contains(hosts_edge(self.trail))
     }
 
     /// The header for a neighbour, if the edge to it is in the tree.
     pub fn towards(&self, neighbour: Domain) -> Option<Self> {
         let trail = step(self.trail, &neighbour);
-        self.contains(trail).then(|| Self { trail, hops: self.hops + 1, filter: self.filter.clone() })
+        if !self.contains(trail) {
+            return None;
+        }
+        Some(Self { trail, hops: self.hops + 1, filter: self.filter.clone() })
     }
 
     fn contains(&self, edge: u64) -> bool {
@@ -74,26 +87,37 @@ impl Tree {
         Self { trail, hops: 1, filter }
     }
 
-    /// Whether false positives could take the packet to hosts beside those at the ends of the paths, which may get it twice then.
-    /// Only their ends know the links off the tree, so each domain counts as a neighbour of all these `domains`.
+    /// Whether false positives could take the packet to any hosts other than those at the ends of the paths. Such hosts might
+    /// get it twice. The sender does not know the links off the tree, so it assumes that all these `domains` are neighbours.
     fn has_duplicates(&self, paths: &[&[Domain]], domains: &[Domain]) -> bool {
         let trail_of = |path: &[Domain]| path.iter().fold(self.trail, step);
         let ends: BTreeSet<_> = paths.iter().copied().map(trail_of).collect();
         let mut seen: BTreeSet<_> =
             paths.iter().flat_map(|path| (0..=path.len()).map(|length| trail_of(&path[..length]))).collect();
-        let mut open = Vec::from_iter(seen.iter().copied());
-        while let Some(trail) = open.pop() {
-            if self.contains(finalise(trail ^ TO_HOSTS)) && !ends.contains(&trail) {
+
+        // From each domain on the tree, all edges in the filter are followed.
+        let mut unvisited = Vec::from_iter(seen.iter().copied());
+        while let Some(trail) = unvisited.pop() {
+            if self.contains(hosts_edge(trail)) && !ends.contains(&trail) {
                 return true;
             }
-            open.extend(
-                domains.iter().map(|next| step(trail, next)).filter(|edge| self.contains(*edge) && seen.insert(*edge)),
-            );
+            for next in domains {
+                let edge = step(trail, next);
+                if self.contains(edge) && seen.insert(edge) {
+                    unvisited.push(edge);
+                }
+            }
         }
         false
     }
 }
 
+/// The hash of the edge from the end of a trail to that domain's hosts.
+fn hosts_edge(trail: u64) -> u64 {
+    finalise(trail ^ TO_HOSTS)
+}
+
+/// The hash of the edge from the end of a trail to the next domain, which is also the new trail.
 fn step(trail: u64, next: &Domain) -> u64 {
     finalise(trail ^ u64::from(next.to_bits()))
 }
@@ -105,10 +129,11 @@ fn edges(mut trail: u64, path: &[Domain]) -> Vec<u64> {
         trail = step(trail, next);
         edges.push(trail);
     }
-    edges.push(finalise(trail ^ TO_HOSTS));
+    edges.push(hosts_edge(trail));
     edges
 }
 
+/// The bits of an edge in a filter of this length, each as the index of a byte and a mask.
 fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
     (0..HASHES)
         .map(move |n| finalise(edge.wrapping_add(n)) % (8 * bytes as u64))
@@ -117,32 +142,52 @@ fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
 
 /// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several if its edges exceed one
 /// filter. `salt` varies the false positives, none of which gives one of `domains` a second copy.
-pub fn encode(mut paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
-    // Neighbours in this order share the longest beginnings.
+pub fn encode(paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
+    let mut trees = Vec::new();
+    for branch in branches(paths) {
+        let tree = loop {
+            salt = finalise(salt.wrapping_add(1));
+            let tree = Tree::of(&branch.paths, salt);
+            if !tree.has_duplicates(&branch.paths, domains) {
+                break tree;
+            }
+        };
+        trees.push((branch.neighbour, tree));
+    }
+    trees
+}
+
+/// Paths through one neighbour whose edges fit into one filter.
+struct Branch<'a> {
+    neighbour: Domain,
+    /// The paths after the neighbour, and the number of their distinct edges.
+    paths: Vec<&'a [Domain]>,
+    edges: usize,
+}
+
+fn branches(mut paths: Vec<&[Domain]>) -> Vec<Branch<'_>> {
+    // In this order, each path shares the most edges with the one before it.
     paths.sort_unstable();
-    let mut parts: Vec<(Domain, usize, Vec<&[Domain]>)> = Vec::new();
-    for (first, rest) in paths.into_iter().filter_map(<[Domain]>::split_first) {
-        if let Some((neighbour, edges, part)) = parts.last_mut()
-            && neighbour == first
+
+    let mut branches: Vec<Branch<'_>> = Vec::new();
+    for (&neighbour, rest) in paths.into_iter().filter_map(<[Domain]>::split_first) {
+        // The last edge leads to the hosts.
+        let own_edges = rest.len() + 1;
+        if let Some(branch) = branches.last_mut()
+            && branch.neighbour == neighbour
         {
-            let shared = part.last().map_or(0, |last| last.iter().zip(rest).take_while(|(a, b)| a == b).count());
-            let with_path = *edges + rest.len() + 1 - shared;
-            if with_path * BYTES_PER_EDGE <= MAX_FILTER {
-                *edges = with_path;
-                part.push(rest);
+            let shared =
+                branch.paths.last().map_or(0, |last| last.iter().zip(rest).take_while(|(a, b)| a == b).count());
+            let edges = branch.edges + own_edges - shared;
+            if edges * BYTES_PER_EDGE <= MAX_FILTER {
+                branch.edges = edges;
+                branch.paths.push(rest);
                 continue;
             }
         }
-        parts.push((*first, rest.len() + 1, vec![rest]));
+        branches.push(Branch { neighbour, paths: vec![rest], edges: own_edges });
     }
-    let mut tree = |part: &[&[Domain]]| loop {
-        salt = finalise(salt.wrapping_add(1));
-        let tree = Tree::of(part, salt);
-        if !tree.has_duplicates(part, domains) {
-            return tree;
-        }
-    };
-    parts.iter().map(|(neighbour, _, part)| (*neighbour, tree(part))).collect()
+    branches
 }
 
 #[cfg(test)]
