@@ -1,4 +1,9 @@
-//! A host's attachment to its nearest server, and the leases of its triggers. Pure.
+//! A host's attachment to its nearest server, and the leases of its triggers. [`Client`] has no IO: [`Host`](crate::Host)
+//! feeds it with messages and the time, and sends its output.
+//!
+//! A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its *lease*
+//! expires, so the client inserts it again and again. A *cookie* is the server's number for the host's return path: the host
+//! *attaches* by signing it, and repeats it in each request. A *refresh* is the host's keepalive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,37 +39,55 @@ pub enum Received {
     NoTrigger(Id),
 }
 
+/// The result of a server's message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
     Received(Received),
+    /// The first answer to an insertion.
     Inserted(Id, Result<(), Error>),
 }
 
+/// A trigger that this host keeps.
 #[derive(Debug)]
 struct Lease {
     target: Target,
+    /// Time of the next insertion.
     send_at: Duration,
     /// Time from an answer to the next renewal. It begins anew after a change of the servers and doubles, because an answer
     /// may be that to an insertion before the change.
     interval: Duration,
+    /// Whether a server has answered an insertion.
     is_confirmed: bool,
 }
 
+/// What the nearest server has said of itself.
+#[derive(Debug, Clone, Copy)]
+struct ServerInfo {
+    /// The first bits of identifiers that the server stores itself.
+    locator: u32,
+    /// Changes when triggers belong on other servers.
+    epoch: u32,
+}
+
+/// The protocol's state on one host. Times are monotonic, from any common start.
 #[derive(Debug)]
 pub struct Client {
     key: SigningKey,
     /// The cookie for requests, and the one before it.
     cookies: [u64; 2],
-    /// The locator and the epoch of the server, once one has answered.
-    ring: Option<(u32, u32)>,
+    /// `None` until a server has answered.
+    server: Option<ServerInfo>,
     /// Whether the server has refused this host.
     is_refused: bool,
     refreshed_at: Option<Duration>,
+    /// The earliest time of the next attachment.
     attach_at: Duration,
+    /// Refreshes are frequent until then.
     busy_until: Duration,
     leases: BTreeMap<Id, Lease>,
     /// No lease is due before this time.
     leases_at: Duration,
+    /// The messages for the server, which the caller sends and removes.
     pub output: Vec<Vec<u8>>,
 }
 
@@ -74,7 +97,7 @@ impl Client {
         Self {
             key,
             cookies: [nonce; 2],
-            ring: None,
+            server: None,
             is_refused: false,
             refreshed_at: None,
             attach_at: Duration::ZERO,
@@ -87,9 +110,10 @@ impl Client {
 
     /// The first bits of identifiers that the nearest server has itself. `None` until one has answered.
     pub fn locator(&self) -> Option<u32> {
-        self.ring.map(|(locator, _)| locator)
+        self.server.map(|server| server.locator)
     }
 
+    /// Queues a packet for a stack of identifiers.
     pub fn send(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Result<(), Error> {
         check(stack, data)?;
         self.busy_until = now + BUSY_TIME;
@@ -105,6 +129,7 @@ impl Client {
         if self.leases.len() >= MAX_TRIGGERS && !self.leases.contains_key(&id) {
             return Err(Error::TooManyTriggers);
         }
+
         // At once, so that it precedes the packets that ask for answers to it.
         self.request(Request::Insert(id, target.clone()), &[]);
         self.leases.insert(
@@ -122,68 +147,98 @@ impl Client {
         }
     }
 
+    /// Removes all triggers.
     pub fn remove_all(&mut self) {
-        self.leases.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.remove(id));
+        for id in std::mem::take(&mut self.leases).into_keys() {
+            self.request(Request::Remove(id), &[]);
+        }
     }
 
     fn request(&mut self, request: Request, payload: &[u8]) {
         self.output.push(encode(&ToServer { cookie: self.cookies[0], request }, payload));
     }
 
-    /// Handles a message that has come through the tunnel.
+    /// Handles a message that has come through the tunnel. An answer counts only if it repeats one of this host's cookies.
     pub fn receive(&mut self, now: Duration, message: &[u8]) -> Option<Event> {
-        match decode(message).ok()? {
-            (ToHost::Packet(stack), data) => {
-                let (&id, rest) = stack.split_first()?;
-                // The path's last user may have left triggers.
-                self.leases.range(Id { suffix: 0, ..id }..=Id { suffix: u128::MAX, ..id }).next()?;
-                self.busy_until = now + BUSY_TIME;
-                Some(Event::Received(Received::Packet { id, rest: rest.to_vec(), data: data.to_vec() }))
-            }
-            (ToHost::Cookie { cookie, next, is_attached, locator, epoch }, _) if self.cookies.contains(&cookie) => {
-                if next != self.cookies[0] {
-                    self.cookies = [next, self.cookies[0]];
-                }
-                self.is_refused &= !is_attached;
-                let attaches = !is_attached && now >= self.attach_at;
-                if attaches {
-                    self.attach_at = now + ATTACH_INTERVAL;
-                    self.request(Request::Attach(Proof::new(&self.key, next)), &[]);
-                }
-                // The triggers have an old path, or belong on other servers.
-                if self.ring.replace((locator, epoch)).is_none_or(|(_, before)| before != epoch) || attaches {
-                    for lease in self.leases.values_mut() {
-                        lease.send_at = now;
-                        lease.interval = RETRY_INTERVAL;
-                    }
-                    self.send_leases(now);
-                }
+        let (header, data) = decode(message).ok()?;
+        match header {
+            ToHost::Packet(stack) => self.on_packet(now, &stack, data),
+            ToHost::Cookie { cookie, next, is_attached, locator, epoch } if self.cookies.contains(&cookie) => {
+                self.on_cookie(now, next, is_attached, ServerInfo { locator, epoch });
                 None
             }
-            (ToHost::Inserted { cookie, id, result }, _) if self.cookies.contains(&cookie) => {
-                let lease = self.leases.get_mut(&id)?;
-                lease.send_at = now + lease.interval;
-                lease.interval = Backoff { min: RETRY_INTERVAL, max: RENEWAL_INTERVAL }.after(lease.interval);
-                let is_renewal = std::mem::replace(&mut lease.is_confirmed, true);
-                match result {
-                    Err(error) if is_renewal => tracing::warn!(?id, "a trigger is not renewed: {error}"),
-                    Err(_) => drop(self.leases.remove(&id)),
-                    Ok(()) => {}
-                }
-                (!is_renewal).then_some(Event::Inserted(id, result))
+            ToHost::Inserted { cookie, id, result } if self.cookies.contains(&cookie) => {
+                self.on_inserted(now, id, result)
             }
-            (ToHost::NoTrigger { cookie, id }, _) if self.cookies.contains(&cookie) => {
+            ToHost::NoTrigger { cookie, id } if self.cookies.contains(&cookie) => {
                 Some(Event::Received(Received::NoTrigger(id)))
             }
-            (ToHost::Full { cookie }, _) if self.cookies.contains(&cookie) => {
-                if !std::mem::replace(&mut self.is_refused, true) {
+            ToHost::Full { cookie } if self.cookies.contains(&cookie) => {
+                if !self.is_refused {
                     tracing::warn!("{}", Error::TooManyHosts);
                 }
+                self.is_refused = true;
                 self.attach_at = now + IDLE_INTERVAL;
                 None
             }
             _ => None,
         }
+    }
+
+    fn on_packet(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Option<Event> {
+        let (&id, rest) = stack.split_first()?;
+        // The packet needs a trigger of this host with its prefix, because the path's last user may have left triggers.
+        let same_prefix = Id { suffix: 0, ..id }..=Id { suffix: u128::MAX, ..id };
+        self.leases.range(same_prefix).next()?;
+
+        self.busy_until = now + BUSY_TIME;
+        Some(Event::Received(Received::Packet { id, rest: rest.to_vec(), data: data.to_vec() }))
+    }
+
+    fn on_cookie(&mut self, now: Duration, cookie: u64, is_attached: bool, server: ServerInfo) {
+        if cookie != self.cookies[0] {
+            self.cookies = [cookie, self.cookies[0]];
+        }
+        if is_attached {
+            self.is_refused = false;
+        }
+
+        let attaches = !is_attached && now >= self.attach_at;
+        if attaches {
+            self.attach_at = now + ATTACH_INTERVAL;
+            self.request(Request::Attach(Proof::new(&self.key, cookie)), &[]);
+        }
+
+        // All triggers are inserted again if they belong on other servers, or have an old path.
+        let is_new_epoch = self.server.is_none_or(|before| before.epoch != server.epoch);
+        self.server = Some(server);
+        if is_new_epoch || attaches {
+            for lease in self.leases.values_mut() {
+                lease.send_at = now;
+                lease.interval = RETRY_INTERVAL;
+            }
+            self.send_leases(now);
+        }
+    }
+
+    /// Only the first answer for a trigger is an event. A trigger whose renewal is refused is tried again.
+    fn on_inserted(&mut self, now: Duration, id: Id, result: Result<(), Error>) -> Option<Event> {
+        let lease = self.leases.get_mut(&id)?;
+        lease.send_at = now + lease.interval;
+        lease.interval = Backoff { min: RETRY_INTERVAL, max: RENEWAL_INTERVAL }.after(lease.interval);
+
+        if lease.is_confirmed {
+            if let Err(error) = result {
+                tracing::warn!(?id, "a trigger is not renewed: {error}");
+            }
+            return None;
+        }
+
+        lease.is_confirmed = true;
+        if result.is_err() {
+            self.leases.remove(&id);
+        }
+        Some(Event::Inserted(id, result))
     }
 
     /// Refreshes at once, because the server may be another one, or know another path.
@@ -192,8 +247,11 @@ impl Client {
     }
 
     fn refresh_due(&self) -> Duration {
-        let interval = |at| if at < self.busy_until { BUSY_INTERVAL } else { IDLE_INTERVAL };
-        self.refreshed_at.map_or(Duration::ZERO, |at| at + interval(at))
+        match self.refreshed_at {
+            None => Duration::ZERO,
+            Some(last) if last < self.busy_until => last + BUSY_INTERVAL,
+            Some(last) => last + IDLE_INTERVAL,
+        }
     }
 
     /// Time of the next [`poll`](Self::poll).
@@ -201,6 +259,7 @@ impl Client {
         self.refresh_due().min(self.leases_at)
     }
 
+    /// Queues the refresh and the insertions that are due.
     pub fn poll(&mut self, now: Duration) {
         if now >= self.refresh_due() {
             self.refreshed_at = Some(now);
@@ -211,6 +270,7 @@ impl Client {
         }
     }
 
+    /// Queues one batch of the insertions that are due.
     fn send_leases(&mut self, now: Duration) {
         // The oldest first, so that none starves while no server answers.
         let mut due: Vec<_> = self.leases.iter_mut().filter(|(_, lease)| lease.send_at <= now).collect();
@@ -220,6 +280,7 @@ impl Client {
             let request = Request::Insert(*id, lease.target.clone());
             self.output.push(encode(&ToServer { cookie: self.cookies[0], request }, &[]));
         }
+
         let next = self.leases.values().map(|lease| lease.send_at).min();
         self.leases_at = next.map_or(Duration::MAX, |next| next.max(now + BATCH_PAUSE));
     }

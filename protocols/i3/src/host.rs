@@ -1,4 +1,10 @@
-//! The calls of i3, for programs.
+//! The calls of i3, for applications. A [`Host`] adds tasks and a transport to the [`Client`], which has the protocol.
+//!
+//! ```text
+//!  the application's calls ─┐
+//!  the task that receives ──┼─▶ Shared ─▶ Client ─┬─ output ─▶ `transmit`, to dmux client
+//!  the task of the timers ──┘                     └─ events ─▶ the queue of packets, or a waiting insertion
+//! ```
 
 use std::collections::HashMap;
 use std::fmt;
@@ -41,7 +47,9 @@ pub struct Shared {
     started: Instant,
     /// Wakes the task of the timers.
     is_due_earlier: Notify,
+    /// The first bits of identifiers that the nearest server stores itself; `None` until a server has answered.
     locator: watch::Sender<Option<u32>>,
+    /// The insertions that wait for their answers.
     insertions: Mutex<HashMap<Id, oneshot::Sender<Result<(), Error>>>>,
     received: mpsc::Sender<Received>,
 }
@@ -66,7 +74,7 @@ impl Host {
             loop {
                 // The error is an ICMP "port unreachable" while the client does not run.
                 let Ok(length) = socket.recv(&mut buffer).await else { continue };
-                shared.take(&buffer[..length]);
+                shared.receive_datagram(&buffer[..length]);
             }
         });
         host
@@ -79,7 +87,7 @@ impl Host {
         let (mut host, shared) = Self::over(key, move |message| drop(sender.try_send(message)));
         host.tasks.spawn(async move {
             loop {
-                shared.take(&pipe.receive().await);
+                shared.receive_datagram(&pipe.receive().await);
             }
         });
         host
@@ -111,8 +119,9 @@ impl Host {
 
     /// A new secret identifier that the nearest server stores itself, for a private trigger. Waits until a server answers.
     pub async fn private_id(&self) -> Id {
-        let locator = self.shared.locator.subscribe().wait_for(Option::is_some).await.ok().and_then(|locator| *locator);
-        Id::private(locator.unwrap_or(0), rand::random())
+        let mut locator = self.shared.locator.subscribe();
+        let known = locator.wait_for(Option::is_some).await.ok().and_then(|locator| *locator);
+        Id::private(known.unwrap_or(0), rand::random())
     }
 
     /// Inserts a trigger, or replaces this host's trigger for the identifier. The request is sent at once; the future
@@ -120,7 +129,10 @@ impl Host {
     pub fn insert(&self, id: Id, target: Target) -> impl Future<Output = Result<(), Error>> + use<> {
         let (sender, answer) = oneshot::channel();
         let requested = self.shared.with(|client, now| {
-            client.insert(now, id, target).map(|()| drop(self.shared.insertions.lock().insert(id, sender)))
+            client.insert(now, id, target)?;
+            // This drops the sender of an earlier insertion, whose future then returns `Withdrawn`.
+            self.shared.insertions.lock().insert(id, sender);
+            Ok::<(), Error>(())
         });
         async move {
             requested?;
@@ -128,6 +140,7 @@ impl Host {
         }
     }
 
+    /// Removes this host's trigger for an identifier.
     pub fn remove(&self, id: Id) {
         self.shared.with(|client, _| client.remove(id));
         self.shared.insertions.lock().remove(&id);
@@ -143,6 +156,7 @@ impl Host {
         std::future::poll_fn(|context| self.poll_receive(context)).await
     }
 
+    /// As [`receive`](Self::receive), for callers that poll.
     pub(crate) fn poll_receive(&self, context: &mut Context<'_>) -> Poll<Received> {
         match self.received.lock().poll_recv(context) {
             Poll::Ready(Some(received)) => Poll::Ready(received),
@@ -151,10 +165,12 @@ impl Host {
         }
     }
 
+    /// The first bits of identifiers that the nearest server stores itself.
     pub(crate) fn locator(&self) -> Option<u32> {
         *self.shared.locator.borrow()
     }
 
+    /// Removes all triggers of this host.
     pub(crate) fn remove_all(&self) {
         self.shared.with(|client, _| client.remove_all());
     }
@@ -173,7 +189,7 @@ impl fmt::Debug for Host {
 }
 
 impl Shared {
-    /// Changes the client, and sends its output.
+    /// Changes the client, sends its output, and wakes the task of the timers if they have become due earlier.
     fn with<T>(&self, change: impl FnOnce(&mut Client, std::time::Duration) -> T) -> T {
         let mut client = self.client.lock();
         let due = client.due();
@@ -186,7 +202,7 @@ impl Shared {
     }
 
     /// Handles a datagram of `dmux client`.
-    fn take(&self, datagram: &[u8]) {
+    fn receive_datagram(&self, datagram: &[u8]) {
         match Message::parse(datagram) {
             Some(Message::Packet(message)) => self.receive(&message),
             Some(Message::Event(PathEvent::Connected | PathEvent::PathChanged)) => {
@@ -196,15 +212,25 @@ impl Shared {
         }
     }
 
+    /// Handles a message of the server.
     pub fn receive(&self, message: &[u8]) {
         let (event, locator) = self.with(|client, now| (client.receive(now, message), client.locator()));
         match event {
+            // A full queue loses the packet.
             Some(Event::Received(received)) => drop(self.received.try_send(received)),
-            // The future of the insertion may have been dropped.
             Some(Event::Inserted(id, result)) => {
-                _ = self.insertions.lock().remove(&id).map(|sender| sender.send(result));
+                if let Some(sender) = self.insertions.lock().remove(&id) {
+                    // The future of the insertion may have been dropped.
+                    let _ = sender.send(result);
+                }
             }
-            None => drop(self.locator.send_if_modified(|known| std::mem::replace(known, locator) != locator)),
+            None => {
+                self.locator.send_if_modified(|known| {
+                    let has_changed = *known != locator;
+                    *known = locator;
+                    has_changed
+                });
+            }
         }
     }
 

@@ -1,4 +1,10 @@
-//! Identifiers, and the names of keys.
+//! Identifiers, to which packets are sent, and the names of keys. A host receives the packets for an identifier by inserting
+//! a *trigger* for it at the servers.
+//!
+//! ```text
+//!  │ prefix (128 bits)                    │ suffix (128 bits) │
+//!  │ locator (32 bits) │  The first bit is set if the prefix is the name of a key.
+//! ```
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,9 +49,11 @@ impl Id {
 
     /// A secret identifier with this locator.
     pub(crate) fn private(locator: u32, random: u128) -> Self {
-        Self { prefix: (u128::from(locator) << (u128::BITS - u32::BITS) | random >> u32::BITS) & !OWNED, suffix: 0 }
+        let prefix = u128::from(locator) << (u128::BITS - u32::BITS) | random >> u32::BITS;
+        Self { prefix: prefix & !OWNED, suffix: 0 }
     }
 
+    /// Whether the host with this name may insert triggers for this identifier.
     pub(crate) fn may_be_inserted_by(self, name: Name) -> bool {
         self.prefix & OWNED == 0 || self.prefix == name.0
     }
@@ -98,10 +106,13 @@ pub(crate) fn text(bits: u128) -> String {
     BASE32_DNSSEC.encode(&bits.to_be_bytes())
 }
 
+/// The inverse of [`text`].
 pub(crate) fn parse(text: &str) -> Option<u128> {
-    Some(u128::from_be_bytes(BASE32_DNSSEC.decode(text.as_bytes()).ok()?.try_into().ok()?))
+    let bytes = BASE32_DNSSEC.decode(text.as_bytes()).ok()?;
+    Some(u128::from_be_bytes(bytes.try_into().ok()?))
 }
 
+/// The first half of a SHA-256 hash. `context` keeps the hashes of texts and of keys apart.
 fn hash(context: &[u8], bytes: &[u8]) -> u128 {
     digest(&SHA256, &[context, bytes].concat()).as_ref().first_chunk().copied().map_or(0, u128::from_be_bytes)
 }

@@ -1,4 +1,16 @@
 //! Messages between a host and its server: a header in postcard's encoding, then a payload or padding.
+//!
+//! ```text
+//!  host                                         server
+//!    ── Refresh, with a random cookie ────────────▶
+//!    ◀─────────────────── Cookie, not attached ──
+//!    ── Attach, with the signed cookie ───────────▶
+//!    ◀─────────────────────── Cookie, attached ──
+//!    ── Insert, Remove, Send, Refresh ────────────▶
+//! ```
+//!
+//! A *cookie* is a number that the server derives from the host's return path and the time. A host that returns it has proved
+//! that it receives on that path. A *stack* is a list of identifiers that a packet visits in order.
 
 use dmux_overlay::encoding::Malformed;
 use dmux_overlay::hosts::Refusal;
@@ -80,8 +92,11 @@ impl From<Refusal> for Error {
 
 /// Checks the lengths of a stack and its packet.
 pub fn check(stack: &[Id], payload: &[u8]) -> Result<(), Error> {
-    let fits = (1..=MAX_STACK).contains(&stack.len()) && size_of_val(&stack[1..]) + payload.len() <= MAX_PAYLOAD;
-    fits.then_some(()).ok_or(Error::TooLong)
+    let [_, further_ids @ ..] = stack else { return Err(Error::TooLong) };
+    if stack.len() > MAX_STACK || size_of_val(further_ids) + payload.len() > MAX_PAYLOAD {
+        return Err(Error::TooLong);
+    }
+    Ok(())
 }
 
 /// The header of a host's message.
@@ -93,10 +108,12 @@ pub struct ToServer {
     pub request: Request,
 }
 
+/// The kind of a host's message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// A packet follows.
     Send(Vec<Id>),
+    /// Inserts or renews a trigger.
     Insert(Id, Target),
     Remove(Id),
     /// The host is still at this path. Padding follows.
@@ -113,6 +130,7 @@ pub enum ToHost {
     /// The answer to a refresh or an attachment, or to any message of a host that is not attached.
     Cookie {
         cookie: u64,
+        /// The cookie for the next requests.
         next: u64,
         is_attached: bool,
         /// The first bits of identifiers that this server has itself.
@@ -120,19 +138,12 @@ pub enum ToHost {
         /// Changes when triggers belong on other servers.
         epoch: u32,
     },
-    Inserted {
-        cookie: u64,
-        id: Id,
-        result: Result<(), Error>,
-    },
-    NoTrigger {
-        cookie: u64,
-        id: Id,
-    },
+    /// The answer to an insertion.
+    Inserted { cookie: u64, id: Id, result: Result<(), Error> },
+    /// A packet of the host has found no trigger for this identifier.
+    NoTrigger { cookie: u64, id: Id },
     /// The server has no room for the host.
-    Full {
-        cookie: u64,
-    },
+    Full { cookie: u64 },
 }
 
 /// The proof that the receiver of a cookie has a key.
@@ -143,19 +154,22 @@ pub struct Proof {
 }
 
 impl Proof {
+    /// Signs a cookie.
     pub fn new(key: &SigningKey, cookie: u64) -> Self {
         let signature = key.sign(&signed(cookie));
         Self { public_key: key.verifying_key().to_bytes(), signature: [*signature.r_bytes(), *signature.s_bytes()] }
     }
 
+    /// The name of the key, if it has signed this cookie.
     pub fn verify(&self, cookie: u64) -> Result<Name, Error> {
         let signature = Signature::from_components(self.signature[0], self.signature[1]);
-        let verified =
-            VerifyingKey::from_bytes(&self.public_key).and_then(|key| key.verify_strict(&signed(cookie), &signature));
-        verified.map(|()| Name::of(&self.public_key)).map_err(|_| Error::WrongSignature)
+        let key = VerifyingKey::from_bytes(&self.public_key).map_err(|_| Error::WrongSignature)?;
+        key.verify_strict(&signed(cookie), &signature).map_err(|_| Error::WrongSignature)?;
+        Ok(Name::of(&self.public_key))
     }
 }
 
+/// The bytes that a host signs for a cookie. Their beginning makes them meaningless in other protocols.
 fn signed(cookie: u64) -> Vec<u8> {
     [&b"dmux i3 host"[..], &cookie.to_be_bytes()].concat()
 }

@@ -1,5 +1,8 @@
 //! QUIC connections to names, for `dmux i3 listen` and `dmux i3 connect`.
 //!
+//! A *name* is the hash of a key. A *listener* inserts a trigger for its name, and a *dialler* connects to that name. The
+//! listener admits a dialler by its name, or by a *ticket*: an [`Address`] with a secret that is valid once.
+//!
 //! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
 //! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`] otherwise.
 
@@ -116,7 +119,11 @@ pub struct Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.name, self.secret.map(|secret| format!("-{}", id::text(secret))).unwrap_or_default())
+        write!(f, "{}", self.name)?;
+        match self.secret {
+            Some(secret) => write!(f, "-{}", id::text(secret)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -136,6 +143,7 @@ impl FromStr for Address {
 pub struct Admission {
     names: BTreeSet<Name>,
     secret: Option<u128>,
+    /// Whether the secret has admitted a connection.
     is_used: AtomicBool,
 }
 
@@ -145,24 +153,30 @@ impl Admission {
         Self { names, secret, is_used: AtomicBool::new(false) }
     }
 
+    /// Admits a dialler by its name, or else by the secret that it sends.
     async fn check(&self, connection: &Connection, name: Name) -> Result<(), Refusal> {
         if self.names.contains(&name) {
             return Ok(());
         }
+
         let mut stream = connection.accept_uni().await.map_err(|_| Refusal::UnknownKey)?;
         let given = stream.read_to_end(size_of::<u128>()).await.unwrap_or_default();
-        // Hashes are compared, so that timing reveals nothing of the secret.
-        let is_equal =
-            |secret: u128| digest(&SHA256, &secret.to_be_bytes()).as_ref() == digest(&SHA256, &given).as_ref();
-        match self.secret.is_some_and(is_equal) {
-            _ if given.is_empty() => Err(Refusal::UnknownKey),
-            false => Err(Refusal::WrongTicket),
-            true if self.is_used.swap(true, Ordering::Relaxed) => Err(Refusal::UsedTicket),
-            true => Ok(()),
+        if given.is_empty() {
+            return Err(Refusal::UnknownKey);
         }
+
+        // Hashes are compared, so that timing reveals nothing of the secret.
+        let is_given =
+            |secret: u128| digest(&SHA256, &secret.to_be_bytes()).as_ref() == digest(&SHA256, &given).as_ref();
+        if !self.secret.is_some_and(is_given) {
+            return Err(Refusal::WrongTicket);
+        }
+        let was_used = self.is_used.swap(true, Ordering::Relaxed);
+        if was_used { Err(Refusal::UsedTicket) } else { Ok(()) }
     }
 }
 
+/// The settings of a connection in which the other end may open so many streams, and send so many unread bytes.
 fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(MAX_DATAGRAM);
@@ -194,19 +208,23 @@ pub async fn is_taken(host: &Host) -> bool {
     _ = timeout(MAX_ROUND_TRIP, host.insert(own, Target::Host)).await;
     let patience = PATIENCE + began.elapsed();
 
+    // As each datagram of `Socket`, the probe begins with the prefix to which the answer is sent.
+    let probe = [&own.prefix.to_be_bytes()[..], &HEADER, &PADDING].concat();
     let mut answer = None;
     for _ in 0..ATTEMPTS {
-        if answer.is_none()
-            && host.send(&[host.name().id()], &[&own.prefix.to_be_bytes()[..], &HEADER, &PADDING].concat()).is_ok()
-        {
+        if host.send(&[host.name().id()], &probe).is_ok() {
             answer = timeout(patience, host.receive()).await.ok();
         }
+        if answer.is_some() {
+            break;
+        }
     }
+
     host.remove(own);
     matches!(answer, Some(crate::Received::Packet { .. }))
 }
 
-/// One end of connections.
+/// A QUIC endpoint on a host of i3, which either listens or dials.
 #[derive(Debug)]
 pub struct Node {
     endpoint: Endpoint,
@@ -240,34 +258,33 @@ impl Node {
         *self.socket.dialled.lock() = Some(Dialled { name: to.name, private: None, is_absent: false });
         let mut config = quinn::ClientConfig::new(Arc::new(tls::client(&self.key, to.name)?));
         config.transport_config(transport(0, WINDOW));
-        // An address as the server's name is not sent.
+
+        // TLS sends no server name if that is an IP address.
         let connecting = self.endpoint.connect_with(config, address(to.name.id()), "::").map_err(io::Error::other)?;
-        let failure = async {
-            sleep(ABSENCE_TIMEOUT).await;
-            match *self.socket.dialled.lock() {
-                Some(Dialled { private: None, is_absent: true, .. }) => return Failure::NoListener,
-                Some(Dialled { private: None, .. }) => {
-                    tracing::warn!("{}; trying for some more seconds", Failure::Silent)
-                }
-                _ => {}
-            }
-            sleep(DIAL_TIMEOUT - ABSENCE_TIMEOUT).await;
-            Failure::Silent
-        };
         let connection = tokio::select! {
             connected = connecting => connected?,
-            failure = failure => return Err(failure),
+            failure = self.dial_timeout() => return Err(failure),
         };
         tokio::spawn(outages::probe(connection.clone(), WINDOW));
+
+        // The stream is empty without a ticket. Dropping the stream finishes it.
+        let mut ticket = connection.open_uni().await?;
         let secret = to.secret.map(u128::to_be_bytes);
-        // Dropping the stream finishes it.
-        connection
-            .open_uni()
-            .await?
-            .write_all(secret.as_ref().map_or(&[], |secret| secret))
-            .await
-            .map_err(io::Error::from)?;
+        ticket.write_all(secret.as_ref().map_or(&[], |secret| secret)).await.map_err(io::Error::from)?;
         Ok(connection)
+    }
+
+    /// Waits until dialling has failed. That is soon if a server reports that the name has no trigger.
+    async fn dial_timeout(&self) -> Failure {
+        sleep(ABSENCE_TIMEOUT).await;
+        match *self.socket.dialled.lock() {
+            Some(Dialled { private: None, is_absent: true, .. }) => return Failure::NoListener,
+            Some(Dialled { private: None, .. }) => tracing::warn!("{}; trying for some more seconds", Failure::Silent),
+            _ => {}
+        }
+
+        sleep(DIAL_TIMEOUT - ABSENCE_TIMEOUT).await;
+        Failure::Silent
     }
 
     /// Closes all connections, and removes the triggers.
@@ -279,10 +296,12 @@ impl Node {
     }
 }
 
+/// The incoming connections of a [`Node`].
 #[derive(Debug)]
 pub struct Listener {
     endpoint: Endpoint,
     admission: Arc<Admission>,
+    /// The tasks of the connections that are not admitted yet.
     waiting: JoinSet<Option<(Name, Connection)>>,
 }
 
@@ -302,6 +321,7 @@ impl Listener {
         }
     }
 
+    /// Starts the handshake and the admission of a connection, if there is room.
     fn start(&mut self, incoming: Incoming) {
         if self.waiting.len() >= MAX_WAITING {
             return incoming.refuse();
@@ -310,20 +330,24 @@ impl Listener {
         if self.waiting.len() >= MAX_WAITING / 2 && !incoming.remote_address_validated() {
             return drop(incoming.retry());
         }
-        let admission = self.admission.clone();
-        let admit = async move {
-            let connection = incoming.await.ok()?;
-            let name = tls::peer_name(&connection)?;
-            if let Err(refusal) = admission.check(&connection, name).await {
-                tracing::warn!(%name, ?refusal, "a connection is refused");
-                connection.close((refusal as u32).into(), &[]);
-                return None;
-            }
-            connection.set_max_concurrent_bi_streams(GRANTED_STREAMS.into());
-            connection.set_receive_window(WINDOW.into());
-            tokio::spawn(outages::probe(connection.clone(), WINDOW));
-            Some((name, connection))
-        };
-        self.waiting.spawn(async { timeout(ADMISSION_TIMEOUT, admit).await.ok()? });
+
+        let admitted = admit(incoming, self.admission.clone());
+        self.waiting.spawn(async { timeout(ADMISSION_TIMEOUT, admitted).await.ok()? });
     }
+}
+
+/// Completes a handshake, and checks the dialler. An admitted connection gets its full limits.
+async fn admit(incoming: Incoming, admission: Arc<Admission>) -> Option<(Name, Connection)> {
+    let connection = incoming.await.ok()?;
+    let name = tls::peer_name(&connection)?;
+    if let Err(refusal) = admission.check(&connection, name).await {
+        tracing::warn!(%name, ?refusal, "a connection is refused");
+        connection.close((refusal as u32).into(), &[]);
+        return None;
+    }
+
+    connection.set_max_concurrent_bi_streams(GRANTED_STREAMS.into());
+    connection.set_receive_window(WINDOW.into());
+    tokio::spawn(outages::probe(connection.clone(), WINDOW));
+    Some((name, connection))
 }

@@ -1,7 +1,8 @@
 //! Probes during an outage, so that a connection resumes within a second of its end.
 //!
 //! QUIC doubles the interval of its own probes without a bound (RFC 9002 §6.2.1), and a full congestion window holds back all
-//! other packets, keepalives included.
+//! other packets, keepalives included. So each connection has a task, [`probe`], that gives it something to send, and a
+//! congestion controller that lets this pass.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub async fn probe(connection: quinn::Connection, mut window: u32) {
     }
 }
 
+/// Makes the congestion controller of each connection.
 pub struct Factory;
 
 impl ControllerFactory for Factory {
@@ -40,6 +42,7 @@ impl ControllerFactory for Factory {
     }
 }
 
+/// CUBIC, except that the window is unlimited when nothing has been sent for [`STALL`].
 #[derive(Clone)]
 struct ProbingCubic {
     cubic: Cubic,

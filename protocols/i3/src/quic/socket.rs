@@ -1,7 +1,13 @@
-//! A socket for quinn whose addresses are prefixes of identifiers.
+//! A socket for quinn whose addresses are prefixes of identifiers. A `Node` runs its QUIC endpoint on it.
 //!
-//! Each datagram begins with the prefix of its sender's private trigger. So only the first ones of a connection pass the
-//! listener's public trigger, and QUIC notices no move.
+//! A listener's *public trigger* is for its name, and may be on a distant server. Each end also has a *private trigger*, for a
+//! random identifier on its nearest server.
+//!
+//! ```text
+//!  prefix of the sender's private trigger (16) │ QUIC datagram
+//! ```
+//!
+//! So only the first datagrams of a connection pass the public trigger, and QUIC notices no move of either host.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -33,6 +39,7 @@ pub struct Dialled {
     pub is_absent: bool,
 }
 
+/// The socket of a listener or of a dialler.
 #[derive(Debug)]
 pub struct Socket {
     pub host: Host,
@@ -42,8 +49,22 @@ pub struct Socket {
     pub dialled: Mutex<Option<Dialled>>,
 }
 
+/// The address by which QUIC knows an identifier. The port means nothing.
 pub fn address(id: Id) -> SocketAddr {
     (Ipv6Addr::from_bits(id.prefix), 1).into()
+}
+
+/// The identifiers that get a datagram. A listener answers to the trigger that QUIC knows as the dialler's address.
+fn destinations(dialled: Option<Dialled>, address: SocketAddr) -> [Option<Id>; 2] {
+    match (dialled, address.ip()) {
+        (Some(Dialled { name, private, .. }), _) => match private {
+            Some((id, heard_at)) if heard_at.elapsed() < PRIVATE_TIMEOUT => [Some(id), None],
+            Some((id, _)) => [Some(id), Some(name.id())],
+            None => [None, Some(name.id())],
+        },
+        (None, IpAddr::V6(to)) => [Some(Id { prefix: to.to_bits(), suffix: 0 }), None],
+        (None, IpAddr::V4(_)) => [None; 2],
+    }
 }
 
 impl Socket {
@@ -79,17 +100,12 @@ impl AsyncUdpSocket for Socket {
         let dialled = *self.dialled.lock();
         // A new trigger of a dialler would be a migration for the listener's QUIC.
         let own = if dialled.is_some() { self.private.lock()[0] } else { self.near_trigger() };
-        let ids = match (dialled, transmit.destination.ip()) {
-            (Some(Dialled { name, private, .. }), _) => {
-                let is_recent = private.is_some_and(|(_, at)| at.elapsed() < PRIVATE_TIMEOUT);
-                [private.map(|(id, _)| id), (!is_recent).then(|| name.id())]
-            }
-            (None, IpAddr::V6(to)) => [Some(Id { prefix: to.to_bits(), suffix: 0 }), None],
-            (None, IpAddr::V4(_)) => [None; 2],
-        };
+        let ids = destinations(dialled, transmit.destination);
         for datagram in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
             let packet = [&own.prefix.to_be_bytes(), datagram].concat();
-            ids.into_iter().flatten().try_for_each(|id| self.host.send(&[id], &packet)).map_err(io::Error::other)?;
+            for id in ids.into_iter().flatten() {
+                self.host.send(&[id], &packet).map_err(io::Error::other)?;
+            }
         }
         Ok(())
     }
@@ -111,6 +127,8 @@ impl AsyncUdpSocket for Socket {
                     let Some((prefix, datagram)) = data.split_first_chunk() else { continue };
                     let Some(room) = buffer.get_mut(..datagram.len()).filter(|room| !room.is_empty()) else { continue };
                     room.copy_from_slice(datagram);
+
+                    // A dialler's QUIC knows the listener by its name, whichever private trigger the listener has.
                     let mut from = Id { prefix: u128::from_be_bytes(*prefix), suffix: 0 };
                     if let Some(dialled) = dialled {
                         dialled.private = Some((from, Instant::now()));
@@ -121,7 +139,9 @@ impl AsyncUdpSocket for Socket {
                     return Poll::Ready(Ok(1));
                 }
                 (Received::NoTrigger(id), Some(dialled)) => {
-                    dialled.is_absent |= id == dialled.name.id();
+                    if id == dialled.name.id() {
+                        dialled.is_absent = true;
+                    }
                 }
                 (Received::NoTrigger(_), None) => {}
             }

@@ -1,10 +1,12 @@
-//! A stream of a connection, joined to a TCP connection or to standard input and output.
+//! A stream of a connection, joined to a TCP connection or to standard input and output. The dialler opens it, and the
+//! listener accepts it. Each direction has this form:
 //!
 //! ```text
 //!  greeting │ n × ( length (4) │ data ) │ 0 (4): the end │ 0 (4): all of the other direction is written
 //! ```
 //!
-//! A stream that ends earlier is a reset. It follows its data as TCP's does, where QUIC's reset would discard them.
+//! A stream that ends earlier means a reset. Such a reset follows its data as TCP's does, where QUIC's reset would discard
+//! them. *Outward* is the direction from the local application into the stream, and *inward* is the other one.
 
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -30,6 +32,7 @@ const BUFFER_LEN: usize = 256 << 10;
 /// Time for the last data of a program that takes no more, such as its error message.
 const LAST_DATA: Duration = Duration::from_secs(1);
 
+/// The state of the listener's greeting, which shows that the listener has reached its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Greeting {
     ToSend,
@@ -46,24 +49,25 @@ enum Output {
     Reset,
 }
 
+/// One end of a bidirectional stream.
 #[derive(Debug)]
 pub struct Stream {
     send: SendStream,
     receive: RecvStream,
     /// `false` with release 4118787, whose streams have only the dialler's greeting and the data.
     has_frames: bool,
-    /// The listener's.
     greeting: Greeting,
     /// The port that the dialler has asked for.
     pub port: Option<u16>,
 }
 
 impl Stream {
+    /// Opens a stream to the listener's first port.
     pub async fn open(connection: &Connection) -> Result<Self, Failure> {
         Self::open_to(connection, None).await
     }
 
-    /// `None` is the listener's first port.
+    /// Opens a stream to one of the listener's ports. `None` is its first port.
     pub async fn open_to(connection: &Connection, port: Option<u16>) -> Result<Self, Failure> {
         let has_frames = tls::has_frames(connection);
         let greeting = match port.map(u16::to_be_bytes) {
@@ -76,6 +80,7 @@ impl Stream {
         Ok(Self { send, receive, has_frames, greeting: Greeting::Awaited, port })
     }
 
+    /// Waits for the dialler's next stream.
     pub async fn accept(connection: &Connection) -> Result<Self, Failure> {
         loop {
             let (send, mut receive) = connection.accept_bi().await?;
@@ -124,44 +129,28 @@ impl Stream {
     pub async fn carry(
         mut self,
         input: impl AsyncRead + Unpin,
-        mut output: impl AsyncWrite + Unpin,
+        output: impl AsyncWrite + Unpin,
         ends_with_output: bool,
     ) -> Result<(), Failure> {
         let Self { ref mut send, ref mut receive, has_frames, greeting, .. } = self;
-        let (state, mut seen) = watch::channel(Output::Open);
+        let (output_state, mut seen_output) = watch::channel(Output::Open);
         let outward = async {
             if has_frames && greeting == Greeting::ToSend {
                 send.write_all(&[OPEN]).await.map_err(write_failure)?;
             }
-            send_data(send, input, has_frames, ends_with_output.then_some(&mut seen)).await?;
-            if *seen.borrow() == Output::Reset {
-                return Err(Failure::Closed);
-            }
-            if has_frames {
-                send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
-                written(Some(&mut seen)).await;
-                send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
-            }
-            finish(send).await
+            let ends_with = if ends_with_output { Some(&mut seen_output) } else { None };
+            send_data(send, input, has_frames, ends_with).await?;
+            end_outward(send, has_frames, &mut seen_output).await
         };
         let inward = async {
             if has_frames && greeting == Greeting::Awaited {
                 read::<1>(receive).await?;
             }
-            let received = receive_data(receive, &mut output, has_frames).await;
-            if matches!(&received, Err(Failure::Io(error)) if error.kind() == ErrorKind::ConnectionReset) {
-                state.send_replace(Output::Reset);
-            }
-            received?;
-            drop(output);
-            state.send_replace(Output::Written);
-            if has_frames {
-                read::<LENGTH_LEN>(receive).await?;
-            }
-            Ok(())
+            carry_inward(receive, output, has_frames, &output_state).await
         };
 
         let result = both(outward, inward).await;
+        // Without frames, an early end would look like an orderly one.
         if result.is_err() && !has_frames {
             self.abort(ABORTED);
         }
@@ -169,12 +158,52 @@ impl Stream {
     }
 }
 
-/// Waits for both directions. If one fails at its receiver, that end's last data may still come by the other one.
+/// Marks the end of the outward data, and then confirms that the inward data are written.
+async fn end_outward(
+    send: &mut SendStream,
+    has_frames: bool,
+    output: &mut watch::Receiver<Output>,
+) -> Result<(), Failure> {
+    if *output.borrow() == Output::Reset {
+        return Err(Failure::Closed);
+    }
+    if has_frames {
+        send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
+        written(Some(output)).await;
+        send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
+    }
+    finish(send).await
+}
+
+/// Writes the inward data to `output`, and then waits until the other end confirms the outward data.
+async fn carry_inward(
+    receive: &mut RecvStream,
+    mut output: impl AsyncWrite + Unpin,
+    has_frames: bool,
+    state: &watch::Sender<Output>,
+) -> Result<(), Failure> {
+    let received = receive_data(receive, &mut output, has_frames).await;
+    if matches!(&received, Err(Failure::Io(error)) if error.kind() == ErrorKind::ConnectionReset) {
+        state.send_replace(Output::Reset);
+    }
+    received?;
+
+    drop(output);
+    state.send_replace(Output::Written);
+    if has_frames {
+        read::<LENGTH_LEN>(receive).await?;
+    }
+    Ok(())
+}
+
+/// Waits for both directions. [`Failure::Io`] comes from the local application, and all other failures from the other end.
+/// If a direction fails at its receiver, the opposite direction gets some time for that receiver's last data.
 async fn both(
     outward: impl Future<Output = Result<(), Failure>>,
     inward: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let (mut outward, mut inward) = (pin!(outward), pin!(inward));
+    let mut outward = pin!(outward);
+    let mut inward = pin!(inward);
     tokio::select! {
         sent = &mut outward => match sent {
             Ok(()) => inward.await,
@@ -189,6 +218,7 @@ async fn both(
     }
 }
 
+/// Waits until the inward data are written, or for ever without `output`.
 async fn written(output: Option<&mut watch::Receiver<Output>>) {
     match output {
         Some(output) => drop(output.wait_for(|state| *state == Output::Written).await),
@@ -196,6 +226,7 @@ async fn written(output: Option<&mut watch::Receiver<Output>>) {
     }
 }
 
+/// Copies `input` into the stream until it ends, or until `ends_with` shows that the inward data are written.
 async fn send_data(
     send: &mut SendStream,
     mut input: impl AsyncRead + Unpin,
@@ -212,37 +243,41 @@ async fn send_data(
         if length == 0 {
             return Ok(());
         }
+
         frame[..LENGTH_LEN].copy_from_slice(&(length as u32).to_be_bytes());
         send.write_all(&frame[if has_frames { 0 } else { LENGTH_LEN }..]).await.map_err(write_failure)?;
     }
 }
 
+/// Copies the stream's data to `output`, and shuts that down at their end.
 async fn receive_data(
     receive: &mut RecvStream,
     output: &mut (impl AsyncWrite + Unpin),
     has_frames: bool,
 ) -> Result<(), Failure> {
     let mut buffer = vec![0; BUFFER_LEN];
-    let mut rest = 0;
+    let mut frame_rest = 0;
     loop {
-        if rest == 0 {
-            rest = if has_frames { u32::from_be_bytes(read(receive).await?) as usize } else { usize::MAX };
+        if frame_rest == 0 {
+            frame_rest = if has_frames { u32::from_be_bytes(read(receive).await?) as usize } else { usize::MAX };
         }
-        if rest == 0 {
+        if frame_rest == 0 {
             break;
         }
-        let length = match receive.read(&mut buffer[..rest.min(BUFFER_LEN)]).await.map_err(read_failure)? {
+
+        let length = match receive.read(&mut buffer[..frame_rest.min(BUFFER_LEN)]).await.map_err(read_failure)? {
             Some(length) => length,
             None if has_frames => return Err(Failure::Closed),
             None => break,
         };
-        rest -= length;
+        frame_rest -= length;
         output.write_all(&buffer[..length]).await?;
         output.flush().await?;
     }
     Ok(output.shutdown().await?)
 }
 
+/// Reads exactly `N` bytes.
 async fn read<const N: usize>(receive: &mut RecvStream) -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     match receive.read_exact(&mut bytes).await {
@@ -266,6 +301,7 @@ async fn finish(send: &mut SendStream) -> Result<(), Failure> {
     }
 }
 
+/// The failure for the error code with which the other end has aborted a stream.
 fn failure_of(code: quinn::VarInt) -> Failure {
     match u32::try_from(code.into_inner()) {
         Ok(TARGET_UNREACHABLE) => Failure::TargetUnreachable,

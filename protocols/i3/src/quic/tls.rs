@@ -1,4 +1,5 @@
-//! TLS 1.3 with raw Ed25519 keys (RFC 7250) on both sides. A key is checked against its name.
+//! The TLS of the QUIC connections: version 1.3, with raw Ed25519 keys (RFC 7250) on both sides. There are no certificates,
+//! because a [`Name`] is the hash of a key. The listener is TLS's server, and the dialler is its client.
 
 use std::io;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ const ALPN: [&[u8]; 2] = [b"dmux-i3/2", b"dmux-i3/1"];
 const PRIVATE_KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
+/// A key in the form of rustls, with the public key in place of a certificate.
 fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
     let private =
         sign::any_eddsa_type(&[&PRIVATE_KEY_PREFIX[..], key.as_bytes()].concat().into()).map_err(io::Error::other)?;
@@ -29,7 +31,7 @@ fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
     Ok(Arc::new(CertifiedKey::new(vec![public.into()], private)))
 }
 
-/// Accepts all keys; the listener checks them after the handshake, because a ticket may admit an unknown one.
+/// A listener's settings. They accept all keys: the listener checks a key after the handshake, because a ticket may admit it.
 pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
     let builder =
         rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
@@ -42,7 +44,7 @@ pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
     config.try_into().map_err(io::Error::other)
 }
 
-/// Accepts only the key of this name.
+/// A dialler's settings, which accept only the key of this name.
 pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> {
     let builder =
         rustls::ClientConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
@@ -56,6 +58,7 @@ pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> 
     config.try_into().map_err(io::Error::other)
 }
 
+/// Whether both ends have agreed on the version of streams with frames.
 pub fn has_frames(connection: &quinn::Connection) -> bool {
     let data =
         connection.handshake_data().and_then(|data| data.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
@@ -68,6 +71,7 @@ pub fn peer_name(connection: &quinn::Connection) -> Option<Name> {
     public_key(keys.first()?).ok().map(Name::of)
 }
 
+/// The Ed25519 key in its DER structure.
 fn public_key(der: &[u8]) -> Result<&[u8; 32], Error> {
     der.strip_prefix(&PUBLIC_KEY_PREFIX).and_then(|key| key.try_into().ok()).ok_or(CertificateError::BadEncoding.into())
 }
@@ -88,9 +92,10 @@ impl Trust for Expected {
     }
 
     fn verify_signature(message: &[u8], key: &[u8], signed: &DigitallySignedStruct) -> Result<(), Error> {
-        VerifyingKey::from_bytes(public_key(key)?)
-            .and_then(|key| key.verify_strict(message, &Signature::from_slice(signed.signature())?))
-            .map_err(|_| CertificateError::BadSignature.into())
+        let bad_signature = |_| Error::from(CertificateError::BadSignature);
+        let key = VerifyingKey::from_bytes(public_key(key)?).map_err(bad_signature)?;
+        let signature = Signature::from_slice(signed.signature()).map_err(bad_signature)?;
+        key.verify_strict(message, &signature).map_err(bad_signature)
     }
 
     fn schemes() -> Vec<SignatureScheme> {

@@ -1,7 +1,16 @@
-//! An i3 server. Pure.
+//! An i3 server. It has no IO: `dmux i3` drives it through [`daemon::Router`].
 //!
-//! A host's nearest server checks its messages, and passes each to the server of its identifier. That one answers or
-//! forwards on return paths itself, so a packet takes at most one hop between servers for each identifier.
+//! A host's nearest server checks its messages, and passes each as an *order* to the server of its identifier. That server
+//! stores the identifier's *triggers*. It answers or forwards on return paths itself, so a packet takes at most one hop
+//! between servers for each identifier.
+//!
+//! ```text
+//!  sender ── Request ──▶ nearest server ── Order ──▶ the identifier's server ── ToHost ──▶ receivers
+//!                           `request`                      `execute`         └─ Order ──▶ the next identifier's server
+//! ```
+//!
+//! A packet is addressed to a *stack* of identifiers. A trigger either leads to a host, or replaces the first identifier by
+//! a stack of its own.
 
 mod ring;
 mod triggers;
@@ -37,6 +46,7 @@ const MAX_BRANCHES: u8 = 16;
 const INSERTION_COST: Duration = Duration::from_micros(250);
 const INSERTION_BURST: Duration = Duration::from_secs(1);
 
+/// The state and the counters of a server, for its operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub address: Ipv4Addr,
@@ -50,6 +60,7 @@ pub struct Status {
     pub dropped: BTreeMap<Error, u64>,
 }
 
+/// An attached host.
 #[derive(Debug)]
 struct Host {
     name: Name,
@@ -66,16 +77,24 @@ struct Origin {
     cookie: u64,
 }
 
+/// The header of a packet on its way through the servers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Forward {
+    stack: Vec<Id>,
+    /// Number of triggers with stacks that the packet has passed.
+    chain: u8,
+    /// Number of copies that such triggers may still make of it.
+    branches: u8,
+    /// The host that gets a notice if the packet reaches no trigger.
+    origin: Option<Origin>,
+}
+
 /// A message for the server of an identifier.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Order {
-    /// A packet follows. `origin` gets a notice if it reaches no trigger.
-    Forward {
-        stack: Vec<Id>,
-        chain: u8,
-        branches: u8,
-        origin: Option<Origin>,
-    },
+    /// A packet follows.
+    Forward(Forward),
+    /// `origin` gets the answer. It is `None` for the server that stores the copy.
     Insert {
         id: Id,
         owner: Name,
@@ -88,15 +107,19 @@ enum Order {
     },
 }
 
+/// The protocol's state on one server. Times are monotonic, from any common start.
 #[derive(Debug)]
 pub struct Server {
     address: Ipv4Addr,
     /// Maximum sending rate of a host, bit/s.
     host_rate: u64,
     hosts: Attachments<Host>,
+    /// The sessions with all other servers.
     mesh: Mesh<()>,
+    /// Selects the servers of each identifier.
     ring: Ring,
     triggers: Triggers,
+    /// Time at which expired triggers are next freed.
     expire_at: Duration,
     from_hosts: u64,
     to_hosts: u64,
@@ -127,6 +150,7 @@ impl Server {
         }
     }
 
+    /// Handles the message of a host, whose nearest server this is.
     fn request(&mut self, now: Duration, path: ReturnPath, message: &[u8]) -> Result<(), Error> {
         let (ToServer { cookie, request }, payload) = decode(message)?;
         let origin = Origin { path: path.0, cookie };
@@ -139,64 +163,70 @@ impl Server {
             }
             attached?;
         }
-        let is_refresh = matches!(request, Request::Refresh | Request::Attach(_));
-        let found = if is_refresh { self.hosts.refresh(now, path, cookie) } else { self.hosts.get(now, path, cookie) };
-        match (request, found) {
-            (Request::Send(stack), Some(host)) => {
+
+        // Only refreshes keep a host attached. They are answered in any case, because each host begins with one.
+        if matches!(request, Request::Refresh | Request::Attach(_)) {
+            let is_attached = self.hosts.refresh(now, path, cookie).is_some();
+            self.send_cookie(now, origin, is_attached, message.len());
+            return Ok(());
+        }
+        let Some(host) = self.hosts.get(now, path, cookie) else {
+            self.send_cookie(now, origin, false, message.len());
+            return Err(Error::NotAttached);
+        };
+
+        let owner = host.state.name;
+        match request {
+            Request::Send(stack) => {
                 check(&stack, payload)?;
                 if !host.may_send(now, payload.len(), self.host_rate) {
                     return Err(Error::SendingRate);
                 }
                 self.from_hosts += 1;
-                self.forward(now, stack, 0, MAX_BRANCHES, Some(origin), payload)
+                self.forward(now, Forward { stack, chain: 0, branches: MAX_BRANCHES, origin: Some(origin) }, payload)
             }
-            (Request::Insert(id, target), Some(host)) => match host.state.insert(now, path, id, target) {
-                Ok(destination) => {
-                    let owner = host.state.name;
-                    self.store(now, id, |is_first| Order::Insert {
-                        id,
-                        owner,
-                        destination: destination.clone(),
-                        origin: is_first.then_some(origin),
-                    })
-                }
-                // The host repeats it.
+            Request::Insert(id, target) => match host.state.insert(now, path, id, target) {
+                Ok(destination) => self.insert_trigger(now, id, owner, destination, origin),
+                // This gets no answer, so that the host repeats the insertion.
                 Err(Error::InsertionRate) => Err(Error::InsertionRate),
                 Err(refusal) => {
                     self.answer(origin, &ToHost::Inserted { cookie, id, result: Err(refusal) });
                     Err(refusal)
                 }
             },
-            (Request::Remove(id), Some(host)) => {
+            Request::Remove(id) => {
                 host.state.admit(now)?;
                 host.state.triggers.remove(&id);
-                let owner = host.state.name;
-                self.store(now, id, |_| Order::Remove { id, owner })
+                self.remove_trigger(now, id, owner)
             }
-            (_, found) => {
-                let is_attached = found.is_some();
-                let Ring { locator, epoch, .. } = self.ring;
-                let answer = encode(
-                    &ToHost::Cookie { cookie, next: self.hosts.cookie(now, path), is_attached, locator, epoch },
-                    &[],
-                );
-                // The path may be forged.
-                self.output.extend((answer.len() <= message.len()).then(|| (vec![path], answer)));
-                // Each host begins with a refresh.
-                if is_refresh { Ok(()) } else { Err(Error::NotAttached) }
-            }
+            Request::Refresh | Request::Attach(_) => Ok(()),
         }
     }
 
+    /// Sends a host its next cookie, unless that answer is longer than the request: the path may be forged.
+    fn send_cookie(&mut self, now: Duration, origin: Origin, is_attached: bool, request_len: usize) {
+        let path = ReturnPath(origin.path);
+        let next = self.hosts.cookie(now, path);
+        let Ring { locator, epoch, .. } = self.ring;
+        let answer = encode(&ToHost::Cookie { cookie: origin.cookie, next, is_attached, locator, epoch }, &[]);
+        if answer.len() <= request_len {
+            self.output.push((vec![path], answer));
+        }
+    }
+
+    /// Attaches a host whose cookie is valid. A repeated request changes nothing.
     fn attach(&mut self, now: Duration, path: ReturnPath, cookie: u64, proof: &Proof) -> Result<(), Error> {
         self.hosts.admit(now, path)?;
         let name = proof.verify(cookie)?;
         if self.hosts.get(now, path, cookie).is_some_and(|host| host.state.name == name) {
             return Ok(());
         }
+
         // The path's last key leaves no triggers, so that new keys do not raise its limit.
         if let Some(Host { name: owner, triggers, .. }) = self.hosts.remove(path) {
-            triggers.into_keys().try_for_each(|id| self.store(now, id, |_| Order::Remove { id, owner }))?;
+            for id in triggers.into_keys() {
+                self.remove_trigger(now, id, owner)?;
+            }
         }
         let host = Host { name, triggers: HashMap::new(), insertions: RateLimiter::default() };
         Ok(self.hosts.insert(now, path, cookie, host)?)
@@ -206,26 +236,40 @@ impl Server {
         self.output.push((vec![ReturnPath(origin.path)], encode(answer, &[])));
     }
 
-    /// Passes an order to both servers of an identifier. Its argument is whether it is for the first one.
-    fn store(&mut self, now: Duration, id: Id, order: impl Fn(bool) -> Order) -> Result<(), Error> {
-        let first = self.pass(now, self.ring.first(id.locator()), order(true), &[]);
-        first.and(self.ring.second(id.locator()).map_or(Ok(()), |second| self.pass(now, second, order(false), &[])))
+    /// Inserts a trigger at both servers of its identifier. The first one answers.
+    fn insert_trigger(
+        &mut self,
+        now: Duration,
+        id: Id,
+        owner: Name,
+        destination: Destination,
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let original = Order::Insert { id, owner, destination: destination.clone(), origin: Some(origin) };
+        let copy = Order::Insert { id, owner, destination, origin: None };
+        self.pass_to_both(now, id, original, copy)
+    }
+
+    fn remove_trigger(&mut self, now: Duration, id: Id, owner: Name) -> Result<(), Error> {
+        self.pass_to_both(now, id, Order::Remove { id, owner }, Order::Remove { id, owner })
+    }
+
+    /// Passes one order to the first server of an identifier, and one to the server with the copies, if there is one.
+    fn pass_to_both(&mut self, now: Duration, id: Id, for_first: Order, for_second: Order) -> Result<(), Error> {
+        let first_result = self.pass(now, self.ring.first(id.locator()), for_first, &[]);
+        let Some(second) = self.ring.second(id.locator()) else { return first_result };
+        let second_result = self.pass(now, second, for_second, &[]);
+        first_result.and(second_result)
     }
 
     /// Passes a packet to the server of its first identifier.
-    fn forward(
-        &mut self,
-        now: Duration,
-        stack: Vec<Id>,
-        chain: u8,
-        branches: u8,
-        origin: Option<Origin>,
-        payload: &[u8],
-    ) -> Result<(), Error> {
-        check(&stack, payload)?;
-        self.pass(now, self.ring.first(stack[0].locator()), Order::Forward { stack, chain, branches, origin }, payload)
+    fn forward(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
+        check(&packet.stack, payload)?;
+        let server = self.ring.first(packet.stack[0].locator());
+        self.pass(now, server, Order::Forward(packet), payload)
     }
 
+    /// Sends an order to a server, or executes it if that is this server.
     fn pass(&mut self, now: Duration, server: Ipv4Addr, order: Order, payload: &[u8]) -> Result<(), Error> {
         if server == self.address {
             return self.execute(now, order, payload);
@@ -237,9 +281,9 @@ impl Server {
     /// Executes an order here, also if this server would select another one: its sender may know of a failure earlier.
     fn execute(&mut self, now: Duration, order: Order, payload: &[u8]) -> Result<(), Error> {
         match order {
-            Order::Forward { stack, chain, branches, origin } => {
-                check(&stack, payload)?;
-                self.match_triggers(now, stack, chain, branches.min(MAX_BRANCHES), origin, payload)
+            Order::Forward(packet) => {
+                check(&packet.stack, payload)?;
+                self.match_triggers(now, Forward { branches: packet.branches.min(MAX_BRANCHES), ..packet }, payload)
             }
             Order::Insert { id, owner, destination, origin } => {
                 let result = self.triggers.insert(now, id, owner, destination);
@@ -255,16 +299,9 @@ impl Server {
         }
     }
 
-    fn match_triggers(
-        &mut self,
-        now: Duration,
-        stack: Vec<Id>,
-        chain: u8,
-        branches: u8,
-        origin: Option<Origin>,
-        payload: &[u8],
-    ) -> Result<(), Error> {
-        let Some((&id, rest)) = stack.split_first() else { return Err(Error::TooLong) };
+    /// Sends a packet to the destinations of the triggers for its first identifier.
+    fn match_triggers(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
+        let Some((&id, rest)) = packet.stack.split_first() else { return Err(Error::TooLong) };
         let mut paths = Vec::new();
         let mut stacks = Vec::new();
         for destination in self.triggers.matching(now, id) {
@@ -273,35 +310,56 @@ impl Server {
                 Destination::Stack(ids) => stacks.push([ids, rest].concat()),
             }
         }
+
         if paths.is_empty() && stacks.is_empty() {
             // An identifier without triggers is skipped (i3 §2.5).
             if !rest.is_empty() {
-                return self.forward(now, rest.to_vec(), chain, branches, origin, payload);
+                return self.forward(now, Forward { stack: rest.to_vec(), ..packet }, payload);
             }
-            origin.into_iter().for_each(|origin| self.answer(origin, &ToHost::NoTrigger { cookie: origin.cookie, id }));
+            if let Some(origin) = packet.origin {
+                self.answer(origin, &ToHost::NoTrigger { cookie: origin.cookie, id });
+            }
             return Err(Error::NoTrigger);
         }
+
         if !paths.is_empty() {
             paths.sort_unstable();
             paths.dedup();
             self.to_hosts += paths.len() as u64;
-            self.output.push((paths, encode(&ToHost::Packet(stack.clone()), payload)));
+            self.output.push((paths, encode(&ToHost::Packet(packet.stack.clone()), payload)));
         }
+        self.forward_copies(now, &packet, stacks, payload)
+    }
+
+    /// Forwards a copy of a packet to each of these stacks. Returns the first error.
+    fn forward_copies(
+        &mut self,
+        now: Duration,
+        packet: &Forward,
+        mut stacks: Vec<Vec<Id>>,
+        payload: &[u8],
+    ) -> Result<(), Error> {
         stacks.sort_unstable();
         stacks.dedup();
         // The copies share the branches, so that no tree of triggers multiplies a packet without bounds.
-        let share = (usize::from(branches) / stacks.len().max(1)).max(1) as u8;
-        let forward = |(n, stack)| match chain < MAX_CHAIN && n < branches.into() {
-            true => self.forward(now, stack, chain + 1, share, None, payload),
-            false => Err(Error::ChainTooLong),
-        };
-        stacks.into_iter().enumerate().map(forward).fold(Ok(()), Result::and)
+        let share = (usize::from(packet.branches) / stacks.len().max(1)).max(1) as u8;
+
+        let mut result = Ok(());
+        for (number, stack) in stacks.into_iter().enumerate() {
+            if packet.chain >= MAX_CHAIN || number >= packet.branches.into() {
+                return result.and(Err(Error::ChainTooLong));
+            }
+            let copy = Forward { stack, chain: packet.chain + 1, branches: share, origin: None };
+            result = result.and(self.forward(now, copy, payload));
+        }
+        result
     }
 }
 
 impl Host {
+    /// Counts an insertion or a removal against the host's rate limit.
     fn admit(&mut self, now: Duration) -> Result<(), Error> {
-        self.insertions.admits(now, INSERTION_COST, INSERTION_BURST).then_some(()).ok_or(Error::InsertionRate)
+        if self.insertions.admits(now, INSERTION_COST, INSERTION_BURST) { Ok(()) } else { Err(Error::InsertionRate) }
     }
 
     /// Checks and counts a trigger of this host.
@@ -312,8 +370,13 @@ impl Host {
         }
         let destination = match target {
             Target::Host => Destination::Path(path.0),
-            Target::Stack(ids) => check(&ids, &[]).map(|()| Destination::Stack(ids.into()))?,
+            Target::Stack(ids) => {
+                check(&ids, &[])?;
+                Destination::Stack(ids.into())
+            }
         };
+
+        // Expired triggers are forgotten only when their room is needed.
         if self.triggers.len() >= MAX_TRIGGERS && !self.triggers.contains_key(&id) {
             self.triggers.retain(|_, until| *until > now);
             if self.triggers.len() >= MAX_TRIGGERS {
@@ -331,6 +394,7 @@ impl daemon::Router for Server {
     const OWN_PORT: u16 = 51709;
     type Status = Status;
 
+    /// Each missing server affects hosts, because the servers may then disagree on the place of a trigger.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
         (self.mesh.unreachable(), true)
     }
@@ -357,7 +421,8 @@ impl daemon::Router for Server {
             Ok(Content::Packet(bytes)) => {
                 decode(bytes).map_err(Error::from).and_then(|(order, payload)| self.execute(now, order, payload))
             }
-            other => other.map(drop).map_err(Error::from),
+            Ok(Content::Updates(_)) => Ok(()),
+            Err(rejection) => Err(rejection.into()),
         };
         count(&mut self.dropped, result);
     }

@@ -1,4 +1,7 @@
 //! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own share.
+//!
+//! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest stores the
+//! identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,7 +16,7 @@ pub struct Ring {
     servers: BTreeSet<Ipv4Addr>,
     /// Changes with the servers.
     pub epoch: u32,
-    /// A locator that this server has itself.
+    /// A locator of which this server is the first server. Its hosts use it for their private triggers.
     pub locator: u32,
 }
 
@@ -33,6 +36,7 @@ impl Ring {
         self.best(locator, Some(self.first(locator)))
     }
 
+    /// The server with the highest hash for a locator.
     fn best(&self, locator: u32, except: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let servers = self.servers.iter().copied().filter(|server| Some(*server) != except);
         servers.max_by_key(|server| finalise(u64::from(locator) << u32::BITS | u64::from(server.to_bits())))
@@ -48,12 +52,12 @@ impl Listener for Ring {
 
     fn changed(&mut self, server: Ipv4Addr, is_established: bool) {
         if is_established {
-            self.servers.insert(server)
+            self.servers.insert(server);
         } else {
-            self.servers.remove(&server)
-        };
+            self.servers.remove(&server);
+        }
         self.epoch = self.epoch.wrapping_add(1);
-        // The old one is kept if possible, because hosts have private triggers with it.
+        // The old locator is kept if possible, because hosts have private triggers with it.
         self.locator = (self.locator..=u32::MAX).find(|locator| self.first(*locator) == self.own).unwrap_or(0);
     }
 }

@@ -1,4 +1,5 @@
-//! The triggers that a server stores.
+//! The triggers that a server stores. A *trigger* sends the packets for an identifier to a host, or on to other identifiers.
+//! It has a *lease*, and expires unless its owner inserts it again.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,10 +15,12 @@ pub const LEASE: Duration = Duration::from_secs(30);
 /// Maximum number of triggers of a server.
 const CAPACITY: usize = 1 << 22;
 
+/// Where a trigger sends its packets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Destination {
     /// The return path of the host, which has returned a cookie on it.
     Path([u8; PATH_LEN]),
+    /// Further identifiers, which the packet visits in order.
     Stack(Box<[Id]>),
 }
 
@@ -31,6 +34,7 @@ struct Trigger {
     until: u32,
 }
 
+/// All triggers of a server, by the prefixes of their identifiers.
 #[derive(Debug, Default)]
 pub struct Triggers {
     by_prefix: HashMap<u128, Vec<Trigger>>,
@@ -46,15 +50,19 @@ impl Triggers {
     pub fn insert(&mut self, now: Duration, id: Id, owner: Name, destination: Destination) -> Result<(), Error> {
         let trigger = Trigger { suffix: id.suffix, owner, destination, until: seconds(now + LEASE) };
         self.remove(id, owner);
-        if self.count >= CAPACITY || self.by_prefix.get(&id.prefix).is_some_and(|same| same.len() >= MAX_TRIGGERS) {
+
+        let is_prefix_full = self.by_prefix.get(&id.prefix).is_some_and(|same| same.len() >= MAX_TRIGGERS);
+        if self.count >= CAPACITY || is_prefix_full {
             return Err(Error::TooManyTriggers);
         }
+
         // Most prefixes have one trigger.
         self.by_prefix.entry(id.prefix).or_insert_with(|| Vec::with_capacity(1)).push(trigger);
         self.count += 1;
         Ok(())
     }
 
+    /// Removes a host's trigger. Those of other hosts for the same identifier stay.
     pub fn remove(&mut self, id: Id, owner: Name) {
         let Some(same) = self.by_prefix.get_mut(&id.prefix) else { return };
         self.count -= same.extract_if(.., |trigger| trigger.suffix == id.suffix && trigger.owner == owner).count();
@@ -68,6 +76,8 @@ impl Triggers {
     pub fn matching(&self, now: Duration, id: Id) -> impl Iterator<Item = &Destination> {
         let alive =
             self.by_prefix.get(&id.prefix).into_iter().flatten().filter(move |trigger| trigger.until > seconds(now));
+
+        // The longer the common beginning of two suffixes, the smaller is their XOR.
         let best = alive.clone().map(|trigger| trigger.suffix).min_by_key(|suffix| suffix ^ id.suffix);
         alive.filter(move |trigger| Some(trigger.suffix) == best).map(|trigger| &trigger.destination)
     }
