@@ -111,24 +111,34 @@ impl Host {
                 self.next_announcement = now + ANNOUNCE_INTERVAL;
                 self.send(&[])?;
             }
+
             let until = end.map_or(self.next_announcement, |end| end.min(self.next_announcement));
-            // Sockets refuse a timeout of zero.
-            self.socket.set_read_timeout(Some(until.saturating_duration_since(now).max(Duration::from_micros(1))))?;
-            let message = match self.socket.recv(&mut self.buffer) {
-                Ok(length) => {
-                    self.is_client_missing = false;
-                    Message::parse(&self.buffer[..length])
-                }
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    let is_known = std::mem::replace(&mut self.is_client_missing, true);
-                    (!is_known).then_some(Message::Event(Event::NoClient))
-                }
-                Err(error) if is_timeout(&error) => None,
-                Err(error) => return Err(error),
-            };
+            let message = self.receive_datagram(until.saturating_duration_since(now))?;
             if message.is_some() || end.is_some_and(|end| Instant::now() >= end) {
                 return Ok(message);
             }
+        }
+    }
+
+    /// Waits for one datagram. `None` after the timeout, and for a datagram that is no message.
+    fn receive_datagram(&mut self, timeout: Duration) -> io::Result<Option<Message>> {
+        // Sockets refuse a timeout of zero.
+        self.socket.set_read_timeout(Some(timeout.max(Duration::from_micros(1))))?;
+        match self.socket.recv(&mut self.buffer) {
+            Ok(length) => {
+                self.is_client_missing = false;
+                Ok(Message::parse(&self.buffer[..length]))
+            }
+            // An earlier datagram has found the client's port closed.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                if self.is_client_missing {
+                    return Ok(None);
+                }
+                self.is_client_missing = true;
+                Ok(Some(Message::Event(Event::NoClient)))
+            }
+            Err(error) if is_timeout(&error) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 }

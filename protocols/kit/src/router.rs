@@ -11,6 +11,15 @@
 //! }
 //! # Ok::<(), std::io::Error>(())
 //! ```
+//!
+//! Each datagram begins with a [`ReturnPath`]. A path of zeros leads to no host, and marks the other kinds:
+//!
+//! ```text
+//!  a packet, in both directions   path │ packet
+//!  an event, from dmux router     zeros │ JSON
+//!  a request for copies           zeros │ number of paths (1) │ paths │ packet
+//!  a problem                      zeros │ 0 │ severity (1) │ text
+//! ```
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,6 +39,9 @@ const NO_PATH: [u8; PATH_LEN] = [0; PATH_LEN];
 const FLAGS: usize = 7;
 const ORIGIN: usize = 14;
 const METALINK_FLAG: u8 = 1;
+/// The severities of a problem.
+const WARNING: u8 = 1;
+const CRITICAL: u8 = 2;
 /// Peers in one datagram, which then has less than 8,000 bytes.
 const PEERS_PER_PAGE: usize = 32;
 
@@ -45,8 +57,10 @@ impl ReturnPath {
 
     /// The host's public IPv4 address, which the hosts behind one NAT share. `None` on a metalink.
     pub fn address(&self) -> Option<Ipv4Addr> {
-        let address = self.0[ORIGIN..].first_chunk::<4>().copied().map(Ipv4Addr::from);
-        address.filter(|_| self.0[FLAGS] & METALINK_FLAG == 0)
+        if self.0[FLAGS] & METALINK_FLAG != 0 {
+            return None;
+        }
+        self.0[ORIGIN..].first_chunk::<4>().copied().map(Ipv4Addr::from)
     }
 }
 
@@ -97,13 +111,14 @@ impl Problem {
 
     /// The datagram for `dmux router`. To earlier releases it is a request for no copies.
     pub fn datagram(&self) -> Vec<u8> {
-        [&NO_PATH[..], &[0, 1 + u8::from(self.affects_clients)], self.text.as_bytes()].concat()
+        let severity = if self.affects_clients { CRITICAL } else { WARNING };
+        [&NO_PATH[..], &[0, severity], self.text.as_bytes()].concat()
     }
 
     /// The problem in such a datagram.
     pub fn parse(datagram: &[u8]) -> Option<Self> {
-        let [0, severity @ (1 | 2), text @ ..] = datagram.strip_prefix(&NO_PATH)? else { return None };
-        Some(Self::new(String::from_utf8_lossy(text), *severity == 2))
+        let [0, severity @ (WARNING | CRITICAL), text @ ..] = datagram.strip_prefix(&NO_PATH)? else { return None };
+        Some(Self::new(String::from_utf8_lossy(text), *severity == CRITICAL))
     }
 }
 
@@ -187,7 +202,9 @@ impl Message {
 /// Joins the pages of lists of peers, for programs with sockets of their own.
 #[derive(Debug, Default)]
 pub struct PeerLists {
+    /// The last complete list of each protocol.
     whole: BTreeMap<u16, Vec<Peer>>,
+    /// The peers in the pages that have arrived of the next list.
     partial: Vec<Peer>,
 }
 
@@ -202,13 +219,18 @@ impl PeerLists {
                 return None;
             }
         }
+
         self.partial.extend(peers);
         if self.partial.len() < total {
             return None;
         }
+
         let peers = std::mem::take(&mut self.partial);
         let before = self.whole.insert(protocol, peers.clone());
-        (before.as_ref() != Some(&peers)).then_some(Message::Event(Event::Peers { protocol, offset: 0, total, peers }))
+        if before.as_ref() == Some(&peers) {
+            return None;
+        }
+        Some(Message::Event(Event::Peers { protocol, offset: 0, total, peers }))
     }
 }
 
@@ -231,7 +253,8 @@ impl Router {
 
     /// Sends a packet to a host. It is lost if `dmux router` has sent nothing yet.
     pub fn send(&self, path: &ReturnPath, packet: &[u8]) -> io::Result<()> {
-        self.adaptor.map_or(Ok(()), |adaptor| self.socket.send_to(&path.datagram(packet), adaptor).map(drop))
+        let Some(adaptor) = self.adaptor else { return Ok(()) };
+        self.socket.send_to(&path.datagram(packet), adaptor).map(drop)
     }
 
     /// Sends a packet to many hosts, in less time than [`send`](Self::send) takes for each.
@@ -242,7 +265,8 @@ impl Router {
 
     /// Reports a problem. Repeat this every second while it lasts.
     pub fn report(&self, problem: &Problem) -> io::Result<()> {
-        self.adaptor.map_or(Ok(()), |adaptor| self.socket.send_to(&problem.datagram(), adaptor).map(drop))
+        let Some(adaptor) = self.adaptor else { return Ok(()) };
+        self.socket.send_to(&problem.datagram(), adaptor).map(drop)
     }
 
     /// Waits for a packet or an event. Returns `None` after the timeout.
@@ -256,6 +280,7 @@ impl Router {
                 Err(error) if is_timeout(&error) => return Ok(None),
                 received => received?,
             };
+
             if let Some(message) = Message::parse(&self.buffer[..length]) {
                 self.adaptor = Some(from);
                 if let Some(message) = self.peers.join(message) {

@@ -1,4 +1,5 @@
-//! The control daemon of MDP: describes the header to `dmux endpoint`, and assigns ports.
+//! The control daemon of MDP. `dmux endpoint` moves the packets of all sockets on a host, and knows no protocol. So this
+//! daemon describes MDP's header to it, and gives each socket its address. `mdp daemon` runs it.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -21,6 +22,8 @@ pub fn registration(name: &str, protocol: u16) -> Registration {
         provider: None,
         source: address(SOURCE),
         destination: address(DESTINATION),
+
+        // A program of classic BPF, which accepts packets with the right version and length field.
         filter: vec![
             Instruction(0x30, 0, 0, 0),              // ldb [0]
             Instruction(0x15, 0, 4, VERSION.into()), // jne #VERSION, invalid
@@ -41,36 +44,49 @@ pub struct Ports {
     /// The ports that this daemon has chosen. The endpoint detects conflicts of all others.
     ephemeral: HashMap<SocketId, u16>,
     in_use: HashSet<u16>,
+    /// The port that was chosen last.
     last: u16,
 }
 
 impl Ports {
+    /// The ports of the host with this number, none of which is in use.
     pub fn new(host: u32) -> Self {
         Self { host, ..Self::default() }
     }
 
+    /// Chooses the next free ephemeral port after the last one.
     fn choose(&mut self, socket: SocketId) -> Result<u16, Refusal> {
-        let later = self.last.saturating_add(1).max(*EPHEMERAL_PORTS.start())..=*EPHEMERAL_PORTS.end();
-        let free = later.chain(EPHEMERAL_PORTS).find(|port| *port != self.last && !self.in_use.contains(port));
-        self.last = free.ok_or_else(|| Refusal::new(RefusalCode::Limit, "all ports are in use: close some sockets"))?;
-        self.in_use.insert(self.last);
-        self.ephemeral.insert(socket, self.last);
-        Ok(self.last)
+        let next = self.last.saturating_add(1).max(*EPHEMERAL_PORTS.start());
+        let mut candidates = (next..=*EPHEMERAL_PORTS.end()).chain(EPHEMERAL_PORTS);
+        let Some(port) = candidates.find(|port| *port != self.last && !self.in_use.contains(port)) else {
+            return Err(Refusal::new(RefusalCode::Limit, "all ports are in use: close some sockets"));
+        };
+
+        self.last = port;
+        self.in_use.insert(port);
+        self.ephemeral.insert(socket, port);
+        Ok(port)
     }
 }
 
 impl Protocol for Ports {
     fn bind(&mut self, socket: SocketId, text: &str) -> Result<Grant, Refusal> {
         self.close(socket);
-        let (host, highest) = (self.host, EPHEMERAL_PORTS.start() - 1);
-        let port = match text.strip_prefix(&format!("{host}:")).unwrap_or(text) {
-            "" | "0" => self.choose(socket)?,
-            port => port.parse().ok().filter(|port| (1..=highest).contains(port)).ok_or_else(|| {
+        let host = self.host;
+        let port_text = text.strip_prefix(&format!("{host}:")).unwrap_or(text);
+        if matches!(port_text, "" | "0") {
+            let port = self.choose(socket)?;
+            return Ok(grant(Address { host, port }));
+        }
+
+        let highest = EPHEMERAL_PORTS.start() - 1;
+        match port_text.parse() {
+            Ok(port) if (1..=highest).contains(&port) => Ok(grant(Address { host, port })),
+            _ => {
                 let why = format!("{text:?} is no local address: write PORT or {host}:PORT, from 1 to {highest}, or 0");
-                Refusal::new(RefusalCode::Invalid, why)
-            })?,
-        };
-        Ok(grant(Address { host, port }))
+                Err(Refusal::new(RefusalCode::Invalid, why))
+            }
+        }
     }
 
     fn connect(&mut self, _: SocketId, text: &str) -> Result<Grant, Refusal> {
@@ -84,9 +100,9 @@ impl Protocol for Ports {
     }
 }
 
+/// The answer to a socket's request: the address, and the queue for a service's port.
 fn grant(address: Address) -> Grant {
-    Grant {
-        address: Some(dmux_metanet::Address { bytes: address.to_bytes().to_vec(), text: address.to_string() }),
-        queue: SERVICE_PORTS.contains(&address.port).then(|| "services".to_owned()),
-    }
+    let queue = if SERVICE_PORTS.contains(&address.port) { Some("services".to_owned()) } else { None };
+    let address = dmux_metanet::Address { bytes: address.to_bytes().to_vec(), text: address.to_string() };
+    Grant { address: Some(address), queue }
 }

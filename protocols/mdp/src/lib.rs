@@ -19,9 +19,13 @@ use dmux_wire::checksum::Sum;
 /// The name by which programs open sockets.
 pub const NAME: &str = "mdp";
 pub const VERSION: u8 = 1;
+/// Length of the header.
 pub const HEADER: usize = 18;
 /// Maximum length of a datagram's data.
 pub const MAX_DATA: usize = MAX_PACKET - HEADER;
+/// The places of the header's fields.
+const LENGTH: usize = 2;
+const CHECKSUM: usize = 4;
 const DESTINATION: usize = 6;
 const SOURCE: usize = 12;
 
@@ -34,7 +38,8 @@ pub struct Address {
 
 impl Address {
     fn to_bytes(self) -> [u8; 6] {
-        let ([a, b, c, d], [e, f]) = (self.host.to_be_bytes(), self.port.to_be_bytes());
+        let [a, b, c, d] = self.host.to_be_bytes();
+        let [e, f] = self.port.to_be_bytes();
         [a, b, c, d, e, f]
     }
 
@@ -45,7 +50,9 @@ impl Address {
 
     /// The destination and the source of a packet.
     pub fn of_packet(packet: &[u8]) -> Option<(Self, Self)> {
-        Self::from_bytes(packet.get(DESTINATION..)?).zip(Self::from_bytes(packet.get(SOURCE..)?))
+        let destination = Self::from_bytes(packet.get(DESTINATION..)?)?;
+        let source = Self::from_bytes(packet.get(SOURCE..)?)?;
+        Some((destination, source))
     }
 }
 
@@ -59,10 +66,13 @@ impl str::FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parse = |(host, port): (&str, &str)| Some(Self { host: host.parse().ok()?, port: port.parse().ok()? });
-        text.split_once(':')
-            .and_then(parse)
-            .ok_or_else(|| format!("{text:?} is no address: write HOST:PORT, as in 7:5000"))
+        if let Some((host, port)) = text.split_once(':')
+            && let Ok(host) = host.parse()
+            && let Ok(port) = port.parse()
+        {
+            return Ok(Self { host, port });
+        }
+        Err(format!("{text:?} is no address: write HOST:PORT, as in 7:5000"))
     }
 }
 
@@ -70,11 +80,11 @@ impl str::FromStr for Address {
 pub fn header(from: Address, to: Address, data: &[u8]) -> [u8; HEADER] {
     let mut header = [0; HEADER];
     header[0] = VERSION;
-    header[2..4].copy_from_slice(&((HEADER + data.len()) as u16).to_be_bytes());
+    header[LENGTH..CHECKSUM].copy_from_slice(&((HEADER + data.len()) as u16).to_be_bytes());
     header[DESTINATION..SOURCE].copy_from_slice(&to.to_bytes());
     header[SOURCE..].copy_from_slice(&from.to_bytes());
     let checksum = Sum::default().bytes(&header).bytes(data).finish();
-    header[4..6].copy_from_slice(&checksum.to_be_bytes());
+    header[CHECKSUM..DESTINATION].copy_from_slice(&checksum.to_be_bytes());
     header
 }
 
@@ -94,6 +104,7 @@ impl Socket {
         Ok(Self { packets, local: local.ok_or_else(|| io::Error::other(format!("{protocol} is not MDP")))? })
     }
 
+    /// Sends one datagram.
     pub fn send_to(&self, data: &[u8], to: Address) -> io::Result<()> {
         self.packets.send_vectored(&[IoSlice::new(&header(self.local, to, data)), IoSlice::new(data)]).map(drop)
     }
@@ -104,13 +115,15 @@ impl Socket {
         loop {
             let received = self.packets.recv_vectored(&mut [IoSliceMut::new(&mut header), IoSliceMut::new(data)])?;
             // The header has the length, because Ethernet pads short frames.
-            let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
-            if header[0] == VERSION
-                && (HEADER..=received).contains(&length)
-                && Sum::default().bytes(&header).bytes(&data[..length - HEADER]).finish() == 0
-                && let Some((_, from)) = Address::of_packet(&header)
-            {
-                return Ok((length - HEADER, from));
+            let length = usize::from(u16::from_be_bytes([header[LENGTH], header[LENGTH + 1]]));
+            if header[0] != VERSION || !(HEADER..=received).contains(&length) {
+                continue;
+            }
+
+            let data_len = length - HEADER;
+            let is_intact = Sum::default().bytes(&header).bytes(&data[..data_len]).finish() == 0;
+            if is_intact && let Some((_, from)) = Address::of_packet(&header) {
+                return Ok((data_len, from));
             }
         }
     }

@@ -42,7 +42,11 @@ fn main() -> ExitCode {
         Command::Echo { port } => echo(&endpoint, port),
         Command::Send { to, text } => send(&endpoint, to, &text),
     };
-    outcome.inspect_err(|error| eprintln!("mdp: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    if let Err(error) = outcome {
+        eprintln!("mdp: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }
 
 fn daemon(endpoint: Endpoint, host: u32) -> io::Result<()> {
@@ -54,7 +58,7 @@ fn daemon(endpoint: Endpoint, host: u32) -> io::Result<()> {
     match daemon.serve(&mut Ports::new(host))? {}
 }
 
-/// Sends empty datagrams to host 0, which does not exist.
+/// Sends empty datagrams to host 0, which does not exist, so that the router learns the path to this host.
 fn announce(endpoint: &Endpoint) -> io::Result<()> {
     let socket = Socket::bind(endpoint, NAME, 0)?;
     loop {
@@ -63,6 +67,7 @@ fn announce(endpoint: &Endpoint) -> io::Result<()> {
     }
 }
 
+/// Forwards as a learning bridge does: each packet shows the return path to its source.
 fn router(listen: SocketAddr) -> io::Result<()> {
     let mut router = Router::bind(listen)?;
     let mut paths = HashMap::new();
@@ -80,7 +85,8 @@ fn router(listen: SocketAddr) -> io::Result<()> {
 }
 
 fn echo(endpoint: &Endpoint, port: u16) -> io::Result<()> {
-    let (socket, mut data) = (Socket::bind(endpoint, NAME, port)?, [0; MAX_DATA]);
+    let socket = Socket::bind(endpoint, NAME, port)?;
+    let mut data = [0; MAX_DATA];
     println!("listening at {}", socket.local);
     loop {
         let (length, from) = socket.recv_from(&mut data)?;
@@ -89,14 +95,20 @@ fn echo(endpoint: &Endpoint, port: u16) -> io::Result<()> {
 }
 
 fn send(endpoint: &Endpoint, to: Address, text: &str) -> io::Result<()> {
-    let (socket, mut data) = (Socket::bind(endpoint, NAME, 0)?, [0; MAX_DATA]);
+    let socket = Socket::bind(endpoint, NAME, 0)?;
     socket.packets.connect(&to.to_string())?;
     socket.packets.set_read_timeout(Some(INTERVAL))?;
+
+    let mut data = [0; MAX_DATA];
     for _ in 0..ATTEMPTS {
         socket.send_to(text.as_bytes(), to)?;
         match socket.recv_from(&mut data) {
+            Ok((length, from)) => {
+                println!("{from}: {}", data[..length].escape_ascii());
+                return Ok(());
+            }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            answer => return answer.map(|(length, from)| println!("{from}: {}", data[..length].escape_ascii())),
+            Err(error) => return Err(error),
         }
     }
     Err(io::Error::other(format!("{to} does not answer: check its program, its control daemon and the router")))

@@ -1,4 +1,7 @@
-//! The interface between a protocol's router and the daemon that runs it.
+//! The interface between a protocol's router and the daemon that runs it. FRM's router and i3's server implement it.
+//!
+//! The daemon owns the sockets and the clock. It passes each datagram to the router, calls `poll` when that is `due`, and then
+//! sends the router's `output`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -20,14 +23,19 @@ pub trait Router: Send + 'static {
 
     /// Takes the key of a renewed certificate.
     fn set_key(&mut self, key: SigningKey);
+    /// Takes the list of the protocol's registered routers.
     fn set_peers(&mut self, now: Duration, peers: &[Peer]);
+    /// Handles the message of the host at this return path.
     fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]);
+    /// Handles a datagram of another router, which is decrypted in place.
     fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]);
     /// Time of the next [`poll`](Self::poll).
     fn due(&self) -> Duration;
+    /// Runs the timers.
     fn poll(&mut self, now: Duration);
-    /// The queues of datagrams, which the caller empties.
+    /// The queues for hosts and for other routers, which the caller empties.
     fn output(&mut self) -> (&mut Messages, &mut Datagrams);
+    /// The state and the counters, for the operator.
     fn status(&self) -> Self::Status;
 
     /// The registered neighbours without a session, and whether hosts fail without them.

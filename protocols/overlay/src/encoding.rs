@@ -10,6 +10,7 @@ const HEADER_ROOM: usize = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;
 
+/// A message with this header and this payload.
 pub fn encode(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
     // Encoding into a vector never fails.
     let mut bytes = postcard::to_extend(header, Vec::with_capacity(HEADER_ROOM + payload.len())).unwrap_or_default();

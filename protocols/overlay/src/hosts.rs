@@ -1,7 +1,9 @@
-//! The hosts that are attached to a router.
+//! The hosts that are attached to a router. FRM's router and i3's server keep their state of each host in [`Attachments`].
 //!
-//! As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for a path, and sends it no more than it receives
-//! from it, until the host there has returned a cookie. The host must go on returning new ones.
+//! A host is known by its return *path*, which may be forged. A *cookie* is an HMAC of the path and the time, so only a host
+//! that receives on the path can return it. As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for a path, and
+//! sends it no more than it receives from it, until the host there has returned a cookie. The host must go on returning new
+//! cookies, in its *refreshes*.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -48,7 +50,9 @@ pub struct Attachment<State> {
 impl<State> Attachment<State> {
     /// Whether the host may send a packet of this length, at a rate in bit/s.
     pub fn may_send(&mut self, now: Duration, length: usize, rate: u64) -> bool {
-        let cost = Duration::from_nanos(8_000_000_000 * length.max(MIN_COST_BYTES) as u64 / rate.max(1));
+        // The cost is the time that the packet takes at that rate.
+        let bits = 8 * length.max(MIN_COST_BYTES) as u64;
+        let cost = Duration::from_nanos(1_000_000_000 * bits / rate.max(1));
         self.sending.admits(now, cost, SENDING_BURST)
     }
 }
@@ -60,6 +64,7 @@ struct Address {
     attachments: RateLimiter,
 }
 
+/// The attached hosts, by their return paths.
 #[derive(Debug)]
 pub struct Attachments<State> {
     hosts: HashMap<ReturnPath, Attachment<State>>,
@@ -70,6 +75,7 @@ pub struct Attachments<State> {
 }
 
 impl<State> Attachments<State> {
+    /// `secret` is the key of the cookies.
     pub fn new(secret: [u8; 32]) -> Self {
         let cookies = Cookies::new(&secret);
         Self { hosts: HashMap::new(), addresses: HashMap::new(), cookies, expire_at: Duration::ZERO }
@@ -84,6 +90,7 @@ impl<State> Attachments<State> {
         u64::from_be_bytes(self.cookies.make(now, &path.0))
     }
 
+    /// Whether this is a recent cookie of the path.
     pub fn is_valid(&self, now: Duration, path: ReturnPath, cookie: u64) -> bool {
         self.cookies.check(now, &path.0, &cookie.to_be_bytes())
     }
@@ -91,13 +98,15 @@ impl<State> Attachments<State> {
     /// The host at a path, if the cookie is its own.
     pub fn get(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
         let is_own = self.hosts.get(&path)?.cookie == cookie || self.is_valid(now, path, cookie);
-        self.hosts.get_mut(&path).filter(|_| is_own)
+        if is_own { self.hosts.get_mut(&path) } else { None }
     }
 
     /// As [`get`](Self::get) for a recent cookie, which keeps the host attached.
     pub fn refresh(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
-        let is_valid = self.is_valid(now, path, cookie);
-        let host = self.hosts.get_mut(&path).filter(|_| is_valid)?;
+        if !self.is_valid(now, path, cookie) {
+            return None;
+        }
+        let host = self.hosts.get_mut(&path)?;
         host.cookie = cookie;
         host.refreshed_at = now;
         Some(host)
@@ -109,13 +118,14 @@ impl<State> Attachments<State> {
             return Err(Refusal::TooManyHosts);
         }
         let attachments = &mut self.addresses.entry(path.address()).or_default().attachments;
-        attachments.admits(now, ATTACHMENT_COST, ATTACHMENT_BURST).then_some(()).ok_or(Refusal::TooFrequent)
+        if attachments.admits(now, ATTACHMENT_COST, ATTACHMENT_BURST) { Ok(()) } else { Err(Refusal::TooFrequent) }
     }
 
     /// Attaches a host at a path that has none.
     pub fn insert(&mut self, now: Duration, path: ReturnPath, cookie: u64, state: State) -> Result<(), Refusal> {
         let address = self.addresses.entry(path.address()).or_default();
-        if self.hosts.len() >= MAX_HOSTS || path.address().is_some() && address.hosts >= MAX_HOSTS_PER_ADDRESS {
+        let is_address_full = path.address().is_some() && address.hosts >= MAX_HOSTS_PER_ADDRESS;
+        if self.hosts.len() >= MAX_HOSTS || is_address_full {
             return Err(Refusal::TooManyHosts);
         }
         address.hosts += 1;
@@ -123,21 +133,25 @@ impl<State> Attachments<State> {
         Ok(())
     }
 
+    /// Detaches the host at a path, and returns its state.
     pub fn remove(&mut self, path: ReturnPath) -> Option<State> {
         let host = self.hosts.remove(&path)?;
         self.addresses.entry(path.address()).and_modify(|address| address.hosts -= 1);
         Some(host.state)
     }
 
-    /// Removes silent hosts, and returns them.
+    /// Removes the hosts that have timed out, and returns them.
     pub fn expire(&mut self, now: Duration) -> Vec<(ReturnPath, State)> {
         if now < self.expire_at {
             return Vec::new();
         }
         self.expire_at = now + EXPIRY_INTERVAL;
+
+        // An address without hosts is kept until its rate limiter has recovered.
         self.addresses.retain(|_, address| address.hosts > 0 || !address.attachments.is_full(now));
-        let silent = self.hosts.iter().filter(|(_, host)| now >= host.refreshed_at + HOST_TIMEOUT);
-        let paths: Vec<_> = silent.map(|(path, _)| *path).collect();
+
+        let timed_out = self.hosts.iter().filter(|(_, host)| now >= host.refreshed_at + HOST_TIMEOUT);
+        let paths: Vec<_> = timed_out.map(|(path, _)| *path).collect();
         paths.into_iter().filter_map(|path| Some((path, self.remove(path)?))).collect()
     }
 }

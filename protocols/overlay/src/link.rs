@@ -1,8 +1,13 @@
-//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order.
+//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order. The mesh has one
+//! [`Link`] for each neighbour. A link begins with a handshake, whose datagrams are called *hellos* here, and then has one
+//! session until the mesh drops it. A session's datagrams have this form:
 //!
 //! ```text
 //!  1 │ counter (8) │ frame │ tag (16)
 //! ```
+//!
+//! Packets are sent once. Updates are sent in *rounds* of numbered frames. The unacknowledged frames of a round are repeated,
+//! and the next round begins when all are acknowledged (go-back-N).
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -14,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode};
-use crate::handshake::{Handshake, Keys, SEALED};
+use crate::handshake::{Handshake, Keys, Progress, SEALED};
 use crate::keyring::{Keyring, Opened};
 
 /// Missing keepalives after which a neighbour is suspect.
@@ -44,6 +49,7 @@ pub enum Rejection {
     Malformed,
 }
 
+/// The header of a datagram's encrypted content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Frame<Update> {
     /// A packet follows.
@@ -69,6 +75,7 @@ pub enum Received<'a, Update> {
     Packet(&'a [u8]),
 }
 
+/// The handshake and the session with one neighbour.
 #[derive(Debug)]
 pub struct Link<Update> {
     interval: Duration,
@@ -115,6 +122,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         })
     }
 
+    /// Whether the handshake has led to a session.
     pub fn is_established(&self) -> bool {
         self.session.is_some()
     }
@@ -134,6 +142,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         self.neighbour.woke(now, due);
     }
 
+    /// Handles a datagram of the neighbour, which is decrypted in place.
     pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a, Update>, Rejection> {
         let Some(session) = &mut self.session else {
             return self.shake_hands(now, datagram).ok_or(Rejection::NotANeighbour);
@@ -150,14 +159,16 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             return Ok(Received::Nothing);
         }
 
-        let (frame, rest) =
-            decode(session.open(now, datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
+        let content = session.open(now, datagram).ok_or(Rejection::NotANeighbour)?;
+        let (frame, rest) = decode(content).map_err(|_| Rejection::Malformed)?;
+        // The neighbour's next keepalive is due within one interval.
         self.neighbour.heard(now);
         self.neighbour.asked(now + self.interval);
 
         Ok(match frame {
             Frame::Packet => Received::Packet(rest),
             Frame::Updates { sequence, updates } => {
+                // Repeated updates are acknowledged, too.
                 self.send_at = now;
                 if sequence != session.expected {
                     return Ok(Received::Nothing);
@@ -175,8 +186,9 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         })
     }
 
+    /// Handles a datagram while there is no session. `None` if it is refused.
     fn shake_hands(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static, Update>> {
-        let (answer, keys) = self.handshake.receive(now, datagram)?;
+        let Progress { answer, keys } = self.handshake.receive(now, datagram)?;
         let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
 
         self.neighbour.asked(now + self.interval);
@@ -189,6 +201,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             unacknowledged: VecDeque::new(),
             round_at: None,
         });
+
+        // After a response of Noise, the neighbour's session begins with the first sealed datagram.
         answer.or_else(|| session.seal(&Frame::<Update>::Ack(0), &[])).map(Received::Established)
     }
 
@@ -214,24 +228,17 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         if now >= self.send_at {
             self.send_at = now + self.interval;
             match &mut self.session {
-                Some(session) => {
-                    session.keys.tick(now, &self.handshake);
-                    let message = session.keys.message().to_vec();
-                    datagrams.extend(session.seal(&Frame::<Update>::Ack(session.expected), &message));
-                }
-                None if active => datagrams.extend(self.handshake.calls().into_iter().flatten()),
+                Some(session) => datagrams.extend(session.keepalive(now, &self.handshake)),
+                None if active => datagrams.extend(self.handshake.first_datagrams().into_iter().flatten()),
                 None => {}
             }
         }
+
         if let Some(session) = &mut self.session
             && session.round_due(self.interval, true).is_some_and(|due| now >= due)
         {
             if session.unacknowledged.is_empty() {
-                let updates: Vec<_> = updates.take(ROUND_LEN * UPDATES_PER_FRAME).collect();
-                let frames = updates.chunks(UPDATES_PER_FRAME).zip(session.acknowledged..);
-                session
-                    .unacknowledged
-                    .extend(frames.map(|(some, sequence)| Frame::Updates { sequence, updates: some.to_vec() }));
+                session.begin_round(updates);
             }
             for frame in session.unacknowledged.clone() {
                 session.round_at = Some(now);
@@ -242,9 +249,31 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
     }
 }
 
-impl<Update> Session<Update> {
+impl<Update: Clone + Serialize> Session<Update> {
+    /// An acknowledgement, with the keyring's message if the keys are being replaced.
+    fn keepalive(&mut self, now: Duration, handshake: &Handshake) -> Option<Vec<u8>> {
+        self.keys.tick(now, handshake);
+        let message = self.keys.message().to_vec();
+        self.seal(&Frame::<Update>::Ack(self.expected), &message)
+    }
+
+    /// Puts as many updates into frames as one round takes.
+    fn begin_round(&mut self, updates: impl Iterator<Item = Update>) {
+        let updates: Vec<_> = updates.take(ROUND_LEN * UPDATES_PER_FRAME).collect();
+        for (some, sequence) in updates.chunks(UPDATES_PER_FRAME).zip(self.acknowledged..) {
+            self.unacknowledged.push_back(Frame::Updates { sequence, updates: some.to_vec() });
+        }
+    }
+
+    /// Time at which the current round is repeated, or the next one may begin. `None` if there is nothing to send.
     fn round_due(&self, interval: Duration, has_updates: bool) -> Option<Duration> {
-        let wait = if self.unacknowledged.is_empty() { has_updates.then_some(ROUND_INTERVAL)? } else { interval };
+        let wait = if !self.unacknowledged.is_empty() {
+            interval
+        } else if has_updates {
+            ROUND_INTERVAL
+        } else {
+            return None;
+        };
         Some(self.round_at.map_or(Duration::ZERO, |at| at + wait))
     }
 

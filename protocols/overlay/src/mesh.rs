@@ -1,4 +1,14 @@
-//! The sessions of a router with its neighbours, which are registered routers of its protocol.
+//! The sessions of a router with its neighbours, which are registered routers of its protocol. FRM's router and i3's server
+//! each have one [`Mesh`], and learn of its sessions as its [`Listener`].
+//!
+//! The gateway lists the *registered* routers with their keys. A router is *certified* while it is listed, and for a short time
+//! afterwards. Each neighbour has a *link*, which sends *hellos* until its handshake has led to a *session*.
+//!
+//! ```text
+//!  no link ── wanted, or it calls first ──▶ link in its handshake ──▶ session
+//!     ▲                                          │ timeout              │ timeout, or its key is no longer certified
+//!     └──────────────────────────────────────────┴──────────────────────┘
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -25,6 +35,7 @@ const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
 /// Datagrams for other routers.
 pub type Datagrams = Vec<(Ipv4Addr, Vec<u8>)>;
 
+/// The state of the link to a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NeighbourState {
@@ -35,6 +46,7 @@ pub enum NeighbourState {
     Established,
 }
 
+/// A neighbour in a router's status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeighbourStatus {
     pub address: Ipv4Addr,
@@ -57,10 +69,12 @@ pub trait Listener {
         false
     }
 
+    /// Whether [`next_update`](Self::next_update) may have an update for this neighbour.
     fn has_updates(&self, _for: Ipv4Addr) -> bool {
         false
     }
 
+    /// The next update for this neighbour. It is asked for only when it can be sent.
     fn next_update(&mut self, _for: Ipv4Addr) -> Option<Self::Update> {
         None
     }
@@ -74,12 +88,13 @@ pub enum Content<'a, Update> {
     Updates(Vec<Update>),
 }
 
+/// A router with which sessions are allowed.
 #[derive(Debug)]
 struct Certified {
     public_key: [u8; 32],
-    /// `None` while it is registered.
+    /// The end of its registration; `None` while it is registered.
     left_at: Option<Duration>,
-    /// Links that have ended without a session since the last one with.
+    /// Number of handshakes that have timed out since the last session.
     failed_handshakes: u32,
 }
 
@@ -93,6 +108,7 @@ struct Neighbour<Update> {
     received: u64,
 }
 
+/// The links of one router. `Update` is the type of the messages that arrive reliably and in order.
 #[derive(Debug)]
 pub struct Mesh<Update> {
     protocol: Protocol,
@@ -108,10 +124,12 @@ pub struct Mesh<Update> {
     key_exchanges: RateLimiter,
     random: StdRng,
     due: Duration,
+    /// The datagrams that the caller has to send.
     pub output: Datagrams,
 }
 
 impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
+    /// A mesh without neighbours. Routers that call first are accepted while there are fewer than `accepts_below` links.
     pub fn new(protocol: Protocol, own: Ipv4Addr, key: SigningKey, accepts_below: usize, random: StdRng) -> Self {
         Self {
             protocol,
@@ -131,6 +149,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     /// Takes the list of the registered routers.
     pub fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
         self.due = self.due.min(now);
+
+        // All routers count as having left, and then the listed ones are entered anew.
         for certified in self.certified.values_mut() {
             certified.left_at.get_or_insert(now);
         }
@@ -141,6 +161,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         }
     }
 
+    /// A new link to a router. `None` unless it is certified with a valid key.
     fn new_neighbour(&mut self, now: Duration, address: Ipv4Addr) -> Option<Neighbour<Update>> {
         let Certified { public_key, failed_handshakes, .. } = *self.certified.get(&address)?;
         let nonce = self.random.next_u64().max(1);
@@ -149,6 +170,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         Some(Neighbour { link, handshake_until, public_key, sent: 0, received: 0 })
     }
 
+    /// Handles a datagram of another router, which is decrypted in place.
     pub fn receive<'a>(
         &mut self,
         now: Duration,
@@ -160,6 +182,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
             Some(neighbour) => neighbour.link.receive(now, datagram)?,
             None => self.accept(now, from, datagram).ok_or(Rejection::NotANeighbour)?,
         };
+
         let mut updates = Vec::new();
         match received {
             Received::Packet(packet) => {
@@ -177,6 +200,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
                 self.output.push((from, hello));
             }
         }
+
+        // An acknowledgement or updates may be due now.
         self.due = self.due.min(now);
         Ok(Content::Updates(updates))
     }
@@ -230,8 +255,9 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         let missing: Vec<_> =
             self.wanted.iter().filter(|wanted| !self.neighbours.contains_key(wanted)).copied().collect();
         for address in missing {
-            let neighbour = self.new_neighbour(now, address);
-            self.neighbours.extend(neighbour.map(|neighbour| (address, neighbour)));
+            if let Some(neighbour) = self.new_neighbour(now, address) {
+                self.neighbours.insert(address, neighbour);
+            }
         }
 
         self.due = now + self.protocol.interval;
@@ -240,7 +266,9 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
             let datagrams = link.poll(now, self.wanted.contains(&address), updates);
             self.output.extend(datagrams.into_iter().map(|datagram| (address, datagram)));
             self.due = self.due.min(link.due(listener.has_updates(address)));
-            self.due = link.verdict_due(now).map_or(self.due, |due| due.min(self.due));
+            if let Some(due) = link.verdict_due(now) {
+                self.due = self.due.min(due);
+            }
         }
     }
 
@@ -249,9 +277,11 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         for neighbour in self.neighbours.values_mut() {
             neighbour.link.woke(now, self.due);
         }
+
+        // A suspect neighbour is dropped only if something can take its place. Otherwise it is kept until it is dead.
         let is_alive = |link: &Link<Update>| link.is_established() && link.verdict(now) == Verdict::Alive;
-        let has_better = listener.can_serve_alone() || self.neighbours.values().any(|other| is_alive(&other.link));
-        let ending = if has_better { Verdict::Suspect } else { Verdict::Dead };
+        let has_alternative = listener.can_serve_alone() || self.neighbours.values().any(|other| is_alive(&other.link));
+        let ending_verdict = if has_alternative { Verdict::Suspect } else { Verdict::Dead };
 
         self.neighbours.retain(|address, Neighbour { link, handshake_until, public_key, .. }| {
             let certified = self.certified.get_mut(address).filter(|known| known.public_key == *public_key);
@@ -259,13 +289,15 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
                 None if !link.is_established() => return false,
                 None => "its key is no longer registered",
                 Some(certified) if !link.is_established() => {
-                    let has_failed = now >= *handshake_until;
-                    certified.failed_handshakes = certified.failed_handshakes.saturating_add(has_failed.into());
-                    return !has_failed;
+                    if now < *handshake_until {
+                        return true;
+                    }
+                    certified.failed_handshakes = certified.failed_handshakes.saturating_add(1);
+                    return false;
                 }
                 Some(certified) => {
                     certified.failed_handshakes = 0;
-                    if link.verdict(now) < ending {
+                    if link.verdict(now) < ending_verdict {
                         return true;
                     }
                     "it is silent"
@@ -277,15 +309,17 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         });
     }
 
+    /// The wanted neighbours, and all others with a link.
     pub fn status(&self) -> Vec<NeighbourStatus> {
         let addresses: BTreeSet<_> = self.wanted.iter().chain(self.neighbours.keys()).copied().collect();
-        let status = |address| match self.neighbours.get(&address) {
-            Some(Neighbour { link, sent, received, .. }) => {
-                let state = if link.is_established() { NeighbourState::Established } else { NeighbourState::Silent };
-                NeighbourStatus { address, state, sent: *sent, received: *received }
-            }
-            None => NeighbourStatus { address, state: NeighbourState::NotRegistered, sent: 0, received: 0 },
+        addresses.into_iter().map(|address| self.status_of(address)).collect()
+    }
+
+    fn status_of(&self, address: Ipv4Addr) -> NeighbourStatus {
+        let Some(Neighbour { link, sent, received, .. }) = self.neighbours.get(&address) else {
+            return NeighbourStatus { address, state: NeighbourState::NotRegistered, sent: 0, received: 0 };
         };
-        addresses.into_iter().map(status).collect()
+        let state = if link.is_established() { NeighbourState::Established } else { NeighbourState::Silent };
+        NeighbourStatus { address, state, sent: *sent, received: *received }
     }
 }

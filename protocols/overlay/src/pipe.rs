@@ -13,12 +13,14 @@ pub struct Pipe {
 }
 
 impl Pipe {
+    /// Both ends of a new pipe.
     pub fn pair() -> (Self, Self) {
         let (to_far, from_near) = mpsc::channel(QUEUE_LEN);
         let (to_near, from_far) = mpsc::channel(QUEUE_LEN);
         (Self { sender: to_far, receiver: from_far }, Self { sender: to_near, receiver: from_near })
     }
 
+    /// Queues a datagram for the other end. It is lost if the queue is full.
     pub fn send(&self, datagram: Vec<u8>) {
         drop(self.sender.try_send(datagram));
     }
@@ -31,6 +33,7 @@ impl Pipe {
         }
     }
 
+    /// The next datagram, if one waits.
     pub fn try_receive(&mut self) -> Option<Vec<u8>> {
         self.receiver.try_recv().ok()
     }

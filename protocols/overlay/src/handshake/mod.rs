@@ -1,6 +1,14 @@
-//! The keys of a session: Noise KK between the keys of both routers' certificates, in their X25519 form.
+//! The keys of a session: Noise KK between the keys of both routers' certificates, in their X25519 form. A link calls this
+//! module to begin its session, and the session's keyring calls it to replace the keys.
 //!
-//! An initiation may be a replay, so the responder's session begins with the first datagram that has the new keys.
+//! ```text
+//!  initiator ── INITIATION ──────────────────▶ responder
+//!  has keys  ◀──────────────────── RESPONSE ──
+//!            ── SEALED, with the new keys ───▶ has keys
+//! ```
+//!
+//! An initiation may be a replay, so the responder's session begins with the first datagram that has the new keys. If both
+//! routers initiate, the lower address has *precedence*. `HELLO` belongs to the handshake of an [`earlier`] release.
 
 mod earlier;
 
@@ -29,6 +37,7 @@ const MESSAGE_LEN: usize = 32 + TAG_LEN;
 /// Key exchanges a second, because anyone can forge a neighbour's address.
 const MAX_EXCHANGES: u32 = 100;
 
+/// The keys of both directions of a session. To *seal* is to encrypt and authenticate, and to *open* is the inverse.
 #[derive(Debug)]
 pub enum Keys {
     Noise(Box<StatelessTransportState>),
@@ -36,16 +45,18 @@ pub enum Keys {
 }
 
 impl Keys {
+    /// The datagram with this content. A counter must never be used twice.
     pub fn seal(&self, counter: u64, plain: &[u8]) -> Option<Vec<u8>> {
         let mut datagram = [&[SEALED][..], &counter.to_be_bytes(), plain, &[0; TAG_LEN]].concat();
         let body = &mut datagram[HEADER_LEN..];
         match self {
-            Self::Noise(state) => _ = state.write_message(counter, plain, body).ok()?,
+            Self::Noise(state) => {
+                state.write_message(counter, plain, body).ok()?;
+            }
             Self::Earlier { sealing, .. } => {
-                let (body, tag) = body.split_at_mut(plain.len());
-                tag.copy_from_slice(
-                    sealing.seal_in_place_separate_tag(nonce(counter), Aad::empty(), body).ok()?.as_ref(),
-                );
+                let (content, room_for_tag) = body.split_at_mut(plain.len());
+                let tag = sealing.seal_in_place_separate_tag(nonce(counter), Aad::empty(), content).ok()?;
+                room_for_tag.copy_from_slice(tag.as_ref());
             }
         }
         Some(datagram)
@@ -100,8 +111,19 @@ pub struct Answered {
     pub keys: Keys,
 }
 
+/// The result of a datagram that is not refused.
+#[derive(Debug)]
+pub struct Progress {
+    /// The datagram to send back.
+    pub answer: Option<Vec<u8>>,
+    /// The keys, if the session begins.
+    pub keys: Option<Keys>,
+}
+
+/// This router's side of the handshakes with one neighbour.
 #[derive(Debug)]
 pub struct Handshake {
+    /// Noise's prologue, which names the protocol and both routers.
     context: String,
     key: SigningKey,
     neighbours_key: [u8; 32],
@@ -114,22 +136,22 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// `nonce` must be random. `None` if the public key is invalid.
+    /// Takes the address and the key of each router. `nonce` must be random. `None` if the public key is invalid.
     pub fn new(
         protocol: &str,
-        own: (Ipv4Addr, &SigningKey),
-        neighbour: (Ipv4Addr, &[u8; 32]),
+        (own, key): (Ipv4Addr, &SigningKey),
+        (neighbour, public_key): (Ipv4Addr, &[u8; 32]),
         nonce: u64,
     ) -> Option<Self> {
-        let public_key = VerifyingKey::from_bytes(neighbour.1).ok().filter(|key| !key.is_weak())?.to_montgomery();
-        let shared = public_key.mul_clamped(own.1.to_scalar_bytes());
+        let public_key = VerifyingKey::from_bytes(public_key).ok().filter(|key| !key.is_weak())?.to_montgomery();
+        let shared = public_key.mul_clamped(key.to_scalar_bytes());
         let context = format!("dmux {protocol} link");
         Some(Self {
-            earlier: Earlier::new(&context, shared.as_bytes(), own.0, neighbour.0, nonce),
-            context: format!("{context} {} {}", own.0.min(neighbour.0), own.0.max(neighbour.0)),
-            key: own.1.clone(),
+            earlier: Earlier::new(&context, shared.as_bytes(), own, neighbour, nonce),
+            context: format!("{context} {} {}", own.min(neighbour), own.max(neighbour)),
+            key: key.clone(),
             neighbours_key: public_key.to_bytes(),
-            has_precedence: own.0 < neighbour.0,
+            has_precedence: own < neighbour,
             initiated: None,
             answered: None,
             exchanges: RateLimiter::default(),
@@ -164,43 +186,60 @@ impl Handshake {
         Some(Answered { initiation: initiation.to_vec(), response, keys: keys(state)? })
     }
 
-    /// The first datagrams of both handshakes.
-    pub fn calls(&mut self) -> Option<[Vec<u8>; 2]> {
+    /// The datagrams that begin a session: the initiation of Noise, and the hello of the earlier handshake.
+    pub fn first_datagrams(&mut self) -> Option<[Vec<u8>; 2]> {
         if self.initiated.is_none() {
             self.initiated = self.initiate();
         }
         Some([self.initiated.as_ref()?.initiation.clone(), self.earlier.hello(0)?])
     }
 
-    /// The answer to a datagram, and the keys if the session begins. `None` if it is refused.
-    pub fn receive(&mut self, now: Duration, datagram: &[u8]) -> Option<(Option<Vec<u8>>, Option<Keys>)> {
-        if datagram.first() != Some(&SEALED) && !Self::is_message(datagram) {
+    /// Handles a datagram while there is no session. `None` if it is refused.
+    pub fn receive(&mut self, now: Duration, datagram: &[u8]) -> Option<Progress> {
+        let (&kind, body) = datagram.split_first()?;
+        if kind != SEALED && !Self::is_message(datagram) {
             return None;
         }
-        match (datagram.split_first()?, &self.answered) {
-            ((&HELLO, _), _) => self.earlier.receive(datagram),
-            ((&SEALED, _), Some(answered)) => {
-                answered.keys.open(&mut datagram.to_vec())?;
-                Some((None, Some(self.answered.take()?.keys)))
+
+        match kind {
+            HELLO => self.earlier.receive(datagram),
+            INITIATION => {
+                let answer = self.on_initiation(now, datagram)?;
+                Some(Progress { answer: Some(answer), keys: None })
             }
-            ((&INITIATION, _), Some(answered)) if answered.initiation == datagram => {
-                Some((Some(answered.response.clone()), None))
-            }
-            ((&INITIATION, _), _) if self.has_precedence && self.initiated.is_some() => {
-                Some((Some(self.initiated.as_ref()?.initiation.clone()), None))
-            }
-            ((&INITIATION, _), _) => {
-                let answered = self.answer(now, datagram)?;
-                let response = answered.response.clone();
-                self.answered = Some(answered);
-                Some((Some(response), None))
-            }
-            ((&RESPONSE, body), _) if self.exchanges.admits_one(now, MAX_EXCHANGES) => {
+            RESPONSE => {
+                if !self.exchanges.admits_one(now, MAX_EXCHANGES) {
+                    return None;
+                }
+                // The initiation is kept until a response is authentic.
                 self.initiated.as_mut()?.state.read_message(body, &mut [0; TAG_LEN]).ok()?;
-                Some((None, keys(self.initiated.take()?.state)))
+                Some(Progress { answer: None, keys: keys(self.initiated.take()?.state) })
+            }
+            SEALED => {
+                self.answered.as_ref()?.keys.open(&mut datagram.to_vec())?;
+                Some(Progress { answer: None, keys: Some(self.answered.take()?.keys) })
             }
             _ => None,
         }
+    }
+
+    /// The answer to an initiation: a response, or this router's own initiation if that has precedence.
+    fn on_initiation(&mut self, now: Duration, initiation: &[u8]) -> Option<Vec<u8>> {
+        if let Some(answered) = &self.answered
+            && answered.initiation == initiation
+        {
+            return Some(answered.response.clone());
+        }
+        if self.has_precedence
+            && let Some(own) = &self.initiated
+        {
+            return Some(own.initiation.clone());
+        }
+
+        let answered = self.answer(now, initiation)?;
+        let response = answered.response.clone();
+        self.answered = Some(answered);
+        Some(response)
     }
 
     /// Whether a datagram has the form of a handshake's message.
@@ -209,12 +248,14 @@ impl Handshake {
     }
 }
 
+/// The next message of a handshake, after the byte for its kind.
 fn message(kind: u8, state: &mut HandshakeState) -> Option<Vec<u8>> {
     let mut message = vec![kind; 1 + MESSAGE_LEN];
     state.write_message(&[], &mut message[1..]).ok()?;
     Some(message)
 }
 
+/// The keys of a finished handshake.
 fn keys(state: HandshakeState) -> Option<Keys> {
     Some(Keys::Noise(state.into_stateless_transport_mode().ok()?.into()))
 }
