@@ -1,4 +1,11 @@
-//! Certificates for the simulated routers, created once for all runs.
+//! Certificates for the simulated routers, servers and controllers. Each key is made from a fixed byte, so the certificates
+//! are the same in all runs, and most are created only once.
+//!
+//! ```text
+//!  a cluster's CA ─┬─ provider n ── router n
+//!                  ├─ controller, for peering
+//!                  └─ server n of an anycast group
+//! ```
 
 use std::sync::OnceLock;
 
@@ -13,8 +20,12 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 
 use crate::topology::{MAX_CLUSTERS, MAX_ROUTERS, address, protocol, provider};
 
-/// Seed of the first cluster's CA.
-const AUTHORITY: u8 = 1;
+/// The seeds of the first key of each kind. The number of the cluster, router or server is added.
+const AUTHORITY_KEYS: u8 = 1;
+const CONTROLLER_KEYS: u8 = 20;
+const PROVIDER_KEYS: u8 = 50;
+const ROUTER_KEYS: u8 = 100;
+const SERVER_KEYS: u8 = 150;
 
 /// The CA of one cluster, and all its certificates.
 struct Certificates {
@@ -27,7 +38,7 @@ struct Certificates {
 static PKI: OnceLock<Result<Vec<Certificates>, String>> = OnceLock::new();
 
 fn pki(cluster: usize) -> Result<&'static Certificates, String> {
-    let make_all = || (0..MAX_CLUSTERS as u8).map(make).collect::<Result<_, _>>();
+    let make_all = || (0..MAX_CLUSTERS as u8).map(make_cluster).collect::<Result<_, _>>();
     let all = PKI.get_or_init(|| make_all().map_err(|e| format!("the certificates cannot be made: {e}")));
     Ok(&all.as_ref()?[cluster])
 }
@@ -42,10 +53,11 @@ pub fn router(n: usize, cluster: usize) -> Result<Credentials, String> {
     pki(cluster)?.routers.get(n).cloned().ok_or_else(|| format!("there is no router {n}"))
 }
 
-/// The keys of the `n`th router's chain, which are the same with every CA.
+/// The fingerprints of the `n`th router's key and of its provider's, which are the same with every CA.
 pub fn router_keys(n: usize) -> Vec<Fingerprint> {
-    let chain = pki(0).iter().flat_map(|pki| &pki.routers[n].chain).collect::<Vec<_>>();
-    chain.into_iter().filter_map(|der| Some(certificate_fingerprint(der).ok()?.0)).collect()
+    let Ok(certificates) = pki(0) else { return Vec::new() };
+    let fingerprints = certificates.routers[n].chain.iter().filter_map(|der| certificate_fingerprint(der).ok());
+    fingerprints.map(|(fingerprint, _)| fingerprint).collect()
 }
 
 /// The chain that a cluster's controllers present to peers, and their listener at an address.
@@ -63,21 +75,12 @@ pub fn peering(cluster: usize, address: String) -> Result<(Vec<Vec<u8>>, Listene
 
 /// Credentials of an anycast group's server at the address of the `n`th router.
 pub fn server(n: usize, group: GroupAddress) -> Result<Credentials, String> {
-    let make = || -> Result<Credentials, Failed> {
-        let (_, pair) = key(AUTHORITY)?;
-        let issuer = Issuer::new(authority_params(), pair);
-        let mut of_server = params(&format!("server-{n}"));
-        let uri = format!("urn:dmux:group:{group}");
-        of_server.subject_alt_names =
-            vec![SanType::IpAddress((*address(n).ip()).into()), SanType::URI(uri.as_str().try_into()?)];
-        let (signing, pair) = key(150 + u8::try_from(n)?)?;
-        Ok(Credentials { key: signing, chain: vec![of_server.signed_by(&pair, &issuer)?.der().to_vec()] })
-    };
-    make().map_err(|e| format!("a server's certificate cannot be made: {e}"))
+    make_server(n, group).map_err(|e| format!("a server's certificate cannot be made: {e}"))
 }
 
 type Failed = Box<dyn std::error::Error>;
 
+/// The key of a seed, in the forms of `ed25519-dalek` and of `rcgen`.
 fn key(seed: u8) -> Result<(SigningKey, KeyPair), Failed> {
     let key = SigningKey::from_bytes(&[seed; 32]);
     let der = key.to_pkcs8_der()?;
@@ -100,30 +103,49 @@ fn authority_params() -> CertificateParams {
     params
 }
 
-fn make(cluster: u8) -> Result<Certificates, Failed> {
-    let of_authority = authority_params();
-    let (_, pair) = key(AUTHORITY + cluster)?;
-    let authority = of_authority.self_signed(&pair)?.der().to_vec();
-    let issuer = Issuer::new(of_authority, pair);
-    let mut routers = Vec::new();
-    for n in 0..MAX_ROUTERS {
-        let number = u8::try_from(n)?;
-        let mut of_provider = params(&format!("provider {n}"));
-        of_provider.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        let uri = |text: String| -> Result<SanType, Failed> { Ok(SanType::URI(text.as_str().try_into()?)) };
-        of_provider.subject_alt_names = vec![
-            uri(format!("urn:dmux:provider:{}", provider(n).0))?,
-            uri(format!("urn:dmux:protocol:{}", protocol(n).0))?,
-        ];
-        let (_, provider_pair) = key(50 + number)?;
-        let provider_der = of_provider.signed_by(&provider_pair, &issuer)?.der().to_vec();
-        let provider_issuer = Issuer::new(of_provider, provider_pair);
-        let mut of_router = params(&format!("router-{n}"));
-        of_router.subject_alt_names = vec![SanType::IpAddress((*address(n).ip()).into())];
-        let (signing, router_pair) = key(100 + number)?;
-        let der = of_router.signed_by(&router_pair, &provider_issuer)?.der().to_vec();
-        routers.push(Credentials { key: signing, chain: vec![der, provider_der] });
-    }
-    let controller = params("controller").signed_by(&key(20 + cluster)?.1, &issuer)?.der().to_vec();
+fn make_cluster(cluster: u8) -> Result<Certificates, Failed> {
+    let params_of_authority = authority_params();
+    let (_, authority_key) = key(AUTHORITY_KEYS + cluster)?;
+    let authority = params_of_authority.self_signed(&authority_key)?.der().to_vec();
+    let issuer = Issuer::new(params_of_authority, authority_key);
+
+    let routers = (0..MAX_ROUTERS).map(|n| make_router(n, &issuer)).collect::<Result<_, _>>()?;
+    let (_, controller_key) = key(CONTROLLER_KEYS + cluster)?;
+    let controller = params("controller").signed_by(&controller_key, &issuer)?.der().to_vec();
     Ok(Certificates { controller: vec![controller, authority.clone()], authority, routers })
+}
+
+/// Each router has a provider's certificate of its own, so that a revocation of that affects only this router.
+fn make_router(n: usize, authority: &Issuer<'_, KeyPair>) -> Result<Credentials, Failed> {
+    let number = u8::try_from(n)?;
+    let mut of_provider = params(&format!("provider {n}"));
+    of_provider.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    of_provider.subject_alt_names = vec![
+        uri(&format!("urn:dmux:provider:{}", provider(n).0))?,
+        uri(&format!("urn:dmux:protocol:{}", protocol(n).0))?,
+    ];
+    let (_, provider_key) = key(PROVIDER_KEYS + number)?;
+    let provider_der = of_provider.signed_by(&provider_key, authority)?.der().to_vec();
+    let issuer = Issuer::new(of_provider, provider_key);
+
+    let mut of_router = params(&format!("router-{n}"));
+    of_router.subject_alt_names = vec![SanType::IpAddress((*address(n).ip()).into())];
+    let (signing, pair) = key(ROUTER_KEYS + number)?;
+    let der = of_router.signed_by(&pair, &issuer)?.der().to_vec();
+    Ok(Credentials { key: signing, chain: vec![der, provider_der] })
+}
+
+fn make_server(n: usize, group: GroupAddress) -> Result<Credentials, Failed> {
+    let (_, authority_key) = key(AUTHORITY_KEYS)?;
+    let issuer = Issuer::new(authority_params(), authority_key);
+
+    let mut of_server = params(&format!("server-{n}"));
+    of_server.subject_alt_names =
+        vec![SanType::IpAddress((*address(n).ip()).into()), uri(&format!("urn:dmux:group:{group}"))?];
+    let (signing, pair) = key(SERVER_KEYS + u8::try_from(n)?)?;
+    Ok(Credentials { key: signing, chain: vec![of_server.signed_by(&pair, &issuer)?.der().to_vec()] })
+}
+
+fn uri(text: &str) -> Result<SanType, Failed> {
+    Ok(SanType::URI(text.try_into()?))
 }

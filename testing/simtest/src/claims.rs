@@ -1,5 +1,9 @@
-//! Concurrent claims of one access link's capacity, through all controllers.
+//! A scenario: concurrent claims of one access link's capacity, through all controllers.
+//!
+//! A *claim* is the command by which a controller asks the cluster for a metalink, which is an endpoint's share of the link.
+//! Here tasks propose the claims directly, so that many are under way at once.
 
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +18,7 @@ use tokio::task::JoinSet;
 use crate::faults::Fault;
 use crate::node::ACCESS_PORTS;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, wait, with_log};
+use crate::scenarios::{create_link_and_metanet, settled_cluster, site_of_seed, wait, with_log};
 use crate::world::{Clock, World};
 
 /// Number of concurrent claimers.
@@ -33,7 +37,7 @@ const TRIES: usize = 200;
 /// The condition that did not hold.
 pub async fn claims_are_exact(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = claimed(&mut run, seed).await;
+    let outcome = claim_during_crash(&mut run, seed).await;
     with_log(seed, &run, outcome).await
 }
 
@@ -41,27 +45,41 @@ fn link() -> LinkKey {
     LinkKey { gateway: GatewayId(1), name: "a".into() }
 }
 
-async fn claimed(run: &mut Run, seed: u64) -> Result<(), String> {
-    let (metanet, key) = (Destination::any(ProtocolId(41)), link());
-    let access_link = AccessLink::new(key.clone(), CAPACITY);
+async fn claim_during_crash(run: &mut Run, seed: u64) -> Result<(), String> {
+    let metanet = Destination::any(ProtocolId(41));
     let policy = Metanet::new(metanet, "video", Admission::Automatic { up_to: MAX_RATE });
-    for reply in [
-        command(run, 0, |at| Command::PutAccessLink { at, link: access_link }).await?,
-        command(run, 1, |at| Command::PutMetanet { at, metanet: policy }).await?,
-    ] {
-        if reply != Reply::Done {
-            return Err(format!("preparing answers {reply:?}"));
-        }
+    create_link_and_metanet(run, AccessLink::new(link(), CAPACITY), policy).await?;
+    let mut claimers = spawn_claimers(run, metanet);
+
+    // The time and the node vary; sometimes it is the leader.
+    let site = site_of_seed(seed);
+    wait(run, Duration::from_millis(run.world.net.pick(1..400))).await?;
+    run.perform(Fault::Crash(site)).await?;
+    wait(run, Duration::from_secs(5)).await?;
+    run.perform(Fault::Boot(site)).await?;
+
+    let mut granted = Vec::new();
+    while let Some(joined) = claimers.join_next().await {
+        let answer = joined.map_err(|e| e.to_string())?;
+        granted.extend(answer?);
     }
+    granted.sort_unstable();
+
+    run.settle().await?;
+    for node in &run.nodes {
+        check_replica(node.store().ok_or("a node is off")?, &granted)?;
+    }
+    Ok(())
+}
+
+fn spawn_claimers(run: &Run, metanet: Destination) -> JoinSet<Result<Option<Granted>, String>> {
     let stores: Vec<_> = run.nodes.iter().filter_map(|node| node.store().cloned()).collect();
     let mut claimers = JoinSet::new();
     for n in 0..CLAIMERS {
+        let port = ACCESS_PORTS[usize::from(n) % ACCESS_PORTS.len()];
         let claim = Claim {
-            link: key.clone(),
-            endpoint: Endpoint {
-                port: ACCESS_PORTS[usize::from(n) % ACCESS_PORTS.len()],
-                mac: MacAddr([2, 0, 0, 0, 0, n]),
-            },
+            link: link(),
+            endpoint: Endpoint { port, mac: MacAddr([2, 0, 0, 0, 0, n]) },
             metanet,
             rate: run.world.net.pick(MAX_RATE / 2..MAX_RATE),
             lease: LeaseKind::Long,
@@ -71,50 +89,41 @@ async fn claimed(run: &mut Run, seed: u64) -> Result<(), String> {
         };
         claimers.spawn(claimer(run.world.clone(), stores.clone(), n, claim));
     }
-    // The time and the node vary; sometimes it is the leader.
-    let (site, pause) = (usize::try_from(seed).unwrap_or(0) % SITES, run.world.net.pick(1..400));
-    wait(run, Duration::from_millis(pause)).await?;
-    run.perform(Fault::Crash(site)).await?;
-    wait(run, Duration::from_secs(5)).await?;
-    run.perform(Fault::Boot(site)).await?;
-    let mut granted = Vec::new();
-    while let Some(outcome) = claimers.join_next().await {
-        granted.extend(outcome.map_err(|e| e.to_string())??);
+    claimers
+}
+
+/// Checks that a replica has exactly the granted metalinks, and that these take the whole capacity.
+fn check_replica(store: &Store<Replicated>, granted: &[Granted]) -> Result<(), String> {
+    let mut held: Vec<_> = store.read(|state| state.metalinks_from(Bound::Unbounded).map(as_granted).collect());
+    held.sort_unstable();
+    if held != granted {
+        return Err(format!("node {} holds {held:?}, but the answers contained {granted:?}", store.id()));
     }
-    run.settle().await?;
-    granted.sort_unstable();
-    for node in &run.nodes {
-        let store = node.store().ok_or("a node is off")?;
-        let (mut held, promised) = store.read(|r| {
-            let held = r.metalinks_from(std::ops::Bound::Unbounded).map(answered_metalink).collect::<Vec<_>>();
-            (held, r.link_use(&link()).long)
-        });
-        held.sort_unstable();
-        if held != granted {
-            return Err(format!("node {} holds {held:?}, but the answers contained {granted:?}", store.id()));
-        }
-        if promised != CAPACITY {
-            return Err(format!("node {} has promised {promised} bit/s of {CAPACITY}", store.id()));
-        }
+
+    let promised = store.read(|state| state.link_use(&link()).long);
+    if promised != CAPACITY {
+        return Err(format!("node {} has promised {promised} bit/s of {CAPACITY}", store.id()));
     }
     Ok(())
 }
 
-/// Address, MLI and rate.
-fn answered_metalink(metalink: &Metalink) -> (MacAddr, u32, u64) {
+/// A metalink as the answer to a claim names it: the endpoint's address, the metalink's identifier (MLI), and the rate.
+type Granted = (MacAddr, u32, u64);
+
+fn as_granted(metalink: &Metalink) -> Granted {
     (metalink.endpoint.mac, metalink.mli.0, metalink.rate)
 }
 
-/// Sends the claim to one controller after the other until one answers. If the rate is too high, claims the offered
-/// one.
+/// Sends the claim to one controller after the other until one answers. If the rate is too high, claims the offered one.
+/// `None` if no capacity is left.
 async fn claimer(
     world: Arc<World>,
     stores: Vec<Store<Replicated>>,
     n: u8,
     mut claim: Claim,
-) -> Result<Option<(MacAddr, u32, u64)>, String> {
+) -> Result<Option<Granted>, String> {
     for through in (0..stores.len()).cycle().skip(n.into()).take(TRIES) {
-        let at = u64::try_from(world.wall(Clock::Site(through)).as_millis()).unwrap_or(u64::MAX);
+        let at = world.unix_ms(Clock::Site(through));
         let proposal = Command::ClaimMetalink { at, claim: claim.clone() };
         match stores[through].propose_as::<Reply>(proposal, Duration::from_secs(1)).await {
             Ok((_, Reply::Metalink { mli, rate, .. })) => return Ok(Some((claim.endpoint.mac, mli.0, rate))),

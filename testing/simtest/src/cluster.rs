@@ -1,5 +1,8 @@
-//! Scenarios of the Raft cluster: distant members, a partitioned member, leaders in trouble, a member that crashes while it receives a
-//! snapshot, and a replaced member that returns.
+//! Scenarios of the Raft cluster: distant members, a partitioned member, leaders in trouble, a lost quorum, a member that crashes
+//! while it receives a snapshot, and a replaced member that returns.
+//!
+//! Each public function starts a cluster of three controllers, and runs the steps in the private function below it.
+//! `Run::settle` waits until all controllers agree and all switches are in sync.
 
 use std::time::Duration;
 
@@ -11,7 +14,9 @@ use crate::faults::Fault;
 use crate::node::Node;
 use crate::quorum_loss;
 use crate::run::{Failure, Run, ScheduledEvent};
-use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_in, settled_cluster_with, wait, with_log};
+use crate::scenarios::{
+    SITES, command, poll_until, settled_cluster, settled_cluster_in, settled_cluster_with, site_of_seed, wait, with_log,
+};
 use crate::setup::Setup;
 use crate::topology::Site;
 use crate::world::World;
@@ -30,8 +35,8 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
 /// Long enough for TCP's retransmission interval to reach 30 s.
 const OUTAGE: Duration = Duration::from_secs(60);
 /// Log entries: more than are kept after a snapshot, and more than the snapshot interval.
-const MANY: usize = 60;
-const LOOK: Duration = Duration::from_millis(50);
+const MANY_WRITES: usize = 60;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Controllers on three continents with default timers form a stable cluster and survive the loss of their leader.
 ///
@@ -39,14 +44,14 @@ const LOOK: Duration = Duration::from_millis(50);
 /// The condition that did not hold.
 pub async fn continents_agree(seed: u64) -> Result<(), Failure> {
     let world = World::new(seed, SITES, Setup::PLAIN, false);
-    world.net.put_apart(CONTINENTS.map(|(a, b, way)| (a, b, Duration::from_millis(way))));
+    world.net.set_latencies(CONTINENTS.map(|(a, b, way)| (a, b, Duration::from_millis(way))));
     let mut run = settled_cluster_in(seed, world).await?;
-    let outcome = far_apart(&mut run).await;
+    let outcome = write_and_lose_leader(&mut run).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn far_apart(run: &mut Run) -> Result<(), String> {
-    let term = term(run)?;
+async fn write_and_lose_leader(run: &mut Run) -> Result<(), String> {
+    let term = highest_term(run)?;
     for site in (0..SITES).cycle().take(30) {
         let began = run.world.now();
         write(run, site).await?;
@@ -56,16 +61,18 @@ async fn far_apart(run: &mut Run) -> Result<(), String> {
         }
         wait(run, Duration::from_secs(1)).await?;
     }
-    if self::term(run)? != term {
-        return Err(format!("nothing happened, and there was an election: term {term} is {} now", self::term(run)?));
+    if highest_term(run)? != term {
+        return Err(format!("nothing happened, and there was an election: term {term} is {} now", highest_term(run)?));
     }
-    let leader = leader(run).ok_or("nobody leads")?;
-    run.perform(Fault::Crash(leader)).await?;
-    let gone = run.world.now();
-    until(run, LED_WITHIN, "the others have a leader", |run| self::leader(run).is_some()).await?;
-    write(run, (leader + 1) % SITES).await?;
-    run.world.log(|| format!("led and written {:?} after the leader's end", run.world.now() - gone));
-    run.perform(Fault::Boot(leader)).await?;
+
+    let old = leader(run).ok_or("nobody leads")?;
+    run.perform(Fault::Crash(old)).await?;
+    let crashed_at = run.world.now();
+    until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some()).await?;
+    write(run, (old + 1) % SITES).await?;
+    run.world.log(|| format!("led and written {:?} after the leader's end", run.world.now() - crashed_at));
+
+    run.perform(Fault::Boot(old)).await?;
     run.settle().await.map(|_| ())
 }
 
@@ -76,24 +83,25 @@ async fn far_apart(run: &mut Run) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn a_cut_off_controller_returns(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = cut_off(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = partition_and_return(&mut run, site_of_seed(seed)).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn cut_off(run: &mut Run, site: Site) -> Result<(), String> {
+async fn partition_and_return(run: &mut Run, site: Site) -> Result<(), String> {
     let other = (site + 1) % SITES;
     run.perform(Fault::Sever(site, true)).await?;
     until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some_and(|leader| leader != site)).await?;
-    let led = leader(run);
-    for _ in 0..MANY {
+    let new_leader = leader(run);
+    for _ in 0..MANY_WRITES {
         write(run, other).await?;
     }
     wait(run, OUTAGE).await?;
-    let (term, missed) = (term_of(run, other)?, applied(run, other));
+    let term = term_of(run, other)?;
+    let missed = applied(run, other);
     run.perform(Fault::Sever(site, false)).await?;
     until(run, CAUGHT_UP_WITHIN, "it has caught up", |run| applied(run, site) >= missed).await?;
     wait(run, LED_WITHIN).await?;
-    if leader(run) != led || term_of(run, other)? != term {
+    if leader(run) != new_leader || term_of(run, other)? != term {
         return Err("its return deposed the leader".into());
     }
     run.settle().await.map(|_| ())
@@ -106,25 +114,26 @@ async fn cut_off(run: &mut Run, site: Site) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn a_leader_hangs(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = hung(&mut run).await;
+    let outcome = hang_leader(&mut run).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn hung(run: &mut Run) -> Result<(), String> {
+async fn hang_leader(run: &mut Run) -> Result<(), String> {
     for hangs_for in [LED_WITHIN, OUTAGE] {
         let old = leader(run).ok_or("nobody leads")?;
-        let goes_on = run.world.now() + hangs_for;
+        let resume_at = run.world.now() + hangs_for;
         run.perform(Fault::Hang(old, true)).await?;
         until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some_and(|leader| leader != old))
             .await?;
-        let led = leader(run);
+        let new_leader = leader(run);
         for site in (0..SITES).filter(|site| *site != old) {
             write(run, site).await?;
         }
-        run.until(goes_on).await?;
+
+        run.advance_to(resume_at).await?;
         run.perform(Fault::Hang(old, false)).await?;
         run.settle().await?;
-        if leader(run) != led {
+        if leader(run) != new_leader {
             return Err("its return deposed the leader".into());
         }
     }
@@ -142,11 +151,11 @@ pub async fn the_quorum_is_lost(seed: u64, time: Duration) -> Result<(), Failure
         Setup { buckets: 16, group: Some(topology::group(seed.is_multiple_of(2))), ..Setup::PLAIN },
     )
     .await?;
-    let outcome = without_quorum(&mut run, seed, time).await;
+    let outcome = lose_quorum(&mut run, seed, time).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn without_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), String> {
+async fn lose_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), String> {
     for site in 0..SITES {
         run.endpoints.push(Endpoint::new(run.world.clone(), site, access::mac(site)));
         run.perform(Fault::EndpointStart(site)).await?;
@@ -154,15 +163,15 @@ async fn without_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), 
     run.create_services();
     let end = run.world.now() + time;
     let max_pause = OUTAGE.max(time / 100);
-    for (at, fault) in faults::of_servers(seed, run.world.now()..end, max_pause) {
-        run.plan(at, ScheduledEvent::Fault(fault));
+    for (at, fault) in faults::draw_server_events(seed, run.world.now()..end, max_pause) {
+        run.schedule(at, ScheduledEvent::Fault(fault));
     }
     run.settle().await?;
 
     for (at, fault) in quorum_loss::draw(seed, SITES, run.routers.len(), run.world.now()..end, max_pause) {
-        run.plan(at, ScheduledEvent::Fault(fault));
+        run.schedule(at, ScheduledEvent::Fault(fault));
     }
-    run.until(end).await?;
+    run.advance_to(end).await?;
     run.heal().await?;
     run.settle().await.map(|_| ())
 }
@@ -173,20 +182,20 @@ async fn without_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), 
 /// The condition that did not hold.
 pub async fn a_leader_cannot_be_called(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = port_closed(&mut run).await;
+    let outcome = close_leaders_port(&mut run).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn port_closed(run: &mut Run) -> Result<(), String> {
+async fn close_leaders_port(run: &mut Run) -> Result<(), String> {
     let old = leader(run).ok_or("nobody leads")?;
     run.perform(Fault::ClosePort(old, true)).await?;
     until(run, 2 * LED_WITHIN, "another one leads", |run| leader(run).is_some_and(|leader| leader != old)).await?;
-    let led = leader(run);
+    let new_leader = leader(run);
     wait(run, OUTAGE).await?;
     for site in (0..SITES).filter(|site| *site != old) {
         write(run, site).await?;
     }
-    if leader(run) != led || has_quorum(run, old) {
+    if leader(run) != new_leader || has_quorum(run, old) {
         return Err(format!("site {:?} leads, and the old leader has a quorum: {}", leader(run), has_quorum(run, old)));
     }
     run.perform(Fault::ClosePort(old, false)).await?;
@@ -199,23 +208,26 @@ async fn port_closed(run: &mut Run) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn a_leader_loses_its_majority(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = left_alone(&mut run).await;
+    let outcome = lose_followers(&mut run).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn left_alone(run: &mut Run) -> Result<(), String> {
+async fn lose_followers(run: &mut Run) -> Result<(), String> {
     let site = leader(run).ok_or("nobody leads")?;
     run.perform(Fault::Sever(site, true)).await?;
     run.perform(Fault::Sever((site + 1) % SITES, true)).await?;
     let names_a_leader = |node: &Node| node.store().is_some_and(|store| store.status().leader == Some(store.id()));
     let is_known = |run: &Run| (0..SITES).all(|any| !has_quorum(run, any)) && !run.nodes.iter().any(names_a_leader);
     until(run, LED_WITHIN, "all report the loss of the quorum", is_known).await?;
+
     if write(run, site).await.is_ok() {
         return Err("a write has succeeded without a quorum".into());
     }
+
+    // The refused write would have created a metanet.
     run.heal().await?;
     run.settle().await?;
-    match run.nodes[site].known(|model| model.metanets().count()) {
+    match run.nodes[site].read_known(|model| model.metanets().count()) {
         Some(0) => write(run, site).await,
         _ => Err("the refused write was applied later".into()),
     }
@@ -227,16 +239,16 @@ async fn left_alone(run: &mut Run) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn leadership_is_handed_over(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = handed_over(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = hand_over_in_turn(&mut run, site_of_seed(seed)).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn handed_over(run: &mut Run, through: Site) -> Result<(), String> {
+async fn hand_over_in_turn(run: &mut Run, through: Site) -> Result<(), String> {
     for _ in 0..SITES {
         let old = leader(run).ok_or("nobody leads")?;
         let next = (old + 1) % SITES;
         let store = run.nodes[old].store().ok_or("a node is off")?;
-        store.hand_over_leadership(Some(run.nodes[next].process().0), LED_WITHIN).await.map_err(|e| e.to_string())?;
+        store.hand_over_leadership(Some(run.nodes[next].id()), LED_WITHIN).await.map_err(|e| e.to_string())?;
         until(run, ROUND_TRIP, "the chosen one leads", |run| leader(run) == Some(next)).await?;
         write(run, through).await?;
     }
@@ -253,16 +265,18 @@ fn has_quorum(run: &Run, site: Site) -> bool {
 /// The condition that did not hold.
 pub async fn a_snapshot_is_interrupted(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = interrupted(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = interrupt_snapshots(&mut run, site_of_seed(seed)).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn interrupted(run: &mut Run, site: Site) -> Result<(), String> {
+async fn interrupt_snapshots(run: &mut Run, site: Site) -> Result<(), String> {
     run.perform(Fault::Crash(site)).await?;
     until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some()).await?;
-    for _ in 0..MANY {
+    for _ in 0..MANY_WRITES {
         write(run, (site + 1) % SITES).await?;
     }
+
+    // With a slow disk, the power fails at different steps of storing the snapshot.
     run.perform(Fault::Disk(site, Some(Duration::from_secs(2)))).await?;
     for n in 1..8 {
         // An unusable directory is an error here.
@@ -270,6 +284,7 @@ async fn interrupted(run: &mut Run, site: Site) -> Result<(), String> {
         wait(run, Duration::from_millis(500) * n).await?;
         run.perform(Fault::Crash(site)).await?;
     }
+
     run.perform(Fault::Disk(site, None)).await?;
     run.perform(Fault::Boot(site)).await?;
     run.settle().await.map(|_| ())
@@ -281,43 +296,38 @@ async fn interrupted(run: &mut Run, site: Site) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn a_replaced_controller_returns(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let outcome = replaced(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = restart_replaced(&mut run, site_of_seed(seed)).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn replaced(run: &mut Run, site: Site) -> Result<(), String> {
+async fn restart_replaced(run: &mut Run, site: Site) -> Result<(), String> {
     run.perform(Fault::Crash(site)).await?;
     run.perform(Fault::Replace(site)).await?;
     run.settle().await?;
-    let term = term(run)?;
+    let term = highest_term(run)?;
+
     run.replaced_nodes[0].start().await?;
-    let says =
+    let failure_text =
         |run: &Run| run.replaced_nodes[0].store().and_then(|store| store.failure()).map(|failure| failure.to_string());
-    until(run, LED_WITHIN, "it says that it was replaced", |run| says(run).is_some()).await?;
-    let text = says(run).unwrap_or_default();
+    until(run, LED_WITHIN, "it says that it was replaced", |run| failure_text(run).is_some()).await?;
+    let text = failure_text(run).unwrap_or_default();
     if !text.contains(&format!("node {} has taken its place", SITES + 1)) {
         return Err(format!("it does not say who replaced it: {text}"));
     }
+
     run.replaced_nodes[0].crash();
-    if self::term(run)? != term {
+    if highest_term(run)? != term {
         return Err("its return deposed the leader".into());
     }
     run.settle().await.map(|_| ())
 }
 
 /// Waits until a condition holds, at most for `within`.
-async fn until(run: &mut Run, within: Duration, what: &str, so: impl Fn(&Run) -> bool) -> Result<(), String> {
-    let patience = run.world.now() + within;
-    while !so(run) {
-        if run.world.now() >= patience {
-            return Err(format!("{what}: not within {within:?}"));
-        }
-        wait(run, LOOK).await?;
-    }
-    Ok(())
+async fn until(run: &mut Run, within: Duration, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), String> {
+    poll_until(run, POLL_INTERVAL, within, what, holds).await
 }
 
-/// A write without an effect on the state.
+/// Writes through a controller. The command is always the same, and creates a metanet that nothing uses.
 async fn write(run: &Run, through: Site) -> Result<(), String> {
     command(run, through, |at| Command::PutMetanet { at, metanet: access::metanet() }).await.map(|_| ())
 }
@@ -325,20 +335,27 @@ async fn write(run: &Run, through: Site) -> Result<(), String> {
 /// The leader's site, if another controller confirms it.
 fn leader(run: &Run) -> Option<Site> {
     let statuses: Vec<_> = run.nodes.iter().map(|node| node.store().map(|store| store.status())).collect();
-    let leads = |status: &dmux_raft_store::Status| {
-        let followers = statuses.iter().flatten().filter(|other| other.leader == Some(status.id)).count();
-        status.leader == Some(status.id) && followers > 1
-    };
-    statuses.iter().position(|status| status.as_ref().is_some_and(leads))
+    for (site, status) in statuses.iter().enumerate() {
+        let Some(status) = status else { continue };
+        let naming_it = statuses.iter().flatten().filter(|any| any.leader == Some(status.id)).count();
+        if status.leader == Some(status.id) && naming_it > 1 {
+            return Some(site);
+        }
+    }
+    None
 }
 
 fn term_of(run: &Run, site: Site) -> Result<u64, String> {
     Ok(run.nodes[site].store().ok_or("a node is off")?.status().term)
 }
 
-/// The common term of all controllers.
-fn term(run: &Run) -> Result<u64, String> {
-    (0..SITES).map(|site| term_of(run, site)).try_fold(0, |highest, term| Ok(highest.max(term?)))
+/// The highest term of any controller.
+fn highest_term(run: &Run) -> Result<u64, String> {
+    let mut highest = 0;
+    for site in 0..SITES {
+        highest = highest.max(term_of(run, site)?);
+    }
+    Ok(highest)
 }
 
 /// The last log index that a controller has applied.

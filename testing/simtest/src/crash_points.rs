@@ -66,6 +66,14 @@ pub struct PlannedCrash {
     pub applied: Box<dyn Fn(&Model) -> bool + Send>,
 }
 
+impl PlannedCrash {
+    /// Whether this step of a site's controller causes the crash. All steps but one are those of the endpoint's own site.
+    fn is_caused_by(&self, site: Site, point: FaultPoint) -> bool {
+        let is_right_site = if point == FaultPoint::AppliedElsewhere { site != self.home } else { site == self.home };
+        point == self.point && is_right_site
+    }
+}
+
 impl fmt::Debug for PlannedCrash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} of site {}, where site {} crashes", self.point, self.home, self.victim)
@@ -78,9 +86,11 @@ pub struct CrashPoints(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    set: Option<(PlannedCrash, oneshot::Sender<()>)>,
-    /// The request has arrived.
-    heard: bool,
+    /// The crash that has not happened yet, and the channel that reports it.
+    planned: Option<(PlannedCrash, oneshot::Sender<()>)>,
+    /// The request has arrived. Earlier steps belong to other requests.
+    has_request: bool,
+    /// The sites whose controllers have crashed, and have not been restarted.
     dead: BTreeSet<Site>,
 }
 
@@ -91,11 +101,12 @@ impl CrashPoints {
 
     /// Plans a crash. The returned receiver resolves when the controller has crashed; then call
     /// [`finish_crash`](Self::finish_crash).
-    pub fn set(&self, trap: PlannedCrash) -> oneshot::Receiver<()> {
-        let (fire, fired) = oneshot::channel();
+    pub fn plan(&self, crash: PlannedCrash) -> oneshot::Receiver<()> {
+        let (report, crashed) = oneshot::channel();
         let mut state = self.state();
-        (state.heard, state.set) = (trap.by_operator, Some((trap, fire)));
-        fired
+        state.has_request = crash.by_operator;
+        state.planned = Some((crash, report));
+        crashed
     }
 
     /// Whether a site's controller has crashed.
@@ -114,18 +125,17 @@ impl CrashPoints {
         if state.dead.contains(&site) {
             return true;
         }
-        if point == FaultPoint::Heard && state.set.as_ref().is_some_and(|(trap, _)| trap.home == site) {
-            state.heard = true;
+
+        if point == FaultPoint::Heard && state.planned.as_ref().is_some_and(|(crash, _)| crash.home == site) {
+            state.has_request = true;
         }
-        let heard = state.heard;
-        let springs = |(trap, _): &mut (PlannedCrash, _)| {
-            trap.point == point && heard && (trap.home == site) != (point == FaultPoint::AppliedElsewhere)
-        };
-        if let Some((trap, fire)) = state.set.take_if(springs) {
-            state.dead.insert(trap.victim);
-            // The test has given up waiting, so the crash is cancelled.
-            if fire.send(()).is_err() {
-                state.dead.remove(&trap.victim);
+        if state.has_request
+            && let Some((crash, report)) = state.planned.take_if(|(crash, _)| crash.is_caused_by(site, point))
+        {
+            state.dead.insert(crash.victim);
+            // If the test has given up waiting, the crash is cancelled.
+            if report.send(()).is_err() {
+                state.dead.remove(&crash.victim);
             }
         }
         state.dead.contains(&site)
@@ -133,9 +143,9 @@ impl CrashPoints {
 
     /// Reports the state that a site's controller has applied.
     pub fn applied(&self, site: Site, model: &Model) {
-        let point = match &self.state().set {
-            Some((trap, _)) if (trap.applied)(model) && trap.home == site => FaultPoint::Applied,
-            Some((trap, _)) if (trap.applied)(model) => FaultPoint::AppliedElsewhere,
+        let point = match &self.state().planned {
+            Some((crash, _)) if (crash.applied)(model) && crash.home == site => FaultPoint::Applied,
+            Some((crash, _)) if (crash.applied)(model) => FaultPoint::AppliedElsewhere,
             _ => return,
         };
         self.reached(site, point);

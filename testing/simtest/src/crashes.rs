@@ -1,5 +1,8 @@
-//! A controller crashes at each step of a request by an endpoint or an operator. Nothing leaks, the capacity is
-//! accounted for, and a retry succeeds.
+//! Scenarios of metalinks, above all: a controller crashes at a chosen step of a request by an endpoint or an operator. Nothing
+//! leaks, the capacity is accounted for, and a retry succeeds.
+//!
+//! A *metalink* is an endpoint's leased share of an access link, with an identifier (MLI) and a rate. The link here has room for
+//! exactly one, so a leaked metalink would block the next. Each scenario compares the endpoint, all replicas and the switch.
 
 use std::fmt;
 use std::ops::Bound;
@@ -9,6 +12,7 @@ use dmux_controller::internal::model::{Admission, Command, Metalink, Metanet, Mo
 use dmux_host::endpoint::{ActiveMetalink, Event};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::Lease;
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::access;
@@ -17,16 +21,17 @@ use crate::endpoint::{Endpoint, EndpointView};
 use crate::faults::Fault;
 use crate::node::Node;
 use crate::run::{Failure, Run};
-use crate::scenarios::{command, settled_cluster, wait, with_log};
+use crate::scenarios::{command, create_link_and_metanet, settled_cluster, wait, with_log};
 use crate::topology::{ACCESS_PORT, Site};
 use crate::world::Clock;
 
+/// The endpoint's site.
 const HOME: Site = 0;
 /// Downtime of a crashed controller.
 const DOWNTIME: Duration = Duration::from_secs(3);
 /// Timeout for the result of the request, and for reaching a crash point.
-const PATIENCE: Duration = Duration::from_secs(40);
-const LOOK: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of an operator's attempts, which take longer than the cluster needs to recover.
 const OPERATOR_TRIES: usize = 30;
 
@@ -64,13 +69,14 @@ impl Request {
     }
 }
 
+/// One case of [`nothing_leaks`].
 #[derive(Debug, Clone, Copy)]
 pub struct Crash {
-    /// During this request, ...
+    /// The request that the crash interrupts.
     pub request: Request,
-    /// ... at this step, ...
+    /// The step of the request at which the crash happens.
     pub point: FaultPoint,
-    /// ... the controller of this site crashes. The endpoint is at site 0; the leader depends on the seed.
+    /// The site whose controller crashes. The endpoint is at site 0; the leader depends on the seed.
     pub victim: usize,
 }
 
@@ -87,7 +93,7 @@ impl fmt::Display for Crash {
 pub async fn nothing_leaks(seed: u64, crash: Crash) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
-    let outcome = crashed(&mut run, &mut endpoint, crash).await.map_err(|what| format!("{crash}: {what}"));
+    let outcome = request_with_crash(&mut run, &mut endpoint, crash).await.map_err(|what| format!("{crash}: {what}"));
     with_log(seed, &run, outcome).await
 }
 
@@ -98,25 +104,25 @@ pub async fn nothing_leaks(seed: u64, crash: Crash) -> Result<(), Failure> {
 pub async fn an_endpoint_dies(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
-    let outcome = died(&mut run, &mut endpoint).await;
+    let outcome = lose_endpoint(&mut run, &mut endpoint).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn died(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
+async fn lose_endpoint(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
     prepare(run).await?;
     endpoint.start(access::wanted(Lease::Long));
-    let held = connected(run, endpoint).await?;
+    let held = wait_for_metalink(run, endpoint).await?;
     // Several renewals.
     wait(run, 3 * Duration::from_millis(access::LONG_LEASE_MS)).await?;
     has_exactly(run, &held).await?;
-    endpoint.pull();
-    let until = metalink(run)?.until;
-    let clock = |run: &Run| u64::try_from(run.world.wall(Clock::Site(HOME)).as_millis()).unwrap_or(u64::MAX);
-    while clock(run) < until {
-        if metalink(run).is_err() {
+
+    endpoint.power_off();
+    let lease_end = only_metalink(run)?.until;
+    while run.world.unix_ms(Clock::Site(HOME)) < lease_end {
+        if only_metalink(run).is_err() {
             return Err("the metalink ended before its lease".into());
         }
-        wait(run, LOOK).await?;
+        wait(run, POLL_INTERVAL).await?;
     }
     wait(run, DOWNTIME).await?;
     has_nothing(run).await
@@ -130,30 +136,33 @@ async fn died(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
 pub async fn a_metalink_outlasts_the_quorum(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
-    let outcome = outlasted(&mut run, &mut endpoint).await;
+    let outcome = outlast_quorum(&mut run, &mut endpoint).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn outlasted(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
+async fn outlast_quorum(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
     prepare(run).await?;
     endpoint.start(access::wanted(Lease::Long));
-    let first = connected(run, endpoint).await?;
+    let first = wait_for_metalink(run, endpoint).await?;
     wait(run, DOWNTIME).await?;
+
     run.perform(Fault::Sever(HOME, true)).await?;
     for _ in 0..2 {
         wait(run, Duration::from_millis(access::LONG_LEASE_MS * 3 / 2)).await?;
         run.perform(Fault::Crash(HOME)).await?;
         run.perform(Fault::Boot(HOME)).await?;
     }
-    wait(run, PATIENCE).await?;
+    wait(run, TIMEOUT).await?;
+
     let is_programmed = run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) == Some(1);
-    if !is_programmed || endpoint.belief().held.is_none_or(|held| held.mli != first.mli) {
-        return Err(format!("it had {first:?} and has {:?}", endpoint.belief().held));
+    if !is_programmed || endpoint.view().held.is_none_or(|held| held.mli != first.mli) {
+        return Err(format!("it had {first:?} and has {:?}", endpoint.view().held));
     }
+
     run.perform(Fault::Sever(HOME, false)).await?;
-    until(run, "the lease has ended", |_| endpoint.belief().held.is_none_or(|held| held.mli != first.mli)).await?;
+    until(run, "the lease has ended", |_| endpoint.view().held.is_none_or(|held| held.mli != first.mli)).await?;
     wait(run, Duration::from_secs(2)).await?;
-    has_exactly(run, &endpoint.belief().held.ok_or("the endpoint pauses before it connects again")?).await
+    has_exactly(run, &endpoint.view().held.ok_or("the endpoint pauses before it connects again")?).await
 }
 
 /// All metalinks.
@@ -161,7 +170,7 @@ fn metalinks(model: &Model) -> Vec<Metalink> {
     model.metalinks_from(Bound::Unbounded).cloned().collect()
 }
 
-async fn crashed(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+async fn request_with_crash(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
     prepare(run).await?;
     match crash.request {
         Request::Connect => connect(run, endpoint, crash).await?,
@@ -171,83 +180,99 @@ async fn crashed(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result
             run.nodes.iter().for_each(Node::connect_metanet_owner);
             connect(run, endpoint, crash).await?;
         }
-        Request::Renew | Request::Release | Request::Adjust | Request::Revoke => {
-            endpoint.start(access::wanted(Lease::Long));
-            let held = connected(run, endpoint).await?;
-            run.settle().await?;
-            match crash.request {
-                Request::Renew => renew(run, endpoint, crash, held).await?,
-                Request::Adjust => adjust(run, endpoint, crash, held).await?,
-                Request::Revoke => revoke(run, endpoint, crash, held).await?,
-                _ => {
-                    let fired = run.world.traps.set(trap(crash, |model| metalinks(model).is_empty()));
-                    endpoint.leave();
-                    await_crash(run, crash, fired).await?;
-                }
-            }
-        }
+        Request::Renew => renew(run, endpoint, crash).await?,
+        Request::Release => release(run, endpoint, crash).await?,
+        Request::Adjust => adjust(run, endpoint, crash).await?,
+        Request::Revoke => revoke(run, endpoint, crash).await?,
     }
+
     // In any case, nothing remains after the endpoint has left.
     endpoint.leave();
-    until(run, "the endpoint has left", |_| endpoint.belief().stopped).await?;
+    until(run, "the endpoint has left", |_| endpoint.view().stopped).await?;
     has_nothing(run).await
 }
 
-async fn connect(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
-    let fired = run.world.traps.set(trap(crash, |model| !metalinks(model).is_empty()));
+/// Gives the endpoint its metalink without a crash, and lets the cluster settle.
+async fn connect_undisturbed(run: &mut Run, endpoint: &mut Endpoint) -> Result<ActiveMetalink, String> {
     endpoint.start(access::wanted(Lease::Long));
-    let first = await_crash(run, crash, fired).await?;
-    let held = connected(run, endpoint).await?;
+    let held = wait_for_metalink(run, endpoint).await?;
+    run.settle().await?;
+    Ok(held)
+}
+
+async fn release(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+    connect_undisturbed(run, endpoint).await?;
+    let crashed = plan_crash(run, crash, |model| metalinks(model).is_empty());
+    endpoint.leave();
+    await_crash(run, crash, crashed).await?;
+    Ok(())
+}
+
+async fn connect(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+    let crashed = plan_crash(run, crash, |model| !metalinks(model).is_empty());
+    endpoint.start(access::wanted(Lease::Long));
+    let first = await_crash(run, crash, crashed).await?;
+    let held = wait_for_metalink(run, endpoint).await?;
     if first.as_ref().is_some_and(|first| first.mli.0 != held.mli) {
         return Err(format!("{first:?} was claimed, and the endpoint has {held:?}"));
     }
     has_exactly(run, &held).await?;
-    // Temporary refusals are allowed; there must be only one decision.
-    let passing = |code: &RefusalCode| matches!(code, RefusalCode::ClusterUnavailable | RefusalCode::Busy);
-    let wrong = |event: &Event| match event {
-        Event::Refused { code, .. } => !passing(code),
-        Event::Gone { .. } => true,
-        _ => false,
-    };
-    match endpoint.belief().events.iter().find(|event| wrong(event)) {
+
+    match endpoint.view().events.iter().find(|event| is_final_failure(event)) {
         Some(event) => Err(format!("unexpected event {event:?}")),
         None => Ok(()),
     }
 }
 
-async fn renew(run: &mut Run, endpoint: &Endpoint, crash: Crash, held: ActiveMetalink) -> Result<(), String> {
-    let until = metalink(run)?.until;
-    let fired = run.world.traps.set(trap(crash, move |model| metalinks(model).iter().any(|m| m.until > until)));
-    await_crash(run, crash, fired).await?;
-    wait(run, PATIENCE).await?;
-    let now = endpoint.belief().held;
+/// Whether an event shows a second decision on the request. Temporary refusals are no decisions.
+fn is_final_failure(event: &Event) -> bool {
+    match event {
+        Event::Refused { code, .. } => !matches!(code, RefusalCode::ClusterUnavailable | RefusalCode::Busy),
+        Event::Gone { .. } => true,
+        _ => false,
+    }
+}
+
+async fn renew(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+    let held = connect_undisturbed(run, endpoint).await?;
+    let until = only_metalink(run)?.until;
+    let crashed = plan_crash(run, crash, move |model| metalinks(model).iter().any(|m| m.until > until));
+    await_crash(run, crash, crashed).await?;
+
+    wait(run, TIMEOUT).await?;
+    let now = endpoint.view().held;
     let renewed = now.filter(|now| now.mli == held.mli && now.until > held.until);
     has_exactly(run, &renewed.ok_or(format!("it had {held:?} and has {now:?}"))?).await
 }
 
-async fn adjust(run: &mut Run, endpoint: &Endpoint, crash: Crash, held: ActiveMetalink) -> Result<(), String> {
-    let (metalink, rate) = (metalink(run)?.id(), access::RATE / 3);
-    let fired = run.world.traps.set(trap(crash, move |model| metalinks(model).iter().any(|m| m.rate == rate)));
+async fn adjust(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+    let held = connect_undisturbed(run, endpoint).await?;
+    let metalink = only_metalink(run)?.id();
+    let rate = access::RATE / 3;
+    let crashed = plan_crash(run, crash, move |model| metalinks(model).iter().any(|m| m.rate == rate));
     let asked = operator(run, move |at| Command::AdjustMetalink { at, metalink, rate });
-    await_crash(run, crash, fired).await?;
+    await_crash(run, crash, crashed).await?;
     asked.await.map_err(|e| e.to_string())??;
+
     until(run, "the endpoint has its new rate", |_| {
-        endpoint.belief().held.is_some_and(|now| (now.mli, now.rate) == (held.mli, rate))
+        endpoint.view().held.is_some_and(|now| (now.mli, now.rate) == (held.mli, rate))
     })
     .await?;
     has_exactly(run, &ActiveMetalink { rate, ..held }).await
 }
 
-async fn revoke(run: &mut Run, endpoint: &Endpoint, crash: Crash, held: ActiveMetalink) -> Result<(), String> {
-    let metalink = metalink(run)?.id();
+async fn revoke(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
+    let held = connect_undisturbed(run, endpoint).await?;
+    let metalink = only_metalink(run)?.id();
     let gone = move |model: &Model| model.metalink(metalink).is_none();
-    let fired = run.world.traps.set(trap(crash, gone));
+    let crashed = plan_crash(run, crash, gone);
     let asked = operator(run, move |at| Command::ReleaseMetalink { at, metalink });
-    await_crash(run, crash, fired).await?;
+    await_crash(run, crash, crashed).await?;
     asked.await.map_err(|e| e.to_string())??;
-    let another = |belief: EndpointView| belief.held.filter(|now| now.mli != held.mli);
-    until(run, "the endpoint has another metalink", |_| another(endpoint.belief()).is_some()).await?;
-    has_exactly(run, &another(endpoint.belief()).ok_or("it lost the other one")?).await
+
+    let another = |view: EndpointView| view.held.filter(|now| now.mli != held.mli);
+    until(run, "the endpoint has another metalink", |_| another(endpoint.view()).is_some()).await?;
+    has_exactly(run, &another(endpoint.view()).ok_or("it lost the other one")?).await
 }
 
 /// An operator sends a command to one controller after the other, first to the endpoint's own, until one answers.
@@ -256,11 +281,11 @@ fn operator(run: &Run, command: impl Fn(u64) -> Command + Send + 'static) -> Joi
     let world = run.world.clone();
     tokio::spawn(async move {
         for store in stores.iter().cycle().take(OPERATOR_TRIES) {
-            let at = u64::try_from(world.wall(Clock::Site(HOME)).as_millis()).unwrap_or(u64::MAX);
-            match store.propose_as::<Reply>(command(at), LOOK * 10).await {
+            let at = world.unix_ms(Clock::Site(HOME));
+            match store.propose_as::<Reply>(command(at), POLL_INTERVAL * 10).await {
                 Ok((_, Reply::Refused(why))) => return Err(format!("an operator is refused: {why}")),
                 Ok(_) => return Ok(()),
-                Err(_) => tokio::time::sleep(LOOK).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         Err("no controller answers an operator".into())
@@ -272,37 +297,27 @@ async fn has_nothing(run: &mut Run) -> Result<(), String> {
     run.settle().await?;
     for node in &run.nodes {
         let store = node.store().ok_or("a node is off")?;
-        let (left, promised) = store.read(|r| (metalinks(r), r.link_use(&access::key(HOME)).long));
+        let (left, promised) = store.read(|state| (metalinks(state), state.link_use(&access::key(HOME)).long));
         if !left.is_empty() || promised != 0 {
             return Err(format!("node {} has {left:?} and {promised} bit/s promised when all have left", store.id()));
         }
     }
-    if run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) != Some(0) {
-        return Err(format!(
-            "the switch has metalinks of it: {:?}",
-            run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME))
-        ));
+    match run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) {
+        Some(0) => Ok(()),
+        other => Err(format!("the switch has metalinks of it: {other:?}")),
     }
-    Ok(())
 }
 
 /// Creates a metanet that admits endpoints without asking its owner, and an access link with capacity for one metalink.
 async fn prepare(run: &Run) -> Result<(), String> {
-    let (link, metanet) = (access::link(HOME, access::SHORT_LEASE_MS), access::metanet());
-    for reply in [
-        command(run, 0, |at| Command::PutAccessLink { at, link }).await?,
-        command(run, 1, |at| Command::PutMetanet { at, metanet }).await?,
-    ] {
-        if reply != Reply::Done {
-            return Err(format!("preparing answers {reply:?}"));
-        }
-    }
-    Ok(())
+    create_link_and_metanet(run, access::link(HOME, access::SHORT_LEASE_MS), access::metanet()).await
 }
 
-fn trap(crash: Crash, applied: impl Fn(&Model) -> bool + Send + 'static) -> PlannedCrash {
+/// Plans the crash. `applied` tells whether a state has the effect of the request. The result resolves at the crash.
+fn plan_crash(run: &Run, crash: Crash, applied: impl Fn(&Model) -> bool + Send + 'static) -> oneshot::Receiver<()> {
     let Crash { request, point, victim } = crash;
-    PlannedCrash { point, home: HOME, victim, by_operator: request.is_operators(), applied: Box::new(applied) }
+    let by_operator = request.is_operators();
+    run.world.crash_points.plan(PlannedCrash { point, home: HOME, victim, by_operator, applied: Box::new(applied) })
 }
 
 /// Waits until a controller reaches the crash point, then cuts its power for a while. Returns the metalink that the
@@ -310,21 +325,23 @@ fn trap(crash: Crash, applied: impl Fn(&Model) -> bool + Send + 'static) -> Plan
 async fn await_crash(
     run: &mut Run,
     crash: Crash,
-    mut fired: tokio::sync::oneshot::Receiver<()>,
+    mut crashed: oneshot::Receiver<()>,
 ) -> Result<Option<Metalink>, String> {
-    let patience = run.world.now() + PATIENCE;
+    let deadline = run.world.now() + TIMEOUT;
     // Without a poll interval, because the power must be cut at the very moment of the crash.
-    let waited = tokio::time::timeout_at(run.world.at(patience), &mut fired).await;
+    let waited = tokio::time::timeout_at(run.world.at(deadline), &mut crashed).await;
     if !matches!(waited, Ok(Ok(()))) {
         return Err("this point is never reached".into());
     }
     run.perform(Fault::Crash(crash.victim)).await?;
-    run.world.traps.finish_crash(crash.victim);
+    run.world.crash_points.finish_crash(crash.victim);
+
     let mut first = None;
-    for _ in 0..DOWNTIME.as_millis() / LOOK.as_millis() {
-        wait(run, LOOK).await?;
-        first = first.or_else(|| metalink(run).ok());
+    for _ in 0..DOWNTIME.as_millis() / POLL_INTERVAL.as_millis() {
+        wait(run, POLL_INTERVAL).await?;
+        first = first.or_else(|| only_metalink(run).ok());
     }
+
     run.perform(Fault::Boot(crash.victim)).await?;
     if crash.request == Request::ConnectByOperator {
         run.nodes[crash.victim].connect_metanet_owner();
@@ -333,25 +350,26 @@ async fn await_crash(
 }
 
 /// The only metalink, from any controller's replica.
-fn metalink(run: &Run) -> Result<Metalink, String> {
-    let mut known = run.nodes.iter().filter_map(|node| node.store()?.read(|r| metalinks(r).into_iter().next()));
+fn only_metalink(run: &Run) -> Result<Metalink, String> {
+    let mut known = run.nodes.iter().filter_map(|node| node.store()?.read(|state| metalinks(state).into_iter().next()));
     known.next().ok_or("no controller has a metalink".into())
 }
 
-async fn until(run: &mut Run, what: &str, mut so: impl FnMut(&Run) -> bool) -> Result<(), String> {
-    let patience = run.world.now() + PATIENCE;
-    while !so(run) {
-        if run.world.now() > patience {
-            return Err(format!("{what}: not within {PATIENCE:?}"));
+/// Waits until a condition holds, at most for [`TIMEOUT`].
+async fn until(run: &mut Run, what: &str, mut holds: impl FnMut(&Run) -> bool) -> Result<(), String> {
+    let deadline = run.world.now() + TIMEOUT;
+    while !holds(run) {
+        if run.world.now() > deadline {
+            return Err(format!("{what}: not within {TIMEOUT:?}"));
         }
-        wait(run, LOOK).await?;
+        wait(run, POLL_INTERVAL).await?;
     }
     Ok(())
 }
 
-async fn connected(run: &mut Run, endpoint: &Endpoint) -> Result<ActiveMetalink, String> {
-    until(run, "the endpoint has a metalink", |_| endpoint.belief().held.is_some()).await?;
-    endpoint.belief().held.ok_or("it lost its metalink".into())
+async fn wait_for_metalink(run: &mut Run, endpoint: &Endpoint) -> Result<ActiveMetalink, String> {
+    until(run, "the endpoint has a metalink", |_| endpoint.view().held.is_some()).await?;
+    endpoint.view().held.ok_or("it lost its metalink".into())
 }
 
 /// Checks that the cluster, all controllers and the switch have the endpoint's metalink and no other.
@@ -360,7 +378,7 @@ async fn has_exactly(run: &mut Run, held: &ActiveMetalink) -> Result<(), String>
     run.settle().await?;
     for node in &run.nodes {
         let store = node.store().ok_or("a node is off")?;
-        let (all, promised) = store.read(|r| (metalinks(r), r.link_use(&access::key(HOME)).long));
+        let (all, promised) = store.read(|state| (metalinks(state), state.link_use(&access::key(HOME)).long));
         let same = |m: &Metalink| m.mli.0 == held.mli && m.rate == held.rate && m.endpoint.mac == access::mac(HOME);
         if all.len() != 1 || !all.iter().all(same) || promised != held.rate {
             return Err(format!(

@@ -1,4 +1,6 @@
-//! Two controllers with the same gateway id in their configurations.
+//! Scenarios in which two controllers have the same gateway id in their configurations.
+//!
+//! The cluster records which Raft node *owns* each gateway. Only the owner gets an *epoch*, with which it may write the switch.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -8,12 +10,12 @@ use dmux_controller::internal::model::{Command, Gateway, Level, Reply};
 use crate::node::Node;
 use crate::outages::wait_for_newest_format;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_with, wait, with_log};
+use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_with, site_of_seed, wait, with_log};
 use crate::setup::Setup;
 use crate::topology::{Site, gateway};
 
-/// Several times the lifetime of a registration without keepalives.
-const A_WHILE: u32 = 15;
+/// In seconds: several times the lifetime of a registration without keepalives.
+const OBSERVATION_S: u32 = 15;
 
 /// A controller joins with another site's gateway id. The site is not affected until an operator transfers the gateway:
 /// then the new controller owns it and the old one releases it. The same works in the other direction.
@@ -22,20 +24,22 @@ const A_WHILE: u32 = 15;
 /// The condition that did not hold.
 pub async fn a_gateway_id_is_copied(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let site = usize::try_from(seed).unwrap_or(0) % SITES;
+    let site = site_of_seed(seed);
     let mut copy = run.nodes[site].copy(SITES as u64 + 1);
-    let outcome = copied(&mut run, site, &mut copy).await;
+    let outcome = join_and_hand_over(&mut run, site, &mut copy).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn copied(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String> {
+async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String> {
     wait_for_newest_format(run).await?;
-    let owner = run.nodes[site].process().0;
+    let owner = run.nodes[site].id();
+
+    // The copy joins the cluster, but does not get the gateway.
     copy.start().await?;
-    for _ in 0..A_WHILE {
+    for _ in 0..OBSERVATION_S {
         wait(run, Duration::from_secs(1)).await?;
-        if copy.has_announced() {
-            return Err(format!("node {} has taken gateway {}", copy.process().0, gateway(site)));
+        if copy.has_epoch() {
+            return Err(format!("node {} has taken gateway {}", copy.id(), gateway(site)));
         }
     }
     if copy.store().is_none_or(|store| !store.status().voters.contains_key(&store.id())) {
@@ -43,8 +47,10 @@ async fn copied(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String
     }
     check_owner(run, site, owner)?;
     run.settle().await?;
-    let there = copy.process().0;
-    for (from, to) in [(owner, there), (there, owner)] {
+
+    // An operator hands the gateway over and back. After each swap, `copy` is the controller that has lost it.
+    let other_node = copy.id();
+    for (from, to) in [(owner, other_node), (other_node, owner)] {
         let reply = command(run, site, |at| Command::HandOver { at, gateway: gateway(site), from, to }).await?;
         if reply != Reply::Done {
             return Err(format!("handing it over from node {from} to node {to} answers {reply:?}"));
@@ -52,7 +58,7 @@ async fn copied(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String
         std::mem::swap(&mut run.nodes[site], copy);
         run.settle().await?;
         check_owner(run, site, to)?;
-        if copy.has_announced() {
+        if copy.has_epoch() {
             return Err(format!("node {from} goes on as gateway {}", gateway(site)));
         }
     }
@@ -67,29 +73,33 @@ async fn copied(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String
 /// The condition that did not hold.
 pub async fn a_gateway_is_taken_back(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster_with(seed, Setup { upgrade: Some(Level::V15), ..Setup::PLAIN }).await?;
-    let site = usize::try_from(seed).unwrap_or(0) % SITES;
-    let outcome = taken(&mut run, site).await;
+    let site = site_of_seed(seed);
+    let outcome = take_over(&mut run, site).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn taken(run: &mut Run, site: Site) -> Result<(), String> {
-    let (id, owner) = (gateway(site), run.nodes[site].process().0);
+async fn take_over(run: &mut Run, site: Site) -> Result<(), String> {
+    let id = gateway(site);
+    let owner = run.nodes[site].id();
     let store = run.nodes[site].store().ok_or("its controller is off")?;
-    let known = store.read(|r| r.gateway(id).cloned()).ok_or("it has not announced its epoch")?;
-    let node = run.nodes[(site + 1) % SITES].process().0;
+    let known = store.read(|state| state.gateway(id).cloned()).ok_or("it has not announced its epoch")?;
+
+    // These are the commands that a controller of the previous release with the copied id would propose.
+    let node = run.nodes[(site + 1) % SITES].id();
     let copied = Gateway { name: "copied".into(), unicast: Ipv4Addr::new(192, 0, 2, 99), node, ..known.clone() };
-    for taking in
+    for takeover in
         [Command::PutGateway { at: 0, gateway: copied }, Command::ClaimSwitch { at: 0, gateway: id, node, claim: 0 }]
     {
-        let reply = command(run, site, |_| taking).await?;
+        let reply = command(run, site, |_| takeover).await?;
         if let Some(refusal) = reply.refusal() {
             return Err(format!("the release before takes a gateway over without asking, and is told: {refusal}"));
         }
     }
+
     wait(run, Duration::from_secs(2)).await?;
     check_owner(run, site, owner)?;
     let store = run.nodes[site].store().ok_or("its controller is off")?;
-    if store.read(|r| r.gateway(id) != Some(&known) || r.owner(id).is_none_or(|has| has.node != owner)) {
+    if store.read(|state| state.gateway(id) != Some(&known) || state.owner(id).is_none_or(|now| now.node != owner)) {
         return Err(format!("gateway {id} is not what it was"));
     }
     run.settle().await.map(|_| ())
@@ -98,8 +108,8 @@ async fn taken(run: &mut Run, site: Site) -> Result<(), String> {
 /// Checks the owner of the gateway in every replica.
 fn check_owner(run: &Run, site: Site, node: u64) -> Result<(), String> {
     for store in run.nodes.iter().filter_map(Node::store) {
-        if !store.read(|r| r.is_held_by(gateway(site), node)) {
-            let now = store.read(|r| r.gateway(gateway(site)).cloned());
+        if !store.read(|state| state.is_held_by(gateway(site), node)) {
+            let now = store.read(|state| state.gateway(gateway(site)).cloned());
             return Err(format!("gateway {} is not node {node}'s: {now:?}", gateway(site)));
         }
     }

@@ -1,4 +1,5 @@
-//! An endpoint on a site's access LAN: the real state machine on a simulated switch port.
+//! An endpoint on a site's access LAN: the real state machine of `dmux endpoint` on a simulated switch port. It requests one
+//! *metalink*, a leased share of the access link. Runs and scenarios start and stop an [`Endpoint`], and read its view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use dmux_host::endpoint::{
     Action, ActiveMetalink, EndpointConfig, EndpointCore, Event, MetalinkRequest, Now, RetryPolicy,
 };
 use dmux_wire::MacAddr;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
@@ -17,11 +18,13 @@ use crate::world::{Clock, World};
 /// State and events of an endpoint, as it sees them.
 #[derive(Debug, Clone, Default)]
 pub struct EndpointView {
+    /// Its metalink.
     pub held: Option<ActiveMetalink>,
     /// All events so far.
     pub events: Vec<Event>,
     /// The endpoint has released everything, or has timed out doing so.
     pub stopped: bool,
+    /// It has had a metalink since its start.
     was_held: bool,
 }
 
@@ -30,29 +33,36 @@ pub struct Endpoint {
     world: Arc<World>,
     site: Site,
     mac: MacAddr,
-    belief: Arc<Mutex<EndpointView>>,
-    running: Option<(AbortHandle, Arc<Notify>)>,
+    view: Arc<Mutex<EndpointView>>,
+    running: Option<Running>,
 }
 
-fn lock(belief: &Mutex<EndpointView>) -> MutexGuard<'_, EndpointView> {
-    belief.lock()
+/// The handles of an endpoint's process.
+struct Running {
+    task: AbortHandle,
+    /// Asks the process to release its metalink and exit.
+    stop: Arc<Notify>,
 }
 
 impl Endpoint {
     /// A machine that is off.
     pub fn new(world: Arc<World>, site: Site, mac: MacAddr) -> Self {
-        Self { world, site, mac, belief: Arc::default(), running: None }
+        Self { world, site, mac, view: Arc::default(), running: None }
     }
 
     /// The endpoint's own view.
-    pub fn belief(&self) -> EndpointView {
-        lock(&self.belief).clone()
+    pub fn view(&self) -> EndpointView {
+        self.view.lock().clone()
     }
 
-    /// Whether it has its metalink, and whether it ever had since its start.
-    pub fn holds(&self) -> (bool, bool) {
-        let view = lock(&self.belief);
-        (view.held.is_some(), view.was_held)
+    /// Whether it has its metalink.
+    pub fn has_metalink(&self) -> bool {
+        self.view.lock().held.is_some()
+    }
+
+    /// Whether it has had a metalink since its start.
+    pub fn has_had_metalink(&self) -> bool {
+        self.view.lock().was_held
     }
 
     /// Whether the endpoint runs and is not leaving.
@@ -70,6 +80,7 @@ impl Endpoint {
         if self.is_running() {
             return;
         }
+
         let timers = RetryPolicy {
             max_retry: Duration::from_secs(4),
             refused_retry: Duration::from_secs(4),
@@ -78,40 +89,42 @@ impl Endpoint {
         };
         let config = EndpointConfig { mac: self.mac, wanted: vec![wanted], timers };
         let core = EndpointCore::new(config, None, self.world.net.bytes());
+
         let (inbox, frames) = mpsc::unbounded_channel();
         self.world.join_lan(self.site, self.mac, inbox);
         let stop = Arc::new(Notify::new());
         // A previous instance that is still leaving keeps a separate view.
-        self.belief = Arc::default();
-        let machine = Machine { world: self.world.clone(), site: self.site, core, belief: self.belief.clone() };
-        let task = tokio::spawn(machine.run(frames, stop.clone())).abort_handle();
-        self.running = Some((task, stop));
+        self.view = Arc::default();
+        let process = Process { world: self.world.clone(), site: self.site, core, view: self.view.clone() };
+        let task = tokio::spawn(process.run(frames, stop.clone())).abort_handle();
+        self.running = Some(Running { task, stop });
     }
 
     /// Releases everything and stops.
     pub fn leave(&mut self) {
-        if let Some((_, stop)) = self.running.take() {
+        if let Some(Running { stop, .. }) = self.running.take() {
             stop.notify_one();
         }
     }
 
     /// Cuts the power.
-    pub fn pull(&mut self) {
-        if let Some((task, _)) = self.running.take() {
+    pub fn power_off(&mut self) {
+        if let Some(Running { task, .. }) = self.running.take() {
             task.abort();
-            lock(&self.belief).held = None;
+            self.view.lock().held = None;
         }
     }
 }
 
-struct Machine {
+/// The task of an endpoint: it feeds the state machine, and performs its actions.
+struct Process {
     world: Arc<World>,
     site: Site,
     core: EndpointCore,
-    belief: Arc<Mutex<EndpointView>>,
+    view: Arc<Mutex<EndpointView>>,
 }
 
-impl Machine {
+impl Process {
     async fn run(mut self, mut frames: mpsc::UnboundedReceiver<Vec<u8>>, stop: Arc<Notify>) {
         let actions = self.core.start(self.now());
         self.perform(actions);
@@ -136,7 +149,7 @@ impl Machine {
             };
             self.perform(actions);
         }
-        lock(&self.belief).stopped = true;
+        self.view.lock().stopped = true;
     }
 
     fn now(&self) -> Now {
@@ -149,12 +162,15 @@ impl Machine {
                 Action::Send(frame) => self.world.from_endpoint(self.site, frame),
                 Action::Tell(event) => {
                     self.world.log(|| format!("endpoint: {event:?}"));
-                    lock(&self.belief).events.push(event);
+                    self.view.lock().events.push(event);
                 }
             }
         }
-        let mut view = lock(&self.belief);
+
+        let mut view = self.view.lock();
         view.held = self.core.held(0).copied();
-        view.was_held |= view.held.is_some();
+        if view.held.is_some() {
+            view.was_held = true;
+        }
     }
 }

@@ -1,4 +1,7 @@
-//! Faults of a run, generated from its seed.
+//! The faults of a run, and their generation from its seed. [`draw`] returns them with their times, and the `Run` applies each.
+//!
+//! A seed selects a few [`Kind`]s, and then some episodes of these kinds. Each episode yields one or more [`Fault`]s. The order
+//! of the random draws here determines which run a seed means, and tests name the seeds of rare failures.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use crate::topology::Site;
 use crate::topology::{CLUSTER_SITES, SERVERS};
 use crate::world::Clock;
 
-/// A fault, or its end.
+/// A fault, or its end. A `usize` is the number of a router, an endpoint, a cluster or a server.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     /// Drops all traffic from the first site to the second of each pair (`true`), or ends that.
@@ -84,50 +87,59 @@ impl Fault {
     }
 }
 
-/// Kinds of faults.
+/// The kinds of episodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
+    /// A site is cut off from all others.
     Partition,
+    /// One direction between two sites is cut.
     OneWay,
     Crash,
+    /// All controllers lose power.
     Blackout,
-    Switch,
-    Clock,
-    Weather,
-    Disk,
-    Router,
+    SwitchRestart,
+    WrongClock,
+    BadDatagrams,
+    SlowDisk,
+    RouterStop,
+    /// A router stops and starts repeatedly.
     Flap,
-    Move,
-    Liar,
-    Succession,
-    Wander,
-    LastWords,
-    Stall,
+    RouterMove,
+    /// A switch refuses or forgets updates.
+    FaultySwitch,
+    Replacement,
+    /// A router moves on from a site whose controller is partitioned.
+    MoveFromPartition,
+    /// A router dies soon after a move.
+    DeathAfterMove,
+    /// A router returns while its expiry is delayed.
+    StalledExpiry,
     Hang,
     Drain,
     Revoke,
-    Endpoint,
+    EndpointStop,
     ClosedPort,
     FullDisk,
 }
 
+/// The kinds that every run may have. The others need a feature of the [`Setup`].
 const KINDS: [Kind; 19] = [
-    Kind::Succession,
+    Kind::Replacement,
     Kind::Partition,
     Kind::OneWay,
     Kind::Crash,
     Kind::Blackout,
-    Kind::Switch,
-    Kind::Clock,
-    Kind::Weather,
-    Kind::Disk,
-    Kind::Router,
+    Kind::SwitchRestart,
+    Kind::WrongClock,
+    Kind::BadDatagrams,
+    Kind::SlowDisk,
+    Kind::RouterStop,
     Kind::Flap,
-    Kind::Move,
-    Kind::Liar,
-    Kind::Wander,
-    Kind::LastWords,
-    Kind::Stall,
+    Kind::RouterMove,
+    Kind::FaultySwitch,
+    Kind::MoveFromPartition,
+    Kind::DeathAfterMove,
+    Kind::StalledExpiry,
     Kind::Hang,
     Kind::ClosedPort,
     Kind::FullDisk,
@@ -143,174 +155,232 @@ pub fn draw(
     to: Duration,
 ) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed ^ 0xfa17);
-    let mut drawn = Vec::new();
-    // Few kinds per run, several times each, so that some runs focus on one kind and others mix many.
-    let mut of: Vec<Kind> = (0..random.random_range(1..6)).filter_map(|_| KINDS.choose(&mut random).copied()).collect();
-    for (on, kind) in [
+    let kinds = draw_kinds(&mut random, setup);
+
+    let mut faults = Vec::new();
+    for _ in 0..random.random_range(3..12) {
+        let begin = Duration::from_millis(random.random_range(from.as_millis() as u64..to.as_millis() as u64));
+        let end = begin + Duration::from_millis(random.random_range(300..8_000));
+        let Some(&kind) = kinds.choose(&mut random) else { continue };
+        let site = random.random_range(0..sites);
+        let router = random.random_range(0..routers);
+        Episode { random: &mut random, faults: &mut faults, setup, sites, site, router, begin, end }.draw(kind);
+    }
+
+    faults.sort_by_key(|(at, _)| *at);
+    faults
+}
+
+/// A run has few kinds, several times each, so that some runs focus on one kind and others mix many.
+fn draw_kinds(random: &mut StdRng, setup: &Setup) -> Vec<Kind> {
+    let mut kinds = Vec::new();
+    for _ in 0..random.random_range(1..6) {
+        kinds.extend(KINDS.choose(random).copied());
+    }
+
+    for (is_enabled, kind) in [
         (setup.dampening, Kind::Flap),
         (setup.draining, Kind::Drain),
         (setup.revocation, Kind::Revoke),
-        (setup.endpoints, Kind::Endpoint),
+        (setup.endpoints, Kind::EndpointStop),
     ] {
-        of.extend(on.then_some(kind));
-    }
-    for _ in 0..random.random_range(3..12) {
-        let at = Duration::from_millis(random.random_range(from.as_millis() as u64..to.as_millis() as u64));
-        let until = at + Duration::from_millis(random.random_range(300..8_000));
-        if let Some(kind) = of.choose(&mut random) {
-            one(&mut random, *kind, setup, sites, routers, at, until, &mut drawn);
+        if is_enabled {
+            kinds.push(kind);
         }
     }
-    drawn.sort_by_key(|(at, _)| *at);
-    drawn
+    kinds
 }
 
-#[allow(clippy::too_many_arguments, reason = "what a run is made of, each once")]
-fn one(
-    random: &mut StdRng,
-    kind: Kind,
-    setup: &Setup,
+/// One episode while it is drawn. Each kind uses what it needs of the site, the router and the times.
+struct Episode<'a> {
+    random: &'a mut StdRng,
+    faults: &'a mut Vec<(Duration, Fault)>,
+    setup: &'a Setup,
     sites: usize,
-    routers: usize,
-    at: Duration,
-    until: Duration,
-    out: &mut Vec<(Duration, Fault)>,
-) {
-    let site = random.random_range(0..sites);
-    let router = random.random_range(0..routers);
-    let mut for_a_while = |begin: Fault, end: Fault| out.extend([(at, begin), (until, end)]);
-    match kind {
-        Kind::Partition => {
-            let pairs: Vec<_> = (0..sites).filter(|&s| s != site).flat_map(|s| [(site, s), (s, site)]).collect();
-            for_a_while(Fault::Cut(pairs.clone(), true), Fault::Cut(pairs, false));
-        }
-        Kind::OneWay => {
-            let pair = vec![(site, (site + random.random_range(1..sites)) % sites)];
-            for_a_while(Fault::Cut(pair.clone(), true), Fault::Cut(pair, false));
-        }
-        Kind::Crash => for_a_while(Fault::Crash(site), Fault::Boot(site)),
-        Kind::Blackout => {
-            for site in 0..sites {
-                let later = Duration::from_millis(random.random_range(0..1_000));
-                out.extend([(at, Fault::Crash(site)), (until + later, Fault::Boot(site))]);
+    site: Site,
+    router: usize,
+    begin: Duration,
+    end: Duration,
+}
+
+impl Episode<'_> {
+    fn draw(&mut self, kind: Kind) {
+        let Self { site, router, begin, end, .. } = *self;
+        match kind {
+            Kind::Crash => self.for_a_while(Fault::Crash(site), Fault::Boot(site)),
+            Kind::Hang => self.for_a_while(Fault::Hang(site, true), Fault::Hang(site, false)),
+            Kind::Replacement => self.add(begin, Fault::Replace(site)),
+            Kind::Blackout => self.blackout(),
+            Kind::FullDisk => self.for_a_while(Fault::FillDisk(site, true), Fault::FillDisk(site, false)),
+            Kind::SlowDisk => {
+                let sync_time = self.millis(20..800);
+                self.for_a_while(Fault::Disk(site, Some(sync_time)), Fault::Disk(site, None));
+            }
+            Kind::WrongClock => self.wrong_clock(),
+
+            Kind::Partition => {
+                let others = (0..self.sites).filter(|&other| other != site);
+                self.cut(others.flat_map(|other| [(site, other), (other, site)]).collect());
+            }
+            Kind::OneWay => {
+                let other = self.other_site();
+                self.cut(vec![(site, other)]);
+            }
+            Kind::ClosedPort => self.for_a_while(Fault::ClosePort(site, true), Fault::ClosePort(site, false)),
+            Kind::BadDatagrams => self.bad_datagrams(),
+
+            Kind::SwitchRestart => self.for_a_while(Fault::SwitchOff(site), Fault::SwitchOn(site)),
+            Kind::FaultySwitch => {
+                let updates = self.random.random_range(1..20);
+                let refuses = self.random.random_bool(0.5);
+                self.add(begin, if refuses { Fault::Refuse(site, updates) } else { Fault::Forget(site, updates) });
+            }
+
+            Kind::RouterStop => {
+                let deregisters = self.random.random_bool(0.5);
+                self.maybe_for_ever(Fault::RouterStop(router, deregisters), 0.7, Fault::RouterStart(router));
+            }
+            Kind::RouterMove => {
+                self.add(begin, Fault::RouterMove(router, site));
+                if self.random.random_bool(0.5) {
+                    let next = self.random.random_range(0..self.sites);
+                    self.add(end, Fault::RouterMove(router, next));
+                }
+            }
+            Kind::DeathAfterMove => {
+                let death = begin + self.millis(300..1_800);
+                self.add(begin, Fault::RouterMove(router, site));
+                self.add(death, Fault::RouterStop(router, false));
+            }
+            Kind::Flap => self.flap(),
+            Kind::MoveFromPartition => self.move_from_partition(),
+            Kind::StalledExpiry => self.stalled_expiry(),
+            Kind::Drain => {
+                // Either the router or an operator drains, because an operator's end of draining also overrides the router.
+                let drain = if router.is_multiple_of(2) { Fault::RouterDrain } else { Fault::Drain };
+                self.maybe_for_ever(drain(router, true), 0.5, drain(router, false));
+            }
+            Kind::Revoke => {
+                let is_providers_key = self.random.random_bool(0.5);
+                self.add(begin, Fault::Revoke(router, is_providers_key));
+            }
+
+            Kind::EndpointStop => {
+                let releases = self.random.random_bool(0.5);
+                self.maybe_for_ever(Fault::EndpointStop(site, releases), 0.7, Fault::EndpointStart(site));
             }
         }
-        Kind::Switch => for_a_while(Fault::SwitchOff(site), Fault::SwitchOn(site)),
-        Kind::Clock => {
-            let whose = if random.random_bool(0.7) { Clock::Site(site) } else { Clock::Router(router) };
-            // A router whose clock was ahead may be refused after a restart until true time reaches its last accepted
-            // sequence number, and a gateway whose clock is ahead suppresses flapping routers for longer. So the error
-            // must be small in these cases.
-            let most = if matches!(whose, Clock::Site(_)) && !setup.dampening { 600 } else { 15 };
-            let seconds = random.random_range(1..=most);
-            for_a_while(
-                Fault::Clock(whose, if random.random_bool(0.5) { seconds } else { -seconds }),
-                Fault::Clock(whose, 0),
-            );
+    }
+
+    fn add(&mut self, at: Duration, fault: Fault) {
+        self.faults.push((at, fault));
+    }
+
+    fn for_a_while(&mut self, fault: Fault, repair: Fault) {
+        self.add(self.begin, fault);
+        self.add(self.end, repair);
+    }
+
+    fn maybe_for_ever(&mut self, fault: Fault, probability_of_repair: f64, repair: Fault) {
+        self.add(self.begin, fault);
+        if self.random.random_bool(probability_of_repair) {
+            self.add(self.end, repair);
         }
-        Kind::Weather => {
-            let weather = DatagramFaults {
-                loss: random.random_range(0.0..0.4),
-                duplicates: random.random_range(0.0..0.3),
-                jitter: Duration::from_millis(random.random_range(1..500)),
-                ..DatagramFaults::FAIR
-            };
-            for_a_while(Fault::Weather(weather), Fault::Weather(DatagramFaults::FAIR));
+    }
+
+    fn millis(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(self.random.random_range(range))
+    }
+
+    fn other_site(&mut self) -> Site {
+        (self.site + self.random.random_range(1..self.sites)) % self.sites
+    }
+
+    fn cut(&mut self, pairs: Vec<(Site, Site)>) {
+        self.for_a_while(Fault::Cut(pairs.clone(), true), Fault::Cut(pairs, false));
+    }
+
+    fn blackout(&mut self) {
+        for site in 0..self.sites {
+            let boot_at = self.end + self.millis(0..1_000);
+            self.add(self.begin, Fault::Crash(site));
+            self.add(boot_at, Fault::Boot(site));
         }
-        Kind::Hang => for_a_while(Fault::Hang(site, true), Fault::Hang(site, false)),
-        Kind::ClosedPort => for_a_while(Fault::ClosePort(site, true), Fault::ClosePort(site, false)),
-        Kind::FullDisk => for_a_while(Fault::FillDisk(site, true), Fault::FillDisk(site, false)),
-        Kind::Succession => out.push((at, Fault::Replace(site))),
-        Kind::Disk => {
-            let time = Duration::from_millis(random.random_range(20..800));
-            for_a_while(Fault::Disk(site, Some(time)), Fault::Disk(site, None));
+    }
+
+    fn wrong_clock(&mut self) {
+        let whose = if self.random.random_bool(0.7) { Clock::Site(self.site) } else { Clock::Router(self.router) };
+
+        // A router whose clock was ahead may be refused after a restart until true time reaches its last accepted sequence
+        // number, and a gateway whose clock is ahead suppresses flapping routers for longer. So the error must be small in
+        // these cases.
+        let max_seconds = if matches!(whose, Clock::Site(_)) && !self.setup.dampening { 600 } else { 15 };
+        let seconds = self.random.random_range(1..=max_seconds);
+        let error = if self.random.random_bool(0.5) { seconds } else { -seconds };
+        self.for_a_while(Fault::Clock(whose, error), Fault::Clock(whose, 0));
+    }
+
+    fn bad_datagrams(&mut self) {
+        let faults = DatagramFaults {
+            loss: self.random.random_range(0.0..0.4),
+            duplicates: self.random.random_range(0.0..0.3),
+            jitter: self.millis(1..500),
+            ..DatagramFaults::NORMAL
+        };
+        self.for_a_while(Fault::Weather(faults), Fault::Weather(DatagramFaults::NORMAL));
+    }
+
+    fn flap(&mut self) {
+        let mut at = self.begin;
+        while at < self.end {
+            let deregisters = self.random.random_bool(0.5);
+            self.add(at, Fault::RouterStop(self.router, deregisters));
+            at += self.millis(50..900);
+            self.add(at, Fault::RouterStart(self.router));
+            at += self.millis(50..900);
         }
-        Kind::Router => {
-            let farewell = random.random_bool(0.5);
-            out.push((at, Fault::RouterStop(router, farewell)));
-            if random.random_bool(0.7) {
-                out.push((until, Fault::RouterStart(router)));
-            }
-        }
-        Kind::Flap => {
-            let mut time = at;
-            while time < until {
-                out.push((time, Fault::RouterStop(router, random.random_bool(0.5))));
-                time += Duration::from_millis(random.random_range(50..900));
-                out.push((time, Fault::RouterStart(router)));
-                time += Duration::from_millis(random.random_range(50..900));
-            }
-        }
-        Kind::Move => {
-            out.push((at, Fault::RouterMove(router, site)));
-            if random.random_bool(0.5) {
-                out.push((until, Fault::RouterMove(router, random.random_range(0..sites))));
-            }
-        }
-        Kind::Wander => {
-            // A partitioned controller's proposals arrive late, after the router has moved to another site.
-            let next = (site + random.random_range(1..sites)) % sites;
-            let on = at + Duration::from_millis(random.random_range(1_200..2_500));
-            let joined = on + Duration::from_millis(random.random_range(500..3_000));
-            out.extend([
-                (at, Fault::Sever(site, true)),
-                (at, Fault::RouterStart(router)),
-                (at, Fault::RouterMove(router, site)),
-                (on, Fault::RouterMove(router, next)),
-                (joined, Fault::Sever(site, false)),
-            ]);
-        }
-        Kind::LastWords => {
-            let last = at + Duration::from_millis(random.random_range(300..1_800));
-            out.extend([(at, Fault::RouterMove(router, site)), (last, Fault::RouterStop(router, false))]);
-        }
-        Kind::Stall => {
-            // The router is silent, and returns while its expiry is being proposed.
-            let back = at + Duration::from_millis(random.random_range(3_000..10_000));
-            let time = Duration::from_millis(random.random_range(500..12_000));
-            out.extend([
-                (at, Fault::RouterStop(router, false)),
-                (back, Fault::RouterStart(router)),
-                (at + Duration::from_secs(2), Fault::Stall(site, Some(time))),
-                (at + Duration::from_millis(random.random_range(3_000..6_000)), Fault::Stall(site, None)),
-            ]);
-        }
-        Kind::Drain => {
-            // Either the router or an operator drains, because an operator's end of draining also overrides the router.
-            let fault = |drains| {
-                if router.is_multiple_of(2) { Fault::RouterDrain(router, drains) } else { Fault::Drain(router, drains) }
-            };
-            out.push((at, fault(true)));
-            if random.random_bool(0.5) {
-                out.push((until, fault(false)));
-            }
-        }
-        Kind::Endpoint => {
-            out.push((at, Fault::EndpointStop(site, random.random_bool(0.5))));
-            if random.random_bool(0.7) {
-                out.push((until, Fault::EndpointStart(site)));
-            }
-        }
-        Kind::Revoke => out.push((at, Fault::Revoke(router, random.random_bool(0.5)))),
-        Kind::Liar => {
-            let updates = random.random_range(1..20);
-            let fault =
-                if random.random_bool(0.5) { Fault::Refuse(site, updates) } else { Fault::Forget(site, updates) };
-            out.push((at, fault));
-        }
+    }
+
+    /// A partitioned controller's proposals arrive late, after the router has moved to another site.
+    fn move_from_partition(&mut self) {
+        let Self { site, router, begin, .. } = *self;
+        let next = self.other_site();
+        let move_at = begin + self.millis(1_200..2_500);
+        let rejoin_at = move_at + self.millis(500..3_000);
+
+        self.add(begin, Fault::Sever(site, true));
+        self.add(begin, Fault::RouterStart(router));
+        self.add(begin, Fault::RouterMove(router, site));
+        self.add(move_at, Fault::RouterMove(router, next));
+        self.add(rejoin_at, Fault::Sever(site, false));
+    }
+
+    /// The router is silent, and returns while its expiry is being proposed.
+    fn stalled_expiry(&mut self) {
+        let Self { site, router, begin, .. } = *self;
+        let return_at = begin + self.millis(3_000..10_000);
+        let max_delay = self.millis(500..12_000);
+        let stall_end = begin + self.millis(3_000..6_000);
+
+        self.add(begin, Fault::RouterStop(router, false));
+        self.add(return_at, Fault::RouterStart(router));
+        self.add(begin + Duration::from_secs(2), Fault::Stall(site, Some(max_delay)));
+        self.add(stall_end, Fault::Stall(site, None));
     }
 }
 
 /// Generates the starts of the group's servers at the start of `time`, and then their failures and moves, at most `max_pause`
 /// apart.
-pub fn of_servers(seed: u64, time: Range<Duration>, max_pause: Duration) -> Vec<(Duration, Fault)> {
+pub fn draw_server_events(seed: u64, time: Range<Duration>, max_pause: Duration) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed ^ 0x5e4);
     let mut drawn: Vec<_> =
         SERVERS.map(|n| (time.start, Fault::Server(n, Some(random.random_range(0..CLUSTER_SITES))))).collect();
+
     let mut at = time.start;
     while at < time.end {
         at += max_pause.mul_f64(random.random_range(0.0..1.0));
-        let site = random.random_bool(0.4).then(|| random.random_range(0..CLUSTER_SITES));
+        let runs = random.random_bool(0.4);
+        let site = if runs { Some(random.random_range(0..CLUSTER_SITES)) } else { None };
         drawn.push((at, Fault::Server(random.random_range(SERVERS), site)));
     }
     drawn

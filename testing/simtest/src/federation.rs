@@ -1,11 +1,15 @@
-//! Clusters that peer under one prefix: seeded faults, and the scenarios that peering promises.
+//! Clusters of different operators that peer under one anycast prefix: runs with seeded faults, and the scenarios that peering
+//! promises.
+//!
+//! Peers *import* each other's routers, so a gateway may send its clients to a router of another cluster. A router that anycast
+//! leads to another operator's gateway registers there as a *guest*. Sites are numbered through all clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_controller::model::peering::{Import, PeerSettings, PeeringChange};
 use dmux_controller::model::{Command, Destination, Model};
-use dmux_wire::ProtocolId;
+
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
@@ -15,16 +19,16 @@ use crate::check::{PlanDestinations, new_clients};
 use crate::faults::Fault;
 use crate::router::Router;
 use crate::run::{Failure, Report, Run, ScheduledEvent};
-use crate::scenarios::{command, wait, with_log};
+use crate::scenarios::{command, poll_until, wait, with_log};
 use crate::setup::Setup;
-use crate::topology::{self, CLUSTER_SITES, Site};
+use crate::topology::{self, CLUSTER_SITES, PROTOCOLS, Site};
 use crate::world::World;
 
 /// Time for the clusters to elect leaders and to publish their listeners.
 const STARTED_AFTER: Duration = Duration::from_secs(4);
 
 /// Interval at which scenarios look at the switches.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum time from a site's death until a peer's clients are at another router.
 const FAILOVER_WITHIN: Duration = Duration::from_millis(500);
@@ -35,17 +39,26 @@ const REVOKED_WITHIN: Duration = Duration::from_millis(500);
 /// Time after which the scenarios' imports expire.
 const EXPIRE_AFTER: Duration = Duration::from_secs(90);
 
-/// The routers of the scenarios, each with the site near it. Both serve protocol 41.
-const NEAR: (usize, Site) = (1, CLUSTER_SITES);
-const FAR: (usize, Site) = (0, 1);
+/// A router of the scenarios, and the site near it.
+#[derive(Clone, Copy)]
+struct Placed {
+    router: usize,
+    site: Site,
+}
 
+/// Seen from site 0, the peer's router is near, and its own cluster's router is far. Both serve protocol 41.
+const NEAR: Placed = Placed { router: 1, site: CLUSTER_SITES };
+const FAR: Placed = Placed { router: 0, site: 1 };
+
+/// Proposes a change of a peering through a site's controller.
 async fn change(run: &Run, site: Site, change: PeeringChange) -> Result<(), String> {
     let reply = command(run, site, |at| change.at(at)).await?;
     reply.refusal().map_or(Ok(()), |refusal| Err(refusal.to_string()))
 }
 
+/// Reads the state that a site's controller knows.
 fn read<T>(run: &Run, site: Site, read: impl FnOnce(&Model) -> T) -> Result<T, String> {
-    run.nodes[site].known(read).ok_or_else(|| format!("site {site} is off"))
+    run.nodes[site].read_known(read).ok_or_else(|| format!("site {site} is off"))
 }
 
 /// Starts the clusters, and lets each pair share all routers.
@@ -55,35 +68,50 @@ async fn peered(world: &Arc<World>) -> Result<Run, String> {
         node.start().await?;
     }
     sleep(STARTED_AFTER).await;
-    let firsts: Vec<Site> = (0..world.sites()).step_by(CLUSTER_SITES).collect();
-    let peering = |site: Site| run.nodes[site].peering().ok_or("a controller has no peering");
-    for (n, &inviter) in firsts.iter().enumerate() {
-        for &acceptor in &firsts[..n] {
-            let (token, invite) = peering(inviter)?.invite(Duration::from_secs(60), None).map_err(|why| why.text)?;
-            change(&run, inviter, invite).await?;
-            let accept = peering(acceptor)?.accept(&token, None).await.map_err(|why| why.text)?;
-            change(&run, acceptor, accept).await?;
+
+    // The first site of each cluster acts for it.
+    let first_sites: Vec<Site> = (0..world.sites()).step_by(CLUSTER_SITES).collect();
+    for (n, &inviter) in first_sites.iter().enumerate() {
+        for &acceptor in &first_sites[..n] {
+            invite_and_accept(&run, inviter, acceptor).await?;
         }
     }
     sleep(Duration::from_secs(1)).await;
-    let shared = [41, 42].map(|protocol| Destination::any(ProtocolId(protocol)));
+
+    for &site in &first_sites {
+        share_all_routers(&run, site).await?;
+    }
+    sleep(Duration::from_secs(2)).await;
+    Ok(run)
+}
+
+async fn invite_and_accept(run: &Run, inviter: Site, acceptor: Site) -> Result<(), String> {
+    let peering = |site: Site| run.nodes[site].peering().ok_or("a controller has no peering");
+    let (token, invite) = peering(inviter)?.invite(Duration::from_secs(60), None).map_err(|why| why.text)?;
+    change(run, inviter, invite).await?;
+    let accept = peering(acceptor)?.accept(&token, None).await.map_err(|why| why.text)?;
+    change(run, acceptor, accept).await
+}
+
+/// Lets a site's cluster export all its routers to each peer, and import all of theirs.
+async fn share_all_routers(run: &Run, site: Site) -> Result<(), String> {
+    let shared = PROTOCOLS.map(Destination::any);
     let settings = PeerSettings {
         exports: shared.into(),
         imports: shared.map(|destination| Import { destination, authority: None }).into(),
         expire_after_ms: EXPIRE_AFTER.as_millis() as u32,
         ..PeerSettings::default()
     };
-    for &site in &firsts {
-        for peer in read(&run, site, |model| model.peers().map(|peer| peer.description.cluster).collect::<Vec<_>>())? {
-            change(&run, site, PeeringChange::Configure { peer, settings: settings.clone() }).await?;
-        }
+    let peers: Vec<_> = read(run, site, |model| model.peers().map(|peer| peer.description.cluster).collect())?;
+    for peer in peers {
+        change(run, site, PeeringChange::Configure { peer, settings: settings.clone() }).await?;
     }
-    sleep(Duration::from_secs(2)).await;
-    Ok(run)
+    Ok(())
 }
 
+/// The failure of a run whose clusters could not be peered.
 fn at_start(seed: u64, world: &World, what: String) -> Failure {
-    Failure { seed, what, story: world.story() }
+    Failure { seed, what, story: world.log_lines() }
 }
 
 /// As [`run`](crate::run), with two clusters for even seeds and three for odd ones. Peerings break, too, and whole
@@ -91,48 +119,60 @@ fn at_start(seed: u64, world: &World, what: String) -> Failure {
 ///
 /// # Errors
 /// The violated condition.
-pub async fn run_federation(seed: u64, aloud: bool) -> Result<Report, Failure> {
-    let clusters = 2 + usize::from(seed % 2 == 1);
+pub async fn run_federation(seed: u64, prints_log: bool) -> Result<Report, Failure> {
+    let clusters = if seed.is_multiple_of(2) { 2 } else { 3 };
     let setup = Setup { clusters, endpoints: false, group: None, upgrade: None, buckets: 16, ..Setup::draw(seed) };
-    let world = World::new(seed, clusters * CLUSTER_SITES, setup, aloud);
+    let world = World::new(seed, clusters * CLUSTER_SITES, setup, prints_log);
     world.log(|| format!("{:?}", world.setup()));
     let mut run = peered(&world).await.map_err(|what| at_start(seed, &world, what))?;
-    let mut random = StdRng::seed_from_u64(seed ^ 0xfed);
-    for _ in 0..random.random_range(0..4) {
-        let cluster = random.random_range(0..clusters);
-        let from = world.now() + Duration::from_millis(random.random_range(4_000..20_000));
-        let until = from + Duration::from_millis(random.random_range(300..12_000));
-        let sites = cluster * CLUSTER_SITES..(cluster + 1) * CLUSTER_SITES;
-        let dies = |site| [(Fault::Crash(site), Fault::Boot(site)), (Fault::SwitchOff(site), Fault::SwitchOn(site))];
-        let faults = match random.random_bool(0.3) {
-            true => sites.flat_map(dies).collect(),
-            false => vec![(Fault::Isolate(cluster, true), Fault::Isolate(cluster, false))],
-        };
-        for (begin, end) in faults {
-            run.plan(from, ScheduledEvent::Fault(begin));
-            run.plan(until, ScheduledEvent::Fault(end));
-        }
-    }
-    match run.all(seed).await {
+
+    schedule_cluster_faults(&mut run, seed);
+    match run.run_seeded_faults(seed).await {
         Ok(report) => Ok(report),
         Err(what) => Err(run.failure(seed, what).await),
+    }
+}
+
+/// Schedules up to three episodes in which a whole cluster is dead, or is cut off from its peers.
+fn schedule_cluster_faults(run: &mut Run, seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed ^ 0xfed);
+    for _ in 0..random.random_range(0..4) {
+        let cluster = random.random_range(0..run.world.setup().clusters);
+        let begin = run.world.now() + Duration::from_millis(random.random_range(4_000..20_000));
+        let end = begin + Duration::from_millis(random.random_range(300..12_000));
+
+        let mut faults = Vec::new();
+        if random.random_bool(0.3) {
+            for site in cluster * CLUSTER_SITES..(cluster + 1) * CLUSTER_SITES {
+                faults.push((Fault::Crash(site), Fault::Boot(site)));
+                faults.push((Fault::SwitchOff(site), Fault::SwitchOn(site)));
+            }
+        } else {
+            faults.push((Fault::Isolate(cluster, true), Fault::Isolate(cluster, false)));
+        }
+
+        for (fault, repair) in faults {
+            run.schedule(begin, ScheduledEvent::Fault(fault));
+            run.schedule(end, ScheduledEvent::Fault(repair));
+        }
     }
 }
 
 /// Two settled clusters with default timers. Site 0 uses [`NEAR`], the peer's router, and has [`FAR`] as its own.
 async fn two_clusters(seed: u64) -> Result<Run, Failure> {
     let world = World::new(seed, 2 * CLUSTER_SITES, Setup { clusters: 2, ..Setup::PLAIN }, false);
-    world.net.put_apart([(0, NEAR.1, Duration::from_millis(5)), (0, FAR.1, Duration::from_millis(30))]);
+    world.net.set_latencies([(0, NEAR.site, Duration::from_millis(5)), (0, FAR.site, Duration::from_millis(30))]);
     let mut run = peered(&world).await.map_err(|what| at_start(seed, &world, what))?;
-    for (n, site) in [FAR, NEAR] {
+    for Placed { router: n, site } in [FAR, NEAR] {
         run.routers.push(Router::new(world.clone(), n, site));
-        run.plan(world.now(), ScheduledEvent::Fault(Fault::RouterStart(n)));
+        run.schedule(world.now(), ScheduledEvent::Fault(Fault::RouterStart(n)));
     }
+
     let settled = async {
         run.start().await?;
         wait(&mut run, Duration::from_secs(8)).await?;
         run.settle().await?;
-        uses(&run, NEAR.0).then_some(()).ok_or_else(|| "the closer router of the peer is not used".to_owned())
+        if uses(&run, NEAR.router) { Ok(()) } else { Err("the closer router of the peer is not used".to_owned()) }
     };
     let outcome = settled.await;
     with_log(seed, &run, outcome).await.map(|()| run)
@@ -140,28 +180,21 @@ async fn two_clusters(seed: u64) -> Result<Run, Failure> {
 
 /// Whether the switch of site 0 sends its clients to a router.
 fn uses(run: &Run, n: usize) -> bool {
-    let index = read(run, 0, |model| model.registration(&topology::key(n)).map(|known| known.router.0));
+    let index = read(run, 0, |model| model.registration(&topology::router_key(n)).map(|known| known.router.0));
     let used = new_clients(run.world.switch(0).tables(), Destination::any(topology::protocol(n)));
     used.len() == 1 && used.first().copied() == index.ok().flatten()
 }
 
 /// Waits until a condition holds, at most for `within`.
 async fn until(run: &mut Run, within: Duration, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), String> {
-    let end = run.world.now() + within;
-    while !holds(run) {
-        if run.world.now() >= end {
-            return Err(format!("{what}: not within {within:?}"));
-        }
-        wait(run, LOOK).await?;
-    }
-    Ok(())
+    poll_until(run, POLL_INTERVAL, within, what, holds).await
 }
 
 /// Checks that a condition holds all the time.
 async fn keeps(run: &mut Run, time: Duration, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), String> {
     let end = run.world.now() + time;
-    until(run, time + LOOK, what, |run| !holds(run) || run.world.now() >= end).await?;
-    holds(run).then_some(()).ok_or_else(|| format!("{what}: not all the time"))
+    until(run, time + POLL_INTERVAL, what, |run| !holds(run) || run.world.now() >= end).await?;
+    if holds(run) { Ok(()) } else { Err(format!("{what}: not all the time")) }
 }
 
 /// A peer's site dies with its router. Its clients are at another router within half a second.
@@ -170,13 +203,13 @@ async fn keeps(run: &mut Run, time: Duration, what: &str, holds: impl Fn(&Run) -
 /// The condition that did not hold.
 pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
-    let story = async {
-        for fault in [Fault::RouterStop(NEAR.0, false), Fault::Crash(NEAR.1), Fault::SwitchOff(NEAR.1)] {
+    let steps = async {
+        for fault in [Fault::RouterStop(NEAR.router, false), Fault::Crash(NEAR.site), Fault::SwitchOff(NEAR.site)] {
             run.perform(fault).await?;
         }
-        until(&mut run, FAILOVER_WITHIN, "the own router is used", |run| uses(run, FAR.0)).await
+        until(&mut run, FAILOVER_WITHIN, "the own router is used", |run| uses(run, FAR.router)).await
     };
-    let outcome = story.await;
+    let outcome = steps.await;
     with_log(seed, &run, outcome).await
 }
 
@@ -186,18 +219,21 @@ pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
 /// The condition that did not hold.
 pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
-    let story = async {
+    let steps = async {
         run.perform(Fault::Isolate(1, true)).await?;
         let is_lost = |run: &Run| read(run, 0, |model| model.peers().all(|peer| peer.lost.is_some())) == Ok(true);
         until(&mut run, Duration::from_secs(4), "the peer is suspect", is_lost).await?;
-        let is_used = |run: &Run| uses(run, NEAR.0);
+
+        let is_used = |run: &Run| uses(run, NEAR.router);
         keeps(&mut run, EXPIRE_AFTER - Duration::from_secs(1), "the peer's router is used", is_used).await?;
-        let is_gone = |run: &Run| uses(run, FAR.0) && read(run, 0, |model| model.registrations().len()) == Ok(1);
+
+        let is_gone = |run: &Run| uses(run, FAR.router) && read(run, 0, |model| model.registrations().len()) == Ok(1);
         until(&mut run, Duration::from_secs(20), "the imports expire", is_gone).await?;
+
         run.heal().await?;
         until(&mut run, Duration::from_secs(20), "the peer's router is used again", is_used).await
     };
-    let outcome = story.await;
+    let outcome = steps.await;
     with_log(seed, &run, outcome).await
 }
 
@@ -208,15 +244,15 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
 /// The condition that did not hold.
 pub async fn imports_outlast_the_quorum(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
-    let story = async {
+    let steps = async {
         for site in 0..run.nodes.len() {
             run.perform(Fault::ClosePort(site, true)).await?;
         }
-        keeps(&mut run, 2 * EXPIRE_AFTER, "the peer's router is used", |run| uses(run, NEAR.0)).await?;
-        run.perform(Fault::RouterStop(NEAR.0, false)).await?;
-        until(&mut run, Duration::from_secs(5), "the own router is used", |run| uses(run, FAR.0)).await
+        keeps(&mut run, 2 * EXPIRE_AFTER, "the peer's router is used", |run| uses(run, NEAR.router)).await?;
+        run.perform(Fault::RouterStop(NEAR.router, false)).await?;
+        until(&mut run, Duration::from_secs(5), "the own router is used", |run| uses(run, FAR.router)).await
     };
-    let outcome = story.await;
+    let outcome = steps.await;
     with_log(seed, &run, outcome).await
 }
 
@@ -226,28 +262,34 @@ pub async fn imports_outlast_the_quorum(seed: u64) -> Result<(), Failure> {
 /// The condition that did not hold.
 pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
-    let story = async {
-        let key = topology::key(NEAR.0);
-        let holders = |run: &Run| {
-            let has =
-                |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).returns.contains(&key.router);
-            (0..run.nodes.len()).filter(has).count()
-        };
-        run.perform(Fault::RouterMove(NEAR.0, 2)).await?;
+    let steps = async {
+        let key = topology::router_key(NEAR.router);
+        let holders = |run: &Run| switches_accepting(run, NEAR.router);
+        run.perform(Fault::RouterMove(NEAR.router, 2)).await?;
         keeps(&mut run, Duration::from_secs(6), "all switches have the router", |run| holders(run) == run.nodes.len())
             .await?;
         let is_own = |site| read(&run, site, |model| model.own_registration(&key).is_some());
-        if (is_own(0)?, is_own(NEAR.1)?) != (true, false) {
+        let is_at_new_cluster = is_own(0)?;
+        let is_at_old_cluster = is_own(NEAR.site)?;
+        if !is_at_new_cluster || is_at_old_cluster {
             return Err("the router has not moved".into());
         }
-        if read(&run, NEAR.1, |model| model.penalty(&key, 0))?.is_some() {
+        if read(&run, NEAR.site, |model| model.penalty(&key, 0))?.is_some() {
             return Err("its move has cost a penalty".into());
         }
-        let fingerprint = certs::router_keys(NEAR.0)[0];
-        command(&run, NEAR.1, |at| Command::Revoke { at, fingerprint, note: String::new() }).await?;
+
+        let fingerprint = certs::router_keys(NEAR.router)[0];
+        command(&run, NEAR.site, |at| Command::Revoke { at, fingerprint, note: String::new() }).await?;
         until(&mut run, REVOKED_WITHIN, "no switch has the router", |run| holders(run) == 0).await?;
         keeps(&mut run, Duration::from_secs(15), "the router stays out", |run| holders(run) == 0).await
     };
-    let outcome = story.await;
+    let outcome = steps.await;
     with_log(seed, &run, outcome).await
+}
+
+/// The number of switches that accept the answers of the `n`th router.
+fn switches_accepting(run: &Run, n: usize) -> usize {
+    let accepts =
+        |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).returns.contains(&topology::address(n));
+    (0..run.nodes.len()).filter(accepts).count()
 }

@@ -1,4 +1,4 @@
-//! A connection through a group survives what a direct one survives.
+//! A scenario: a TCP connection through an anycast group survives each disturbance that a direct one would survive.
 //!
 //! No disturbance here ends a server or lasts a minute, so all direct connections would survive. A connection through the
 //! group names an entry of the table `member` at each switch on its way. A switch that has the group and lacks that entry
@@ -22,7 +22,7 @@ use crate::topology::{self, MAX_ROUTERS, Site, address};
 /// Time in which servers join, and distances are measured.
 const CONVERGENCE: Duration = Duration::from_secs(8);
 /// Interval at which the switches are inspected.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DISTURBANCES_IN_A_RUN: usize = 5;
 /// Longest disturbance, and longest rest after one, in ms.
 const MAX_DISTURBANCE_MS: u64 = 30_000;
@@ -39,12 +39,14 @@ enum Disturbance {
     /// A share of the datagrams of all sites.
     Loss,
     Cut,
+    /// The site is cut off and reconnected several times.
     Flaps,
     PauseController,
     RestartController,
     RestartSwitch,
     DrainGateway,
     DrainMember,
+    /// The member loses its power, or gets SIGTERM. It starts again in both cases.
     KillMember,
     StopMember,
 }
@@ -65,12 +67,18 @@ const DISTURBANCES: [Disturbance; 10] = {
     ]
 };
 
+/// A server of the group, with the options for its restart.
+struct Member {
+    server: Server,
+    options: ServerOptions,
+}
+
 /// A group with a member at each site, and connections from each site to each member.
 struct Connections<'a> {
     run: &'a mut Run,
     group: GroupAddress,
     /// By site.
-    members: Vec<(Server, ServerOptions)>,
+    members: Vec<Member>,
     /// The entries that the connections name, with the site of their switch.
     hops: BTreeSet<(Site, MemberKey)>,
 }
@@ -100,12 +108,14 @@ async fn disturb_all(run: &mut Run) -> Result<(), String> {
     connections.watch(CONVERGENCE).await
 }
 
+/// The fault that cuts a site off from all others, or its end.
 fn cut(site: Site, is_cut: bool) -> Fault {
     let others = (0..SITES).filter(|other| *other != site);
     Fault::Cut(others.flat_map(|other| [(site, other), (other, site)]).collect(), is_cut)
 }
 
 impl<'a> Connections<'a> {
+    /// Creates the group and its members, and notes the entries that new connections get.
     async fn open(run: &'a mut Run) -> Result<Self, String> {
         // A direct member serves the group's port.
         let text = format!("198.51.100.20:{}/tcp", address(0).port());
@@ -118,7 +128,8 @@ impl<'a> Connections<'a> {
         for site in 0..SITES {
             let direct = run.world.net.pick(0..2) == 0;
             let options = ServerOptions { direct, is_checked: true, ..ServerOptions::DEFAULT };
-            members.push((Server::start_with(&run.world, MAX_ROUTERS + site, site, group, options)?, options));
+            let server = Server::start_with(&run.world, MAX_ROUTERS + site, site, group, options)?;
+            members.push(Member { server, options });
         }
         // A direct member is served by SNAT for a moment, and that entry goes when no flow has used it.
         wait(run, 2 * CONVERGENCE).await?;
@@ -137,8 +148,9 @@ impl<'a> Connections<'a> {
         let group = self.group;
         match disturbance {
             Disturbance::Loss => {
-                let lossy = DatagramFaults { loss: 0.4, ..DatagramFaults::FAIR };
-                self.between(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::FAIR)).await
+                let lossy = DatagramFaults { loss: 0.4, ..DatagramFaults::NORMAL };
+                self.between(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::NORMAL))
+                    .await
             }
             Disturbance::Cut => self.between(cut(site, true), duration, cut(site, false)).await,
             Disturbance::Flaps => {
@@ -148,6 +160,7 @@ impl<'a> Connections<'a> {
                 }
                 Ok(())
             }
+
             Disturbance::PauseController => {
                 self.between(Fault::Hang(site, true), duration, Fault::Hang(site, false)).await
             }
@@ -159,6 +172,7 @@ impl<'a> Connections<'a> {
                 self.between(Fault::SwitchOff(site), duration, Fault::SwitchOn(site)).await?;
                 self.watch(CONVERGENCE).await
             }
+
             Disturbance::DrainGateway => {
                 let gateway = topology::gateway(site);
                 self.drained(duration, |at, draining| Command::DrainGateway { at, gateway, draining }).await
@@ -167,23 +181,26 @@ impl<'a> Connections<'a> {
                 let member = address(MAX_ROUTERS + site);
                 self.drained(duration, |at, draining| Command::DrainMember { at, group, member, draining }).await
             }
+
             Disturbance::KillMember => {
-                self.members[site].0.pull();
+                self.members[site].server.power_off();
                 self.restart_member(site, duration).await
             }
             Disturbance::StopMember => {
-                self.members[site].0.stop();
+                self.members[site].server.stop();
                 self.restart_member(site, duration.min(MAX_RESTART)).await
             }
         }
     }
 
+    /// Applies a fault for some time, and watches the connections meanwhile.
     async fn between(&mut self, begin: Fault, duration: Duration, end: Fault) -> Result<(), String> {
         self.run.perform(begin).await?;
         self.watch(duration).await?;
         self.run.perform(end).await
     }
 
+    /// Drains something for some time. `drain` makes the command from the time and from whether to drain.
     async fn drained(&mut self, duration: Duration, drain: impl Fn(u64, bool) -> Command) -> Result<(), String> {
         self.run.propose(|at| drain(at, true));
         self.watch(duration).await?;
@@ -193,8 +210,8 @@ impl<'a> Connections<'a> {
 
     async fn restart_member(&mut self, site: Site, after: Duration) -> Result<(), String> {
         self.watch(after).await?;
-        let (server, options) = &mut self.members[site];
-        server.pull();
+        let Member { server, options } = &mut self.members[site];
+        server.power_off();
         *server = Server::start_with(&self.run.world, MAX_ROUTERS + site, site, self.group, *options)?;
         Ok(())
     }
@@ -203,7 +220,7 @@ impl<'a> Connections<'a> {
     async fn watch(&mut self, duration: Duration) -> Result<(), String> {
         let end = self.run.world.now() + duration;
         while self.run.world.now() < end {
-            wait(self.run, LOOK).await?;
+            wait(self.run, POLL_INTERVAL).await?;
             for site in 0..SITES {
                 self.check(site)?;
             }
@@ -211,6 +228,7 @@ impl<'a> Connections<'a> {
         Ok(())
     }
 
+    /// Checks that a site's switch has the entries of all connections, unless it is off or lacks the group.
     fn check(&self, site: Site) -> Result<(), String> {
         let switch = self.run.world.switch(site);
         let mut has_group = false;
@@ -218,7 +236,9 @@ impl<'a> Connections<'a> {
         for entry in switch.entries() {
             match entry {
                 AnyEntry::Group(..) => has_group = true,
-                AnyEntry::Member(key, _) => _ = known.insert(*key),
+                AnyEntry::Member(key, _) => {
+                    known.insert(*key);
+                }
                 _ => {}
             }
         }
@@ -245,7 +265,9 @@ fn hops_of_new_flows(run: &Run, site: Site) -> BTreeSet<MemberKey> {
             AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, dst_port, .. }) => {
                 targets.insert((*dst, *dst_port));
             }
-            AnyEntry::Member(key, _) => _ = hops.insert(*key),
+            AnyEntry::Member(key, _) => {
+                hops.insert(*key);
+            }
             _ => {}
         }
     }

@@ -1,115 +1,188 @@
-//! The data plane of anycast groups: the targets of new flows, and the answers to gateways' checks and queries.
+//! The data plane of anycast groups, as far as controllers and checks depend on it. The checks ask to which *targets* a switch
+//! sends new flows: members of the group, or other gateways. The `World` asks whether a controller's frame is a probe that the
+//! network would answer. There are two kinds of probes:
+//!
+//! - a *check* is a TCP SYN or a UDP datagram to a member, directly or in a tunnel through the member's gateway;
+//! - a *query* is a tunnelled packet that the other gateway's switch itself returns.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use std::time::Duration;
 
-use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction};
-use dmux_wire::ipv4::TCP;
-use dmux_wire::{Ethernet, Ipv4, PuntReason, ipv4};
+use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction, Ipv6AddressAction};
+use dmux_wire::ipv4::{Ipv4Packet, TCP, UDP};
+use dmux_wire::{Ethernet, Ipv4, PuntReason};
 
-use crate::topology::{Site, address};
+use crate::topology::{Site, address, unicast};
 use crate::world::World;
 
+/// The protocol number of IPv4 in IPv4.
 const TUNNEL: u8 = 4;
+/// The source port of probes.
 const CHECK_PORT: u16 = dmux_wire::DMUX_PORT + 1;
 /// Identifications of a query's tunnel, and of its answer's (p4src/arch/v1model/second_chance.p4).
 const QUERY: u16 = 0x8100;
 const ANSWER: u16 = 0x8200;
-/// Position of TCP's flags, and two values.
+/// The places of both ports in TCP and UDP, and of further fields of TCP.
+const PORTS: Range<usize> = 0..4;
+const SEQUENCE_NUMBER: Range<usize> = 4..8;
+const ACKNOWLEDGEMENT_NUMBER: Range<usize> = 8..12;
 const FLAGS: usize = 13;
 const SYN: u8 = 0x02;
 const SYN_ACK: u8 = 0x12;
+/// Number of entries in the table of IPv6 routes of a switch that serves IPv6 clients.
+const IPV6_ROUTES: usize = 8;
 
-/// The members and gateways that get new flows of the only group at a switch: those of clients, or of tunnels.
-pub fn targets(world: &World, site: Site, is_tunnelled: bool) -> BTreeSet<Ipv4Addr> {
+/// The way by which a new flow reaches a switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Arrival {
+    FromClient,
+    /// From another gateway. Such flows may have buckets of their own.
+    InTunnel,
+}
+
+/// The members and gateways that get new flows of the only group at a site's switch.
+pub fn targets(world: &World, site: Site, arrival: Arrival) -> BTreeSet<Ipv4Addr> {
     let switch = world.switch(site);
-    let buckets = switch.entries().find_map(|entry| match *entry {
-        AnyEntry::Group(_, GroupAction::ToMembersBy { first_proxied: first @ 1.., proxied_mask, .. })
-            if is_tunnelled =>
+    let mut targets = BTreeSet::new();
+    if switch.boot() == 0 {
+        return targets;
+    }
+    let Some(buckets) = switch.entries().find_map(|entry| buckets_of_group(entry, arrival)) else { return targets };
+
+    for entry in switch.entries() {
+        if let AnyEntry::GroupBucket(key, GroupBucketAction::ToMemberBy { dst, .. }) = entry
+            && buckets.contains(&key.bucket)
         {
-            Some(first..=first + proxied_mask)
+            targets.insert(*dst);
         }
-        AnyEntry::Group(_, GroupAction::ToMembersBy { mask, .. } | GroupAction::ToCopies { mask, .. }) => {
-            Some(0..=mask)
-        }
-        _ => None,
-    });
-    let Some(buckets) = buckets.filter(|_| switch.boot() != 0) else { return BTreeSet::new() };
-
-    let target = |entry: &AnyEntry| match entry {
-        AnyEntry::GroupBucket(key, GroupBucketAction::ToMemberBy { dst, .. }) if buckets.contains(&key.bucket) => {
-            Some(*dst)
-        }
-        _ => None,
-    };
-    switch.entries().filter_map(target).collect()
+    }
+    targets
 }
 
-/// Whether a switch takes IPv6 clients of a twin, also from a gateway, and has the way back to them.
+/// The hash buckets over which a group's entry spreads new flows. `None` for other entries.
+fn buckets_of_group(entry: &AnyEntry, arrival: Arrival) -> Option<RangeInclusive<u16>> {
+    let AnyEntry::Group(_, action) = *entry else { return None };
+    match action {
+        GroupAction::ToMembersBy { first_proxied, proxied_mask, .. }
+            if arrival == Arrival::InTunnel && first_proxied != 0 =>
+        {
+            Some(first_proxied..=first_proxied + proxied_mask)
+        }
+        GroupAction::ToMembersBy { mask, .. } | GroupAction::ToCopies { mask, .. } => Some(0..=mask),
+        _ => None,
+    }
+}
+
+/// Whether a site's switch takes the group's IPv6 clients, also from the gateway `from`, and has the way back to them.
+/// `twin` is the group's IPv4 address, to which the switch maps the IPv6 address.
 pub fn serves_ipv6(world: &World, site: Site, twin: Ipv4Addr, from: Site) -> bool {
-    let switch = world.switch(site);
-    let count = |is_it: &dyn Fn(&AnyEntry) -> bool| switch.entries().filter(|entry| is_it(entry)).count();
-    count(
-        &|entry| matches!(entry, AnyEntry::Ipv6Address(_, dmux_tables::internal::Ipv6AddressAction::ToTwin { twin: to, .. }) if *to == twin),
-    ) == 1
-        && count(&|entry| matches!(entry, AnyEntry::Ipv6Source(key, _) if key.twin == twin)) == 1
-        && count(&|entry| matches!(entry, AnyEntry::Ipv6Route(..))) == 8
-        && count(&|entry| matches!(entry, AnyEntry::Ipv6Peer(key, _) if key.src == crate::topology::unicast(from)))
-            == usize::from(from != site)
+    let mut addresses = 0;
+    let mut sources = 0;
+    let mut routes = 0;
+    let mut peers = 0;
+    for entry in world.switch(site).entries() {
+        match entry {
+            AnyEntry::Ipv6Address(_, Ipv6AddressAction::ToTwin { twin: to, .. }) if *to == twin => addresses += 1,
+            AnyEntry::Ipv6Source(key, _) if key.twin == twin => sources += 1,
+            AnyEntry::Ipv6Route(..) => routes += 1,
+            AnyEntry::Ipv6Peer(key, _) if key.src == unicast(from) => peers += 1,
+            _ => {}
+        }
+    }
+
+    let expected_peers = if from == site { 0 } else { 1 };
+    addresses == 1 && sources == 1 && routes == IPV6_ROUTES && peers == expected_peers
 }
 
-/// The site of a server that answers.
+/// The site near a server. `None` unless the server answers.
 pub fn home_of(world: &World, server: Ipv4Addr) -> Option<Site> {
-    world
-        .port(SocketAddrV4::new(server, address(0).port()))
-        .filter(|_| world.answering.lock().contains(&server))
-        .map(|port| port.home)
+    if !world.answering.lock().contains(&server) {
+        return None;
+    }
+    // All servers have the same port.
+    let uplink = world.uplink(SocketAddrV4::new(server, address(0).port()))?;
+    Some(uplink.home)
+}
+
+/// The answer to a probe.
+struct ProbeAnswer {
+    /// The sites that the probe passes. The answer passes them in the opposite order.
+    path: Vec<Site>,
+    packet: Vec<u8>,
 }
 
 impl World {
-    /// Answers a frame of a site's controller, if it is a check or query that gets an answer.
-    pub fn answer_check(self: &Arc<Self>, site: Site, frame: &[u8]) -> Option<()> {
-        let (_, packet) = Ethernet::parse(frame).ok()?;
-        let outer = Ipv4::parse(packet).ok()?;
-        let inner = if outer.header.protocol == TUNNEL { Ipv4::parse(outer.payload).ok()? } else { outer };
-        inner.payload.starts_with(&CHECK_PORT.to_be_bytes()).then_some(())?;
-        let swapped = |header: Ipv4| Ipv4 { src: header.dst, dst: header.src, ..header };
+    /// Answers a frame of a site's controller, if it is a probe that gets through. Returns whether it has done so.
+    pub fn answer_probe(self: &Arc<Self>, site: Site, frame: &[u8]) -> bool {
+        let Ok((_, packet)) = Ethernet::parse(frame) else { return false };
+        let Ok(outer) = Ipv4::parse(packet) else { return false };
+        let Some(answer) = self.answer_to(site, outer) else { return false };
+        let Some(round_trip) = self.round_trip(&answer.path) else { return false };
 
+        let ethernet_header = &frame[..frame.len() - packet.len()];
+        let frame = [ethernet_header, &answer.packet].concat();
+        let world = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(round_trip).await;
+            world.punt(site, PuntReason::Control, frame);
+        });
+        true
+    }
+
+    /// `None` if the packet is no probe, or nothing would answer it.
+    fn answer_to(&self, site: Site, outer: Ipv4Packet<'_>) -> Option<ProbeAnswer> {
+        let inner = if outer.header.protocol == TUNNEL { Ipv4::parse(outer.payload).ok()? } else { outer };
+        if !inner.payload.starts_with(&CHECK_PORT.to_be_bytes()) {
+            return None;
+        }
+
+        // Another gateway passes the probe to its first member, and never on to a third gateway.
         let mut path = vec![site];
         let mut server = outer.header.dst;
         if let Some(gateway) = self.site_of(server) {
             path.push(gateway);
-            server = targets(self, gateway, true).pop_first().filter(|target| self.site_of(*target).is_none())?;
+            server = targets(self, gateway, Arrival::InTunnel).pop_first()?;
+            if self.site_of(server).is_some() {
+                return None;
+            }
         }
-        let answer = if outer.header.identification == QUERY {
-            Ipv4 { identification: ANSWER, ..swapped(outer.header) }.packet(outer.payload)
+
+        let packet = if outer.header.identification == QUERY {
+            Ipv4 { identification: ANSWER, ..reversed(outer.header) }.packet(outer.payload)
         } else {
             path.push(home_of(self, server)?);
-            swapped(inner.header).packet(&reply(inner.header.protocol, inner.payload)?)
+            reversed(inner.header).packet(&reply(inner.header.protocol, inner.payload)?)
         };
-        let answer = [&frame[..frame.len() - packet.len()], &answer.ok()?].concat();
-
-        let hops = path.windows(2).flat_map(|ends| [(ends[0], ends[1]), (ends[1], ends[0])]);
-        let time = hops.map(|(from, to)| self.net.datagram(from, to).pop()).sum::<Option<_>>()?;
-        let world = self.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(time).await;
-            world.punt(site, PuntReason::Control, answer);
-        });
-        Some(())
+        Some(ProbeAnswer { path, packet: packet.ok()? })
     }
+
+    /// The time of a datagram along a path and back. `None` if it is lost.
+    fn round_trip(&self, path: &[Site]) -> Option<Duration> {
+        let mut time = Duration::ZERO;
+        for hop in path.windows(2) {
+            time += self.net.datagram_latencies(hop[0], hop[1]).pop()?;
+            time += self.net.datagram_latencies(hop[1], hop[0]).pop()?;
+        }
+        Some(time)
+    }
+}
+
+fn reversed(header: Ipv4) -> Ipv4 {
+    Ipv4 { src: header.dst, dst: header.src, ..header }
 }
 
 /// A server's answer to a SYN or a datagram. Controllers verify no checksum of it.
 fn reply(protocol: u8, request: &[u8]) -> Option<Vec<u8>> {
     let mut reply = request.to_vec();
-    reply[..4].rotate_left(2);
+    reply[PORTS].rotate_left(size_of::<u16>());
     match protocol {
-        ipv4::UDP => {}
+        UDP => {}
         TCP if request[FLAGS] == SYN => {
-            let next = u32::from_be_bytes(*request[4..].first_chunk()?).wrapping_add(1);
-            reply[8..12].copy_from_slice(&next.to_be_bytes());
+            let sequence_number = u32::from_be_bytes(request[SEQUENCE_NUMBER].try_into().ok()?);
+            reply[ACKNOWLEDGEMENT_NUMBER].copy_from_slice(&sequence_number.wrapping_add(1).to_be_bytes());
             reply[FLAGS] = SYN_ACK;
         }
         _ => return None,

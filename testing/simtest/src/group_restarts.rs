@@ -1,5 +1,7 @@
-//! Restarts are invisible to the clients of anycast groups: from the kill of a controller until it is in sync again, no
+//! A scenario: restarts are invisible to the clients of anycast groups. From the kill of a controller until it is in sync again, no
 //! switch changes its decisions for old or new flows. Nor does a restart of `dmux member` end a flow.
+//!
+//! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is none.
 
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ const MAX_SERVERS: u64 = 7;
 /// A server with its place and options.
 struct Member {
     server: Server,
+    /// Its number, from which its address follows, and the site near it.
     n: usize,
     home: Site,
     options: ServerOptions,
@@ -42,19 +45,23 @@ pub async fn restarts_change_no_decision(seed: u64) -> Result<(), Failure> {
     with_log(seed, &run, outcome).await
 }
 
+/// A seeded choice.
 fn pick<T: Copy>(run: &Run, choices: &[T]) -> T {
     choices[run.world.net.pick(0..choices.len() as u64) as usize]
 }
 
+/// Seeded: true in one of so many cases.
 fn one_in(run: &Run, cases: u64) -> bool {
     run.world.net.pick(0..cases) == 0
 }
 
+/// Creates a group with a random transport and policy.
 async fn create_group(run: &Run) -> Result<GroupAddress, String> {
     let is_udp = one_in(run, 2);
     // A DSR member serves the group's port.
     let text = format!("198.51.100.20:{}/{}", address(0).port(), if is_udp { "udp" } else { "tcp" });
     let group: GroupAddress = text.parse().map_err(|e: NoGroupAddress| e.to_string())?;
+
     let by = pick(run, &[Policy::Closest, Policy::Weighted]);
     let policy = GroupPolicy {
         by,
@@ -63,11 +70,13 @@ async fn create_group(run: &Run) -> Result<GroupAddress, String> {
         affinity: one_in(run, 2),
         copies: if is_udp && by == Policy::Closest { pick(run, &[1, 1, 2]) } else { 1 },
     };
+
     run.world.log(|| format!("{group}: {policy:?}"));
     command(run, 0, |at| Command::PutGroup { at, group: Group { address: group, name: "g".into(), policy } }).await?;
     Ok(group)
 }
 
+/// Starts the server with the number `n`, with random options and sometimes with an operator's settings.
 async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, String> {
     let home = run.world.net.pick(0..SITES as u64) as Site;
     let options = ServerOptions {
@@ -79,6 +88,7 @@ async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, 
         is_unreachable: one_in(run, 5),
         is_checked: false,
     };
+
     let member = address(n);
     run.world.log(|| format!("{member} at site {home}: {options:?}"));
     if one_in(run, 5) {
@@ -92,11 +102,14 @@ async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, 
 
 /// The updates of groups' entries at all switches since the last call.
 fn take_updates(run: &Run) -> Vec<(Site, Update)> {
-    let of =
-        |site| std::mem::take(&mut run.world.switch(site).group_updates).into_iter().map(move |update| (site, update));
-    (0..SITES).flat_map(of).collect()
+    let mut updates = Vec::new();
+    for site in 0..SITES {
+        updates.extend(run.world.switch(site).group_updates.drain(..).map(|update| (site, update)));
+    }
+    updates
 }
 
+/// Restarts a controller, and checks that no switch gets an update until `watched` after its start.
 async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Result<(), String> {
     take_updates(run);
     let absence = Duration::from_millis(run.world.net.pick(0..MAX_ABSENCE_MS));
@@ -104,6 +117,7 @@ async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Res
     wait(run, absence).await?;
     run.perform(Fault::Boot(site)).await?;
     wait(run, watched).await?;
+
     match take_updates(run).first() {
         Some((at, update)) => {
             Err(format!("controller {site} was away for {absence:?}, and switch {at} got {update:?}"))
@@ -112,6 +126,7 @@ async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Res
     }
 }
 
+/// Restarts `dmux member` on all servers, and checks that no switch ends the flows of a healthy one.
 async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Member]) -> Result<(), String> {
     members.iter().for_each(|member| member.server.stop());
     wait(run, Duration::from_millis(run.world.net.pick(1000..MAX_ABSENCE_MS))).await?;
@@ -119,14 +134,16 @@ async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Memb
         member.server = Server::start_with(&run.world, member.n, member.home, group, member.options)?;
     }
     wait(run, Duration::from_secs(2)).await?;
+
     // The flows of a failing member may have stayed only for lack of a better one.
     let healthy = members.iter().filter(|member| !member.options.is_failing && !member.options.is_unreachable);
     let healthy: Vec<_> = healthy.map(|member| *address(member.n).ip()).collect();
-    let ends_flows = |(_, update): &(Site, Update)| matches!(update, Update::Delete(Entry::Member(key, _)) if healthy.contains(&key.dst));
-    match take_updates(run).into_iter().find(ends_flows) {
-        Some((at, update)) => Err(format!("the members have restarted, and switch {at} got {update:?}")),
-        None => Ok(()),
+    for (at, update) in take_updates(run) {
+        if matches!(&update, Update::Delete(Entry::Member(key, _)) if healthy.contains(&key.dst)) {
+            return Err(format!("the members have restarted, and switch {at} got {update:?}"));
+        }
     }
+    Ok(())
 }
 
 async fn restart_all(run: &mut Run) -> Result<(), String> {
@@ -139,20 +156,21 @@ async fn restart_all(run: &mut Run) -> Result<(), String> {
     if !take_updates(run).iter().any(|(_, update)| matches!(update, Update::Insert(Entry::Member(..), _))) {
         return Err("no server has joined".into());
     }
+
     restart_controller(run, run.world.net.pick(0..SITES as u64) as Site, CONFIRMATION).await?;
     restart_members(run, group, &mut members).await?;
 
     // The last restart meets a member that is silent or stopping, and in some runs a gateway that has failed.
-    let last = &mut members[0];
+    let member = &mut members[0];
     if one_in(run, 3) {
-        run.perform(Fault::SwitchOff((last.home + 1) % SITES)).await?;
+        run.perform(Fault::SwitchOff((member.home + 1) % SITES)).await?;
         wait(run, CONVERGENCE).await?;
     }
     if one_in(run, 2) {
-        last.server.pull();
+        member.server.power_off();
     } else {
-        last.server.stop();
+        member.server.stop();
     }
     wait(run, SILENCE).await?;
-    restart_controller(run, last.home, BEFORE_REMOVAL).await
+    restart_controller(run, member.home, BEFORE_REMOVAL).await
 }

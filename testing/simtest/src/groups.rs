@@ -1,4 +1,11 @@
-//! Effect on an anycast group's clients when a component on their path fails: the rows of table 1 in the PIAS paper.
+//! A scenario: the effect on an anycast group's clients when a component on their path fails. The times are the rows of table 1 in
+//! the PIAS paper (Ballani and Francis, "Towards a Global IP Anycast Service", 2005), whose terms [`FailoverTimes`] uses.
+//!
+//! ```text
+//!  client ──▶ its gateway (ingress proxy) ── tunnel ──▶ the member's gateway (join proxy) ──▶ member
+//! ```
+//!
+//! No clients are simulated. The scenario reads from a switch's tables to which members or gateways it sends new flows.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -7,16 +14,16 @@ use std::time::Duration;
 use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress};
 
 use crate::faults::Fault;
-use crate::group_paths;
+use crate::group_paths::{self, Arrival};
 use crate::run::{Failure, Run};
-use crate::scenarios::{command, settled_cluster, wait, with_log};
+use crate::scenarios::{command, settled_cluster, wait};
 use crate::server::Server;
 use crate::topology::{Site, address, unicast};
 
 /// Poll interval of the switches.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout of each wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The client's site, which has no members.
 const CLIENT: Site = 0;
 /// Numbers of the servers, beyond those of the routers.
@@ -45,85 +52,90 @@ pub struct FailoverTimes {
 /// The condition that did not hold.
 pub async fn a_group_outlives_its_parts(seed: u64) -> Result<FailoverTimes, Failure> {
     let mut run = settled_cluster(seed).await?;
-    let mut deaths = None;
-    let outcome = async {
-        deaths = Some(outlived(&mut run).await?);
-        Ok(())
-    };
-    let outcome = outcome.await;
-    with_log(seed, &run, outcome).await?;
-    deaths.ok_or_else(|| Failure { seed, what: "nothing was measured".into(), story: Vec::new() })
+    match fail_each_part(&mut run).await {
+        Ok(times) => Ok(times),
+        Err(what) => Err(run.failure(seed, what).await),
+    }
 }
 
 /// Destinations of a group's new flows at a site's switch.
-fn leads(run: &Run, site: Site) -> BTreeSet<Ipv4Addr> {
-    group_paths::targets(&run.world, site, false)
+fn targets(run: &Run, site: Site) -> BTreeSet<Ipv4Addr> {
+    group_paths::targets(&run.world, site, Arrival::FromClient)
 }
 
 /// Waits until new flows at a site go to exactly these destinations. Returns the duration.
-async fn until(run: &mut Run, site: Site, to: &[Ipv4Addr]) -> Result<Duration, String> {
-    let (from, wanted) = (run.world.now(), to.iter().copied().collect::<BTreeSet<_>>());
-    while leads(run, site) != wanted {
-        if run.world.now() > from + PATIENCE {
-            return Err(format!("site {site} sends new flows to {:?}, not {wanted:?}", leads(run, site)));
+async fn until_flows_go_to(run: &mut Run, site: Site, to: &[Ipv4Addr]) -> Result<Duration, String> {
+    let from = run.world.now();
+    let wanted: BTreeSet<_> = to.iter().copied().collect();
+    while targets(run, site) != wanted {
+        if run.world.now() > from + TIMEOUT {
+            return Err(format!("site {site} sends new flows to {:?}, not {wanted:?}", targets(run, site)));
         }
-        wait(run, LOOK).await?;
+        wait(run, POLL_INTERVAL).await?;
     }
     Ok(run.world.now() - from)
 }
 
-async fn outlived(run: &mut Run) -> Result<FailoverTimes, String> {
+fn server_address(n: usize) -> Ipv4Addr {
+    *address(SERVERS[n]).ip()
+}
+
+async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
     let group: GroupAddress = "198.51.100.20:80/tcp".parse().map_err(|e: NoGroupAddress| e.to_string())?;
     let policy = GroupPolicy::default();
     command(run, CLIENT, |at| Command::PutGroup { at, group: Group { address: group, name: "web".into(), policy } })
         .await?;
-    let host = |n: usize| *address(SERVERS[n]).ip();
-    let world = run.world.clone();
-    let start = |n: usize, home| Server::start(&world, SERVERS[n], home, group);
 
-    let mut first = start(0, 1)?;
-    let second = start(1, 1)?;
-    until(run, 1, &[host(0), host(1)]).await?;
-    until(run, CLIENT, &[unicast(1)]).await?;
-    // The prober must first measure the relevant gateways.
+    // Two members join at site 1. The prober must then measure the relevant gateways.
+    let mut first = Server::start(&run.world, SERVERS[0], 1, group)?;
+    let second = Server::start(&run.world, SERVERS[1], 1, group)?;
+    until_flows_go_to(run, 1, &[server_address(0), server_address(1)]).await?;
+    until_flows_go_to(run, CLIENT, &[unicast(1)]).await?;
     wait(run, Duration::from_secs(5)).await?;
 
-    first.pull();
-    let member = until(run, 1, &[host(1)]).await?;
+    first.power_off();
+    let member = until_flows_go_to(run, 1, &[server_address(1)]).await?;
 
-    // All three gateways count members; this one fails while it has none.
+    let rendezvous_proxy = fail_gateway_without_members(run, group).await?;
+
+    // A client that is routed to another gateway is served at once.
+    let ingress_proxy = until_flows_go_to(run, 2, &[unicast(1)]).await?;
+
+    // The first member returns at site 2, so two gateways have members. The one that the client's gateway uses fails.
+    let first = Server::start(&run.world, SERVERS[0], 2, group)?;
+    until_flows_go_to(run, 2, &[server_address(0)]).await?;
+    wait(run, Duration::from_secs(5)).await?;
+    let uses_site_1 = targets(run, CLIENT) == [unicast(1)].into();
+    let (failing, its_member, remaining) = if uses_site_1 { (1, second, 2) } else { (2, first, 1) };
+    run.perform(Fault::SwitchOff(failing)).await?;
+    run.perform(Fault::Crash(failing)).await?;
+    let failed_at = run.world.now();
+    let join_proxy = until_flows_go_to(run, CLIENT, &[unicast(remaining)]).await?;
+
+    // Anycast routes its member to the remaining gateway.
+    its_member.route(remaining);
+    until_flows_go_to(run, remaining, &[server_address(0), server_address(1)]).await?;
+    Ok(FailoverTimes { member, join_proxy, rejoined: run.world.now() - failed_at, rendezvous_proxy, ingress_proxy })
+}
+
+/// Site 2, which has no members, fails and returns. Returns the time in which a new member gets flows meanwhile.
+async fn fail_gateway_without_members(run: &mut Run, group: GroupAddress) -> Result<Duration, String> {
     run.perform(Fault::SwitchOff(2)).await?;
     run.perform(Fault::Crash(2)).await?;
     for _ in 0..100 {
-        wait(run, LOOK).await?;
-        if leads(run, CLIENT) != [unicast(1)].into() {
+        wait(run, POLL_INTERVAL).await?;
+        if targets(run, CLIENT) != [unicast(1)].into() {
             return Err("new flows changed their gateway when one without members failed".into());
         }
     }
-    let mut third = start(2, CLIENT)?;
-    let rendezvous_proxy = until(run, CLIENT, &[host(2)]).await?;
-    third.pull();
-    until(run, CLIENT, &[unicast(1)]).await?;
+
+    let mut third = Server::start(&run.world, SERVERS[2], CLIENT, group)?;
+    let joined_after = until_flows_go_to(run, CLIENT, &[server_address(2)]).await?;
+    third.power_off();
+    until_flows_go_to(run, CLIENT, &[unicast(1)]).await?;
+
     run.perform(Fault::SwitchOn(2)).await?;
     run.perform(Fault::Boot(2)).await?;
     run.settle().await?;
-
-    // A client that is routed to another gateway is served at once.
-    let ingress_proxy = until(run, 2, &[unicast(1)]).await?;
-
-    let fourth = start(0, 2)?;
-    until(run, 2, &[host(0)]).await?;
-    wait(run, Duration::from_secs(5)).await?;
-    let others = [unicast(1), unicast(2)];
-    let before = leads(run, CLIENT);
-    let [dies, stays] = if before == [others[0]].into() { [1, 2] } else { [2, 1] };
-    run.perform(Fault::SwitchOff(dies)).await?;
-    run.perform(Fault::Crash(dies)).await?;
-    let began = run.world.now();
-    let join_proxy = until(run, CLIENT, &[unicast(stays)]).await?;
-    // Anycast routes its members to the remaining gateway.
-    let (moved, there) = if dies == 1 { (second, [host(0), host(1)]) } else { (fourth, [host(1), host(0)]) };
-    moved.route(stays);
-    until(run, stays, &there).await?;
-    Ok(FailoverTimes { member, join_proxy, rejoined: run.world.now() - began, rendezvous_proxy, ingress_proxy })
+    Ok(joined_after)
 }

@@ -1,4 +1,4 @@
-//! Slow is not dead: on slow or lossy paths, and through a pause of their controller, routers stay registered and servers
+//! A scenario: slow is not dead. On slow or lossy paths, and through a pause of their controller, routers stay registered and servers
 //! stay members.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use dmux_tables::internal::AnyEntry;
 use crate::faults::Fault;
 use crate::net::DatagramFaults;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, holders, settled_cluster, wait, with_log};
+use crate::scenarios::{SITES, command, settled_cluster, switches_with_router, wait, with_log};
 use crate::server::{Server, ServerOptions};
 use crate::topology::{self, MAX_ROUTERS, Site, address};
 
@@ -21,9 +21,9 @@ const RECOVERY: Duration = Duration::from_secs(2);
 /// Time in which servers join.
 const CONVERGENCE: Duration = Duration::from_secs(8);
 /// Interval at which the replicas and the switches are inspected.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A fault that ends nobody.
+/// A fault that stops no machine, with its duration and its end.
 struct Hardship {
     begin: Fault,
     duration: Duration,
@@ -31,12 +31,12 @@ struct Hardship {
 }
 
 impl Hardship {
-    fn of_datagrams(weather: DatagramFaults) -> Self {
-        Self { begin: Fault::Weather(weather), duration: HARDSHIP, end: Fault::Weather(DatagramFaults::FAIR) }
+    fn of_datagrams(datagram_faults: DatagramFaults) -> Self {
+        Self { begin: Fault::Weather(datagram_faults), duration: HARDSHIP, end: Fault::Weather(DatagramFaults::NORMAL) }
     }
 
     fn round_trip(time: Duration) -> Self {
-        Self::of_datagrams(DatagramFaults { delay: time / 2, ..DatagramFaults::FAIR })
+        Self::of_datagrams(DatagramFaults { delay: time / 2, ..DatagramFaults::NORMAL })
     }
 
     fn pause(site: Site) -> Self {
@@ -61,9 +61,9 @@ async fn endure_all(run: &mut Run) -> Result<(), String> {
     let mut hardships = vec![
         Hardship::round_trip(Duration::from_millis(700)),
         Hardship::round_trip(Duration::from_secs(2)),
-        Hardship::of_datagrams(DatagramFaults { loss: 0.05, ..DatagramFaults::FAIR }),
+        Hardship::of_datagrams(DatagramFaults { loss: 0.05, ..DatagramFaults::NORMAL }),
         // A buffer that fills and empties.
-        Hardship::of_datagrams(DatagramFaults { jitter: Duration::from_millis(500), ..DatagramFaults::FAIR }),
+        Hardship::of_datagrams(DatagramFaults { jitter: Duration::from_millis(500), ..DatagramFaults::NORMAL }),
         Hardship::pause(net.pick(0..SITES as u64) as Site),
     ];
 
@@ -95,7 +95,7 @@ async fn endure(run: &mut Run, hardship: &Hardship) -> Result<(), String> {
     watch(run, RECOVERY).await?;
 
     for router in 0..SITES {
-        let sites = holders(run, router);
+        let sites = switches_with_router(run, router);
         if sites.len() != SITES {
             return Err(format!("{RECOVERY:?} after its end, router {router} is only in the switches of {sites:?}"));
         }
@@ -106,7 +106,7 @@ async fn endure(run: &mut Run, hardship: &Hardship) -> Result<(), String> {
 async fn watch(run: &mut Run, duration: Duration) -> Result<(), String> {
     let end = run.world.now() + duration;
     while run.world.now() < end {
-        wait(run, LOOK).await?;
+        wait(run, POLL_INTERVAL).await?;
         for site in 0..SITES {
             check_router(run, site)?;
             check_member(run, site)?;
@@ -117,7 +117,7 @@ async fn watch(run: &mut Run, duration: Duration) -> Result<(), String> {
 
 fn check_router(run: &Run, site: Site) -> Result<(), String> {
     let store = run.nodes[site].store().ok_or("a controller is off")?;
-    if store.read(|model| model.registration(&topology::key(site)).is_none()) {
+    if store.read(|model| model.registration(&topology::router_key(site)).is_none()) {
         return Err(format!("the router of site {} is not registered", site + 1));
     }
     Ok(())

@@ -1,18 +1,22 @@
-//! History of all nodes' states, and the parts of it that must never be reverted.
+//! The history of a cluster's replicated state, with the invariants that compare it across nodes and over time.
+//!
+//! Each node reports every state that it applies to [`AppliedStates::note`]. A violation is stored, and fails the run at its next
+//! check. To detect lost writes, a run keeps changing the configuration: each version gives one service another address, whose
+//! last byte is the version's *marker*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dmux_controller::model::{Fingerprint, Model, RegistrationKey};
+use dmux_controller::model::{Fingerprint, Model, Registered, RegistrationKey};
 use dmux_controller::runtime::Replicated;
 use dmux_raft_store::Store;
 use dmux_wire::ServiceIndex;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::topology::Site;
+use crate::topology::{self, Site};
 use crate::world::World;
 
-/// The service that the test's configuration changes move.
+/// The service whose address has the marker.
 pub const MOVED_SERVICE: ServiceIndex = ServiceIndex(2);
 
 /// The states that all nodes have applied.
@@ -21,11 +25,10 @@ pub struct AppliedStates(Mutex<Seen>);
 
 #[derive(Default)]
 struct Seen {
-    /// Log index → digest of the state after it, and the first site that applied it.
-    digests: BTreeMap<u64, (u32, Site)>,
-    /// Configuration version → position of the moved service.
-    configs: BTreeMap<u64, u8>,
-    /// The same for acknowledged configurations.
+    /// For each log index, the first state that was reported.
+    digests: BTreeMap<u64, Digest>,
+    /// The marker of each configuration version that was applied, and of each that was acknowledged to an operator.
+    applied_markers: BTreeMap<u64, u8>,
     acknowledged: BTreeMap<u64, u8>,
     /// Last sequence number of each registration. It must never decrease, because a replayed message would have been
     /// accepted.
@@ -37,27 +40,31 @@ struct Seen {
     /// Provisional registrations that a crash has lost, and when.
     lost: BTreeMap<RegistrationKey, Duration>,
     /// Highest log index that any node has applied.
-    top: u64,
-    broken: Option<String>,
+    highest_index: u64,
+    /// The first violation.
+    violation: Option<String>,
 }
 
-/// Position of the moved service in a configuration.
-fn moved_to(model: &Model) -> u8 {
+/// The checksum of a state, and the site that has reported it.
+#[derive(Clone, Copy)]
+struct Digest {
+    checksum: u32,
+    site: Site,
+}
+
+/// The marker of a state's configuration.
+fn marker_of(model: &Model) -> u8 {
     model.config().services.get(&MOVED_SERVICE).map_or(0, |address| address.octets()[3])
 }
 
-/// A short description of all registrations.
-fn registered(model: &Model) -> String {
-    let each = model.registrations().map(|r| {
-        let registration = &r.registration;
-        format!(
-            "{}@{} #{}",
-            registration.key.router.ip().octets()[3] - 100,
-            registration.gateway,
-            registration.sequence
-        )
-    });
-    each.collect::<Vec<_>>().join(", ")
+/// For the log: the number, the gateway and the sequence number of each registered router.
+fn describe_registrations(model: &Model) -> String {
+    let mut descriptions = Vec::new();
+    for Registered { registration, .. } in model.registrations() {
+        let number = registration.key.router.ip().to_bits() - topology::address(0).ip().to_bits();
+        descriptions.push(format!("{number}@{} #{}", registration.gateway, registration.sequence));
+    }
+    descriptions.join(", ")
 }
 
 impl AppliedStates {
@@ -67,37 +74,43 @@ impl AppliedStates {
 
     /// Records a node's state, which must be equal on all nodes at the same log index.
     pub fn note(&self, world: &World, site: Site, store: &Store<Replicated>) {
-        let (index, digest, version, moved) = store.read(|r| {
-            let bytes = r.snapshot().unwrap_or_default();
-            (r.applied(), crc32fast::hash(&bytes), r.config().version, moved_to(r))
-        });
+        store.read(|state| self.note_state(world, site, state));
+    }
+
+    fn note_state(&self, world: &World, site: Site, model: &Replicated) {
+        let index = model.applied();
         let mut seen = self.seen();
-        if index > seen.top {
-            seen.top = index;
-            store.read(|r| seen.follow(index, r));
-            world.log(|| format!("index {index}: {}", store.read(|r| registered(r))));
+        if index > seen.highest_index {
+            seen.highest_index = index;
+            seen.check_registrations(index, model);
+            world.log(|| format!("index {index}: {}", describe_registrations(model)));
         }
-        let (before, first) = *seen.digests.entry(index).or_insert((digest, site));
-        if before != digest {
-            seen.broken.get_or_insert(format!(
+
+        let checksum = crc32fast::hash(&model.snapshot().unwrap_or_default());
+        let first = *seen.digests.entry(index).or_insert(Digest { checksum, site });
+        if first.checksum != checksum {
+            seen.violate(format!(
                 "at log index {index} node {} has another state than node {} had",
                 site + 1,
-                first + 1
+                first.site + 1
             ));
         }
-        if *seen.configs.entry(version).or_insert(moved) != moved {
-            seen.broken.get_or_insert(format!("configuration {version} was two different ones"));
+
+        let version = model.config().version;
+        let marker = marker_of(model);
+        if *seen.applied_markers.entry(version).or_insert(marker) != marker {
+            seen.violate(format!("configuration {version} was two different ones"));
         }
-        seen.compare(version);
+        seen.compare_markers(version);
     }
 
     /// Records an acknowledged configuration.
-    pub fn acknowledged(&self, version: u64, moved: u8) {
+    pub fn acknowledged(&self, version: u64, marker: u8) {
         let mut seen = self.seen();
-        if *seen.acknowledged.entry(version).or_insert(moved) != moved {
-            seen.broken.get_or_insert(format!("two different configurations {version} were acknowledged"));
+        if *seen.acknowledged.entry(version).or_insert(marker) != marker {
+            seen.violate(format!("two different configurations {version} were acknowledged"));
         }
-        seen.compare(version);
+        seen.compare_markers(version);
     }
 
     /// Records a node's term, which must never decrease.
@@ -105,7 +118,7 @@ impl AppliedStates {
         let mut seen = self.seen();
         let before = seen.terms.get(&node).copied().unwrap_or(0);
         if before > term {
-            seen.broken.get_or_insert(format!("node {node} was in term {before} and is in term {term} again"));
+            seen.violate(format!("node {node} was in term {before} and is in term {term} again"));
         }
         seen.terms.insert(node, before.max(term));
     }
@@ -130,43 +143,55 @@ impl AppliedStates {
         self.seen().chains.get(key).cloned().unwrap_or_default()
     }
 
-    pub(super) fn top(&self) -> u64 {
-        self.seen().top
+    /// The highest log index that any node has applied.
+    pub(super) fn highest_index(&self) -> u64 {
+        self.seen().highest_index
     }
 
-    pub(super) fn broken(&self) -> Result<(), String> {
-        self.seen().broken.clone().map_or(Ok(()), Err)
+    /// Fails with the first violation, if there has been one.
+    pub(super) fn check(&self) -> Result<(), String> {
+        match &self.seen().violation {
+            Some(violation) => Err(violation.clone()),
+            None => Ok(()),
+        }
     }
 
     /// The latest acknowledged configuration version.
-    pub(super) fn newest(&self) -> u64 {
+    pub(super) fn newest_acknowledged_version(&self) -> u64 {
         self.seen().acknowledged.keys().next_back().copied().unwrap_or(0)
     }
 }
 
 impl Seen {
-    fn follow(&mut self, index: u64, model: &Model) {
-        for registered in model.registrations() {
-            let new = &registered.registration;
+    fn violate(&mut self, text: String) {
+        self.violation.get_or_insert(text);
+    }
+
+    /// Checks the registrations of the newest state: no sequence number decreases, and no key is revoked.
+    fn check_registrations(&mut self, index: u64, model: &Model) {
+        for Registered { registration, .. } in model.registrations() {
+            let router = registration.key.router;
             // An import has the number of the router's last registration, which may be below that of an adoption.
-            let before = if model.is_imported(new) { None } else { self.sequences.insert(new.key, new.sequence) };
-            if before.is_some_and(|before| before > new.sequence) {
-                self.broken.get_or_insert(format!("at log index {index} the sequence of {} falls", new.key.router));
+            if !model.is_imported(registration) {
+                let before = self.sequences.insert(registration.key, registration.sequence);
+                if before.is_some_and(|before| before > registration.sequence) {
+                    self.violate(format!("at log index {index} the sequence of {router} falls"));
+                }
             }
-            if let Some(revoked) = model.revoked(&new.chain) {
-                let text =
-                    format!("at log index {index} {} is registered, and its key {revoked} revoked", new.key.router);
-                self.broken.get_or_insert(text);
+
+            if let Some(revoked) = model.revoked(&registration.chain) {
+                self.violate(format!("at log index {index} {router} is registered, and its key {revoked} revoked"));
             }
-            self.chains.insert(new.key, new.chain.clone());
+            self.chains.insert(registration.key, registration.chain.clone());
         }
     }
 
-    fn compare(&mut self, version: u64) {
-        if let (Some(acknowledged), Some(seen)) = (self.acknowledged.get(&version), self.configs.get(&version))
+    /// Checks that the configuration that was acknowledged under a version is the one that was applied.
+    fn compare_markers(&mut self, version: u64) {
+        if let (Some(acknowledged), Some(seen)) = (self.acknowledged.get(&version), self.applied_markers.get(&version))
             && acknowledged != seen
         {
-            self.broken.get_or_insert(format!("configuration {version} was acknowledged and is another now"));
+            self.violate(format!("configuration {version} was acknowledged and is another now"));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The scenario of `machines.rs`: a run with the faults of a seed, in a cluster that machines can join.
+//! A scenario: a run with the faults of a seed, in a cluster that machines join by tokens and from which operators remove them.
+//! This file sets the cluster up and ends the run. [`Machines`] acts during it, and checks that no removed machine is served.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::setup::{PREVIOUS_FORMAT, Setup};
 use crate::world::World;
 
 /// Time in which a cluster without faults has a leader and its format version, and has applied all commands.
-const CALM: Duration = Duration::from_secs(5);
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Machines join, renew and are removed during faults, and none of the removed ones is served again. Of three seeds, one
 /// begins with the previous release, and one loses the quorum.
@@ -27,7 +28,7 @@ pub async fn removed_machines_stay_out(seed: u64) -> Result<(), Failure> {
 
 async fn with_machines(run: &mut Run, seed: u64) -> Result<(), String> {
     run.start().await?;
-    wait(run, CALM).await?;
+    wait(run, SETTLING_TIME).await?;
     for change in (0..SITES).flat_map(set_up_gateway) {
         if let Some(refusal) = command(run, 0, |at| change.at(at)).await?.refusal() {
             return Err(format!("a gateway cannot be set up: {refusal}"));
@@ -35,18 +36,18 @@ async fn with_machines(run: &mut Run, seed: u64) -> Result<(), String> {
     }
 
     run.machines = Some(Machines::new(run.world.clone(), seed));
-    run.plan(run.world.now(), ScheduledEvent::Machines);
-    run.all(seed).await?;
+    run.schedule(run.world.now(), ScheduledEvent::Machines);
+    run.run_seeded_faults(seed).await?;
     let machines = run.machines.take().ok_or("the run has lost its machines")?;
 
     // Each controller reads its disk again, and an upgrade is completed.
     for site in 0..SITES {
         run.perform(Fault::Crash(site)).await?;
         run.perform(Fault::Boot(site)).await?;
-        wait(run, CALM).await?;
+        wait(run, SETTLING_TIME).await?;
     }
 
     machines.remove_all(&run.nodes);
-    wait(run, CALM).await?;
+    wait(run, SETTLING_TIME).await?;
     machines.check_settled(&run.nodes)
 }

@@ -28,7 +28,7 @@ use crate::world::{Clock, World};
 /// Short, so that each machine renews several times in a run.
 const CERTIFICATE_LIFETIME_S: u32 = 3;
 /// Deadline of a proposal.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum machines of a run, because each is checked at each controller after each step.
 const MAX_MACHINES: usize = 24;
 /// The keys of the gateways' machines begin with this byte; those of other machines are below it.
@@ -46,6 +46,7 @@ struct SimulatedMachine {
     token: Secret,
     /// The tokens that it has asked for as an operator.
     made: Vec<Secret>,
+    /// Its last certificates.
     held: Option<Issue>,
     /// The log index of its removal, once that is acknowledged.
     removed_at: Arc<Mutex<Option<u64>>>,
@@ -103,17 +104,20 @@ impl Controller<'_> {
         u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// The controller's answer to a machine's poll. `held` describes the certificates that the machine has.
     fn ask(&self, applicant: &Applicant, held: Option<Issue>) -> Result<Decision, Denial> {
         let issuer = gateway_machine(self.site).key;
         let responder = Responder { issuer, certificate_lifetime_s: CERTIFICATE_LIFETIME_S, is_established: true };
-        self.store.read(|r| responder.decide(r, applicant, &Request { held, ..Request::default() }, self.now))
+        self.store.read(|state| responder.decide(state, applicant, &Request { held, ..Request::default() }, self.now))
     }
 
+    /// The controller's decision on a machine that wants to join with a token.
     fn present_token(&self, applicant: &Applicant, secret: Secret) -> Result<JoinStep, Denial> {
         let join = Join { secret, name: "machine".into(), unix_s: self.now.as_secs() };
-        self.store.read(|r| decide_join(r, applicant, &join, self.now))
+        self.store.read(|state| decide_join(state, applicant, &join, self.now))
     }
 
+    /// Proposes the invitation that makes a token valid for two uses.
     fn invite(&self, secret: &Secret, grant: Grant, maker: TokenMaker) {
         let id = Token::invitation_of(secret);
         let invitation = invitation(grant, 2);
@@ -121,30 +125,31 @@ impl Controller<'_> {
         let store = self.store.clone();
         tokio::spawn(async move {
             // As in the service, the format version is that of an up-to-date replica.
-            if store.linearizable(PATIENCE).await.is_err() {
+            if store.linearizable(TIMEOUT).await.is_err() {
                 return;
             }
-            let command = if store.read(|r| r.level()) >= Level::V25 {
+            let command = if store.read(|state| state.level()) >= Level::V25 {
                 Command::InviteMachine { at, id, invitation, maker: Box::new(maker) }
             } else {
                 MachineChange::Invite { id, invitation }.at(at)
             };
-            drop(store.propose_as::<Reply>(command, PATIENCE).await);
+            drop(store.propose_as::<Reply>(command, TIMEOUT).await);
         });
     }
 
     /// Proposes a command whose outcome the invariant does not depend on.
     fn propose(&self, command: Command) {
         let store = self.store.clone();
-        tokio::spawn(async move { drop(store.propose_as::<Reply>(command, PATIENCE).await) });
+        tokio::spawn(async move { drop(store.propose_as::<Reply>(command, TIMEOUT).await) });
     }
 
+    /// Proposes a machine's removal, and records its log index if it is acknowledged.
     fn remove(&self, machine: &SimulatedMachine) {
         let command = Command::RemoveMachine { at: self.at(), key: machine.applicant.key };
         let store = self.store.clone();
         let removed_at = machine.removed_at.clone();
         tokio::spawn(async move {
-            if let Ok((index, Reply::Revoked { .. })) = store.propose_as::<Reply>(command, PATIENCE).await {
+            if let Ok((index, Reply::Revoked { .. })) = store.propose_as::<Reply>(command, TIMEOUT).await {
                 removed_at.lock().get_or_insert(index);
             }
         });
@@ -155,7 +160,7 @@ impl Controller<'_> {
         if self.ask(&machine.applicant, machine.held.clone()) != Err(Denial::Removed) {
             return Err("does not tell it of its removal");
         }
-        if self.store.read(|r| r.revoked(&[machine.applicant.key]).is_none()) {
+        if self.store.read(|state| state.revoked(&[machine.applicant.key]).is_none()) {
             return Err("accepts its certificates");
         }
 
@@ -174,6 +179,7 @@ impl Controller<'_> {
 }
 
 impl Machines {
+    /// No machines yet. The seed determines all that they and their operators do.
     pub fn new(world: Arc<World>, seed: u64) -> Self {
         Self { world, random: StdRng::seed_from_u64(seed ^ 0x3ac1), all: Vec::new(), renewals: 0 }
     }
@@ -193,6 +199,7 @@ impl Machines {
         self.check(nodes, Model::applied)
     }
 
+    /// An operator invites, removes, revokes or restores a machine, or a machine that is an operator makes a token.
     fn operate(&mut self, controller: &Controller<'_>) {
         let wants_another = self.all.is_empty() || self.random.random_bool(0.2);
         if wants_another && self.all.len() < MAX_MACHINES {
@@ -238,6 +245,7 @@ impl Machines {
         });
     }
 
+    /// Each machine presents its token again, and asks for new certificates.
     fn join_and_renew(&mut self, controller: &Controller<'_>) {
         for machine in &mut self.all {
             if let Ok(JoinStep::Propose { command, .. }) = controller.present_token(&machine.applicant, machine.token) {
@@ -262,7 +270,7 @@ impl Machines {
     fn check(&self, nodes: &[Node], due: fn(&Model) -> u64) -> Result<(), String> {
         for site in 0..nodes.len() {
             let Some(controller) = self.controller(nodes, site) else { continue };
-            let due = controller.store.read(|r| due(r));
+            let due = controller.store.read(|state| due(state));
             for (number, machine) in self.all.iter().enumerate() {
                 let Some(index) = *machine.removed_at.lock() else { continue };
                 if index <= due

@@ -1,4 +1,8 @@
-//! The simulated network between sites: latency, loss and partitions.
+//! The simulated network between sites: latency, loss and partitions. It also has the other seeded delays, such as those of disks.
+//!
+//! [`Net`] carries nothing itself. It has the current faults, and tells a sender how long its message takes, or that it is lost.
+//! Datagrams may be lost or duplicated; streams, which stand for TCP, are only delayed. [`MemberTransport`] carries Raft's calls
+//! on such streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use crate::crash_points::{CrashPoints, FaultPoint};
 use crate::topology::{self, Site};
 
 /// Timeout for a connection to a peer that does not answer.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this much silence, the store's transport replaces a connection (HTTP/2 pings over TCP).
 const DEAD_AFTER: Duration = Duration::from_secs(3);
 
@@ -34,7 +38,8 @@ pub struct DatagramFaults {
 
 impl DatagramFaults {
     /// Normal conditions.
-    pub const FAIR: Self = Self { loss: 0.0, duplicates: 0.0, jitter: Duration::from_millis(1), delay: Duration::ZERO };
+    pub const NORMAL: Self =
+        Self { loss: 0.0, duplicates: 0.0, jitter: Duration::from_millis(1), delay: Duration::ZERO };
 }
 
 /// The network. It is the only source of a run's random numbers after the start.
@@ -43,7 +48,7 @@ pub struct Net(Mutex<State>);
 struct State {
     random: StdRng,
     /// One-way latency between sites.
-    distances: BTreeMap<(Site, Site), Duration>,
+    latencies: BTreeMap<(Site, Site), Duration>,
     /// Pairs of sites: traffic from the first to the second is dropped.
     cut: BTreeSet<(Site, Site)>,
     /// Sites whose Raft connections are cut, while datagrams are not affected.
@@ -54,8 +59,10 @@ struct State {
     stalls: BTreeMap<Site, Duration>,
     /// Sites whose controller neither sends nor reads, while its connections stay open.
     hung: watch::Sender<BTreeSet<Site>>,
-    weather: DatagramFaults,
+    datagram_faults: DatagramFaults,
+    /// Maximum duration of a sync at the sites with slow disks.
     slow_disks: BTreeMap<Site, Duration>,
+    /// The running members of Raft, by their addresses.
     members: BTreeMap<String, Member>,
     /// Clusters whose connections to their peers are cut.
     isolated: BTreeSet<usize>,
@@ -63,6 +70,7 @@ struct State {
     listeners: BTreeMap<Site, PeerListener>,
 }
 
+/// A running member of Raft. `boot` counts its starts, so that calls to an earlier process can be told apart.
 #[derive(Clone)]
 struct Member {
     site: Site,
@@ -73,13 +81,34 @@ struct Member {
 /// A controller's listener for peers.
 #[derive(Clone)]
 pub struct PeerListener {
+    /// The certificates that it presents.
     pub chain: Vec<Vec<u8>>,
     pub accepted: mpsc::Sender<Connection>,
 }
 
+fn set_contained<T: Ord>(set: &mut BTreeSet<T>, item: T, is_contained: bool) {
+    if is_contained {
+        set.insert(item);
+    } else {
+        set.remove(&item);
+    }
+}
+
 impl State {
-    fn way(&self, from: Site, to: Site) -> Duration {
-        self.distances.get(&(from, to)).copied().unwrap_or_default()
+    /// A random duration below `most`.
+    fn up_to(&mut self, most: Duration) -> Duration {
+        most.mul_f64(self.random.random_range(0.0..1.0))
+    }
+
+    fn blocks_streams(&self, from: Site, to: Site) -> bool {
+        let is_severed = from != to && (self.severed.contains(&from) || self.severed.contains(&to));
+        let clusters = [from, to].map(topology::cluster);
+        let is_isolated = clusters[0] != clusters[1] && clusters.iter().any(|cluster| self.isolated.contains(cluster));
+        is_severed || is_isolated || self.cut.contains(&(from, to))
+    }
+
+    fn latency(&self, from: Site, to: Site) -> Duration {
+        self.latencies.get(&(from, to)).copied().unwrap_or_default()
     }
 }
 
@@ -87,23 +116,23 @@ impl Net {
     /// Creates sites with random latencies.
     pub fn new(seed: u64, sites: usize) -> Arc<Self> {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut distances = BTreeMap::new();
+        let mut latencies = BTreeMap::new();
         for a in 0..sites {
-            distances.insert((a, a), Duration::from_micros(200));
+            latencies.insert((a, a), Duration::from_micros(200));
             for b in a + 1..sites {
-                let way = Duration::from_micros(random.random_range(2_000..30_000));
-                distances.extend([((a, b), way), ((b, a), way)]);
+                let latency = Duration::from_micros(random.random_range(2_000..30_000));
+                latencies.extend([((a, b), latency), ((b, a), latency)]);
             }
         }
         Arc::new(Self(Mutex::new(State {
             random,
-            distances,
+            latencies,
             cut: BTreeSet::new(),
             severed: BTreeSet::new(),
             closed: BTreeSet::new(),
             stalls: BTreeMap::new(),
             hung: watch::Sender::default(),
-            weather: DatagramFaults::FAIR,
+            datagram_faults: DatagramFaults::NORMAL,
             slow_disks: BTreeMap::new(),
             members: BTreeMap::new(),
             isolated: BTreeSet::new(),
@@ -116,10 +145,10 @@ impl Net {
     }
 
     /// Sets the one-way latencies between sites.
-    pub fn put_apart(&self, ways: impl IntoIterator<Item = (Site, Site, Duration)>) {
+    pub fn set_latencies(&self, latencies: impl IntoIterator<Item = (Site, Site, Duration)>) {
         let mut state = self.state();
-        for (a, b, way) in ways {
-            state.distances.extend([((a, b), way), ((b, a), way)]);
+        for (a, b, latency) in latencies {
+            state.latencies.extend([((a, b), latency), ((b, a), latency)]);
         }
     }
 
@@ -134,45 +163,26 @@ impl Net {
     }
 
     /// Drops all traffic from one site to another, or ends that.
-    pub fn cut(&self, from: Site, to: Site, cut: bool) {
-        let mut state = self.state();
-        if cut {
-            state.cut.insert((from, to))
-        } else {
-            state.cut.remove(&(from, to))
-        };
+    pub fn cut(&self, from: Site, to: Site, is_cut: bool) {
+        set_contained(&mut self.state().cut, (from, to), is_cut);
     }
 
     /// Cuts the Raft connections of a site, or restores them. Routers and probes are not affected.
-    pub fn sever(&self, site: Site, severed: bool) {
-        let mut state = self.state();
-        if severed {
-            state.severed.insert(site)
-        } else {
-            state.severed.remove(&site)
-        };
+    pub fn sever(&self, site: Site, is_severed: bool) {
+        set_contained(&mut self.state().severed, site, is_severed);
     }
 
     /// Closes a site's Raft port, or opens it.
-    pub fn close_port(&self, site: Site, closed: bool) {
-        let mut state = self.state();
-        if closed {
-            state.closed.insert(site)
-        } else {
-            state.closed.remove(&site)
-        };
+    pub fn close_port(&self, site: Site, is_closed: bool) {
+        set_contained(&mut self.state().closed, site, is_closed);
     }
 
     /// Cuts the connections between a cluster and its peers, or restores them. Datagrams are not affected.
     pub fn isolate(&self, cluster: usize, is_isolated: bool) {
-        let mut state = self.state();
-        if is_isolated {
-            state.isolated.insert(cluster)
-        } else {
-            state.isolated.remove(&cluster)
-        };
+        set_contained(&mut self.state().isolated, cluster, is_isolated);
     }
 
+    /// Sets the listener that accepts the connections of peers at a site.
     pub fn listen_for_peers(&self, site: Site, listener: PeerListener) {
         self.state().listeners.insert(site, listener);
     }
@@ -180,13 +190,16 @@ impl Net {
     /// The listener for peers at a site, unless its port is closed.
     pub fn peer_listener(&self, site: Site) -> Option<PeerListener> {
         let state = self.state();
-        state.listeners.get(&site).filter(|_| !state.closed.contains(&site)).cloned()
+        if state.closed.contains(&site) {
+            return None;
+        }
+        state.listeners.get(&site).cloned()
     }
 
     /// Whether datagrams pass between two sites in both directions, without loss.
     pub fn connects(&self, a: Site, b: Site) -> bool {
         let state = self.state();
-        state.weather == DatagramFaults::FAIR && !state.cut.contains(&(a, b)) && !state.cut.contains(&(b, a))
+        state.datagram_faults == DatagramFaults::NORMAL && !state.cut.contains(&(a, b)) && !state.cut.contains(&(b, a))
     }
 
     /// Sets the maximum additional latency of a site's future calls.
@@ -199,26 +212,20 @@ impl Net {
     }
 
     /// Suspends or resumes the controller of a site.
-    pub fn hang(&self, site: Site, hung: bool) {
-        self.state().hung.send_modify(|sites| {
-            if hung {
-                sites.insert(site)
-            } else {
-                sites.remove(&site)
-            };
-        });
+    pub fn hang(&self, site: Site, is_hung: bool) {
+        self.state().hung.send_modify(|sites| set_contained(sites, site, is_hung));
     }
 
     /// Waits while the controller of a site is suspended.
-    pub async fn runs(&self, site: Site) {
+    pub async fn wait_while_hung(&self, site: Site) {
         let mut hung = self.state().hung.subscribe();
         // Never an error, because the sender lives as long as the network.
         let _ = hung.wait_for(|sites| !sites.contains(&site)).await;
     }
 
     /// Changes loss, duplication and jitter of datagrams.
-    pub fn weather(&self, weather: DatagramFaults) {
-        self.state().weather = weather;
+    pub fn set_datagram_faults(&self, datagram_faults: DatagramFaults) {
+        self.state().datagram_faults = datagram_faults;
     }
 
     /// Sets the maximum duration of a site's disk syncs.
@@ -239,7 +246,7 @@ impl Net {
         state.isolated.clear();
         state.stalls.clear();
         state.hung.send_replace(BTreeSet::new());
-        state.weather = DatagramFaults::FAIR;
+        state.datagram_faults = DatagramFaults::NORMAL;
         state.slow_disks.clear();
     }
 
@@ -251,37 +258,36 @@ impl Net {
     }
 
     /// Latency of each copy of a datagram between two sites, or within one if `from == to`. Empty if it is lost.
-    pub fn datagram(&self, from: Site, to: Site) -> Vec<Duration> {
+    pub fn datagram_latencies(&self, from: Site, to: Site) -> Vec<Duration> {
         let mut state = self.state();
         if state.cut.contains(&(from, to)) {
             return Vec::new();
         }
-        let weather = state.weather;
-        let copies = 1 + usize::from(state.random.random_bool(weather.duplicates));
-        let lost = state.random.random_bool(weather.loss);
-        let way = state.way(from, to) + weather.delay;
-        let times = (0..copies).map(|_| way + weather.jitter.mul_f64(state.random.random_range(0.0..1.0)));
-        let times: Vec<_> = times.collect();
-        if lost { Vec::new() } else { times }
+
+        let faults = state.datagram_faults;
+        let copies = if state.random.random_bool(faults.duplicates) { 2 } else { 1 };
+        let is_lost = state.random.random_bool(faults.loss);
+        let latency = state.latency(from, to) + faults.delay;
+        let latencies = (0..copies).map(|_| latency + state.up_to(faults.jitter)).collect();
+        if is_lost { Vec::new() } else { latencies }
     }
 
     /// Latency of a message in a stream, including retransmissions; `None` if it cannot arrive.
-    pub fn stream(&self, from: Site, to: Site) -> Option<Duration> {
+    pub fn stream_latency(&self, from: Site, to: Site) -> Option<Duration> {
         let mut state = self.state();
-        let severed = from != to && [from, to].iter().any(|site| state.severed.contains(site));
-        let clusters = [from, to].map(topology::cluster);
-        let is_isolated = clusters[0] != clusters[1] && clusters.iter().any(|cluster| state.isolated.contains(cluster));
-        if severed || is_isolated || state.cut.contains(&(from, to)) {
+        if state.blocks_streams(from, to) {
             return None;
         }
+
         let stall = match state.stalls.get(&from).copied() {
-            Some(most) => most.mul_f64(state.random.random_range(0.0..1.0)),
+            Some(most) => state.up_to(most),
             None => Duration::ZERO,
         };
-        let weather = state.weather;
-        let jitter = weather.jitter.mul_f64(state.random.random_range(0.0..1.0));
-        let again = if state.random.random_bool(weather.loss) { Duration::from_millis(250) } else { Duration::ZERO };
-        Some(state.way(from, to) + jitter + again + stall)
+        let faults = state.datagram_faults;
+        let jitter = state.up_to(faults.jitter);
+        let retransmission =
+            if state.random.random_bool(faults.loss) { Duration::from_millis(250) } else { Duration::ZERO };
+        Some(state.latency(from, to) + jitter + retransmission + stall)
     }
 
     /// The member that accepts calls at an address.
@@ -290,6 +296,7 @@ impl Net {
         state.members.get(addr).filter(|member| !state.closed.contains(&member.site)).cloned()
     }
 
+    /// Whether the process with this number of starts still runs at an address.
     fn is_current(&self, addr: &str, boot: u64) -> bool {
         self.state().members.get(addr).is_some_and(|m| m.boot == boot)
     }
@@ -301,6 +308,7 @@ impl Net {
 }
 
 /// Network connection of a member's process.
+#[derive(Clone)]
 pub struct MemberTransport {
     pub net: Arc<Net>,
     /// The member's site.
@@ -310,7 +318,7 @@ pub struct MemberTransport {
     /// The member's address.
     pub addr: String,
     /// Crash points.
-    pub traps: Arc<CrashPoints>,
+    pub crash_points: Arc<CrashPoints>,
 }
 
 impl Transport for MemberTransport {
@@ -320,46 +328,68 @@ impl Transport for MemberTransport {
     }
 
     fn carry(&self, addr: &str, call: Call) -> CallFuture {
-        let (net, from, own, boot, addr) = (self.net.clone(), self.site, self.addr.clone(), self.boot, addr.to_owned());
-        let traps = self.traps.clone();
-        Box::pin(async move {
-            net.runs(from).await;
-            let dies = traps.reached(from, FaultPoint::Proposed);
-            let target =
-                net.member(&addr).filter(|target| net.is_current(&own, boot) && !dies && !traps.is_dead(target.site));
-            let way = target.as_ref().and_then(|t| net.stream(from, t.site));
-            let (Some(target), Some(way)) = (target, way) else {
-                // The peer's machine is off or unreachable.
-                tokio::time::sleep(CONNECT).await;
-                return Err(TransportError::Unreached);
-            };
-            // A message in flight arrives even if the caller no longer waits for the answer.
-            let (there, server) = (net.clone(), target.server.clone());
-            let (to, its_boot) = (addr.clone(), target.boot);
-            let arrival = tokio::spawn(async move {
-                tokio::time::sleep(way).await;
-                there.runs(target.site).await;
-                if there.is_current(&to, its_boot) { Some(server.answer(call).await) } else { None }
-            });
-            if way > DEAD_AFTER {
-                tokio::time::sleep(DEAD_AFTER).await;
-                return Err(TransportError::Broken);
-            }
-            let Ok(Some(answer)) = arrival.await else { return Err(TransportError::Broken) };
-            let back = net.stream(target.site, from).filter(|_| net.is_current(&addr, target.boot));
-            match back {
-                Some(way) if way <= DEAD_AFTER => tokio::time::sleep(way).await,
-                Some(_) => {
-                    tokio::time::sleep(DEAD_AFTER).await;
-                    return Err(TransportError::Broken);
-                }
-                None => {
-                    tokio::time::sleep(CONNECT).await;
-                    return Err(TransportError::Broken);
-                }
-            }
-            net.runs(from).await;
-            if net.is_current(&own, boot) { Ok(answer) } else { Err(TransportError::Broken) }
-        })
+        Box::pin(self.clone().call(addr.to_owned(), call))
     }
+}
+
+impl MemberTransport {
+    /// Whether this member's process still runs, and is connected.
+    fn is_current(&self) -> bool {
+        self.net.is_current(&self.addr, self.boot)
+    }
+
+    /// Carries a call to the member at an address, and its answer back.
+    async fn call(self, addr: String, call: Call) -> <CallFuture as Future>::Output {
+        self.net.wait_while_hung(self.site).await;
+        let Some((target, latency)) = self.connect(&addr) else {
+            tokio::time::sleep(CONNECT_TIMEOUT).await;
+            return Err(TransportError::Unreached);
+        };
+
+        // A task delivers the call, because a message in flight arrives even if the caller no longer waits for the answer.
+        let arrival = tokio::spawn({
+            let net = self.net.clone();
+            let addr = addr.clone();
+            let target = target.clone();
+            async move {
+                tokio::time::sleep(latency).await;
+                net.wait_while_hung(target.site).await;
+                if net.is_current(&addr, target.boot) { Some(target.server.answer(call).await) } else { None }
+            }
+        });
+        if latency > DEAD_AFTER {
+            return Err(broken_after(DEAD_AFTER).await);
+        }
+        let Ok(Some(answer)) = arrival.await else { return Err(TransportError::Broken) };
+
+        let latency_back = self.net.stream_latency(target.site, self.site);
+        match latency_back {
+            Some(latency) if self.net.is_current(&addr, target.boot) => {
+                if latency > DEAD_AFTER {
+                    return Err(broken_after(DEAD_AFTER).await);
+                }
+                tokio::time::sleep(latency).await;
+            }
+            _ => return Err(broken_after(CONNECT_TIMEOUT).await),
+        }
+
+        self.net.wait_while_hung(self.site).await;
+        if self.is_current() { Ok(answer) } else { Err(TransportError::Broken) }
+    }
+
+    /// The member at an address, and the latency to it. `None` if either machine is off, or the way is blocked.
+    fn connect(&self, addr: &str) -> Option<(Member, Duration)> {
+        let has_crashed = self.crash_points.reached(self.site, FaultPoint::Proposed);
+        let target = self.net.member(addr)?;
+        if has_crashed || !self.is_current() || self.crash_points.is_dead(target.site) {
+            return None;
+        }
+        let latency = self.net.stream_latency(self.site, target.site)?;
+        Some((target, latency))
+    }
+}
+
+async fn broken_after(timeout: Duration) -> TransportError {
+    tokio::time::sleep(timeout).await;
+    TransportError::Broken
 }

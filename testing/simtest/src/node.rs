@@ -1,5 +1,10 @@
-//! One controller: the real store on a disk that can lose power, the real actor, and a session with the simulated
-//! switch of its site.
+//! The machine of one controller: the real store on a disk that can lose power, and the real actor, which is the task that has
+//! all of a controller's state. A `Run` starts and crashes a [`Node`], and the checks read its state.
+//!
+//! ```text
+//!  other nodes ◀─ MemberTransport ─▶ Store ◀─▶ actor ◀─ Session, ToSwitch ─▶ the site's simulated switch
+//!                                      └─ each applied state ─▶ AppliedStates, crash points
+//! ```
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,12 +26,13 @@ use dmux_raft_store::{Listen, Simulated, SnapshotPolicy, Start, Store, StoreBuil
 use dmux_tables::internal::{AnyEntry, MetalinkRxAction};
 use dmux_wire::{CONTROL_MLI, Ethernet, MacAddr, Substrate, ethernet};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::AbortHandle;
 
 use crate::crash_points::FaultPoint;
 use crate::histories::AppliedStates;
 use crate::net::{MemberTransport, PeerListener};
 use crate::peer_network::PeerNetwork;
+use crate::switch::ControllerProcess;
 use crate::topology::{self, ACCESS_LINK, ACCESS_PORT, Site, unicast};
 use crate::world::World;
 use crate::{access, certs};
@@ -40,7 +46,7 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 /// The machine of a controller.
 pub struct Node {
     world: Arc<World>,
-    histories: Arc<AppliedStates>,
+    history: Arc<AppliedStates>,
     site: Site,
     /// Node id in the Raft cluster.
     id: u64,
@@ -48,6 +54,7 @@ pub struct Node {
     joins: bool,
     /// Node id of the member that it replaces.
     replaces: Option<u64>,
+    /// Number of starts.
     boot: u64,
     /// Newest format version that its release supports; `None` for the latest.
     format_limit: Option<Level>,
@@ -56,9 +63,10 @@ pub struct Node {
     running: Option<Running>,
 }
 
+/// The parts of a running process.
 struct Running {
     store: Store<Replicated>,
-    bare: SimulatedController,
+    controller: SimulatedController,
     peering: Option<Peering>,
     tasks: Vec<AbortHandle>,
 }
@@ -68,40 +76,42 @@ fn address(id: u64) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 7000 + u16::try_from(id).unwrap_or(0)))
 }
 
+/// The configuration file of a site's controller.
 fn config(world: &World, site: Site, id: u64) -> Result<ConfigFile, String> {
-    let (number, nowhere) = (site + 1, SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
-    let mac = |a, b| MacAddr([2, 0, 0, 0, a, b]);
-    let own = mac(1, number as u8);
-    let draft = ConfigBuilder::new(topology::gateway(site).0, &format!("site-{number}"), unicast(site))
-        .listen(address(id), nowhere, nowhere)
+    let number = site + 1;
+    let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    let own_mac = MacAddr([2, 0, 0, 0, 1, number as u8]);
+    let upstream_mac = MacAddr([2, 0, 0, 0, 0xff, 1]);
+
+    let mut draft = ConfigBuilder::new(topology::gateway(site).0, &format!("site-{number}"), unicast(site))
+        .listen(address(id), unused, unused)
         .set("node", id as i64)
-        .set("timers.audit_s", world.audits() as i64)
-        .neighbour(1, own, "upstream", mac(0xff, 1), &["0.0.0.0/0"])
-        .access_lan(ACCESS_LINK, ACCESS_PORTS, own, 7);
-    let draft = if world.setup().has_ipv6() {
-        draft.ipv6_next_hop(1, "upstream", ("mac", mac(0xff, 1).to_string()), 1500)
-    } else {
-        draft
-    };
-    let text = world.setup().dmux(draft).to_string();
+        .set("timers.audit_s", world.audit_interval() as i64)
+        .neighbour(1, own_mac, "upstream", upstream_mac, &["0.0.0.0/0"])
+        .access_lan(ACCESS_LINK, ACCESS_PORTS, own_mac, 7);
+    if world.setup().has_ipv6() {
+        draft = draft.ipv6_next_hop(1, "upstream", ("mac", upstream_mac.to_string()), 1500);
+    }
+
+    let text = world.setup().configure(draft).to_string();
     ConfigFile::parse(&text, Path::new("simulated.toml")).map_err(|e| e.to_string())
 }
 
 impl Node {
     /// A machine that is off, with an empty disk.
-    pub fn new(world: Arc<World>, histories: Arc<AppliedStates>, site: Site) -> Self {
+    pub fn new(world: Arc<World>, history: Arc<AppliedStates>, site: Site) -> Self {
         let id = site as u64 + 1;
-        let knows = world.setup().upgrade;
+        let format_limit = world.setup().upgrade;
         let disk = CrashEngine::new();
         Self {
             world,
-            histories,
+            history,
             site,
             id,
             joins: false,
             replaces: None,
             boot: 0,
-            format_limit: knows,
+            format_limit,
             disk,
             is_disk_full: false,
             running: None,
@@ -110,9 +120,7 @@ impl Node {
 
     /// Another machine with the same configuration except for a new node id.
     pub fn copy(&self, id: u64) -> Self {
-        let mut new = Self::new(self.world.clone(), self.histories.clone(), self.site);
-        (new.id, new.joins, new.format_limit) = (id, true, None);
-        new
+        Self { id, joins: true, format_limit: None, ..Self::new(self.world.clone(), self.history.clone(), self.site) }
     }
 
     /// The same, and it replaces this node.
@@ -120,19 +128,31 @@ impl Node {
         Self { replaces: Some(self.id), ..self.copy(id) }
     }
 
+    /// The site whose switch it controls.
     pub fn site(&self) -> Site {
         self.site
     }
 
+    /// Node id in the Raft cluster.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Node id and number of starts.
-    pub fn process(&self) -> (u64, u64) {
+    pub fn process(&self) -> ControllerProcess {
         (self.id, self.boot)
+    }
+
+    /// Whether a state names this node as the controller of its site's gateway.
+    pub fn owns_gateway(&self, model: &Model) -> bool {
+        let gateway = topology::gateway(self.site);
+        model.is_held_by(gateway, self.id) && model.owner(gateway).is_some_and(|owner| owner.node == self.id)
     }
 
     /// Erases the disk. Call it while the machine is off.
     pub fn wipe(&mut self) {
         self.disk = CrashEngine::new();
-        self.histories.wiped(self.id);
+        self.history.wiped(self.id);
     }
 
     /// Fills the disk, or frees it. A controller restarts its store then, if a write has failed.
@@ -146,23 +166,21 @@ impl Node {
         Ok(())
     }
 
-    /// Reads the state from which its gateway serves, while it runs.
-    pub fn known<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
-        self.running.as_ref().map(|running| running.bare.read_known_state(read))
+    /// Reads the state from which its gateway serves: its replica, and provisional registrations. `None` while it is off.
+    pub fn read_known<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
+        self.running.as_ref().map(|running| running.controller.read_known_state(read))
     }
 
-    /// The routers whose latest registrations its gateway knows, and its replica lacks.
+    /// The routers with provisional registrations, which its gateway has accepted and its replica lacks.
     pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
-        let registered = |model: &Model| -> BTreeSet<_> {
-            model.registrations().map(|r| (r.registration.key, r.registration.sequence)).collect()
-        };
-        let replica = self.store().map(|store| store.read(|r| registered(r))).unwrap_or_default();
-        self.known(registered).unwrap_or_default().difference(&replica).map(|(key, _)| *key).collect()
+        let in_replica = self.store().map(|store| store.read(|state| sequence_numbers(state))).unwrap_or_default();
+        let known = self.read_known(sequence_numbers).unwrap_or_default();
+        known.difference(&in_replica).map(|(key, _)| *key).collect()
     }
 
     /// Selects the release for the next start.
-    pub fn take_release(&mut self, knows: Level) {
-        self.format_limit = Some(knows);
+    pub fn take_release(&mut self, format_limit: Level) {
+        self.format_limit = Some(format_limit);
     }
 
     /// Cuts its connections to the other controllers, while it continues to run.
@@ -178,23 +196,23 @@ impl Node {
     /// Connects the simulated metanet owner to this controller. It admits all endpoints.
     pub fn connect_metanet_owner(&self) {
         if let Some(running) = &self.running {
-            running.bare.grant_all(access::metanet().id);
+            running.controller.grant_all(access::metanet().id);
         }
     }
 
     /// Whether the controller has got the switch's epoch.
-    pub fn has_announced(&self) -> bool {
-        self.running.as_ref().is_some_and(|r| r.bare.epoch().borrow().is_some())
+    pub fn has_epoch(&self) -> bool {
+        self.running.as_ref().is_some_and(|r| r.controller.epoch().borrow().is_some())
     }
 
     /// Calls a function with the state of its actor.
-    pub async fn look<T: Send + 'static>(&self, f: impl FnOnce(ActorView<'_>) -> T + Send + 'static) -> Option<T> {
-        self.running.as_ref()?.bare.inspect(f).await
+    pub async fn inspect<T: Send + 'static>(&self, f: impl FnOnce(ActorView<'_>) -> T + Send + 'static) -> Option<T> {
+        self.running.as_ref()?.controller.inspect(f).await
     }
 
     /// The causes for which its `dmux status` reports failing clients of its gateway.
     pub async fn failing_clients(&self) -> Option<Vec<String>> {
-        self.running.as_ref()?.bare.failing_clients(self.world.now().as_millis() as u64).await
+        self.running.as_ref()?.controller.failing_clients(self.world.now().as_millis() as u64).await
     }
 
     /// Starts the process, if it does not run.
@@ -204,42 +222,73 @@ impl Node {
         }
         self.boot += 1;
         self.world.net.hang(self.site, false);
-        let (world, site, boot, id) = (self.world.clone(), self.site, self.boot, self.id);
-        let sites = (0..world.sites()).filter(|other| topology::cluster(*other) == topology::cluster(site));
-        let members = sites.map(|site| site as u64 + 1).map(|n| (n, address(n).to_string()));
-        let start = match self.joins {
-            false => Start::Bootstrap { members: members.collect() },
-            true => Start::Join { seeds: members.map(|(_, addr)| addr).collect(), replaces: self.replaces },
-        };
-        let mut store_config = StoreConfig::new(id, "disk", Listen::Addr(address(id)), start);
-        store_config.timing = Timing { heartbeat: HEARTBEAT, ..Timing::default() };
-        store_config.snapshots = SNAPSHOTS;
-        let builder = StoreBuilder::new(store_config).level_limit(self.format_limit.take().map(|level| level.0));
-        self.disk.set_full(self.is_disk_full);
-        let net = world.net.clone();
-        let simulated = Simulated {
-            engine: Arc::new(self.disk.clone()),
-            sync_time: Arc::new(move || net.sync_time(site)),
-            wire: Arc::new(MemberTransport {
-                net: world.net.clone(),
-                site,
-                boot,
-                addr: address(id).to_string(),
-                traps: world.traps.clone(),
-            }),
-        };
-        let store = match builder.read_if_unwritable().open_simulated(simulated, Replicated::default()).await {
+
+        let store = match self.open_store().await {
             Ok(store) => store,
             Err(error) => {
-                // The new process opens the directory again.
+                // The next process opens the directory again.
                 self.disk = self.disk.reopen();
                 // A node that has not joined yet has no state to serve from.
                 let is_expected = self.joins && self.is_disk_full;
-                return if is_expected { Ok(()) } else { Err(format!("node {id} does not start: {error}")) };
+                return if is_expected { Ok(()) } else { Err(format!("node {} does not start: {error}", self.id)) };
             }
         };
+
+        let (controller, session) = self.spawn_controller(&store)?;
+        let mut tasks = vec![tokio::spawn(session.run()).abort_handle()];
+        tokio::spawn(record_first_term(store.clone(), self.history.clone(), self.id));
+        let following = follow(self.world.clone(), store.clone(), self.history.clone(), self.site);
+        tasks.push(tokio::spawn(following).abort_handle());
+
+        let has_peers = self.world.setup().clusters > 1;
+        let peering = if has_peers { Some(self.start_peering(&store, &mut tasks)?) } else { None };
+        self.running = Some(Running { store, controller, peering, tasks });
+        Ok(())
+    }
+
+    fn store_config(&self) -> StoreConfig {
+        let sites = (0..self.world.sites()).filter(|site| topology::cluster(*site) == topology::cluster(self.site));
+        let first_members = sites.map(|site| site as u64 + 1).map(|id| (id, address(id).to_string()));
+        let start = if self.joins {
+            Start::Join { seeds: first_members.map(|(_, addr)| addr).collect(), replaces: self.replaces }
+        } else {
+            Start::Bootstrap { members: first_members.collect() }
+        };
+
+        let mut config = StoreConfig::new(self.id, "disk", Listen::Addr(address(self.id)), start);
+        config.timing = Timing { heartbeat: HEARTBEAT, ..Timing::default() };
+        config.snapshots = SNAPSHOTS;
+        config
+    }
+
+    async fn open_store(&mut self) -> Result<Store<Replicated>, StoreError> {
+        // The limit holds for one start, so each restart is an upgrade.
+        let format_limit = self.format_limit.take().map(|level| level.0);
+        let builder = StoreBuilder::new(self.store_config()).level_limit(format_limit);
+        self.disk.set_full(self.is_disk_full);
+
+        let site = self.site;
+        let net = self.world.net.clone();
+        let transport = MemberTransport {
+            net: net.clone(),
+            site,
+            boot: self.boot,
+            addr: address(self.id).to_string(),
+            crash_points: self.world.crash_points.clone(),
+        };
+        let simulated = Simulated {
+            engine: Arc::new(self.disk.clone()),
+            sync_time: Arc::new(move || net.sync_time(site)),
+            wire: Arc::new(transport),
+        };
+        builder.read_if_unwritable().open_simulated(simulated, Replicated::default()).await
+    }
+
+    /// Starts the actor. Returns it, and its session with the switch, which does not run yet.
+    fn spawn_controller(&self, store: &Store<Replicated>) -> Result<(SimulatedController, Session), String> {
+        let Self { ref world, site, .. } = *self;
         let connected = Arc::new(AtomicBool::new(false));
-        let config = config(&world, site, id)?;
+        let config = config(world, site, self.id)?;
         let parts = Parts {
             config: config.controller,
             store: store.clone(),
@@ -248,36 +297,25 @@ impl Node {
             wall: world.wall_of(site),
             frames: Arc::new(ToSwitch { world: world.clone(), site, connected: connected.clone() }),
         };
-        let (bare, actions) = SimulatedController::spawn_with(parts, config.routing, |_| ());
+        let (controller, actions) = SimulatedController::spawn_with(parts, config.routing, |_| ());
+
         let session = Session {
             world: world.clone(),
             site,
-            who: (id, boot),
-            epoch: bare.epoch(),
+            process: self.process(),
+            epoch: controller.epoch(),
             actions,
-            inputs: bare.switch(),
+            inputs: controller.switch(),
             connected,
         };
-        let session: JoinHandle<()> = tokio::spawn(session.run());
-        let (histories, fresh) = (self.histories.clone(), store.clone());
-        tokio::spawn(async move {
-            // A store reports term 0 until it has read its disk.
-            let status = fresh.wait_for(Duration::from_secs(1), |status| status.term > 0).await;
-            if let Some(status) = status.filter(|_| fresh.failure().is_none()) {
-                histories.in_term(id, status.term);
-            }
-        });
-        let follow: JoinHandle<()> = tokio::spawn(follow(world.clone(), store.clone(), self.histories.clone(), site));
-        let mut tasks = vec![session.abort_handle(), follow.abort_handle()];
-        let peering = (world.setup().clusters > 1).then(|| self.start_peering(&store, &mut tasks)).transpose()?;
-        self.running = Some(Running { store, bare, peering, tasks });
-        Ok(())
+        Ok((controller, session))
     }
 
     fn start_peering(&self, store: &Store<Replicated>, tasks: &mut Vec<AbortHandle>) -> Result<Peering, String> {
         let (chain, listener) = certs::peering(topology::cluster(self.site), self.site.to_string())?;
         let (accepted, incoming) = mpsc::channel(1);
         self.world.net.listen_for_peers(self.site, PeerListener { chain: chain.clone(), accepted });
+
         let network = PeerNetwork { net: self.world.net.clone(), site: self.site, chain };
         let peering = Peering::new(store.clone(), self.world.wall_of(self.site), Arc::new(network));
         let running = peering.clone().run(topology::gateway(self.site), watch::channel(Some(listener)).1, incoming);
@@ -291,48 +329,65 @@ impl Node {
     }
 
     /// The states that the nodes of its cluster have applied.
-    pub fn histories(&self) -> &Arc<AppliedStates> {
-        &self.histories
+    pub fn history(&self) -> &Arc<AppliedStates> {
+        &self.history
     }
 
     /// Cuts the power: unsynced data may be lost, and all tasks stop.
     pub fn crash(&mut self) {
-        self.histories.lose_provisional(self.provisional(), self.world.now());
+        self.history.lose_provisional(self.provisional(), self.world.now());
         let Some(running) = self.running.take() else { return };
         self.partition();
         // A term that a full disk has not stored has had no effect either.
         if !self.is_disk_full && running.store.failure().is_none() {
-            self.histories.in_term(self.id, running.store.status().term);
+            self.history.in_term(self.id, running.store.status().term);
         }
+
         for task in running.tasks {
             task.abort();
         }
-        drop(running.bare);
-        let who = (self.id, self.boot);
-        self.world.switch(self.site).end_session(who);
-        let mut disks = self.disk.after_crash();
-        let survivor = self.world.net.pick(0..disks.len() as u64);
-        let left = disks.swap_remove(usize::try_from(survivor).unwrap_or(0));
-        let dead = std::mem::replace(&mut self.disk, left);
+        drop(running.controller);
+        self.world.switch(self.site).end_session(self.process());
+
+        // The seed selects one of the states in which a loss of power may leave the disk. The old process writes no more.
+        let mut outcomes = self.disk.after_crash();
+        let chosen = self.world.net.pick(0..outcomes.len() as u64);
+        let surviving = outcomes.swap_remove(usize::try_from(chosen).unwrap_or(0));
+        let dead = std::mem::replace(&mut self.disk, surviving);
         dead.cut_after(0);
         // Its tasks end in the background, disconnected from the cluster.
         tokio::spawn(async move { running.store.shutdown().await });
     }
 }
 
+fn sequence_numbers(model: &Model) -> BTreeSet<(RegistrationKey, u64)> {
+    model.registrations().map(|known| (known.registration.key, known.registration.sequence)).collect()
+}
+
+/// Records the term in which a store has started.
+async fn record_first_term(store: Store<Replicated>, history: Arc<AppliedStates>, id: u64) {
+    // A store reports term 0 until it has read its disk.
+    let status = store.wait_for(Duration::from_secs(1), |status| status.term > 0).await;
+    if let Some(status) = status
+        && store.failure().is_none()
+    {
+        history.in_term(id, status.term);
+    }
+}
+
 /// Records the states that a store applies.
-async fn follow(world: Arc<World>, store: Store<Replicated>, histories: Arc<AppliedStates>, site: Site) {
+async fn follow(world: Arc<World>, store: Store<Replicated>, history: Arc<AppliedStates>, site: Site) {
     let mut changed = store.changed();
     loop {
-        histories.note(&world, site, &store);
-        store.read(|r| world.traps.applied(site, r));
+        history.note(&world, site, &store);
+        store.read(|state| world.crash_points.applied(site, state));
         if changed.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Sends frames to a switch.
+/// The way of a controller's packet-outs to its switch.
 struct ToSwitch {
     world: Arc<World>,
     site: Site,
@@ -348,14 +403,17 @@ impl PacketOutSink for ToSwitch {
         if self.world.switch(self.site).boot() == 0 {
             return Err("the switch is off".into());
         }
-        let answers = is_answer(&packet.payload);
-        let traps = &self.world.traps;
-        if traps.is_dead(self.site) || answers && traps.reached(self.site, FaultPoint::Answering) {
+
+        let is_to_endpoint = is_answer(&packet.payload);
+        let crash_points = &self.world.crash_points;
+        if crash_points.is_dead(self.site) || (is_to_endpoint && crash_points.reached(self.site, FaultPoint::Answering))
+        {
             return Err("it is dead".into());
         }
+
         self.world.from_switch(self.site, &packet.payload);
-        if answers {
-            traps.reached(self.site, FaultPoint::Answered);
+        if is_to_endpoint {
+            crash_points.reached(self.site, FaultPoint::Answered);
         }
         Ok(())
     }
@@ -379,11 +437,12 @@ fn writes_metalink(action: &Action) -> bool {
     })
 }
 
-/// Replaces the switch task: the same events, from the simulated switch.
+/// The task that stands for a controller's P4Runtime client. It connects again and again, and counts these *generations*, so
+/// that the actor can ignore the events of an earlier connection.
 struct Session {
     world: Arc<World>,
     site: Site,
-    who: (u64, u64),
+    process: ControllerProcess,
     epoch: watch::Receiver<Option<u64>>,
     actions: mpsc::Receiver<SwitchAction>,
     inputs: SwitchInputs,
@@ -395,43 +454,48 @@ impl Session {
         let mut generation = 0;
         loop {
             let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|e| *e) else { return };
-            let id = ElectionId::of_epoch(epoch.unwrap_or(0), self.who.0);
+            let (node, _) = self.process;
+            let id = ElectionId::of_epoch(epoch.unwrap_or(0), node);
             generation += 1;
             let Some(why) = self.serve(generation, id).await else { return };
+
             self.connected.store(false, Ordering::Relaxed);
-            if !self.tell(generation, Event::Disconnected { why }).await {
+            if !self.report(generation, Event::Disconnected { why }).await {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(self.world.net.pick(50..500))).await;
         }
     }
 
-    async fn tell(&self, generation: u64, event: Event) -> bool {
+    /// Passes an event to the actor. Returns `false` if the actor has stopped.
+    async fn report(&self, generation: u64, event: Event) -> bool {
         self.inputs.deliver(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await
     }
 
-    /// Runs one session until it ends; `None` if the controller has stopped.
+    /// Runs one connection, and returns the reason why it has ended; `None` if the controller has stopped.
     async fn serve(&mut self, generation: u64, id: ElectionId) -> Option<String> {
         let (cpu, mut packets) = mpsc::unbounded_channel();
-        let mut turns = self.world.session_notifications(self.site);
+        let mut switch_changes = self.world.session_notifications(self.site);
         let boot = self.world.switch(self.site).boot();
         if boot == 0 {
             return Some("connection refused".into());
         }
-        if let Err(primary) = self.world.switch(self.site).claim(id, self.who, cpu) {
+        if let Err(primary) = self.world.switch(self.site).claim(id, self.process, cpu) {
             return Some(format!("another controller, with election id {primary}, is its primary"));
         }
+
         self.world.notify_sessions(self.site);
         self.connected.store(true, Ordering::Relaxed);
-        self.tell(generation, Event::Connected).await;
+        self.report(generation, Event::Connected).await;
+
         loop {
             tokio::select! {
-                turned = turns.changed() => {
+                changed = switch_changes.changed() => {
                     let switch = self.world.switch(self.site);
-                    if turned.is_err() || switch.boot() != boot {
+                    if changed.is_err() || switch.boot() != boot {
                         return Some("the switch closed the stream".into());
                     }
-                    if !switch.is_primary(id, self.who) {
+                    if !switch.is_primary(id, self.process) {
                         return Some("another controller is its primary".into());
                     }
                 }
@@ -445,7 +509,7 @@ impl Session {
                 action = self.actions.recv() => {
                     let action = action?;
                     if action.generation == generation {
-                        self.start(boot, id, action);
+                        self.spawn_action(boot, id, action);
                     }
                 }
                 changed = self.epoch.changed() => {
@@ -456,29 +520,31 @@ impl Session {
         }
     }
 
-    fn start(&self, boot: u64, id: ElectionId, action: SwitchAction) {
-        let (world, site, who, inputs) = (self.world.clone(), self.site, self.who, self.inputs.clone());
+    /// Performs an action after a short latency, and reports its result after another. The action is lost if the switch has
+    /// restarted since `boot`, or if the controller crashes at this step.
+    fn spawn_action(&self, boot: u64, id: ElectionId, SwitchAction { generation, action, .. }: SwitchAction) {
+        let Self { site, process, .. } = *self;
+        let world = self.world.clone();
+        let inputs = self.inputs.clone();
         tokio::spawn(async move {
-            let pause = || Duration::from_millis(world.net.pick(1..5));
-            tokio::time::sleep(pause()).await;
-            let (traps, writes) = (&world.traps, writes_metalink(&action.action));
-            if traps.is_dead(site) || writes && traps.reached(site, FaultPoint::Writing) {
+            let latency = || Duration::from_millis(world.net.pick(1..5));
+            let crashes_at = |point| writes_metalink(&action) && world.crash_points.reached(site, point);
+
+            tokio::time::sleep(latency()).await;
+            if world.crash_points.is_dead(site) || crashes_at(FaultPoint::Writing) {
                 return;
             }
-            let event = {
-                let mut switch = world.switch(site);
-                if switch.boot() != boot {
-                    return;
-                }
-                switch.perform(id, who, &action.action)
-            };
-            if writes && traps.reached(site, FaultPoint::Written) {
+            if world.switch(site).boot() != boot {
                 return;
             }
-            tokio::time::sleep(pause()).await;
+            let event = world.switch(site).perform(id, process, &action);
+            if crashes_at(FaultPoint::Written) {
+                return;
+            }
+
+            tokio::time::sleep(latency()).await;
             if let Some(event) = event {
-                let event = SwitchEvent::Reconcile(event);
-                inputs.deliver(SwitchInput { generation: action.generation, event }).await;
+                inputs.deliver(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await;
             }
         });
     }

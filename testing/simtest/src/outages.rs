@@ -1,4 +1,7 @@
-//! Failures of a gateway do not count as flaps of its routers, but restarts of a router are.
+//! A scenario: failures of a gateway do not count as flaps of its routers, but restarts of a router do.
+//!
+//! A router *flaps* when its registration ends and begins again. Each flap adds to its *penalty*, and a router with a high penalty
+//! gets no clients (flap dampening).
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ const OUTAGES: [Duration; 2] = [Duration::from_millis(1_500), Duration::from_sec
 /// Number of outages: this many flaps would suppress a router.
 const TIMES: usize = 3;
 /// Timeout for all controllers to use the newest format version.
-const AGREE: Duration = Duration::from_secs(30);
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The switch and controller of a site, the path to its routers, the quorum, and the whole site fail repeatedly: no
 /// router gets a penalty. Then a router flaps and is suppressed until an operator clears its penalty.
@@ -24,51 +27,63 @@ const AGREE: Duration = Duration::from_secs(30);
 /// The condition that did not hold.
 pub async fn outages_are_not_counted_as_flaps(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster_with(seed, Setup { dampening: true, ..Setup::PLAIN }).await?;
-    let outcome = outages(&mut run).await;
+    let outcome = fail_gateway_then_router(&mut run).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn outages(run: &mut Run) -> Result<(), String> {
+async fn fail_gateway_then_router(run: &mut Run) -> Result<(), String> {
     wait_for_newest_format(run).await?;
     // Two routers at the first site, because a gateway needs a second one to distinguish a failure of the path from
     // that of a router.
     run.perform(Fault::RouterStart(LATE_ROUTER)).await?;
     run.settle().await?;
-    let way = vec![(0, 0)];
-    let faults = [
-        ("switch", vec![Fault::SwitchOff(0)], vec![Fault::SwitchOn(0)]),
-        ("controller", vec![Fault::Crash(0)], vec![Fault::Boot(0)]),
-        ("way to its routers", vec![Fault::Cut(way.clone(), true)], vec![Fault::Cut(way, false)]),
-        ("quorum", vec![Fault::Crash(1), Fault::Crash(2)], vec![Fault::Boot(1), Fault::Boot(2)]),
-    ];
-    for time in [OUTAGES; TIMES].concat() {
-        for (what, begin, end) in &faults {
-            perform(run, begin).await?;
-            wait(run, time).await?;
-            perform(run, end).await?;
-            run.settle().await?;
-            no_router_has_a_penalty(run).map_err(|why| format!("the {what} was away for {time:?}: {why}"))?;
-        }
+
+    for duration in [OUTAGES; TIMES].concat() {
+        fail_each_part(run, duration).await?;
     }
     for _ in 0..TIMES {
-        perform(
-            run,
-            &[Fault::Crash(0), Fault::SwitchOff(0), Fault::RouterMove(0, 1), Fault::RouterMove(LATE_ROUTER, 1)],
-        )
-        .await?;
-        wait(run, OUTAGES[1]).await?;
-        perform(run, &[Fault::SwitchOn(0), Fault::Boot(0), Fault::RouterMove(0, 0), Fault::RouterMove(LATE_ROUTER, 0)])
-            .await?;
-        run.settle().await?;
-        no_router_has_a_penalty(run).map_err(|why| format!("a site was away, and anycast led to another: {why}"))?;
+        fail_whole_site(run).await?;
     }
+
+    // Now the first router really flaps.
     for _ in 0..TIMES {
-        perform(run, &[Fault::RouterStop(0, false)]).await?;
+        run.perform(Fault::RouterStop(0, false)).await?;
         wait(run, OUTAGES[1]).await?;
-        perform(run, &[Fault::RouterStart(0)]).await?;
+        run.perform(Fault::RouterStart(0)).await?;
         wait(run, Duration::from_millis(500)).await?;
     }
-    cleared(run).await
+    clear_penalty(run).await
+}
+
+/// Each part on which the first site's registrations depend fails for some time.
+async fn fail_each_part(run: &mut Run, duration: Duration) -> Result<(), String> {
+    let within_site = vec![(0, 0)];
+    for (part, faults, repairs) in [
+        ("switch", vec![Fault::SwitchOff(0)], vec![Fault::SwitchOn(0)]),
+        ("controller", vec![Fault::Crash(0)], vec![Fault::Boot(0)]),
+        ("way to its routers", vec![Fault::Cut(within_site.clone(), true)], vec![Fault::Cut(within_site, false)]),
+        ("quorum", vec![Fault::Crash(1), Fault::Crash(2)], vec![Fault::Boot(1), Fault::Boot(2)]),
+    ] {
+        outage(run, &faults, duration, &repairs).await?;
+        no_router_has_a_penalty(run).map_err(|why| format!("the {part} was away for {duration:?}: {why}"))?;
+    }
+    Ok(())
+}
+
+/// The first site fails, and anycast leads its routers to the second until it returns.
+async fn fail_whole_site(run: &mut Run) -> Result<(), String> {
+    let faults = [Fault::Crash(0), Fault::SwitchOff(0), Fault::RouterMove(0, 1), Fault::RouterMove(LATE_ROUTER, 1)];
+    let repairs = [Fault::SwitchOn(0), Fault::Boot(0), Fault::RouterMove(0, 0), Fault::RouterMove(LATE_ROUTER, 0)];
+    outage(run, &faults, OUTAGES[1], &repairs).await?;
+    no_router_has_a_penalty(run).map_err(|why| format!("a site was away, and anycast led to another: {why}"))
+}
+
+async fn outage(run: &mut Run, faults: &[Fault], duration: Duration, repairs: &[Fault]) -> Result<(), String> {
+    perform(run, faults).await?;
+    wait(run, duration).await?;
+    perform(run, repairs).await?;
+    run.settle().await?;
+    Ok(())
 }
 
 async fn perform(run: &mut Run, faults: &[Fault]) -> Result<(), String> {
@@ -84,10 +99,10 @@ pub(crate) async fn wait_for_newest_format(run: &mut Run) -> Result<(), String> 
     if let Err(why) = command(run, 0, |_| Command::RaiseLevel { level: Level::V16 }).await {
         run.world.log(|| format!("the level is not raised by a command: {why}"));
     }
-    let patience = run.world.now() + AGREE;
-    while run.nodes[0].store().is_none_or(|store| store.read(|r| r.level() < Level::V16)) {
-        if run.world.now() > patience {
-            return Err(format!("the cluster's format version has not risen after {AGREE:?}"));
+    let deadline = run.world.now() + FORMAT_TIMEOUT;
+    while run.nodes[0].store().is_none_or(|store| store.read(|state| state.level() < Level::V16)) {
+        if run.world.now() > deadline {
+            return Err(format!("the cluster's format version has not risen after {FORMAT_TIMEOUT:?}"));
         }
         wait(run, Duration::from_millis(250)).await?;
     }
@@ -96,7 +111,7 @@ pub(crate) async fn wait_for_newest_format(run: &mut Run) -> Result<(), String> 
 
 /// Number of recorded flaps of a router.
 fn flaps(run: &Run, n: usize) -> Option<u32> {
-    run.nodes[0].store()?.read(|r| r.penalty(&topology::key(n), 0)).map(|penalty| penalty.flaps)
+    run.nodes[0].store()?.read(|state| state.penalty(&topology::router_key(n), 0)).map(|penalty| penalty.flaps)
 }
 
 fn no_router_has_a_penalty(run: &Run) -> Result<(), String> {
@@ -106,12 +121,13 @@ fn no_router_has_a_penalty(run: &Run) -> Result<(), String> {
     }
 }
 
-/// The first router flaps, and an operator clears its penalty.
-async fn cleared(run: &mut Run) -> Result<(), String> {
+/// Checks that the first router has a penalty, and that an operator can clear it.
+async fn clear_penalty(run: &mut Run) -> Result<(), String> {
     if flaps(run, 0).is_none_or(|flaps| flaps < 2) {
         return Err(format!("a router came and went {TIMES} times, and has {:?} flaps", flaps(run, 0)));
     }
-    let reply = command(run, 1, |at| Command::ClearPenalty { at, key: topology::key(0) }).await?;
+
+    let reply = command(run, 1, |at| Command::ClearPenalty { at, key: topology::router_key(0) }).await?;
     if reply != Reply::Done {
         return Err(format!("clearing its penalty answers {reply:?}"));
     }

@@ -21,6 +21,7 @@ const MAX_RETRANSMISSIONS: usize = 50;
 pub struct PeerNetwork {
     pub net: Arc<Net>,
     pub site: Site,
+    /// The certificates that the controller presents.
     pub chain: Vec<Vec<u8>>,
 }
 
@@ -32,10 +33,16 @@ impl Dial for PeerNetwork {
         let to = address.parse::<Site>();
         Box::pin(async move {
             let to = to.map_err(|error| error.to_string())?;
+
+            // The handshakes of TCP and TLS take two round trips.
             for (from, to) in [(from, to), (to, from), (from, to), (to, from)] {
-                travel(&net, from, to).await.ok_or("the connection has timed out")?;
+                if !travel(&net, from, to).await {
+                    return Err("the connection has timed out".into());
+                }
             }
             let listener = net.peer_listener(to).ok_or("the port is closed")?;
+
+            // dialler ── near │ near_end ── `carry`, in both directions ── far_end │ far ── listener
             let (near, near_end) = duplex(BUFFER);
             let (far, far_end) = duplex(BUFFER);
             listener.accepted.send(Connection::new(far, own_chain)).await.map_err(|_| "the connection is refused")?;
@@ -49,18 +56,18 @@ impl Dial for PeerNetwork {
     }
 }
 
-/// Waits until a segment has arrived. `None` if it never does.
-async fn travel(net: &Net, from: Site, to: Site) -> Option<()> {
-    net.runs(from).await;
+/// Waits until a segment has arrived. Returns `false` if it never does.
+async fn travel(net: &Net, from: Site, to: Site) -> bool {
+    net.wait_while_hung(from).await;
     for _ in 0..MAX_RETRANSMISSIONS {
-        if let Some(way) = net.stream(from, to) {
-            sleep(way).await;
-            net.runs(to).await;
-            return Some(());
+        if let Some(latency) = net.stream_latency(from, to) {
+            sleep(latency).await;
+            net.wait_while_hung(to).await;
+            return true;
         }
         sleep(RETRANSMIT_AFTER).await;
     }
-    None
+    false
 }
 
 /// Carries one direction of a connection to its end.
@@ -72,7 +79,7 @@ async fn carry(
 ) {
     let mut bytes = Vec::with_capacity(BUFFER);
     while matches!(source.read_buf(&mut bytes).await, Ok(1..)) {
-        if travel(net, from, to).await.is_none() || sink.write_all(&bytes).await.is_err() {
+        if !travel(net, from, to).await || sink.write_all(&bytes).await.is_err() {
             break;
         }
         bytes.clear();

@@ -1,4 +1,5 @@
-//! A long loss of the quorum, in which controllers, switches and routers restart, and routers die and move.
+//! The faults of a long loss of the quorum, in which controllers, switches and routers restart, and routers die and move. Runs and
+//! scenarios schedule them, and restore the quorum themselves afterwards.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -23,27 +24,22 @@ pub(crate) fn draw(
 ) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed ^ 0x1055);
     let site = random.random_range(0..sites);
-    let others = || (0..sites).filter(move |other| *other != site);
-    let loss: Vec<Fault> = match seed % 5 {
-        0 => others().map(Fault::Crash).collect(),
-        1 => others().map(|other| Fault::Sever(other, true)).collect(),
-        2 => others().map(|other| Fault::FillDisk(other, true)).collect(),
-        3 => (0..sites).map(|any| Fault::ClosePort(any, true)).collect(),
-        // Only this site loses the quorum.
-        _ => vec![Fault::Sever(site, true)],
-    };
+    let loss = loss_of_quorum(seed, sites, site);
     let mut drawn: Vec<_> = loss.iter().map(|fault| (time.start, fault.clone())).collect();
     let mut at = time.start;
     while at < time.end {
         let any: Site = random.random_range(0..sites);
+
+        // A controller whose crash has cost the quorum must stay off.
         let running = if loss.contains(&Fault::Crash(any)) { site } else { any };
         let router = random.random_range(0..routers);
-        let back = at + Duration::from_millis(random.random_range(RESTART_MS));
+        let restart_at = at + Duration::from_millis(random.random_range(RESTART_MS));
         let stop = Fault::RouterStop(router, random.random_bool(0.3));
+
         match random.random_range(0..7) {
-            0 | 1 => drawn.extend([(at, Fault::Crash(running)), (back, Fault::Boot(running))]),
-            2 => drawn.extend([(at, Fault::SwitchOff(running)), (back, Fault::SwitchOn(running))]),
-            3 => drawn.extend([(at, stop), (back, Fault::RouterStart(router))]),
+            0 | 1 => drawn.extend([(at, Fault::Crash(running)), (restart_at, Fault::Boot(running))]),
+            2 => drawn.extend([(at, Fault::SwitchOff(running)), (restart_at, Fault::SwitchOn(running))]),
+            3 => drawn.extend([(at, stop), (restart_at, Fault::RouterStart(router))]),
             4 => drawn.push((at, stop)),
             5 => drawn.push((at, Fault::RouterStart(router))),
             _ => drawn.push((at, Fault::RouterMove(router, any))),
@@ -51,4 +47,17 @@ pub(crate) fn draw(
         at += max_pause.mul_f64(random.random_range(0.0..1.0));
     }
     drawn
+}
+
+/// The faults by which `site` loses the quorum.
+fn loss_of_quorum(seed: u64, sites: usize, site: Site) -> Vec<Fault> {
+    let others = (0..sites).filter(|other| *other != site);
+    match seed % 5 {
+        0 => others.map(Fault::Crash).collect(),
+        1 => others.map(|other| Fault::Sever(other, true)).collect(),
+        2 => others.map(|other| Fault::FillDisk(other, true)).collect(),
+        3 => (0..sites).map(|any| Fault::ClosePort(any, true)).collect(),
+        // The others keep their quorum.
+        _ => vec![Fault::Sever(site, true)],
+    }
 }

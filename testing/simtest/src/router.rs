@@ -1,4 +1,5 @@
-//! An IPvN router: the real state machine of the router daemon on a simulated socket.
+//! A protocol router: the real state machine of `dmux router` on a simulated socket. It registers at the gateway to which anycast
+//! routes its datagrams. Faults start, stop and move a [`Router`], and the checks read its view.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -6,13 +7,13 @@ use std::time::Duration;
 
 use dmux_host::router::{Action, Event, Now, RetryPolicy, RouterConfig, RouterCore};
 use dmux_wire::GatewayId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::AbortHandle;
 
 use crate::certs;
 use crate::topology::{REGISTRATION, Site, address, protocol, provider};
-use crate::world::{Clock, Port, World};
+use crate::world::{Clock, Uplink, World};
 
 /// State of a router, as it sees it.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,9 +25,10 @@ pub struct RouterView {
 /// The machine of a router.
 pub struct Router {
     world: Arc<World>,
+    /// Its number, from which its address, protocol and provider follow.
     n: usize,
-    belief: Arc<Mutex<RouterView>>,
-    running: Option<(AbortHandle, Arc<Notify>)>,
+    view: Arc<Mutex<RouterView>>,
+    running: Option<Running>,
     /// Whether the router drains.
     drains: watch::Sender<bool>,
     /// Time of the router's last stop.
@@ -38,13 +40,13 @@ pub struct Router {
 }
 
 impl Router {
-    /// A machine that is off.
+    /// A machine that is off, near the site `home`.
     pub fn new(world: Arc<World>, n: usize, home: Site) -> Self {
-        world.set_port(address(n), Port { home, path: home, inbox: None });
+        world.set_uplink(address(n), Uplink { home, path: home, inbox: None });
         Self {
             world,
             n,
-            belief: Arc::default(),
+            view: Arc::default(),
             running: None,
             drains: watch::channel(false).0,
             stopped: Duration::ZERO,
@@ -64,8 +66,8 @@ impl Router {
     }
 
     /// The router's own view.
-    pub fn belief(&self) -> RouterView {
-        *lock(&self.belief)
+    pub fn view(&self) -> RouterView {
+        *self.view.lock()
     }
 
     /// Whether the router drains.
@@ -83,6 +85,7 @@ impl Router {
         if self.running.is_some() {
             return Ok(());
         }
+
         let config = RouterConfig {
             registration: REGISTRATION,
             router: address(self.n),
@@ -96,68 +99,76 @@ impl Router {
                 ..RetryPolicy::default()
             },
         };
-        let core =
-            RouterCore::new(config, certs::router(self.n, self.world.setup().home_of(self.n))?, self.world.net.bytes());
+        let credentials = certs::router(self.n, self.world.setup().home_of(self.n))?;
+        let core = RouterCore::new(config, credentials, self.world.net.bytes());
         let (inbox, datagrams) = mpsc::unbounded_channel();
-        if let Some(port) = self.world.port(address(self.n)) {
-            self.world.set_port(address(self.n), Port { inbox: Some(inbox), ..port });
+        if let Some(uplink) = self.world.uplink(address(self.n)) {
+            self.world.set_uplink(address(self.n), Uplink { inbox: Some(inbox), ..uplink });
         }
+
         // The previous process may still be deregistering, and get late answers.
-        self.belief = Arc::default();
+        self.view = Arc::default();
+
         let stop = Arc::new(Notify::new());
         let daemon = Daemon {
             world: self.world.clone(),
             n: self.n,
             core,
-            belief: self.belief.clone(),
+            view: self.view.clone(),
             drains: self.drains.subscribe(),
         };
         let task = tokio::spawn(daemon.run(datagrams, stop.clone())).abort_handle();
-        self.running = Some((task, stop));
+        self.running = Some(Running { task, stop });
         Ok(())
     }
 
     /// Stops the router, with a deregistration or by cutting its power.
-    pub fn stop(&mut self, farewell: bool) {
-        let Some((task, stop)) = self.running.take() else { return };
+    pub fn stop(&mut self, deregisters: bool) {
+        let Some(Running { task, stop }) = self.running.take() else { return };
         self.stopped = self.world.now();
-        lock(&self.belief).accepted = None;
-        if farewell {
+        self.view.lock().accepted = None;
+        if deregisters {
             stop.notify_one();
             return;
         }
         task.abort();
-        if let Some(port) = self.world.port(address(self.n)) {
-            self.world.set_port(address(self.n), Port { inbox: None, ..port });
+        if let Some(uplink) = self.world.uplink(address(self.n)) {
+            self.world.set_uplink(address(self.n), Uplink { inbox: None, ..uplink });
         }
     }
 
     /// Anycast routes its datagrams to another gateway.
     pub fn route(&self, path: Site) {
-        if let Some(port) = self.world.port(address(self.n)) {
-            self.world.set_port(address(self.n), Port { path, ..port });
+        if let Some(uplink) = self.world.uplink(address(self.n)) {
+            self.world.set_uplink(address(self.n), Uplink { path, ..uplink });
         }
     }
 }
 
-fn lock(belief: &Mutex<RouterView>) -> MutexGuard<'_, RouterView> {
-    belief.lock()
+/// The handles of a router's process.
+struct Running {
+    task: AbortHandle,
+    /// Asks the process to deregister and exit.
+    stop: Arc<Notify>,
 }
 
+/// The task of a router: it feeds the state machine, and performs its actions.
 struct Daemon {
     world: Arc<World>,
     n: usize,
     core: RouterCore,
-    belief: Arc<Mutex<RouterView>>,
+    view: Arc<Mutex<RouterView>>,
     drains: watch::Receiver<bool>,
 }
 
 impl Daemon {
     async fn run(mut self, mut datagrams: mpsc::UnboundedReceiver<(SocketAddrV4, Vec<u8>)>, stop: Arc<Notify>) {
-        let (now, drains) = (self.now(), *self.drains.borrow_and_update());
+        let now = self.now();
+        let drains = *self.drains.borrow_and_update();
         self.core.set_draining(now, drains);
         let actions = self.core.start(now);
         self.perform(actions);
+
         while !self.core.is_stopped() {
             let due = self.core.deadline().unwrap_or(self.world.now() + Duration::from_secs(3600));
             let actions = tokio::select! {
@@ -166,7 +177,8 @@ impl Daemon {
                     self.core.stop(now)
                 }
                 Ok(()) = self.drains.changed() => {
-                    let (now, drains) = (self.now(), *self.drains.borrow_and_update());
+                    let now = self.now();
+                    let drains = *self.drains.borrow_and_update();
                     self.core.set_draining(now, drains)
                 }
                 datagram = datagrams.recv() => {
@@ -193,7 +205,7 @@ impl Daemon {
                 Action::Send { to, bytes } => self.world.from_router(address(self.n), to, &bytes),
                 Action::Tell(event) => {
                     if let Event::Registered { gateway, .. } = event {
-                        lock(&self.belief).accepted = Some((self.world.now(), gateway));
+                        self.view.lock().accepted = Some((self.world.now(), gateway));
                     }
                     self.world.log(|| format!("router {}: {event:?}", self.n));
                 }

@@ -1,4 +1,13 @@
-//! One run: a cluster starts, faults occur and end, and the invariants are checked.
+//! One run: a cluster starts, faults occur and end, and the invariants are checked. Scenarios use a [`Run`] step by step, and
+//! [`run`] draws all steps from a seed:
+//!
+//! ```text
+//!  0 s          2 s        4 s             20 s, or 60 s without a quorum
+//!  controllers  services   faults begin    all faults end ──▶ settled ──▶ still settled 2 s later
+//!  and routers  created    ──────────── invariants checked every 250 ms ────────────
+//! ```
+//!
+//! A cluster is *settled* when its controllers agree, know exactly the running routers, and have their switches in sync.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,9 +34,9 @@ use crate::topology::{self, CLUSTER_SITES, MAX_ROUTERS, Site};
 use crate::world::{Clock, World};
 
 /// Interval of the checks in a running cluster.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time at which operators create access links and metanets.
-const PROMISES_AT: Duration = Duration::from_secs(2);
+const SERVICES_AT: Duration = Duration::from_secs(2);
 /// Start of the faults: the cluster is running by then.
 const FAULTS_FROM: Duration = Duration::from_secs(4);
 /// End of the short faults.
@@ -37,9 +46,9 @@ const QUORUM_LOST_UNTIL: Duration = Duration::from_secs(60);
 /// Longest pause between the events of that time. It exceeds the time in which clients must be answered.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// Timeout for the cluster to settle after that.
-const SETTLE: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which an operator retries a command.
-const PATIENCE: Duration = Duration::from_secs(3);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which the cluster must then stay settled.
 const STABLE_FOR: Duration = Duration::from_secs(2);
 
@@ -78,12 +87,13 @@ pub struct Report {
 /// A scheduled event.
 pub enum ScheduledEvent {
     /// Checks the invariants ([`Checks::during`]).
-    Look,
-    Churn,
+    Check,
+    /// An operator changes the configuration, and will do so again soon.
+    ChangeConfiguration,
     /// A step of the joined machines and their operators.
     Machines,
     /// Creates access links and metanets.
-    Promises,
+    CreateServices,
     /// A fault, or its end.
     Fault(Fault),
 }
@@ -92,6 +102,7 @@ pub enum ScheduledEvent {
 pub struct Run {
     pub world: Arc<World>,
     checks: Checks,
+    /// The controller of each site.
     pub nodes: Vec<Node>,
     /// Replaced controllers that are still running.
     pub replaced_nodes: Vec<Node>,
@@ -102,22 +113,23 @@ pub struct Run {
     pub machines: Option<Machines>,
     /// The running servers of the group.
     servers: BTreeMap<usize, Server>,
+    /// The future events, by their times and their numbers.
     due: BTreeMap<(Duration, u64), ScheduledEvent>,
-    /// Orders events that are due at the same time.
+    /// The number of the last scheduled event, which orders events that are due at the same time.
     count: u64,
-    /// The last proposed configuration.
-    moved: u8,
+    /// The last byte of a service's address in the last proposed configuration. It tells configurations apart.
+    marker: u8,
 }
 
-/// Runs one seed, on a paused current-thread runtime whose thread has the same seed. `aloud` prints the log.
+/// Runs one seed, on a paused current-thread runtime whose thread has the same seed. `prints_log` prints the log.
 ///
 /// # Errors
 /// The violated condition.
-pub async fn run(seed: u64, aloud: bool) -> Result<Report, Failure> {
-    let world = World::new(seed, 3, Setup::draw(seed), aloud);
+pub async fn run(seed: u64, prints_log: bool) -> Result<Report, Failure> {
+    let world = World::new(seed, CLUSTER_SITES, Setup::draw(seed), prints_log);
     let mut run = Run::new(&world);
     world.log(|| format!("{:?}", world.setup()));
-    match run.all(seed).await {
+    match run.run_seeded_faults(seed).await {
         Ok(report) => Ok(report),
         Err(what) => Err(run.failure(seed, what).await),
     }
@@ -126,8 +138,8 @@ pub async fn run(seed: u64, aloud: bool) -> Result<Report, Failure> {
 impl Run {
     /// A cluster whose machines are off.
     pub fn new(world: &Arc<World>) -> Self {
-        let histories: Vec<Arc<AppliedStates>> = (0..world.setup().clusters).map(|_| Arc::default()).collect();
-        let node = |site| Node::new(world.clone(), histories[topology::cluster(site)].clone(), site);
+        let history: Vec<Arc<AppliedStates>> = (0..world.setup().clusters).map(|_| Arc::default()).collect();
+        let node = |site| Node::new(world.clone(), history[topology::cluster(site)].clone(), site);
         let nodes = (0..world.sites()).map(node).collect();
         Self {
             world: world.clone(),
@@ -140,67 +152,86 @@ impl Run {
             servers: BTreeMap::new(),
             due: BTreeMap::new(),
             count: 0,
-            moved: 0,
+            marker: 0,
         }
     }
 
     /// Describes a violated condition, with its time and the state of the cluster.
     pub async fn failure(&self, seed: u64, what: String) -> Failure {
         let what = format!("{what} (at {:.3} s)", self.world.now().as_secs_f64());
-        let mut story = self.world.story();
+        let mut story = self.world.log_lines();
         for (site, node) in self.nodes.iter().enumerate() {
-            let switch = node.look(|inside| (inside.reconciler.status(), inside.registrar.silent().clone())).await;
-            let store = node.store().map(|store| (store.status().role, store.read(|r| r.applied())));
+            let switch = node.inspect(|actor| (actor.reconciler.status(), actor.registrar.silent().clone())).await;
+            let store = node.store().map(|store| (store.status().role, store.read(|state| state.applied())));
             story.push(format!("node {}: {store:?}, switch and silent routers: {switch:?}", site + 1));
         }
         Failure { seed, what, story }
     }
 
     /// Starts routers, and runs the faults of a seed from now on.
-    pub(crate) async fn all(&mut self, seed: u64) -> Result<Report, String> {
+    pub(crate) async fn run_seeded_faults(&mut self, seed: u64) -> Result<Report, String> {
         let begin = self.world.now();
+        let routers = self.add_routers_and_endpoints(begin);
+        self.schedule(begin + SERVICES_AT, ScheduledEvent::CreateServices);
+        let heal_at = self.schedule_faults(seed, begin, routers);
+
+        self.start().await?;
+        self.schedule(begin + FAULTS_FROM, ScheduledEvent::ChangeConfiguration);
+        self.advance_to(heal_at).await?;
+
+        self.heal().await?;
+        let settled_at = self.settle().await?;
+        self.advance_to(settled_at + STABLE_FOR).await?;
+        self.settle().await.map_err(|why| format!("it had settled, and then: {why}"))?;
+
+        let applied = self.nodes[0].store().map_or(0, |store| store.read(|state| state.applied()));
+        let digest = crc32fast::hash(self.world.log_lines().join("\n").as_bytes());
+        Ok(Report { settled_after: settled_at - heal_at, simulated: self.world.now(), applied, digest })
+    }
+
+    /// Adds machines, and schedules their starts. Returns the number of routers.
+    fn add_routers_and_endpoints(&mut self, begin: Duration) -> usize {
         let routers = usize::try_from(self.world.net.pick(2..MAX_ROUTERS as u64 + 1)).unwrap_or(2);
         for n in 0..routers {
-            let home = self.site();
+            let home = self.random_site();
             self.routers.push(Router::new(self.world.clone(), n, home));
             let at = Duration::from_millis(self.world.net.pick(500..3_500));
-            self.plan(begin + at, ScheduledEvent::Fault(Fault::RouterStart(n)));
+            self.schedule(begin + at, ScheduledEvent::Fault(Fault::RouterStart(n)));
         }
+
         if self.world.setup().endpoints {
             for site in 0..self.nodes.len() {
                 self.endpoints.push(Endpoint::new(self.world.clone(), site, access::mac(site)));
                 let at = Duration::from_millis(self.world.net.pick(500..3_500));
-                self.plan(at, ScheduledEvent::Fault(Fault::EndpointStart(site)));
+                self.schedule(at, ScheduledEvent::Fault(Fault::EndpointStart(site)));
             }
         }
-        self.plan(begin + PROMISES_AT, ScheduledEvent::Promises);
-        let mut drawn = faults::draw(seed, self.world.setup(), self.nodes.len(), routers, FAULTS_FROM, FAULTS_UNTIL);
-        let mut heal_at = FAULTS_UNTIL;
-        if self.world.setup().quorum_loss {
-            heal_at = QUORUM_LOST_UNTIL;
+        routers
+    }
+
+    /// Draws the faults of a seed, and schedules them. Returns the time at which all of them are to end.
+    fn schedule_faults(&mut self, seed: u64, begin: Duration, routers: usize) -> Duration {
+        let setup = self.world.setup();
+        let sites = self.nodes.len();
+        let end = if setup.quorum_loss { QUORUM_LOST_UNTIL } else { FAULTS_UNTIL };
+
+        let mut drawn = faults::draw(seed, setup, sites, routers, FAULTS_FROM, FAULTS_UNTIL);
+        if setup.quorum_loss {
             let lost_at = FAULTS_FROM + Duration::from_millis(self.world.net.pick(0..16_000));
-            drawn.extend(quorum_loss::draw(seed, self.nodes.len(), routers, lost_at..heal_at, MAX_PAUSE));
+            drawn.extend(quorum_loss::draw(seed, sites, routers, lost_at..end, MAX_PAUSE));
         }
-        if self.world.setup().group.is_some() {
-            drawn.extend(faults::of_servers(seed, PROMISES_AT..heal_at, MAX_PAUSE));
+        if setup.group.is_some() {
+            drawn.extend(faults::draw_server_events(seed, SERVICES_AT..end, MAX_PAUSE));
         }
+
+        // Only an audit finds the updates that a switch has forgotten.
         if drawn.iter().any(|(_, fault)| matches!(fault, Fault::Forget(..))) {
-            self.world.set_audits(4);
+            self.world.set_audit_interval(4);
         }
         for (at, fault) in drawn {
-            self.plan(begin + at, ScheduledEvent::Fault(fault));
+            self.schedule(begin + at, ScheduledEvent::Fault(fault));
         }
-        let heal_at = begin + heal_at;
-        self.start().await?;
-        self.plan(begin + FAULTS_FROM, ScheduledEvent::Churn);
-        self.until(heal_at).await?;
-        self.heal().await?;
-        let settled = self.settle().await?;
-        self.until(settled + STABLE_FOR).await?;
-        self.settle().await.map_err(|why| format!("it had settled, and then: {why}"))?;
-        let applied = self.nodes[0].store().map_or(0, |store| store.read(|r| r.applied()));
-        let digest = crc32fast::hash(self.world.story().join("\n").as_bytes());
-        Ok(Report { settled_after: settled - heal_at, simulated: self.world.now(), applied, digest })
+        begin + end
     }
 
     /// Starts all controllers and the checks.
@@ -208,121 +239,154 @@ impl Run {
         for site in 0..self.nodes.len() {
             self.nodes[site].start().await?;
         }
-        self.plan(self.world.now() + LOOK, ScheduledEvent::Look);
+        self.schedule(self.world.now() + CHECK_INTERVAL, ScheduledEvent::Check);
         Ok(())
     }
 
-    fn site(&self) -> Site {
+    fn random_site(&self) -> Site {
         usize::try_from(self.world.net.pick(0..self.nodes.len() as u64)).unwrap_or(0)
     }
 
     /// Schedules an event.
-    pub fn plan(&mut self, at: Duration, due: ScheduledEvent) {
+    pub fn schedule(&mut self, at: Duration, due: ScheduledEvent) {
         self.count += 1;
         self.due.insert((at, self.count), due);
     }
 
     /// Advances the time, with all scheduled events.
-    pub async fn until(&mut self, end: Duration) -> Result<(), String> {
-        while let Some(entry) = self.due.first_entry().filter(|e| e.key().0 <= end) {
-            let ((at, _), due) = entry.remove_entry();
-            tokio::time::sleep_until(self.world.at(at)).await;
-            match due {
-                ScheduledEvent::Look => {
-                    self.checks.note_replaced(&self.world, &self.replaced_nodes);
-                    self.checks.during(&self.world, &self.nodes, &self.routers, &self.endpoints).await?;
-                    self.plan(at + LOOK, ScheduledEvent::Look);
-                }
-                ScheduledEvent::Churn => {
-                    self.change_configuration();
-                    let pause = Duration::from_millis(self.world.net.pick(300..1_500));
-                    self.plan(at + pause, ScheduledEvent::Churn);
-                }
-                ScheduledEvent::Machines => {
-                    if let Some(machines) = &mut self.machines {
-                        machines.step(&self.nodes)?;
-                        self.plan(at + LOOK, ScheduledEvent::Machines);
-                    }
-                }
-                ScheduledEvent::Promises => self.create_services(),
-                ScheduledEvent::Fault(fault) => {
-                    self.world.log(|| format!("{fault:?}"));
-                    self.perform(fault).await?;
-                }
+    pub async fn advance_to(&mut self, end: Duration) -> Result<(), String> {
+        while let Some(entry) = self.due.first_entry() {
+            let (at, _) = *entry.key();
+            if at > end {
+                break;
             }
+            let event = entry.remove();
+            tokio::time::sleep_until(self.world.at(at)).await;
+            self.handle(at, event).await?;
         }
         tokio::time::sleep_until(self.world.at(end)).await;
         Ok(())
     }
 
+    /// Handles the event that was scheduled for `at`. A periodic event schedules its successor.
+    async fn handle(&mut self, at: Duration, event: ScheduledEvent) -> Result<(), String> {
+        match event {
+            ScheduledEvent::Check => {
+                self.checks.note_replaced(&self.world, &self.replaced_nodes);
+                self.checks.during(&self.world, &self.nodes, &self.routers, &self.endpoints).await?;
+                self.schedule(at + CHECK_INTERVAL, ScheduledEvent::Check);
+            }
+            ScheduledEvent::ChangeConfiguration => {
+                self.change_configuration();
+                let pause = Duration::from_millis(self.world.net.pick(300..1_500));
+                self.schedule(at + pause, ScheduledEvent::ChangeConfiguration);
+            }
+            ScheduledEvent::Machines => {
+                if let Some(machines) = &mut self.machines {
+                    machines.step(&self.nodes)?;
+                    self.schedule(at + CHECK_INTERVAL, ScheduledEvent::Machines);
+                }
+            }
+            ScheduledEvent::CreateServices => self.create_services(),
+            ScheduledEvent::Fault(fault) => {
+                self.world.log(|| format!("{fault:?}"));
+                self.perform(fault).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Applies a fault or its end now.
     pub async fn perform(&mut self, fault: Fault) -> Result<(), String> {
-        let world = &self.world;
         for (n, router) in self.routers.iter_mut().enumerate() {
             router.may_have_flapped |= fault.may_be_a_flap_of(n);
             router.may_be_refused |= matches!(fault, Fault::Clock(whose, _) if whose == Clock::Router(n));
         }
+
+        let world = &self.world;
         match fault {
-            Fault::Cut(pairs, cut) => pairs.into_iter().for_each(|(from, to)| world.net.cut(from, to, cut)),
             Fault::Crash(site) => self.nodes[site].crash(),
             Fault::Boot(site) => self.nodes[site].start().await?,
-            // At most one per run, because the other controllers must be a majority.
-            Fault::Replace(_) if !self.replaced_nodes.is_empty() => {}
-            Fault::Replace(site) => {
-                let successor = self.nodes[site].successor(self.nodes.len() as u64 + 1);
-                let deposed = std::mem::replace(&mut self.nodes[site], successor);
-                deposed.partition();
-                self.replaced_nodes.push(deposed);
-                self.nodes[site].start().await?;
+            Fault::Hang(site, is_hung) => world.net.hang(site, is_hung),
+            Fault::Replace(site) => self.replace_controller(site).await?,
+            Fault::Clock(whose, error) => world.set_clock_error(whose, error),
+            Fault::Disk(site, time) => world.net.slow_disk(site, time),
+            Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
+            Fault::Wipe(site) => {
+                self.nodes[site].crash();
+                self.nodes[site].wipe();
             }
+
+            Fault::Cut(pairs, is_cut) => pairs.into_iter().for_each(|(from, to)| world.net.cut(from, to, is_cut)),
+            Fault::Weather(faults) => world.net.set_datagram_faults(faults),
+            Fault::Sever(site, is_severed) => world.net.sever(site, is_severed),
+            Fault::Stall(site, time) => world.net.stall(site, time),
+            Fault::ClosePort(site, is_closed) => world.net.close_port(site, is_closed),
+            Fault::Isolate(cluster, is_isolated) => world.net.isolate(cluster, is_isolated),
+
             Fault::SwitchOff(site) => {
                 world.switch(site).stop();
                 world.notify_sessions(site);
             }
             Fault::SwitchOn(site) => self.switch_on(site),
-            Fault::Clock(whose, skew) => world.set_wall(whose, skew),
-            Fault::Weather(weather) => world.net.weather(weather),
-            Fault::Disk(site, time) => world.net.slow_disk(site, time),
-            Fault::RouterStop(n, farewell) => self.routers[n].stop(farewell),
-            Fault::RouterStart(n) => self.routers[n].start()?,
-            Fault::RouterMove(n, site) => self.routers[n].route(site),
             Fault::Refuse(site, updates) => world.switch(site).refused_updates += updates,
             Fault::Forget(site, updates) => world.switch(site).forgotten_updates += updates,
-            Fault::Sever(site, severed) => world.net.sever(site, severed),
-            Fault::Hang(site, hung) => world.net.hang(site, hung),
-            Fault::Stall(site, time) => world.net.stall(site, time),
+
+            Fault::RouterStop(n, deregisters) => self.routers[n].stop(deregisters),
+            Fault::RouterStart(n) => self.routers[n].start()?,
+            Fault::RouterMove(n, site) => self.routers[n].route(site),
             Fault::RouterDrain(n, drains) => self.routers[n].drain(drains),
             Fault::Drain(n, draining) => {
-                self.propose(|at| Command::Drain { at, key: topology::key(n), draining });
+                self.propose(|at| Command::Drain { at, key: topology::router_key(n), draining })
             }
-            Fault::Revoke(n, providers) => {
-                // The router's own operator revokes it, so that this holds in all clusters.
-                let first = self.world.setup().home_of(n) * CLUSTER_SITES;
-                let chain = self.nodes[first].histories().chain(&topology::key(n));
-                // A router without any registration has no recorded key.
-                if let Some(&fingerprint) = chain.get(usize::from(providers)) {
-                    let site = first + self.site() % CLUSTER_SITES;
-                    self.propose_at(site, |at| Command::Revoke { at, fingerprint, note: format!("router {n}'s") });
-                }
-            }
+            Fault::Revoke(n, is_providers_key) => self.revoke(n, is_providers_key),
+
             Fault::EndpointStart(n) => self.endpoints[n].start(access::wanted(Lease::Short)),
             Fault::EndpointStop(n, true) => self.endpoints[n].leave(),
-            Fault::EndpointStop(n, false) => self.endpoints[n].pull(),
-            Fault::ClosePort(site, closed) => world.net.close_port(site, closed),
-            Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
-            Fault::Isolate(cluster, is_isolated) => world.net.isolate(cluster, is_isolated),
-            Fault::Server(n, None) => self.servers.remove(&n).iter_mut().for_each(Server::pull),
-            Fault::Server(n, Some(site)) if self.servers.contains_key(&n) => self.servers[&n].route(site),
-            Fault::Server(n, Some(site)) => {
-                let group = world.setup().group.ok_or("the run has no group")?;
-                let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
-                self.servers.insert(n, Server::start_with(world, n, site, group, options)?);
-            }
-            Fault::Wipe(site) => {
-                self.nodes[site].crash();
-                self.nodes[site].wipe();
+            Fault::EndpointStop(n, false) => self.endpoints[n].power_off(),
+
+            Fault::Server(n, Some(site)) => self.start_or_move_server(n, site)?,
+            Fault::Server(n, None) => {
+                if let Some(mut server) = self.servers.remove(&n) {
+                    server.power_off();
+                }
             }
         }
+        Ok(())
+    }
+
+    /// Partitions a controller, and starts a successor. This happens once at most, because the others must be a majority.
+    async fn replace_controller(&mut self, site: Site) -> Result<(), String> {
+        if !self.replaced_nodes.is_empty() {
+            return Ok(());
+        }
+        let successor = self.nodes[site].successor(self.nodes.len() as u64 + 1);
+        let replaced = std::mem::replace(&mut self.nodes[site], successor);
+        replaced.partition();
+        self.replaced_nodes.push(replaced);
+        self.nodes[site].start().await
+    }
+
+    /// The router's own operator revokes its key or its provider's, so that this holds in all clusters.
+    fn revoke(&self, n: usize, is_providers_key: bool) {
+        let first_site = self.world.setup().home_of(n) * CLUSTER_SITES;
+        let chain = self.nodes[first_site].history().chain(&topology::router_key(n));
+        let place_in_chain = if is_providers_key { 1 } else { 0 };
+        // A router without any registration has no recorded key.
+        let Some(&fingerprint) = chain.get(place_in_chain) else { return };
+
+        let site = first_site + self.random_site() % CLUSTER_SITES;
+        self.propose_at(site, |at| Command::Revoke { at, fingerprint, note: format!("router {n}'s") });
+    }
+
+    fn start_or_move_server(&mut self, n: usize, site: Site) -> Result<(), String> {
+        if let Some(server) = self.servers.get(&n) {
+            server.route(site);
+            return Ok(());
+        }
+        let group = self.world.setup().group.ok_or("the run has no group")?;
+        let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
+        self.servers.insert(n, Server::start_with(&self.world, n, site, group, options)?);
         Ok(())
     }
 
@@ -337,6 +401,7 @@ impl Run {
                 policy: GroupPolicy { by, margin_ms: 1000, ..GroupPolicy::default() },
             };
             self.propose_at(0, |at| Command::PutGroup { at, group });
+
             if self.world.setup().has_ipv6() {
                 self.propose_at(0, |at| Command::SetIpv6Prefix { at, prefix: "2001:db8::/48".parse().ok() });
                 self.propose_at(0, |at| Command::SetIpv6Address {
@@ -346,25 +411,26 @@ impl Run {
                 });
             }
         }
-        for site in 0..if self.endpoints.is_empty() { 0 } else { self.nodes.len() } {
-            self.propose(|at| Command::PutAccessLink { at, link: access::link(site, access::SHORT_LEASE_MS) });
-        }
+
         if !self.endpoints.is_empty() {
+            for site in 0..self.nodes.len() {
+                self.propose(|at| Command::PutAccessLink { at, link: access::link(site, access::SHORT_LEASE_MS) });
+            }
             self.propose(|at| Command::PutMetanet { at, metanet: access::metanet() });
         }
     }
 
     /// Sends an operator's command to a random controller and ignores the result.
     pub(crate) fn propose(&self, command: impl FnOnce(u64) -> Command) {
-        self.propose_at(self.site(), command);
+        self.propose_at(self.random_site(), command);
     }
 
     fn propose_at(&self, site: Site, command: impl FnOnce(u64) -> Command) {
         let Some(store) = self.nodes[site].store().cloned() else { return };
         let world = self.world.clone();
-        let command = command(u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX));
+        let command = command(world.unix_ms(Clock::Site(site)));
         tokio::spawn(async move {
-            let outcome = store.propose_as::<Reply>(command.clone(), PATIENCE).await;
+            let outcome = store.propose_as::<Reply>(command.clone(), COMMAND_TIMEOUT).await;
             world.log(|| format!("{command:?} through node {}: {outcome:?}", site + 1));
         });
     }
@@ -380,25 +446,28 @@ impl Run {
 
     /// Changes the configuration through a random node. Each change names its predecessor, so a lost one is detected.
     fn change_configuration(&mut self) {
-        let site = self.site();
+        let site = self.random_site();
         let Some(store) = self.nodes[site].store().cloned() else { return };
-        self.moved = self.moved.wrapping_add(1).clamp(16, 250);
-        let moved = self.moved;
-        let mut config = store.read(|r| r.config().clone());
+        self.marker = self.marker.wrapping_add(1).clamp(16, 250);
+        let marker = self.marker;
+
+        // Version 0 means that the cluster has no configuration yet.
+        let mut config = store.read(|state| state.config().clone());
         if config.version == 0 {
             return;
         }
         config.version += 1;
-        config.services.insert(MOVED_SERVICE, Ipv4Addr::new(198, 51, 100, moved));
-        let histories = self.nodes[site].histories().clone();
+        config.services.insert(MOVED_SERVICE, Ipv4Addr::new(198, 51, 100, marker));
+
+        let history = self.nodes[site].history().clone();
         let world = self.world.clone();
         tokio::spawn(async move {
             let version = config.version;
             let command = Command::PutConfig { at: 0, config };
-            let outcome = store.propose_as::<Reply>(command, PATIENCE).await;
-            world.log(|| format!("configuration {version} with {moved} through node {}: {outcome:?}", site + 1));
+            let outcome = store.propose_as::<Reply>(command, COMMAND_TIMEOUT).await;
+            world.log(|| format!("configuration {version} with {marker} through node {}: {outcome:?}", site + 1));
             if let Ok((_, Reply::Done)) = outcome {
-                histories.acknowledged(version, moved);
+                history.acknowledged(version, marker);
             }
         });
     }
@@ -406,9 +475,9 @@ impl Run {
     /// Ends all faults.
     pub async fn heal(&mut self) -> Result<(), String> {
         self.world.log(|| "everything heals".into());
-        self.due.retain(|_, due| matches!(due, ScheduledEvent::Look | ScheduledEvent::Machines));
+        self.due.retain(|_, due| matches!(due, ScheduledEvent::Check | ScheduledEvent::Machines));
         self.world.net.heal();
-        self.world.set_walls_right();
+        self.world.correct_clocks();
         // A replaced controller is finally turned off.
         self.replaced_nodes.iter_mut().for_each(Node::crash);
         for site in 0..self.nodes.len() {
@@ -422,21 +491,20 @@ impl Run {
             self.nodes[site].start().await?;
         }
         // Repeated, because the first attempt may have been too early.
-        let again = self.world.now() + PATIENCE;
-        self.plan(again, ScheduledEvent::Promises);
+        let again = self.world.now() + COMMAND_TIMEOUT;
+        self.schedule(again, ScheduledEvent::CreateServices);
         Ok(())
     }
 
     /// Waits until the cluster is settled. Returns when that was.
     pub async fn settle(&mut self) -> Result<Duration, String> {
-        let patience = self.world.now() + SETTLE;
+        let deadline = self.world.now() + SETTLE_TIMEOUT;
         loop {
-            let settled = check::settled(&self.world, &self.nodes, &self.routers, &self.endpoints);
-            let settled = settled.await;
+            let settled = check::settled(&self.world, &self.nodes, &self.routers, &self.endpoints).await;
             match settled {
                 Ok(()) => return Ok(self.world.now()),
-                Err(why) if self.world.now() > patience => return Err(why),
-                Err(_) => self.until(self.world.now() + LOOK).await?,
+                Err(why) if self.world.now() > deadline => return Err(why),
+                Err(_) => self.advance_to(self.world.now() + CHECK_INTERVAL).await?,
             }
         }
     }

@@ -1,4 +1,5 @@
-//! A server of an anycast group: the state machine of `dmux member` on a simulated socket.
+//! A server of an anycast group: the real state machine of `dmux member` on a simulated socket. It joins its group at the gateway
+//! to which anycast routes its datagrams, and renews that lease until it is stopped. Runs and scenarios own the [`Server`]s.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -13,10 +14,11 @@ use tokio::task::AbortHandle;
 
 use crate::certs;
 use crate::topology::{REGISTRATION, Site, address};
-use crate::world::{Clock, Port, World};
+use crate::world::{Clock, Uplink, World};
 
 /// Timeout of an answer, as in `dmux member`.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
+/// Number of renewals in the time of one lease.
 const RENEWALS: u32 = 4;
 
 /// The options of `dmux member`, and the server's health.
@@ -24,6 +26,7 @@ const RENEWALS: u32 = 4;
 pub struct ServerOptions {
     pub weight: u16,
     pub backup: bool,
+    /// It answers clients directly, from the group's address (direct server return).
     pub direct: bool,
     pub close_on_failure: Option<bool>,
     /// Its own health checks fail.
@@ -35,6 +38,7 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
+    /// A healthy server that asks for no checks.
     pub const DEFAULT: Self = Self {
         weight: 1,
         backup: false,
@@ -55,11 +59,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server.
+    /// Starts the server with the number `n` near the site `home`, with the default options.
     pub fn start(world: &Arc<World>, n: usize, home: Site, group: GroupAddress) -> Result<Self, String> {
         Self::start_with(world, n, home, group, ServerOptions::DEFAULT)
     }
 
+    /// The same with other options.
     pub fn start_with(
         world: &Arc<World>,
         n: usize,
@@ -67,9 +72,9 @@ impl Server {
         group: GroupAddress,
         options: ServerOptions,
     ) -> Result<Self, String> {
-        let mut server = Self { world: world.clone(), n, running: None, is_stopping: Arc::default() };
         let (inbox, datagrams) = mpsc::unbounded_channel();
-        world.set_port(address(n), Port { home, path: home, inbox: Some(inbox) });
+        world.set_uplink(address(n), Uplink { home, path: home, inbox: Some(inbox) });
+
         let config = MemberConfig {
             group: group.address,
             transport: group.transport.number(),
@@ -80,14 +85,24 @@ impl Server {
         let mut core = MemberCore::new(config, certs::server(n, group)?);
         core.set_draining(options.is_failing);
         core.set_close_on_failure(options.close_on_failure);
+        let wants_checks = options.is_unreachable || options.is_checked;
+        core.set_check(if wants_checks { Some(b"?".to_vec()) } else { None });
         if !options.is_unreachable {
             world.answering.lock().insert(*address(n).ip());
         }
-        core.set_check((options.is_unreachable || options.is_checked).then(|| b"?".to_vec()));
-        let direct = options.direct.then(|| (*group.address.ip(), DirectReturn::default()));
-        let serving = serve(world.clone(), n, core, direct, server.is_stopping.clone(), datagrams);
-        server.running = Some(tokio::spawn(serving).abort_handle());
-        Ok(server)
+
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let process = Process {
+            world: world.clone(),
+            n,
+            core,
+            group: *group.address.ip(),
+            direct: if options.direct { Some(DirectReturn::default()) } else { None },
+            is_stopping: is_stopping.clone(),
+            datagrams,
+        };
+        let task = tokio::spawn(process.run()).abort_handle();
+        Ok(Self { world: world.clone(), n, running: Some(task), is_stopping })
     }
 
     /// Ends `dmux member` by SIGTERM, at its next renewal.
@@ -96,7 +111,7 @@ impl Server {
     }
 
     /// Cuts the power.
-    pub fn pull(&mut self) {
+    pub fn power_off(&mut self) {
         if let Some(running) = self.running.take() {
             running.abort();
             self.world.answering.lock().remove(address(self.n).ip());
@@ -105,59 +120,75 @@ impl Server {
 
     /// Anycast routes its datagrams to another gateway.
     pub fn route(&self, path: Site) {
-        if let Some(port) = self.world.port(address(self.n)) {
-            self.world.set_port(address(self.n), Port { path, ..port });
+        if let Some(uplink) = self.world.uplink(address(self.n)) {
+            self.world.set_uplink(address(self.n), Uplink { path, ..uplink });
         }
     }
 }
 
-async fn serve(
+/// The task of a server.
+struct Process {
     world: Arc<World>,
     n: usize,
-    mut core: MemberCore,
-    mut direct: Option<(Ipv4Addr, DirectReturn)>,
+    core: MemberCore,
+    group: Ipv4Addr,
+    /// For a direct server: the test of whether datagrams from the group's address arrive.
+    direct: Option<DirectReturn>,
     is_stopping: Arc<AtomicBool>,
-    mut datagrams: mpsc::UnboundedReceiver<(SocketAddrV4, Vec<u8>)>,
-) {
-    loop {
-        let is_last = is_stopping.load(Ordering::Relaxed);
-        if is_last {
-            core.set_stopping();
-        }
-        let now = world.wall(Clock::Router(n));
-        let nonce = world.net.pick(0..u64::MAX);
-        let mut source = address(n);
-        let question = match &direct {
-            Some((group, path)) => {
-                if path.is_from_group() {
-                    source.set_ip(*group);
+    datagrams: mpsc::UnboundedReceiver<(SocketAddrV4, Vec<u8>)>,
+}
+
+impl Process {
+    async fn run(mut self) {
+        loop {
+            let is_last = self.is_stopping.load(Ordering::Relaxed);
+            if is_last {
+                self.core.set_stopping();
+            }
+            self.send_request();
+
+            let mut answer = tokio::time::timeout(ANSWERS_WITHIN, self.receive_answer()).await.ok().flatten();
+            if let Some(direct) = &mut self.direct {
+                if answer.is_some() {
+                    direct.note_answered(&self.core);
                 }
-                path.ask(&mut core, now, nonce)
+                answer = direct.on_answer(answer);
             }
-            None => core.ask(now, nonce, false),
-        };
-        world.from_host(address(n), source, REGISTRATION, &question);
-        let answer = async {
-            loop {
-                let (_, payload) = datagrams.recv().await?;
-                if let Some(answer) = core.answer(&payload) {
-                    return Some(answer);
-                }
-            }
-        };
-        let mut answer = tokio::time::timeout(ANSWERS_WITHIN, answer).await.ok().flatten();
-        if let Some((_, path)) = &mut direct {
-            if answer.is_some() {
-                path.note_answered(&core);
-            }
-            answer = path.on_answer(answer);
+
+            let pause = match answer {
+                Some(Answer::Joined(_)) if is_last => return,
+                Some(Answer::Joined(lease)) => lease / RENEWALS,
+                Some(Answer::Refused { .. }) => Duration::from_secs(1),
+                Some(Answer::Again) | None => Duration::ZERO,
+            };
+            tokio::time::sleep(pause).await;
         }
-        let pause = match answer {
-            Some(Answer::Joined(_)) if is_last => return,
-            Some(Answer::Joined(lease)) => lease / RENEWALS,
-            Some(Answer::Refused { .. }) => Duration::from_secs(1),
-            Some(Answer::Again) | None => Duration::ZERO,
+    }
+
+    /// Asks to join, or to renew the lease.
+    fn send_request(&mut self) {
+        let now = self.world.wall(Clock::Router(self.n));
+        let nonce = self.world.net.pick(0..u64::MAX);
+        let mut source = address(self.n);
+        let request = match &self.direct {
+            Some(direct) => {
+                if direct.is_from_group() {
+                    source.set_ip(self.group);
+                }
+                direct.ask(&mut self.core, now, nonce)
+            }
+            None => self.core.ask(now, nonce, false),
         };
-        tokio::time::sleep(pause).await;
+        self.world.from_host(address(self.n), source, REGISTRATION, &request);
+    }
+
+    /// Waits for the answer to the last request. `None` if another process has taken the socket.
+    async fn receive_answer(&mut self) -> Option<Answer> {
+        loop {
+            let (_, payload) = self.datagrams.recv().await?;
+            if let Some(answer) = self.core.answer(&payload) {
+                return Some(answer);
+            }
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Configuration of a run's cluster, generated from its seed.
+//! The features and parameters of a run's cluster. Runs with seeded faults draw a [`Setup`] from their seed, and scenarios start
+//! from [`Setup::PLAIN`]. Each controller's configuration follows from it.
 
 use dmux_controller::config::ConfigBuilder;
 use dmux_controller::model::GroupAddress;
@@ -62,11 +63,7 @@ impl Setup {
     /// Enables each feature for some seeds.
     pub fn draw(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x5e7);
-        let mut policy = || {
-            let of = [Policy::Closest, Policy::Closest, Policy::ClosestRouter, Policy::Weighted];
-            of.choose(&mut random).copied().unwrap_or_default()
-        };
-        let policies = [policy(), policy()];
+        let policies = [draw_policy(&mut random), draw_policy(&mut random)];
         Self {
             dampening: random.random_bool(0.3),
             draining: random.random_bool(0.3),
@@ -76,9 +73,9 @@ impl Setup {
             policies,
             // Usually few, because small plans are faster and use the same code as large ones.
             buckets: if random.random_bool(0.2) { 256 } else { 16 },
-            upgrade: random.random_bool(0.2).then_some(PREVIOUS_FORMAT),
+            upgrade: if random.random_bool(0.2) { Some(PREVIOUS_FORMAT) } else { None },
             quorum_loss: random.random_bool(0.3),
-            group: random.random_bool(0.5).then(|| group(random.random_bool(0.5))),
+            group: if random.random_bool(0.5) { Some(group(random.random_bool(0.5))) } else { None },
             clusters: 1,
         }
     }
@@ -94,7 +91,7 @@ impl Setup {
     }
 
     /// Applies the features to a controller's configuration.
-    pub fn dmux(&self, draft: ConfigBuilder) -> ConfigBuilder {
+    pub fn configure(&self, draft: ConfigBuilder) -> ConfigBuilder {
         let mut draft = draft
             .set("dmux.drain_learn_ms", 1500)
             .set("dmux.drain_idle_ms", 2000)
@@ -102,16 +99,25 @@ impl Setup {
             .set("dmux.dampening.reuse", 1000)
             .set("dmux.dampening.half_life_s", 4)
             .set("dmux.dampening.max_suppress_s", i64::from(MAX_SUPPRESS_S));
+
+        // With more gateways than this, distances are estimated instead of measured.
         if self.coordinates {
             draft = draft.set("dmux.all_pairs_up_to", 2);
         }
+
         for (protocol, policy) in [41, 42].into_iter().zip(self.policies) {
-            let of = |key| format!("dmux.protocols.{protocol}.{key}");
+            let key_of = |key| format!("dmux.protocols.{protocol}.{key}");
             draft = draft
-                .set(&of("buckets"), i64::from(self.buckets))
-                .set(&of("policy"), policy.to_string())
-                .set(&of("margin_ms"), 20);
+                .set(&key_of("buckets"), i64::from(self.buckets))
+                .set(&key_of("policy"), policy.to_string())
+                .set(&key_of("margin_ms"), 20);
         }
         draft
     }
+}
+
+fn draw_policy(random: &mut StdRng) -> Policy {
+    // The default is twice as likely as each other policy.
+    let policies = [Policy::Closest, Policy::Closest, Policy::ClosestRouter, Policy::Weighted];
+    policies.choose(random).copied().unwrap_or_default()
 }

@@ -1,5 +1,8 @@
 //! A simulated switch: tables that only the primary may write, and the parts of the data plane that the control plane
-//! depends on.
+//! depends on. A controller's session performs its actions here, and the `World` and the checks read the tables.
+//!
+//! The *primary* is the P4Runtime client with the highest election id. *Fixtures* are the static entities of a plan, such as
+//! multicast groups. To *punt* a packet is to send it to the controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,14 +17,23 @@ use dmux_tables::internal::{AnyEntry, EndpointAction, EndpointIndex, MetalinkRxA
 use dmux_wire::{MacAddr, PuntReason};
 use tokio::sync::mpsc::UnboundedSender;
 
+/// The gRPC status codes of refused updates.
+const NOT_FOUND: i32 = 5;
+const ALREADY_EXISTS: i32 = 6;
+const RESOURCE_EXHAUSTED: i32 = 8;
+
+/// The switch of one site. By default it is off.
 #[derive(Debug, Default)]
 pub struct Switch {
     /// Number of starts; 0 while it is off.
     boot: u64,
+    /// Number of starts, also while it is off.
     boots: u64,
+    /// Whether a controller has loaded the P4 program.
     pipeline: bool,
     entries: BTreeMap<Key, Entry>,
     meters: BTreeMap<Key, MeterRate>,
+    /// Entries that no controller knows.
     foreign: Vec<UnknownEntry>,
     rates: BTreeMap<PuntReason, PuntRate>,
     fixtures: BTreeMap<FixtureKey, StaticEntity>,
@@ -43,12 +55,21 @@ pub struct Switch {
 pub type ControllerProcess = (u64, u64);
 
 impl Switch {
+    /// A switch that is on, with empty tables.
+    pub fn started() -> Self {
+        let mut switch = Self::default();
+        switch.start();
+        switch
+    }
+
     /// Turns the switch on, with empty tables.
     pub fn start(&mut self) {
-        let (boots, writers) = (self.boots + 1, std::mem::take(&mut self.writers));
+        let boots = self.boots + 1;
+        let writers = std::mem::take(&mut self.writers);
         *self = Self { boot: boots, boots, writers, ..Self::default() };
     }
 
+    /// Cuts the power.
     pub fn stop(&mut self) {
         self.boot = 0;
         self.cpu = None;
@@ -90,85 +111,105 @@ impl Switch {
         self.boot != 0 && self.cpu.is_some() && self.primary == Some((id, who))
     }
 
-    /// Executes an action of a session.
+    /// Executes an action of a session. Returns the event for the controller, if the action has a result.
     pub fn perform(&mut self, id: ElectionId, who: ControllerProcess, action: &Action) -> Option<Event> {
-        let deposed = !self.is_primary(id, who);
+        let is_primary = self.is_primary(id, who);
         let refusal = || "permission denied: not the primary".to_owned();
-        Some(match action {
+        let event = match action {
             Action::Wait { .. } => return None,
             Action::CheckPipeline => Event::Pipeline(Ok(self.pipeline)),
-            Action::SetPipeline if deposed => Event::PipelineSet(Err(refusal())),
+            Action::ReadBack => Event::ReadBack(Ok(self.read_back())),
+            Action::SetPipeline if !is_primary => Event::PipelineSet(Err(refusal())),
             Action::SetPipeline => {
-                self.pipeline = true;
-                self.entries.clear();
-                self.meters.clear();
-                self.rates.clear();
-                self.fixtures.clear();
-                self.foreign.clear();
+                self.set_pipeline();
                 Event::PipelineSet(Ok(()))
             }
-            Action::ReadBack => Event::ReadBack(Ok(ReadBack {
-                entries: self.entries.clone(),
-                meters: self.meters.clone(),
-                foreign: self.foreign.clone(),
-                punt_rates: self.rates.clone(),
-                fixtures: self.fixtures.clone(),
-            })),
-            Action::Write(_) if deposed => Event::Written(Err(refusal())),
+            Action::Write(_) if !is_primary => Event::Written(Err(refusal())),
             Action::Write(updates) => {
-                self.writers.entry((id.0 >> 64) as u64).or_default().insert(who.0);
+                // The upper half of an election id is the epoch.
+                let epoch = (id.0 >> u64::BITS) as u64;
+                let (node, _) = who;
+                self.writers.entry(epoch).or_default().insert(node);
                 Event::Written(Ok(updates.iter().map(|update| self.write(update)).collect()))
             }
-        })
+        };
+        Some(event)
+    }
+
+    fn set_pipeline(&mut self) {
+        self.pipeline = true;
+        self.entries.clear();
+        self.meters.clear();
+        self.rates.clear();
+        self.fixtures.clear();
+        self.foreign.clear();
+    }
+
+    fn read_back(&self) -> ReadBack {
+        ReadBack {
+            entries: self.entries.clone(),
+            meters: self.meters.clone(),
+            foreign: self.foreign.clone(),
+            punt_rates: self.rates.clone(),
+            fixtures: self.fixtures.clone(),
+        }
     }
 
     fn write(&mut self, update: &Update) -> Result<(), UpdateError> {
-        let refuse = |code, message: &str| Err(UpdateError { code, message: message.into() });
         if self.refused_updates > 0 {
             self.refused_updates -= 1;
-            return refuse(8, "table is full");
+            return refuse(RESOURCE_EXHAUSTED, "table is full");
         }
+        // Each update counts, but only those of table entries are really forgotten.
         let forgets = self.forgotten_updates > 0;
         self.forgotten_updates = self.forgotten_updates.saturating_sub(1);
-        let entry = match update {
+
+        match update {
             Update::SetPuntRate(reason, rate) => {
                 self.rates.insert(*reason, *rate);
-                return Ok(());
             }
             Update::InsertFixture(fixture) | Update::ModifyFixture(fixture) => {
                 self.fixtures.insert(fixture.key(), fixture.clone());
-                return Ok(());
             }
             Update::DeleteFixture(fixture) => {
                 self.fixtures.remove(&fixture.key());
-                return Ok(());
             }
-            Update::DeleteForeign(foreign) => {
-                self.foreign.retain(|held| held != &**foreign);
-                return Ok(());
+            Update::DeleteForeign(foreign) => self.foreign.retain(|held| held != &**foreign),
+            Update::Insert(entry, _) | Update::Modify(entry, _) | Update::Delete(entry) => {
+                return self.write_entry(update, entry, forgets);
             }
-            Update::Insert(entry, _) | Update::Modify(entry, _) | Update::Delete(entry) => entry,
-        };
+        }
+        Ok(())
+    }
+
+    /// Applies the update of a table entry and of its meter. With `forgets` it is only checked.
+    fn write_entry(&mut self, update: &Update, entry: &Entry, forgets: bool) -> Result<(), UpdateError> {
         let key = entry.key();
-        match (update, self.entries.contains_key(&key)) {
-            (Update::Insert(..), true) => return refuse(6, "exists"),
-            (Update::Modify(..) | Update::Delete(_), false) => return refuse(5, "no such entry"),
+        let exists = self.entries.contains_key(&key);
+        match update {
+            Update::Insert(..) if exists => return refuse(ALREADY_EXISTS, "exists"),
+            Update::Modify(..) | Update::Delete(_) if !exists => return refuse(NOT_FOUND, "no such entry"),
             _ => {}
         }
-        if let Key::AnycastAddress(_) | Key::Group(_) | Key::GroupScope(_) | Key::GroupBucket(_) | Key::Member(_) = key
-        {
+
+        if matches!(
+            key,
+            Key::AnycastAddress(_) | Key::Group(_) | Key::GroupScope(_) | Key::GroupBucket(_) | Key::Member(_)
+        ) {
             self.group_updates.push(update.clone());
         }
-        if !forgets {
-            match update {
-                Update::Delete(_) => self.entries.remove(&key),
-                _ => self.entries.insert(key, *entry),
-            };
-            match update {
-                Update::Insert(_, Some(rate)) | Update::Modify(_, Some(rate)) => self.meters.insert(key, *rate),
-                _ => self.meters.remove(&key),
-            };
+        if forgets {
+            return Ok(());
         }
+
+        match update {
+            Update::Delete(_) => self.entries.remove(&key),
+            _ => self.entries.insert(key, *entry),
+        };
+        match update {
+            Update::Insert(_, Some(rate)) | Update::Modify(_, Some(rate)) => self.meters.insert(key, *rate),
+            _ => self.meters.remove(&key),
+        };
         Ok(())
     }
 
@@ -228,9 +269,12 @@ impl Switch {
         })
     }
 
-    /// Whether an MLI is the endpoint's control MLI.
+    /// Whether a metalink identifier (MLI) is the one on which an endpoint talks to the controller.
     pub fn is_control(&self, port: u16, mac: MacAddr, mli: u32) -> bool {
-        let endpoint = self.endpoint(port, mac).filter(|_| self.boot != 0);
+        if self.boot == 0 {
+            return false;
+        }
+        let endpoint = self.endpoint(port, mac);
         self.entries.values().any(|entry| match entry {
             AnyEntry::MetalinkRx(key, MetalinkRxAction::MetalinkControl { .. }) => {
                 Some(key.endpoint) == endpoint && key.mli.get() == mli
@@ -242,25 +286,35 @@ impl Switch {
     /// Number of an endpoint's metalinks; `None` if it differs between the two directions.
     pub fn metalinks_of(&self, port: u16, mac: MacAddr) -> Option<usize> {
         let endpoint = self.endpoint(port, mac);
-        let up = |entry: &&Entry| match entry {
-            AnyEntry::MetalinkRx(key, MetalinkRxAction::Metalink { .. }) => Some(key.endpoint) == endpoint,
-            _ => false,
-        };
-        let down = |entry: &&Entry| match entry {
-            AnyEntry::MetalinkTx(_, MetalinkTxAction::SendMetalink { port: out, dst_mac, .. }) => {
-                out.get() == port && *dst_mac == mac
+        let mut from_endpoint = 0;
+        let mut to_endpoint = 0;
+        for entry in self.entries.values() {
+            match entry {
+                AnyEntry::MetalinkRx(key, MetalinkRxAction::Metalink { .. }) if Some(key.endpoint) == endpoint => {
+                    from_endpoint += 1
+                }
+                AnyEntry::MetalinkTx(_, MetalinkTxAction::SendMetalink { port: out, dst_mac, .. })
+                    if out.get() == port && *dst_mac == mac =>
+                {
+                    to_endpoint += 1
+                }
+                _ => {}
             }
-            _ => false,
-        };
-        let (up, down) = (self.entries.values().filter(up).count(), self.entries.values().filter(down).count());
-        (up == down).then_some(up)
+        }
+        if from_endpoint == to_endpoint { Some(from_endpoint) } else { None }
     }
 
     /// Sends a packet-in to the connected controller, if there is one.
     pub fn punt(&self, packet: PacketIn) {
-        if let Some(cpu) = self.cpu.as_ref().filter(|_| self.boot != 0) {
+        if self.boot != 0
+            && let Some(cpu) = &self.cpu
+        {
             // A session that is ending drops it.
             let _ = cpu.send(packet);
         }
     }
+}
+
+fn refuse(code: i32, message: &str) -> Result<(), UpdateError> {
+    Err(UpdateError { code, message: message.into() })
 }

@@ -1,4 +1,7 @@
-//! Topology: addresses of sites, gateways and routers.
+//! The fixed addresses and ids of a simulation. Sites and routers are numbered from 0, and all else follows from the number.
+//!
+//! A *site* has one gateway: a switch with its controller. Three sites form a cluster. A *router* registers at a gateway for
+//! one protocol and one provider. The servers of an anycast group take their addresses from the same series as routers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
@@ -10,7 +13,7 @@ use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 /// Number of a site, from 0.
 pub type Site = usize;
 
-/// Registration address.
+/// The anycast address at which routers register and servers join.
 pub const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), dmux_wire::DMUX_PORT);
 /// Switch port of each site's endpoint.
 pub const ACCESS_PORT: u16 = 2;
@@ -41,10 +44,13 @@ pub fn unicast(site: Site) -> Ipv4Addr {
 /// Maximum number of routers.
 pub const MAX_ROUTERS: usize = 6;
 
-/// Address and port of the `n`th router.
+/// Address and port of the `n`th router, or of the server with this number.
 pub fn address(n: usize) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 100 + u8::try_from(n).unwrap_or(0)), 4000)
 }
+
+/// The protocols that routers serve.
+pub const PROTOCOLS: [ProtocolId; 2] = [ProtocolId(41), ProtocolId(42)];
 
 /// Protocol of the `n`th router.
 pub fn protocol(n: usize) -> ProtocolId {
@@ -57,7 +63,7 @@ pub fn provider(n: usize) -> ProviderId {
 }
 
 /// Registration key of the `n`th router.
-pub fn key(n: usize) -> RegistrationKey {
+pub fn router_key(n: usize) -> RegistrationKey {
     RegistrationKey { protocol: protocol(n), router: address(n) }
 }
 

@@ -1,5 +1,7 @@
-//! A rolling upgrade: controllers with the previous format version are restarted one after the other with the newest
-//! one.
+//! A scenario: a rolling upgrade. Controllers of an earlier release are restarted one after the other with the newest one.
+//!
+//! A release is simulated by the newest *format version* (`Level`) that its store supports. A cluster uses the highest version that
+//! all its controllers support.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use dmux_raft_store::ProposeError;
 use crate::faults::Fault;
 use crate::router::Router;
 use crate::run::{Failure, Run, ScheduledEvent};
-use crate::scenarios::{SITES, wait, with_log};
+use crate::scenarios::{SITES, site_of_seed, wait, with_log};
 use crate::setup::{PREVIOUS_FORMAT, Setup};
 use crate::topology::Site;
 use crate::world::World;
@@ -35,22 +37,25 @@ pub async fn a_cluster_is_upgraded(seed: u64) -> Result<(), Failure> {
     let mut run = Run::new(&world);
     for n in 0..=SITES {
         run.routers.push(Router::new(world.clone(), n, n % SITES));
-        run.plan(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
+        run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
     }
-    let outcome = upgraded(&mut run, old, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = upgrade_and_downgrade(&mut run, old, site_of_seed(seed)).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn upgraded(run: &mut Run, old: Level, first: Site) -> Result<(), String> {
+async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result<(), String> {
     run.start().await?;
-    run.until(Duration::from_secs(5)).await?;
+    run.advance_to(Duration::from_secs(5)).await?;
     run.settle().await?;
+
     // From now on, operators change the configuration about every second.
-    run.plan(run.world.now(), ScheduledEvent::Churn);
+    run.schedule(run.world.now(), ScheduledEvent::ChangeConfiguration);
     for upgraded in 0..SITES {
         has_level(run, old)?;
         let site = (first + upgraded) % SITES;
         answers_as(run, site, old).await?;
+
+        // A controller has the newest release after each restart. Its router restarts at the same time.
         run.perform(Fault::Crash(site)).await?;
         run.perform(Fault::RouterStop(site, upgraded % 2 == 0)).await?;
         wait(run, RESTART).await?;
@@ -58,27 +63,36 @@ async fn upgraded(run: &mut Run, old: Level, first: Site) -> Result<(), String> 
         run.perform(Fault::RouterStart(site)).await?;
         wait(run, RISES_WITHIN).await?;
     }
+
     has_level(run, Level::NEWEST)?;
     answers_as(run, first, Level::NEWEST).await?;
     run.settle().await?;
-    // A downgrade to the old release.
-    run.perform(Fault::Crash(first)).await?;
-    run.nodes[first].take_release(old);
-    let started = run.nodes[first].start().await;
+
+    downgrade_is_refused(run, first, old).await
+}
+
+/// Starts a controller with the old release, which must refuse to run, and then with the newest one again.
+async fn downgrade_is_refused(run: &mut Run, site: Site, old: Level) -> Result<(), String> {
+    run.perform(Fault::Crash(site)).await?;
+    run.nodes[site].take_release(old);
+    let started = run.nodes[site].start().await;
     wait(run, RISES_WITHIN).await?;
-    let failure = run.nodes[first].store().and_then(|store| store.failure());
+
+    let failure = run.nodes[site].store().and_then(|store| store.failure());
     let why = started.err().or(failure.map(|failure| failure.to_string())).unwrap_or_default();
     if !why.contains("start the release that the other members run") {
-        return Err(format!("node {} runs the old release again, and says {why:?}", first + 1));
+        return Err(format!("node {} runs the old release again, and says {why:?}", site + 1));
     }
-    run.perform(Fault::Crash(first)).await?;
-    run.perform(Fault::Boot(first)).await?;
+
+    run.perform(Fault::Crash(site)).await?;
+    run.perform(Fault::Boot(site)).await?;
     run.settle().await.map(|_| ())
 }
 
 /// Checks the format version of all running controllers.
 fn has_level(run: &Run, level: Level) -> Result<(), String> {
-    let levels: Vec<_> = run.nodes.iter().map(|node| node.store().map(|store| store.read(|r| r.level()))).collect();
+    let levels: Vec<_> =
+        run.nodes.iter().map(|node| node.store().map(|store| store.read(|state| state.level()))).collect();
     if levels.iter().all(|has| *has == Some(level)) { Ok(()) } else { Err(format!("levels {levels:?}, not {level}")) }
 }
 

@@ -1,4 +1,12 @@
-//! Shared state of a simulated cluster: time, switches, and the paths of frames between all components.
+//! What all machines of a simulation share: the time and the wall clocks, the switches, the log, and the paths of frames.
+//!
+//! ```text
+//!  router or server ── from_host ─────▶ arrive ────────▶ packet-in to the controller, or a reflected probe
+//!  endpoint ────────── from_endpoint ─▶ arrive_by_lan ─▶ packet-in to the controller
+//!  controller ──────── from_switch ───▶ endpoint, router or server, or another site's `arrive`
+//! ```
+//!
+//! Each copy of a frame is a task that sleeps for the latency that [`Net`] draws.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -25,11 +33,11 @@ use crate::topology::{ACCESS_PORT, REGISTRATION, Site, unicast};
 /// The wall clock at the start: 2027-01-15, inside the certificates' validity.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// Maximum number of log lines.
-const MAX_STORY: usize = 2_000;
+const MAX_LOG_LINES: usize = 2_000;
 
-/// A router's network connection.
+/// The network connection of a router or a server.
 #[derive(Debug, Clone)]
-pub struct Port {
+pub struct Uplink {
     /// The nearest site.
     pub home: Site,
     /// The site that anycast routes its datagrams to.
@@ -42,22 +50,22 @@ pub struct Port {
 pub struct World {
     pub net: Arc<Net>,
     /// Crash points.
-    pub traps: Arc<CrashPoints>,
+    pub crash_points: Arc<CrashPoints>,
     /// The servers of groups that answer clients.
     pub answering: Mutex<BTreeSet<Ipv4Addr>>,
     setup: Setup,
     start: Instant,
     switches: Vec<Mutex<Switch>>,
     /// For each switch, a counter of its starts, stops and changes of the primary.
-    turns: Vec<watch::Sender<u64>>,
+    session_changes: Vec<watch::Sender<u64>>,
     /// Error of each wall clock, seconds; positive if ahead.
-    skews: Mutex<BTreeMap<Clock, i64>>,
-    ports: Mutex<BTreeMap<SocketAddrV4, Port>>,
+    clock_errors: Mutex<BTreeMap<Clock, i64>>,
+    uplinks: Mutex<BTreeMap<SocketAddrV4, Uplink>>,
     /// Stations on the access LANs.
     lans: Mutex<BTreeMap<LanStation, UnboundedSender<Vec<u8>>>>,
-    story: Mutex<Vec<String>>,
+    log_lines: Mutex<Vec<String>>,
     audit_s: AtomicU64,
-    aloud: bool,
+    prints_log: bool,
 }
 
 /// A station on a site's access LAN.
@@ -70,32 +78,23 @@ pub enum Clock {
     Router(usize),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl World {
     /// A world whose switches are on and empty.
-    pub fn new(seed: u64, sites: usize, setup: Setup, aloud: bool) -> Arc<Self> {
-        let switch = || {
-            let mut switch = Switch::default();
-            switch.start();
-            Mutex::new(switch)
-        };
+    pub fn new(seed: u64, sites: usize, setup: Setup, prints_log: bool) -> Arc<Self> {
         Arc::new(Self {
             net: Net::new(seed, sites),
-            traps: Arc::default(),
+            crash_points: Arc::default(),
             answering: Mutex::default(),
             setup,
             start: Instant::now(),
-            switches: (0..sites).map(|_| switch()).collect(),
-            turns: (0..sites).map(|_| watch::channel(0).0).collect(),
-            skews: Mutex::default(),
-            ports: Mutex::default(),
+            switches: (0..sites).map(|_| Mutex::new(Switch::started())).collect(),
+            session_changes: (0..sites).map(|_| watch::channel(0).0).collect(),
+            clock_errors: Mutex::default(),
+            uplinks: Mutex::default(),
             lans: Mutex::default(),
-            story: Mutex::default(),
+            log_lines: Mutex::default(),
             audit_s: AtomicU64::new(3_600),
-            aloud,
+            prints_log,
         })
     }
 
@@ -121,10 +120,15 @@ impl World {
 
     /// The time that a wall clock shows.
     pub fn wall(&self, whose: Clock) -> Duration {
-        let skew = lock(&self.skews).get(&whose).copied().unwrap_or(0);
-        let ahead = Duration::from_secs(skew.unsigned_abs());
+        let error = self.clock_errors.lock().get(&whose).copied().unwrap_or(0);
+        let ahead = Duration::from_secs(error.unsigned_abs());
         let time = EPOCH + self.now();
-        if skew < 0 { time.saturating_sub(ahead) } else { time + ahead }
+        if error < 0 { time.saturating_sub(ahead) } else { time + ahead }
+    }
+
+    /// The same in ms, as commands carry it.
+    pub fn unix_ms(&self, whose: Clock) -> u64 {
+        u64::try_from(self.wall(whose).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// A controller's wall clock.
@@ -134,65 +138,71 @@ impl World {
     }
 
     /// Sets the error of a wall clock, seconds; positive if ahead.
-    pub fn set_wall(&self, whose: Clock, skew: i64) {
-        lock(&self.skews).insert(whose, skew);
+    pub fn set_clock_error(&self, whose: Clock, error: i64) {
+        self.clock_errors.lock().insert(whose, error);
     }
 
     /// Corrects all wall clocks.
-    pub fn set_walls_right(&self) {
-        lock(&self.skews).clear();
+    pub fn correct_clocks(&self) {
+        self.clock_errors.lock().clear();
     }
 
     /// Sets the interval, in seconds, at which controllers that start from now on audit their switch. It is long in
     /// runs without forgetful switches, because an audit would hide errors of the controller.
-    pub fn set_audits(&self, seconds: u64) {
+    pub fn set_audit_interval(&self, seconds: u64) {
         self.audit_s.store(seconds, Ordering::Relaxed);
     }
 
-    /// The audit interval ([`set_audits`](Self::set_audits)).
-    pub fn audits(&self) -> u64 {
+    /// The audit interval ([`set_audit_interval`](Self::set_audit_interval)).
+    pub fn audit_interval(&self) -> u64 {
         self.audit_s.load(Ordering::Relaxed)
     }
 
     /// Adds a line to the log, which is printed after a failure.
     pub fn log(&self, what: impl FnOnce() -> String) {
         let line = format!("{:9.3} s  {}", self.now().as_secs_f64(), what());
-        if self.aloud {
+        if self.prints_log {
             println!("{line}");
         }
-        let mut story = lock(&self.story);
-        if story.len() < MAX_STORY {
-            story.push(line);
+        let mut log_lines = self.log_lines.lock();
+        if log_lines.len() < MAX_LOG_LINES {
+            log_lines.push(line);
         }
     }
 
-    pub fn story(&self) -> Vec<String> {
-        lock(&self.story).clone()
+    /// The log so far.
+    pub fn log_lines(&self) -> Vec<String> {
+        self.log_lines.lock().clone()
     }
 
     /// A site's switch.
     pub fn switch(&self, site: Site) -> MutexGuard<'_, Switch> {
-        lock(&self.switches[site])
+        self.switches[site].lock()
     }
 
     /// Notifies the sessions of a switch of a change.
     pub fn notify_sessions(&self, site: Site) {
-        self.turns[site].send_modify(|turn| *turn += 1);
+        self.session_changes[site].send_modify(|changes| *changes += 1);
     }
 
     /// Receives the notifications of [`notify_sessions`](Self::notify_sessions).
     pub fn session_notifications(&self, site: Site) -> watch::Receiver<u64> {
-        self.turns[site].subscribe()
+        self.session_changes[site].subscribe()
     }
 
     /// Adds or changes a router's connection.
-    pub fn set_port(&self, router: SocketAddrV4, port: Port) {
-        lock(&self.ports).insert(router, port);
+    pub fn set_uplink(&self, router: SocketAddrV4, uplink: Uplink) {
+        self.uplinks.lock().insert(router, uplink);
     }
 
     /// A router's connection.
-    pub fn port(&self, router: SocketAddrV4) -> Option<Port> {
-        lock(&self.ports).get(&router).cloned()
+    pub fn uplink(&self, router: SocketAddrV4) -> Option<Uplink> {
+        self.uplinks.lock().get(&router).cloned()
+    }
+
+    /// Whether datagrams pass between a site and a router without loss.
+    pub fn reaches(&self, site: Site, router: SocketAddrV4) -> bool {
+        self.uplink(router).is_some_and(|uplink| self.net.connects(site, uplink.home))
     }
 
     /// Sends a datagram from a router.
@@ -202,11 +212,11 @@ impl World {
 
     /// The same with a source that may differ from the host's address.
     pub fn from_host(self: &Arc<Self>, host: SocketAddrV4, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
-        let Some(port) = self.port(host) else { return };
-        let site = if to == REGISTRATION { Some(port.path) } else { self.site_of(*to.ip()) };
+        let Some(uplink) = self.uplink(host) else { return };
+        let site = if to == REGISTRATION { Some(uplink.path) } else { self.site_of(*to.ip()) };
         let frame = udp_frame(MacAddr::ZERO, MacAddr::ZERO, from, to, payload);
         if let (Some(site), Ok(frame)) = (site, frame) {
-            self.travel(port.home, site, frame);
+            self.travel(uplink.home, site, &frame);
         }
     }
 
@@ -215,41 +225,52 @@ impl World {
         if let Some(station) = self.station(site, frame) {
             return self.over_lan(station, frame);
         }
-        if self.answer_check(site, frame).is_some() {
+        if self.answer_probe(site, frame) {
             return;
         }
+
         let Ok(udp) = UdpFrame::parse(frame) else { return };
-        let port = self.port(udp.to);
-        if let Some(port) = port {
-            let (world, from, payload) = (self.clone(), udp.from, udp.payload.to_vec());
-            let to = udp.to;
-            for time in self.net.datagram(site, port.home) {
-                let (world, payload) = (world.clone(), payload.clone());
-                tokio::spawn(async move {
-                    tokio::time::sleep(time).await;
-                    if let Some(inbox) = world.port(to).and_then(|port| port.inbox) {
-                        // A router that is stopping drops it.
-                        let _ = inbox.send((from, payload));
-                    }
-                });
-            }
+        if let Some(uplink) = self.uplink(udp.to) {
+            let UdpFrame { from, to, .. } = udp;
+            self.carry(site, uplink.home, udp.payload, move |world, payload| {
+                if let Some(inbox) = world.uplink(to).and_then(|uplink| uplink.inbox) {
+                    // A router that is stopping drops it.
+                    let _ = inbox.send((from, payload));
+                }
+            });
         } else if let Some(to) = self.site_of(*udp.to.ip()) {
-            self.travel(site, to, self.stamped(&udp, |probe, now| probe.t_out = now).unwrap_or(frame.to_vec()));
+            // A switch writes the time into each probe that it sends.
+            let stamped = self.stamped(&udp, |probe, now| probe.t_out = now);
+            self.travel(site, to, stamped.as_deref().unwrap_or(frame));
         }
     }
 
+    /// Carries a datagram between two sites, or within one. `deliver` gets each copy that arrives.
+    fn carry(
+        self: &Arc<Self>,
+        from: Site,
+        to: Site,
+        bytes: &[u8],
+        deliver: impl FnOnce(&Arc<Self>, Vec<u8>) + Copy + Send + 'static,
+    ) {
+        for latency in self.net.datagram_latencies(from, to) {
+            let world = self.clone();
+            let bytes = bytes.to_vec();
+            tokio::spawn(async move {
+                tokio::time::sleep(latency).await;
+                deliver(&world, bytes);
+            });
+        }
+    }
+
+    /// The site whose gateway has this unicast address.
     pub fn site_of(&self, address: Ipv4Addr) -> Option<Site> {
         (0..self.sites()).find(|&site| unicast(site) == address)
     }
 
-    fn travel(self: &Arc<Self>, from: Site, to: Site, frame: Vec<u8>) {
-        for time in self.net.datagram(from, to) {
-            let (world, frame) = (self.clone(), frame.clone());
-            tokio::spawn(async move {
-                tokio::time::sleep(time).await;
-                world.arrive(to, frame);
-            });
-        }
+    /// Carries a frame to a site's gateway.
+    fn travel(self: &Arc<Self>, from: Site, to: Site, frame: &[u8]) {
+        self.carry(from, to, frame, move |world, frame| world.arrive(to, frame));
     }
 
     /// Simulates the data plane for a frame to the site's gateway.
@@ -258,24 +279,29 @@ impl World {
         let Ok(datagram) = Datagram::parse(udp.payload) else { return };
         match datagram.shim.kind {
             ShimKind::Control => self.punt(site, PuntReason::Control, frame),
-            ShimKind::Probe => match Probe::parse(datagram.payload) {
-                Ok((probe, _)) if probe.probe_type == ProbeType::Reply => {
+            ShimKind::Probe => {
+                let Ok((probe, _)) = Probe::parse(datagram.payload) else { return };
+                if probe.probe_type == ProbeType::Reply {
                     self.punt(site, PuntReason::ProbeReply, frame);
+                } else if self.switch(site).reflects(*udp.from.ip()) {
+                    self.reflect(site, udp);
                 }
-                Ok(_) if self.switch(site).reflects(*udp.from.ip()) => {
-                    let back = UdpFrame { from: udp.to, to: udp.from, ..udp };
-                    let reply = self.stamped(&back, |probe, now| {
-                        probe.probe_type = ProbeType::Reply;
-                        probe.t_reflect_in = now;
-                        probe.t_reflect_out = now;
-                    });
-                    if let (Some(reply), Some(to)) = (reply, self.site_of(*udp.from.ip())) {
-                        self.travel(site, to, reply);
-                    }
-                }
-                _ => {}
-            },
+            }
             _ => {}
+        }
+    }
+
+    /// Returns the probe by which another gateway measures its distance. A switch does this without its controller.
+    fn reflect(self: &Arc<Self>, site: Site, udp: UdpFrame<'_>) {
+        let Some(prober) = self.site_of(*udp.from.ip()) else { return };
+        let back = UdpFrame { from: udp.to, to: udp.from, ..udp };
+        let reply = self.stamped(&back, |probe, now| {
+            probe.probe_type = ProbeType::Reply;
+            probe.t_reflect_in = now;
+            probe.t_reflect_out = now;
+        });
+        if let Some(reply) = reply {
+            self.travel(site, prober, &reply);
         }
     }
 
@@ -286,9 +312,12 @@ impl World {
     /// The frame with its probe changed; `None` if it contains none.
     fn stamped(&self, udp: &UdpFrame<'_>, change: impl FnOnce(&mut Probe, u64)) -> Option<Vec<u8>> {
         let datagram = Datagram::parse(udp.payload).ok()?;
-        let (mut probe, rest) =
-            Probe::parse(datagram.payload).ok().filter(|_| datagram.shim.kind == ShimKind::Probe)?;
+        if datagram.shim.kind != ShimKind::Probe {
+            return None;
+        }
+        let (mut probe, rest) = Probe::parse(datagram.payload).ok()?;
         change(&mut probe, self.micros());
+
         let mut payload = Vec::new();
         probe.emit(&mut payload);
         payload.extend_from_slice(rest);
@@ -298,38 +327,28 @@ impl World {
 
     /// Connects a station to a site's access LAN.
     pub fn join_lan(&self, site: Site, mac: MacAddr, inbox: UnboundedSender<Vec<u8>>) {
-        lock(&self.lans).insert((site, mac), inbox);
+        self.lans.lock().insert((site, mac), inbox);
     }
 
     /// The station that a substrate frame is addressed to.
     fn station(&self, site: Site, frame: &[u8]) -> Option<LanStation> {
         let (header, _) = Ethernet::parse(frame).ok().filter(|(h, _)| h.ether_type == ethernet::SUBSTRATE)?;
         let station = (site, header.dst);
-        lock(&self.lans).contains_key(&station).then_some(station)
+        if self.lans.lock().contains_key(&station) { Some(station) } else { None }
     }
 
-    fn over_lan(self: &Arc<Self>, station: LanStation, frame: &[u8]) {
-        for time in self.net.datagram(station.0, station.0) {
-            let (world, frame) = (self.clone(), frame.to_vec());
-            tokio::spawn(async move {
-                tokio::time::sleep(time).await;
-                if let Some(inbox) = lock(&world.lans).get(&station) {
-                    // A station that is stopping drops it.
-                    let _ = inbox.send(frame);
-                }
-            });
-        }
+    fn over_lan(self: &Arc<Self>, station @ (site, _): LanStation, frame: &[u8]) {
+        self.carry(site, site, frame, move |world, frame| {
+            if let Some(inbox) = world.lans.lock().get(&station) {
+                // A station that is stopping drops it.
+                let _ = inbox.send(frame);
+            }
+        });
     }
 
     /// Sends a substrate frame from a station.
     pub fn from_endpoint(self: &Arc<Self>, site: Site, frame: Vec<u8>) {
-        for time in self.net.datagram(site, site) {
-            let (world, frame) = (self.clone(), frame.clone());
-            tokio::spawn(async move {
-                tokio::time::sleep(time).await;
-                world.arrive_by_lan(site, frame);
-            });
-        }
+        self.carry(site, site, &frame, move |world, frame| world.arrive_by_lan(site, frame));
     }
 
     /// Simulates the data plane for a frame from the access LAN.
@@ -341,11 +360,12 @@ impl World {
             return self.punt_from(site, port, PuntReason::Discovery, frame);
         }
         let known = self.switch(site).is_control(ACCESS_PORT, header.src, substrate.mli);
-        if known && !self.traps.reached(site, FaultPoint::Heard) {
+        if known && !self.crash_points.reached(site, FaultPoint::Heard) {
             self.punt_from(site, port, PuntReason::MetalinkControl, frame);
         }
     }
 
+    /// Sends a frame from the upstream port to a site's controller, if the switch has an entry for this reason.
     pub fn punt(&self, site: Site, reason: PuntReason, frame: Vec<u8>) {
         self.punt_from(site, PortId::of::<1>(), reason, frame);
     }

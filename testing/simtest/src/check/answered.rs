@@ -1,6 +1,10 @@
 //! The rule for all faults: a client whose gateway's switch can reach a live, known router is answered.
+//!
+//! No clients are simulated. The check reads from the switch's tables to which routers it would tunnel new clients, and
+//! compares them with the routers that really run and are reachable. Routers are numbered, and `n` is such a number.
 
-use std::net::SocketAddrV4;
+use std::fmt::Debug;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_controller::internal::plan::{Entry, Key};
@@ -31,58 +35,94 @@ pub(super) fn unanswered_clients(
     if !world.switch(site).works() {
         return Vec::new();
     }
-    let node = &nodes[site];
-    let port = |n: usize| world.port(topology::address(n));
-    let answers = |n: usize| routers[n].is_running() && port(n).is_some_and(|port| world.net.connects(site, port.home));
-    let is_known = |n: usize| {
-        let key = topology::key(n);
-        let chain = node.histories().chain(&key);
-        let is_heard_here = port(n).is_some_and(|port| port.path == site) && !routers[n].may_be_refused;
-        let known = node.known(|model| {
-            let is_guest = world.setup().home_of(n) != topology::cluster(site);
-            let may_register = is_heard_here && model.revoked(&chain).is_none() && (!is_guest || hosts(model, n));
-            model.is_held_by(topology::gateway(site), node.process().0)
-                && model.owner(topology::gateway(site)).is_some_and(|owner| owner.node == node.process().0)
-                && (may_register || model.registration(&key).is_some())
-        });
-        known == Some(true)
-    };
-    let starts = |site: Site| (nodes[site].process(), nodes[site].has_announced(), world.switch(site).boot());
-    // The text of a violation identifies it, so each change of these begins another one.
-    let history = |n: usize| {
-        let owner = node.known(|model| {
-            let gateway = model.registration(&topology::key(n))?.registration.gateway;
-            model
-                .gateway(gateway)
-                .map(|own| own.unicast)
-                .or(model.foreign_gateway(gateway).map(|foreign| foreign.unicast))
-        });
-        let owner = (0..nodes.len()).find(|other| Some(topology::unicast(*other)) == owner.flatten());
-        format!("router {n} (stopped at {:?}, starts of its gateway {:?})", routers[n].stopped(), owner.map(starts))
-    };
+
+    let check = SiteCheck { world, site, nodes, routers };
     let mut violations = Vec::new();
-    for n in (0..routers.len()).filter(|n| answers(*n) && is_known(*n)) {
-        let protocol = topology::protocol(n);
-        for destination in [Destination::any(protocol), Destination { protocol, provider: topology::provider(n) }] {
-            let router_at = |to| (0..routers.len()).find(|other| Some(topology::address(*other)) == to);
-            let used: Vec<_> = tunnels(world, site, destination).into_iter().map(router_at).collect();
-            let failed = used.iter().find(|used| !used.is_some_and(answers));
-            if used.is_empty() || failed.is_some() {
-                let text = format!(
-                    "site {} (starts {:?}) could use router {n}, and sends clients of {destination:?} to {}",
-                    site + 1,
-                    starts(site),
-                    failed.copied().flatten().map_or("no router".to_owned(), history)
-                );
-                violations.push((text, ANSWERED_WITHIN));
-            }
+    for n in 0..routers.len() {
+        if check.answers(n) && check.is_known(n) {
+            let protocol = topology::protocol(n);
+            violations.extend(check.unanswered(n, Destination::any(protocol)));
+            violations.extend(check.unanswered(n, Destination { protocol, provider: topology::provider(n) }));
         }
     }
     violations
 }
 
+/// The routers, as seen from one site.
+struct SiteCheck<'a> {
+    world: &'a World,
+    site: Site,
+    nodes: &'a [Node],
+    routers: &'a [Router],
+}
+
+impl SiteCheck<'_> {
+    /// Whether a router runs, and is reachable from the site.
+    fn answers(&self, n: usize) -> bool {
+        self.routers[n].is_running() && self.world.reaches(self.site, topology::address(n))
+    }
+
+    /// Whether the site's controller is in charge, and has the router's registration or could accept it.
+    fn is_known(&self, n: usize) -> bool {
+        let node = &self.nodes[self.site];
+        let key = topology::router_key(n);
+        let chain = node.history().chain(&key);
+        let is_routed_here = self.world.uplink(topology::address(n)).is_some_and(|uplink| uplink.path == self.site);
+        let is_heard = is_routed_here && !self.routers[n].may_be_refused;
+        let is_guest = self.world.setup().home_of(n) != topology::cluster(self.site);
+
+        let is_known = node.read_known(|model| {
+            let may_register = is_heard && model.revoked(&chain).is_none() && (!is_guest || admits_guest(model, n));
+            node.owns_gateway(model) && (may_register || model.registration(&key).is_some())
+        });
+        is_known == Some(true)
+    }
+
+    /// A violation if the switch sends new clients of a destination nowhere, or to a router that does not answer. The
+    /// router `usable` could answer them.
+    fn unanswered(&self, usable: usize, destination: Destination) -> Option<TemporaryViolation> {
+        let used = tunnels(self.world, self.site, destination);
+        let router_at = |to| (0..self.routers.len()).find(|n| Some(topology::address(*n)) == to);
+        let failed = used.iter().map(|to| router_at(*to)).find(|router| !router.is_some_and(|n| self.answers(n)));
+        let target = match failed {
+            Some(Some(n)) => self.describe_router(n),
+            None if !used.is_empty() => return None,
+            _ => "no router".to_owned(),
+        };
+
+        let text = format!(
+            "site {} (starts {:?}) could use router {usable}, and sends clients of {destination:?} to {target}",
+            self.site + 1,
+            self.starts(self.site),
+        );
+        Some(TemporaryViolation::new(text, ANSWERED_WITHIN))
+    }
+
+    /// A router with its last stop and its gateway's starts. Each change of this text begins another violation.
+    fn describe_router(&self, n: usize) -> String {
+        let gateway = self.nodes[self.site].read_known(|model| gateway_address(model, n)).flatten();
+        let starts = gateway.and_then(|address| self.world.site_of(address)).map(|site| self.starts(site));
+        format!("router {n} (stopped at {:?}, starts of its gateway {starts:?})", self.routers[n].stopped())
+    }
+
+    /// A value for the texts, which changes when a site's controller or switch restarts.
+    fn starts(&self, site: Site) -> impl Debug + use<> {
+        let node = &self.nodes[site];
+        (node.process(), node.has_epoch(), self.world.switch(site).boot())
+    }
+}
+
+/// The address of the gateway at which a router is registered, in this cluster or in a peer.
+fn gateway_address(model: &Model, n: usize) -> Option<Ipv4Addr> {
+    let gateway = model.registration(&topology::router_key(n))?.registration.gateway;
+    match model.gateway(gateway) {
+        Some(own) => Some(own.unicast),
+        None => model.foreign_gateway(gateway).map(|foreign| foreign.unicast),
+    }
+}
+
 /// Whether a router of a peer may register as a guest.
-fn hosts(model: &Model, n: usize) -> bool {
+fn admits_guest(model: &Model, n: usize) -> bool {
     let destination = Destination { protocol: topology::protocol(n), provider: topology::provider(n) };
     let is_revoked = |peer: &PeerCluster| {
         !peer.revoked.is_empty() && certs::router_keys(n).iter().any(|key| peer.revoked.contains(key))
@@ -94,11 +134,15 @@ fn hosts(model: &Model, n: usize) -> bool {
 pub(super) fn tunnels(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
     let switch = world.switch(site);
     let sources = switch.entries().filter(|entry| matches!(entry, Entry::ReturnSource(..)));
-    let returns = PlanDestinations::of(sources).returns;
-    let tunnel = |index| match switch.tables().get(&Key::from(RouterKey { router: RouterIndex(index) })) {
-        Some(Entry::Router(_, RouterAction::Tunnel { dst, dst_port })) => Some(SocketAddrV4::new(*dst, *dst_port)),
-        _ => None,
-    };
-    let indices = new_clients(switch.tables(), destination);
-    indices.into_iter().map(|index| tunnel(index).filter(|router| returns.contains(router))).collect()
+    let answering = PlanDestinations::of(sources).returns;
+
+    let mut tunnels = Vec::new();
+    for index in new_clients(switch.tables(), destination) {
+        let router = match switch.tables().get(&Key::from(RouterKey { router: RouterIndex(index) })) {
+            Some(Entry::Router(_, RouterAction::Tunnel { dst, dst_port })) => Some(SocketAddrV4::new(*dst, *dst_port)),
+            _ => None,
+        };
+        tunnels.push(router.filter(|router| answering.contains(router)));
+    }
+    tunnels
 }

@@ -1,4 +1,11 @@
-//! Invariants that must hold at every moment of a run.
+//! Invariants that must hold at every moment of a run, whatever the faults. A `Run` calls [`Checks::during`] regularly.
+//!
+//! - All nodes of a cluster apply the same states, and only one controller writes a switch in each epoch.
+//! - Each gateway's sessions and its *plan*, the entries that it wants in its switch, follow from the state that it knows.
+//! - Clients are answered, groups are served, metalinks work, and `dmux status` says so.
+//! - Only routers that flap get penalties, and acknowledged registrations are not lost.
+//!
+//! A gateway *knows* its replica of the cluster's state, and *provisional* registrations, which it has accepted without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +25,8 @@ use super::{MIN_REGISTRATION_LIFETIME, TemporaryViolation};
 use crate::endpoint::Endpoint;
 use crate::node::Node;
 use crate::router::Router;
-use crate::topology::{self, CLUSTER_SITES, Site, gateway};
+use crate::switch::ControllerProcess;
+use crate::topology::{self, CLUSTER_SITES, gateway};
 use crate::world::{Clock, World};
 
 /// Maximum reaction time of an actor, including the interval of the checks.
@@ -27,8 +35,8 @@ const MAX_REACTION: Duration = Duration::from_millis(400);
 const EXPIRY_TIMEOUT: Duration = Duration::from_millis(2_900 + 500);
 /// Further silence for which a router keeps the clients that have no other.
 const SUSPECT_FOR: Duration = Duration::from_millis(2 * 2_900);
-/// The same for a router without an answer since an outage of the gateway's switch or controller, because its pauses
-/// between retries may be this long.
+/// The timeout for a router without an answer since an outage of the gateway's switch or controller. It is longer, because
+/// the router's pauses between retries have grown.
 const EXPIRY_TIMEOUT_AFTER_OUTAGE: Duration = EXPIRY_TIMEOUT.saturating_add(MAX_ROUTER_PAUSE);
 /// Time in which a gateway finds that a router has stopped answering its checks.
 const CHECKS_FAIL_AFTER: Duration = Duration::from_secs(5);
@@ -40,18 +48,16 @@ const FORMAT_CHOSEN_AT: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub struct Checks {
     /// Some controller ran with a format version that cannot excuse routers after an outage.
-    unexcused: bool,
+    has_old_format: bool,
     status: StatusCheck,
     /// Temporary violations, and when they began.
-    wrong: BTreeMap<String, Duration>,
+    violated_since: BTreeMap<String, Duration>,
     /// The last time at which each gateway had no quorum.
     lacked_quorum: BTreeMap<GatewayId, Duration>,
     /// For each gateway and router, when the gateway last received a message.
-    heard: BTreeMap<(Process, RegistrationKey), Reception>,
+    receptions: BTreeMap<(ControllerProcess, RegistrationKey), Reception>,
 }
 
-/// Node id and number of starts.
-type Process = (u64, u64);
 /// Reception state of one router at a gateway.
 #[derive(Clone, Copy)]
 struct Reception {
@@ -62,23 +68,70 @@ struct Reception {
     /// Time of the last change of either value.
     since: Duration,
     /// Silence after which the router must be expired.
-    silent: Duration,
+    timeout: Duration,
 }
 
-/// State of one actor.
+/// The state of one controller's actor.
 struct ActorSnapshot {
     /// Time of the last message from each router, by the gateway's clock.
     heard: Vec<Option<Duration>>,
     /// Total time in which it could not receive; `None` during an outage.
     missed: Option<Duration>,
-    leads: PlanDestinations,
+    planned: PlanDestinations,
+    /// Its own observations of routers and gateways.
     local: LocalState,
 }
 
-/// A registration in a gateway's replica.
-struct ReplicaEntry {
+/// What one gateway knows and does, at one moment.
+struct GatewayView {
+    id: GatewayId,
+    process: ControllerProcess,
+    actor: ActorSnapshot,
+    known: BTreeMap<RegistrationKey, KnownRegistration>,
+}
+
+impl GatewayView {
+    /// `None` while the controller is off.
+    async fn of(world: &World, node: &Node, routers: usize) -> Option<Self> {
+        let actor = node.inspect(move |actor| ActorSnapshot {
+            heard: (0..routers).map(|n| actor.registrar.last_heard(&topology::router_key(n))).collect(),
+            missed: actor.registrar.total_outage(),
+            planned: PlanDestinations::of(actor.planner.plan().table_entries().values()),
+            local: actor.planner.local().clone(),
+        });
+        let actor = actor.await?;
+
+        let now = world.unix_ms(Clock::Site(node.site()));
+        let mut known = BTreeMap::new();
+        node.read_known(|model| {
+            for key in (0..routers).map(topology::router_key) {
+                let Some(registered) = model.registration(&key) else { continue };
+                let registration = registered.registration.clone();
+                let suppressed = model.suppressed_until(&key, now).is_some();
+                known.insert(key, KnownRegistration { index: registered.router, registration, suppressed });
+            }
+        });
+        Some(Self { id: gateway(node.site()), process: node.process(), actor, known })
+    }
+
+    /// Whether each destination of a registration has a router that is live and not suppressed.
+    fn has_usable_routers_for(&self, registration: &Registration) -> bool {
+        Destination::served_by(registration).iter().all(|destination| self.has_usable_router(destination))
+    }
+
+    fn has_usable_router(&self, destination: &Destination) -> bool {
+        self.known.values().any(|known| {
+            let is_usable = !known.suppressed && self.actor.local.is_live(&known.registration);
+            is_usable && Destination::served_by(&known.registration).contains(destination)
+        })
+    }
+}
+
+/// A registration that a gateway knows.
+struct KnownRegistration {
     index: RouterIndex,
     registration: Registration,
+    /// The router gets no clients, because it has flapped.
     suppressed: bool,
 }
 
@@ -94,34 +147,43 @@ impl Checks {
         routers: &[Router],
         endpoints: &[Endpoint],
     ) -> Result<(), String> {
-        nodes.chunks(CLUSTER_SITES).try_for_each(|cluster| cluster[0].histories().broken())?;
+        for cluster in nodes.chunks(CLUSTER_SITES) {
+            cluster[0].history().check()?;
+        }
         for site in 0..world.sites() {
             if let Some(epoch) = world.switch(site).written_by_two() {
                 return Err(format!("two controllers wrote the switch of site {} in epoch {epoch}", site + 1));
             }
         }
-        let mut wrong = Vec::new();
+
+        let mut violations = Vec::new();
         for (site, node) in nodes.iter().enumerate() {
-            self.gateway(world, site, node, routers, &mut wrong).await;
-            wrong.extend(unanswered_clients(world, site, nodes, routers));
+            if let Some(view) = GatewayView::of(world, node, routers.len()).await {
+                self.check_gateway(world, &view, routers, &mut violations);
+            }
+            violations.extend(unanswered_clients(world, site, nodes, routers));
             if node.store().is_some_and(|store| !store.has_quorum()) {
                 self.lacked_quorum.insert(gateway(site), world.now());
             }
         }
         let sites = Sites::of(world, nodes);
-        wrong.extend(sites.unserved_groups());
-        wrong.extend(sites.dead_metalinks(endpoints));
-        wrong.extend(self.status.false_verdicts(&sites, routers).await);
-        self.none_for_long(world, wrong)?;
-        let excused = |store: &Store<Replicated>| store.read(|r| r.level() >= Level::V16);
-        self.unexcused |= world.now() > FORMAT_CHOSEN_AT && !nodes.iter().filter_map(Node::store).all(excused);
-        if !self.unexcused {
+        violations.extend(sites.unserved_groups());
+        violations.extend(sites.dead_metalinks(endpoints));
+        violations.extend(self.status.false_verdicts(&sites, routers).await);
+        self.none_for_long(world, violations)?;
+
+        let can_excuse = |store: &Store<Replicated>| store.read(|state| state.level() >= Level::V16);
+        if world.now() > FORMAT_CHOSEN_AT && !nodes.iter().filter_map(Node::store).all(can_excuse) {
+            self.has_old_format = true;
+        }
+        if !self.has_old_format {
             only_flapping_routers_have_penalties(nodes, routers)?;
         }
-        // A router does not know which cluster has accepted it.
+
+        // A router does not know which cluster has accepted it, so it is enough that one of them passes.
         for (n, router) in routers.iter().enumerate() {
-            let exists = |cluster| acknowledged_registration_exists(world, cluster, (n, router), &self.lacked_quorum);
-            nodes.chunks(CLUSTER_SITES).map(exists).reduce(Result::or).transpose()?;
+            let exists = |cluster| self.acknowledged_registration_exists(world, cluster, n, router);
+            nodes.chunks(CLUSTER_SITES).map(exists).reduce(Result::or).unwrap_or(Ok(()))?;
         }
         Ok(())
     }
@@ -134,92 +196,129 @@ impl Checks {
     }
 
     /// Fails if a temporary violation has lasted longer than allowed.
-    fn none_for_long(&mut self, world: &World, wrong: Vec<TemporaryViolation>) -> Result<(), String> {
-        let before = std::mem::take(&mut self.wrong);
-        for (what, allowed) in wrong {
-            let since = before.get(&what).copied().unwrap_or(world.now());
-            if world.now().saturating_sub(since) > allowed {
-                return Err(format!("{what} since {since:?}"));
+    fn none_for_long(&mut self, world: &World, violations: Vec<TemporaryViolation>) -> Result<(), String> {
+        let before = std::mem::take(&mut self.violated_since);
+        for TemporaryViolation { text, allowed_for } in violations {
+            let since = before.get(&text).copied().unwrap_or(world.now());
+            if world.now().saturating_sub(since) > allowed_for {
+                return Err(format!("{text} since {since:?}"));
             }
-            self.wrong.insert(what, since);
+            self.violated_since.insert(text, since);
         }
         Ok(())
     }
 
     /// Compares a gateway with the state that it knows: its sessions and its plan must follow from that.
-    async fn gateway(
+    fn check_gateway(
         &mut self,
         world: &World,
-        site: Site,
-        node: &Node,
+        view: &GatewayView,
         routers: &[Router],
-        wrong: &mut Vec<TemporaryViolation>,
+        violations: &mut Vec<TemporaryViolation>,
     ) {
-        let keys: Vec<_> = (0..routers.len()).map(topology::key).collect();
-        let asked = keys.clone();
-        let found = node.look(move |inside| ActorSnapshot {
-            heard: asked.iter().map(|key| inside.registrar.last_heard(key)).collect(),
-            missed: inside.registrar.total_outage(),
-            leads: PlanDestinations::of(inside.planner.plan().table_entries().values()),
-            local: inside.planner.local().clone(),
-        });
-        let Some(found) = found.await else { return };
-        let now = u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX);
-        let me = gateway(site);
-        let known = node.known(|r| {
-            let registered = keys.iter().filter_map(|key| {
-                let suppressed = r.suppressed_until(key, now).is_some();
-                r.registration(key)
-                    .map(|r| (*key, ReplicaEntry { index: r.router, registration: r.registration.clone(), suppressed }))
-            });
-            registered.collect::<BTreeMap<_, _>>()
-        });
-        let known = known.unwrap_or_default();
-        let has_other_router = |destination: &Destination| {
-            let is_usable = |other: &&ReplicaEntry| !other.suppressed && found.local.is_live(&other.registration);
-            let mut usable = known.values().filter(is_usable);
-            usable.any(|other| Destination::served_by(&other.registration).contains(destination))
-        };
-        let indices: BTreeSet<_> = known.values().map(|own| own.index.0).collect();
-        for ((key, &heard), router) in keys.into_iter().zip(&found.heard).zip(routers) {
-            let own = known.get(&key);
-            let is_owner = own.is_some_and(|own| own.registration.gateway == me);
-            if heard.is_some() && !is_owner {
-                // Allowed for a moment, because the registration may have just been committed.
-                let owner = own.map(|own| own.registration.gateway);
-                let text = format!("{me} believes that it owns {} of gateway {owner:?}", key.router);
-                wrong.push((text, APPLY_GRACE + MIN_REGISTRATION_LIFETIME));
+        let me = view.id;
+        let mut violate = |text, allowed_for| violations.push(TemporaryViolation::new(text, allowed_for));
+        for (n, router) in routers.iter().enumerate() {
+            let key = topology::router_key(n);
+            let known = view.known.get(&key);
+
+            // This is allowed for a moment, because the registration may have just been committed.
+            let owner = known.map(|known| known.registration.gateway);
+            if view.actor.heard[n].is_some() && owner != Some(me) {
+                violate(
+                    format!("{me} believes that it owns {} of gateway {owner:?}", key.router),
+                    APPLY_GRACE + MIN_REGISTRATION_LIFETIME,
+                );
             }
-            if own.is_none() && found.leads.has(&key, None) {
-                wrong.push((format!("{me} plans for {}, which is not registered", key.router), MAX_REACTION));
-            }
-            let Some(own) = own else {
-                self.heard.remove(&(node.process(), key));
+
+            let Some(known) = known else {
+                if view.actor.planned.has(&key, None) {
+                    violate(format!("{me} plans for {}, which is not registered", key.router), MAX_REACTION);
+                }
+                self.receptions.remove(&(view.process, key));
                 continue;
             };
-            let planned = found.leads.to.contains(&own.index.0);
-            if own.suppressed && planned && Destination::served_by(&own.registration).iter().all(has_other_router) {
-                wrong.push((format!("{me} sends clients to {}, which is suppressed", key.router), MAX_REACTION));
+
+            let is_planned = view.actor.planned.to.contains(&known.index.0);
+            if known.suppressed && is_planned && view.has_usable_routers_for(&known.registration) {
+                violate(format!("{me} sends clients to {}, which is suppressed", key.router), MAX_REACTION);
             }
-            // The owner removes a silent router from its plan even without a quorum, as long as it can receive itself.
-            // One that answers checks has only moved.
+
+            // The owner removes a silent router from its plan even without a quorum. A router that answers checks has only moved.
+            let is_overdue = self.follow_silence(world.now(), view, n, &known.registration);
             let may_answer = router.is_running() || world.now().saturating_sub(router.stopped()) < CHECKS_FAIL_AFTER;
-            let now =
-                Reception { heard, missed: found.missed, since: world.now(), silent: EXPIRY_TIMEOUT_AFTER_OUTAGE };
-            let is_last_resort = !Destination::served_by(&own.registration).iter().all(has_other_router);
-            let suspect_for = if is_last_resort { SUSPECT_FOR } else { Duration::ZERO };
-            let last = self.heard.entry((node.process(), key)).or_insert(now);
-            if !is_owner || found.missed.is_none() || last.missed != found.missed {
-                *last = now;
-            } else if last.heard != heard {
-                *last = Reception { silent: EXPIRY_TIMEOUT, ..now };
-            } else if planned && !may_answer && world.now().saturating_sub(last.since) > last.silent + suspect_for {
-                wrong.push((format!("{me} sends clients to {}, which is silent", key.router), MAX_REACTION));
+            if is_overdue && is_planned && !may_answer {
+                violate(format!("{me} sends clients to {}, which is silent", key.router), MAX_REACTION);
             }
         }
-        for stray in found.leads.to.difference(&indices) {
-            wrong.push((format!("{me} sends clients to router {stray}, which does not exist"), MAX_REACTION));
+
+        let indices: BTreeSet<_> = view.known.values().map(|known| known.index.0).collect();
+        for stray in view.actor.planned.to.difference(&indices) {
+            violate(format!("{me} sends clients to router {stray}, which does not exist"), MAX_REACTION);
         }
+    }
+
+    /// Notes whether a gateway has heard the `n`th router. Returns whether the gateway should have expired it by now.
+    fn follow_silence(&mut self, now: Duration, view: &GatewayView, n: usize, registration: &Registration) -> bool {
+        let current = Reception {
+            heard: view.actor.heard[n],
+            missed: view.actor.missed,
+            since: now,
+            timeout: EXPIRY_TIMEOUT_AFTER_OUTAGE,
+        };
+        let last = self.receptions.entry((view.process, topology::router_key(n))).or_insert(current);
+
+        // Silence counts only while the gateway owns the registration, and can receive.
+        let had_outage = current.missed.is_none() || current.missed != last.missed;
+        if registration.gateway != view.id || had_outage {
+            *last = current;
+            return false;
+        }
+        if current.heard != last.heard {
+            *last = Reception { timeout: EXPIRY_TIMEOUT, ..current };
+            return false;
+        }
+
+        let suspect_for = if view.has_usable_routers_for(registration) { Duration::ZERO } else { SUSPECT_FOR };
+        now.saturating_sub(last.since) > last.timeout + suspect_for
+    }
+
+    /// A registration that was acknowledged must be in a cluster's newest state, unless it may have expired or is provisional.
+    fn acknowledged_registration_exists(
+        &self,
+        world: &World,
+        nodes: &[Node],
+        n: usize,
+        router: &Router,
+    ) -> Result<(), String> {
+        let history = nodes[0].history();
+        let stores = nodes.iter().filter_map(Node::store);
+        let Some(newest) = stores.max_by_key(|store| store.read(|state| state.applied())) else { return Ok(()) };
+        if newest.read(|state| state.applied()) < history.highest_index() {
+            // The node with the newest state is down.
+            return Ok(());
+        }
+
+        let Some((accepted, gateway)) = router.view().accepted else { return Ok(()) };
+        let may_have_expired = world.now().saturating_sub(accepted) >= MIN_REGISTRATION_LIFETIME;
+        if !router.is_running() || may_have_expired {
+            return Ok(());
+        }
+
+        let key = topology::router_key(n);
+        let chain = history.chain(&key);
+        if newest.read(|state| state.registration(&key).is_some() || state.revoked(&chain).is_some()) {
+            return Ok(());
+        }
+
+        let is_lost = history.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
+        // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
+        let was_cut_off =
+            self.lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
+        if is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key)) {
+            return Ok(());
+        }
+        Err(format!("the registration of router {n} was accepted at {accepted:?} and is missing"))
     }
 }
 
@@ -227,39 +326,10 @@ impl Checks {
 fn only_flapping_routers_have_penalties(nodes: &[Node], routers: &[Router]) -> Result<(), String> {
     for store in nodes.iter().filter_map(Node::store) {
         for (n, _) in routers.iter().enumerate().filter(|(_, router)| !router.may_have_flapped) {
-            if let Some(penalty) = store.read(|r| r.penalty(&topology::key(n), 0)) {
+            if let Some(penalty) = store.read(|state| state.penalty(&topology::router_key(n), 0)) {
                 return Err(format!("router {n} did not flap, and has the penalty {penalty:?}"));
             }
         }
-    }
-    Ok(())
-}
-
-/// A registration that was acknowledged must be in the newest state, unless it may have expired or is provisional.
-fn acknowledged_registration_exists(
-    world: &World,
-    nodes: &[Node],
-    (n, router): (usize, &Router),
-    lacked_quorum: &BTreeMap<GatewayId, Duration>,
-) -> Result<(), String> {
-    let histories = nodes[0].histories();
-    let stores = nodes.iter().filter_map(Node::store);
-    let Some(newest) = stores.max_by_key(|store| store.read(|r| r.applied())) else { return Ok(()) };
-    if newest.read(|r| r.applied()) < histories.top() {
-        // The node with the newest state is down.
-        return Ok(());
-    }
-    let Some((accepted, gateway)) = router.belief().accepted.filter(|_| router.is_running()) else { return Ok(()) };
-    let recently = world.now().saturating_sub(accepted) < MIN_REGISTRATION_LIFETIME;
-    let key = topology::key(n);
-    let chain = histories.chain(&key);
-    let is_lost = histories.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
-    // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
-    let was_cut_off = lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
-    let is_provisional = || is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key));
-    let is_missing = newest.read(|r| r.registration(&key).is_none() && r.revoked(&chain).is_none());
-    if recently && is_missing && !is_provisional() {
-        return Err(format!("the registration of router {n} was accepted at {accepted:?} and is missing"));
     }
     Ok(())
 }

@@ -1,6 +1,12 @@
-//! Destinations of a plan's entries.
+//! Reads from table entries where clients' packets go. The checks apply this to a controller's *plan*, which is the entries that
+//! it wants in its switch, and to the entries that a switch really has.
+//!
+//! ```text
+//!  demux (protocol, provider) ─┬─────────────────────▶ router's index ──▶ tunnel to its address
+//!                              └─ a set's buckets ──▶
+//! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use dmux_controller::internal::plan::{Entry, Key};
@@ -10,7 +16,7 @@ use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, DemuxKey, Rout
 /// Routers and tunnels that a plan uses for clients' packets.
 #[derive(Debug, Default)]
 pub struct PlanDestinations {
-    /// Routers that may get clients' packets, now or after the next failure.
+    /// The indices of the routers that may get clients' packets, now or after the next failure.
     pub to: BTreeSet<u32>,
     /// Tunnel destinations.
     pub tunnels: BTreeSet<SocketAddrV4>,
@@ -21,26 +27,26 @@ pub struct PlanDestinations {
 impl PlanDestinations {
     /// Collects the destinations of all entries.
     pub fn of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Self {
-        let mut leads = Self::default();
+        let mut found = Self::default();
         for entry in entries {
             match entry {
                 Entry::Demux(_, DemuxAction::ToRouter { router })
                 | Entry::Bucket(_, BucketAction::ToRouter { router }) => {
-                    leads.to.insert(router.0);
+                    found.to.insert(router.0);
                 }
                 Entry::Bucket(_, BucketAction::ToDraining { leaving, router, .. }) => {
-                    leads.to.extend([leaving.0, router.0]);
+                    found.to.extend([leaving.0, router.0]);
                 }
                 Entry::Router(_, RouterAction::Tunnel { dst, dst_port }) => {
-                    leads.tunnels.insert(SocketAddrV4::new(*dst, *dst_port));
+                    found.tunnels.insert(SocketAddrV4::new(*dst, *dst_port));
                 }
                 Entry::ReturnSource(key, _) => {
-                    leads.returns.insert(SocketAddrV4::new(key.src, key.src_port));
+                    found.returns.insert(SocketAddrV4::new(key.src, key.src_port));
                 }
                 _ => {}
             }
         }
-        leads
+        found
     }
 
     /// Whether a router may send or get packets, now or after the next failure.
@@ -51,22 +57,21 @@ impl PlanDestinations {
     }
 }
 
-/// The routers that get new clients of a destination.
-pub fn new_clients(
-    entries: &std::collections::BTreeMap<Key, Entry>,
-    Destination { protocol, provider }: Destination,
-) -> BTreeSet<u32> {
+/// The indices of the routers that get new clients of a destination.
+pub fn new_clients(entries: &BTreeMap<Key, Entry>, Destination { protocol, provider }: Destination) -> BTreeSet<u32> {
     match entries.get(&Key::from(DemuxKey { protocol, provider })) {
         Some(Entry::Demux(_, DemuxAction::ToRouter { router })) => BTreeSet::from([router.0]),
         Some(Entry::Demux(_, DemuxAction::ToSet { set, mask })) => {
-            let bucket = |bucket| match entries.get(&Key::from(BucketKey { set: *set, bucket })) {
-                Some(Entry::Bucket(_, BucketAction::ToRouter { router } | BucketAction::ToDraining { router, .. })) => {
-                    Some(router.0)
-                }
-                _ => None,
-            };
-            (0..=*mask).filter_map(bucket).collect()
+            (0..=*mask).filter_map(|bucket| router_of_bucket(entries, BucketKey { set: *set, bucket })).collect()
         }
         _ => BTreeSet::new(),
+    }
+}
+
+/// The index of the router that gets a bucket's new clients.
+fn router_of_bucket(entries: &BTreeMap<Key, Entry>, bucket: BucketKey) -> Option<u32> {
+    match entries.get(&Key::from(bucket))? {
+        Entry::Bucket(_, BucketAction::ToRouter { router } | BucketAction::ToDraining { router, .. }) => Some(router.0),
+        _ => None,
     }
 }

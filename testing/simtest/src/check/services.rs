@@ -1,4 +1,7 @@
-//! The rule of `answered.rs` for groups and metalinks.
+//! The rules for anycast groups and metalinks, whatever the faults: a switch that could use a live member of the group sends
+//! new flows only to live members, and an endpoint that has got its metalink can use it.
+//!
+//! A switch sends a new flow to a *target*: one of its own members, or another gateway, whose switch then selects a member.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -9,7 +12,7 @@ use dmux_controller::model::Transport;
 use super::TemporaryViolation;
 use super::answered::ANSWERED_WITHIN;
 use crate::endpoint::Endpoint;
-use crate::group_paths::{home_of, serves_ipv6, targets};
+use crate::group_paths::{Arrival, home_of, serves_ipv6, targets};
 use crate::node::Node;
 use crate::topology::{self, ACCESS_PORT, SERVERS, Site};
 use crate::world::World;
@@ -22,124 +25,177 @@ pub(super) const SERVED_WITHIN: Duration = Duration::from_secs(25);
 pub(super) struct Sites<'a> {
     pub world: &'a World,
     pub nodes: &'a [Node],
-    /// Those whose switches work, and are controlled.
+    /// The sites whose switches work, and have a controller in charge.
     pub operational: Vec<Site>,
 }
 
 /// A target of new flows that does not answer.
 pub(super) struct DeadEnd {
+    /// `None` if the switch has no target at all.
     pub target: Option<Ipv4Addr>,
-    /// No controller can detect it: its gateway has none, and a check from afar finds a live member, or needs a question.
+    /// No controller can detect it. The target is a gateway without a controller, and a check from another gateway either
+    /// finds a live member there, or is impossible because the group is for UDP.
     pub is_hidden: bool,
 }
 
+/// How many of the flows in a tunnel to another gateway reach a live member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answered {
+    None,
+    Some,
+    All,
+}
+
 impl<'a> Sites<'a> {
+    /// Finds the operational sites.
     pub fn of(world: &'a World, nodes: &'a [Node]) -> Self {
-        let is_operational = |site: &Site| {
-            let (gateway, node) = (topology::gateway(*site), nodes[*site].process().0);
-            let owns = nodes[*site].known(|model| {
-                model.is_held_by(gateway, node) && model.owner(gateway).is_some_and(|owner| owner.node == node)
-            });
-            owns == Some(true) && nodes[*site].has_announced() && world.switch(*site).works()
-        };
-        Self { world, nodes, operational: (0..nodes.len()).filter(is_operational).collect() }
+        let mut operational = Vec::new();
+        for (site, node) in nodes.iter().enumerate() {
+            let is_in_charge = node.read_known(|model| node.owns_gateway(model)) == Some(true) && node.has_epoch();
+            if is_in_charge && world.switch(site).works() {
+                operational.push(site);
+            }
+        }
+        Self { world, nodes, operational }
     }
 
-    /// Changes with each restart, and so begins another violation.
+    /// A part of the violations' texts. It changes with each restart, which thereby begins another violation.
     pub fn starts(&self) -> String {
-        let starts: Vec<_> = self
-            .operational
-            .iter()
-            .map(|site| (self.nodes[*site].process(), self.world.switch(*site).boot()))
-            .collect();
+        let starts_of = |site: &Site| (self.nodes[*site].process(), self.world.switch(*site).boot());
+        let starts: Vec<_> = self.operational.iter().map(starts_of).collect();
         format!("starts {starts:?}, servers {:?}", self.world.answering.lock())
     }
 
     /// The operational sites that have the group.
     pub fn with_group(&self) -> impl Iterator<Item = Site> {
-        let has_group = |site: &Site| self.nodes[*site].known(|model| model.has_groups()) == Some(true);
+        let has_group = |site: &Site| self.nodes[*site].read_known(|model| model.has_groups()) == Some(true);
         self.operational.iter().copied().filter(has_group)
     }
 
+    /// Whether a server answers, and is reachable from a site.
     fn answers(&self, site: Site, server: Ipv4Addr) -> bool {
         home_of(self.world, server).is_some_and(|home| self.world.net.connects(site, home))
     }
 
-    /// Whether any and whether all of the flows in a tunnel are answered.
-    fn through(&self, from: Site, to: Site) -> (bool, bool) {
-        let members = targets(self.world, to, true);
-        let live =
-            members.iter().filter(|member| self.world.net.connects(from, to) && self.answers(to, **member)).count();
-        (live > 0, live > 0 && live == members.len())
+    fn answered_through(&self, from: Site, to: Site) -> Answered {
+        let members = targets(self.world, to, Arrival::InTunnel);
+        let live = members.iter().filter(|member| self.answers(to, **member)).count();
+        if live == 0 || !self.world.net.connects(from, to) {
+            Answered::None
+        } else if live < members.len() {
+            Answered::Some
+        } else {
+            Answered::All
+        }
     }
 
+    /// The targets of a site's switch that do not answer all new flows.
     pub fn dead_ends(&self, site: Site) -> Vec<DeadEnd> {
+        let targets = targets(self.world, site, Arrival::FromClient);
+        if targets.is_empty() {
+            return vec![DeadEnd { target: None, is_hidden: false }];
+        }
+
         let is_udp = self.world.setup().group.is_some_and(|group| group.transport == Transport::Udp);
-        let dead_end = |target| match self.world.site_of(target) {
-            Some(other) => {
-                let (any, all) = self.through(site, other);
-                (!all).then_some(DeadEnd {
-                    target: Some(target),
-                    is_hidden: !self.operational.contains(&other) && (any || is_udp),
-                })
+        let mut dead_ends = Vec::new();
+        for target in targets {
+            if let Some(other) = self.world.site_of(target) {
+                let answered = self.answered_through(site, other);
+                if answered != Answered::All {
+                    let is_hidden = !self.operational.contains(&other) && (answered == Answered::Some || is_udp);
+                    dead_ends.push(DeadEnd { target: Some(target), is_hidden });
+                }
+            } else if !self.answers(site, target) {
+                dead_ends.push(DeadEnd { target: Some(target), is_hidden: false });
             }
-            None => (!self.answers(site, target)).then_some(DeadEnd { target: Some(target), is_hidden: false }),
-        };
-        let targets = targets(self.world, site, false);
-        let nowhere = targets.is_empty().then_some(DeadEnd { target: None, is_hidden: false });
-        targets.into_iter().filter_map(dead_end).chain(nowhere).collect()
+        }
+        dead_ends
     }
 
+    /// The sites that drop the group's IPv6 clients, or send clients to a dead end although they could use a live member.
     pub fn unserved_groups(&self) -> Vec<TemporaryViolation> {
-        let mut violations = Vec::new();
+        let mut texts = Vec::new();
         for site in self.with_group() {
-            let knows = |site: Site, other| {
-                self.nodes[site].known(|model| model.gateway(topology::gateway(other)).is_some()) != Some(false)
-            };
-            let connects = |other| {
-                other == site || knows(site, other) && knows(other, site) && self.world.net.connects(site, other)
-            };
-            let twin = self.nodes[site].known(|model| Ipv6View(model).given().keys().next().copied()).flatten();
-            if twin.is_some_and(|twin| {
-                (0..self.nodes.len()).any(|from| knows(site, from) && !serves_ipv6(self.world, site, twin, from))
-            }) {
-                violations.push((format!("site {} drops IPv6 clients ({})", site + 1, self.starts()), SERVED_WITHIN));
+            if self.drops_ipv6_clients(site) {
+                texts.push(format!("site {} drops IPv6 clients ({})", site + 1, self.starts()));
             }
-            let has_checked = SERVERS.map(topology::address).any(|server| {
-                let at = self.world.port(server).map(|port| port.path);
-                self.with_group().any(|other| Some(other) == at && connects(other) && self.answers(other, *server.ip()))
-            });
-            let has_unchecked = (0..self.nodes.len())
-                .any(|other| self.nodes[other].store().is_none() && connects(other) && self.through(site, other).1);
 
-            for DeadEnd { target, .. } in
-                self.dead_ends(site).into_iter().filter(|end| has_checked || has_unchecked && !end.is_hidden)
-            {
+            let has_checked = self.can_use_checked_member(site);
+            let has_unchecked = self.can_use_unchecked_gateway(site);
+            for DeadEnd { target, is_hidden } in self.dead_ends(site) {
+                if has_checked || (has_unchecked && !is_hidden) {
+                    let starts = self.starts();
+                    texts.push(format!(
+                        "site {} could use a live member, and sends clients to {target:?} ({starts})",
+                        site + 1
+                    ));
+                }
+            }
+        }
+        texts.into_iter().map(|text| TemporaryViolation::new(text, SERVED_WITHIN)).collect()
+    }
+
+    /// Whether a site's controller knows another gateway. That is assumed while the controller is off.
+    fn knows(&self, site: Site, other: Site) -> bool {
+        self.nodes[site].read_known(|model| model.gateway(topology::gateway(other)).is_some()).unwrap_or(true)
+    }
+
+    /// Whether a site can send flows to another one, or is that site.
+    fn can_tunnel(&self, site: Site, other: Site) -> bool {
+        if other == site {
+            return true;
+        }
+        self.knows(site, other) && self.knows(other, site) && self.world.net.connects(site, other)
+    }
+
+    /// Whether the group has an IPv6 address, and a site's switch lacks an entry for that.
+    fn drops_ipv6_clients(&self, site: Site) -> bool {
+        let ipv4_address = self.nodes[site].read_known(|model| Ipv6View(model).given().keys().next().copied());
+        let Some(ipv4_address) = ipv4_address.flatten() else { return false };
+        (0..self.nodes.len()).any(|from| self.knows(site, from) && !serves_ipv6(self.world, site, ipv4_address, from))
+    }
+
+    /// Whether a site can use a live server that joins at an operational gateway, which checks it.
+    fn can_use_checked_member(&self, site: Site) -> bool {
+        SERVERS.map(topology::address).any(|server| {
+            let Some(joins_at) = self.world.uplink(server).map(|uplink| uplink.path) else { return false };
+            let is_checked = self.with_group().any(|other| other == joins_at);
+            is_checked && self.can_tunnel(site, joins_at) && self.answers(joins_at, *server.ip())
+        })
+    }
+
+    /// Whether a site can use a gateway whose controller is off, and whose switch has only live members.
+    fn can_use_unchecked_gateway(&self, site: Site) -> bool {
+        let mut without_controller = (0..self.nodes.len()).filter(|other| self.nodes[*other].store().is_none());
+        without_controller
+            .any(|other| self.can_tunnel(site, other) && self.answered_through(site, other) == Answered::All)
+    }
+
+    /// An endpoint that has got its metalink can use it, unless its gateway has learned of the end of the lease.
+    pub fn dead_metalinks(&self, endpoints: &[Endpoint]) -> Vec<TemporaryViolation> {
+        let mut violations = Vec::new();
+        for &site in &self.operational {
+            let Some(endpoint) = endpoints.get(site) else { continue };
+            if endpoint.is_running() && self.world.net.connects(site, site) && self.is_metalink_dead(site, endpoint) {
                 let text = format!(
-                    "site {} could use a live member, and sends clients to {target:?} ({})",
+                    "the metalink at site {} carries nothing (starts {:?})",
                     site + 1,
-                    self.starts()
+                    self.nodes[site].process()
                 );
-                violations.push((text, SERVED_WITHIN));
+                violations.push(TemporaryViolation::new(text, ANSWERED_WITHIN));
             }
         }
         violations
     }
 
-    /// An endpoint that has got its metalink can use it, unless its gateway has learned of the end of the lease.
-    pub fn dead_metalinks(&self, endpoints: &[Endpoint]) -> Vec<TemporaryViolation> {
-        let is_dead = |site: &&Site| {
-            let Some(endpoint) = endpoints.get(**site).filter(|endpoint| endpoint.is_running()) else { return false };
-            let (is_held, was_held) = endpoint.holds();
-            let is_known = self.nodes[**site]
-                .known(|model| model.metalinks_of(topology::gateway(**site)).next().is_some())
-                == Some(true);
-            let works = is_held && self.world.switch(**site).metalinks_of(ACCESS_PORT, endpoint.mac()) == Some(1);
-            !works && (is_held || was_held && is_known) && self.world.net.connects(**site, **site)
-        };
-        let text = |site: &Site| {
-            format!("the metalink at site {} carries nothing (starts {:?})", site + 1, self.nodes[*site].process())
-        };
-        self.operational.iter().filter(is_dead).map(|site| (text(site), ANSWERED_WITHIN)).collect()
+    fn is_metalink_dead(&self, site: Site, endpoint: &Endpoint) -> bool {
+        if endpoint.has_metalink() {
+            return self.world.switch(site).metalinks_of(ACCESS_PORT, endpoint.mac()) != Some(1);
+        }
+
+        // The endpoint must not give up a metalink that its gateway still has.
+        let is_known =
+            self.nodes[site].read_known(|model| model.metalinks_of(topology::gateway(site)).next().is_some());
+        endpoint.has_had_metalink() && is_known == Some(true)
     }
 }

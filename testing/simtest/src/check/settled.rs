@@ -1,10 +1,13 @@
-//! Invariants after all faults have ended.
+//! The invariants after all faults have ended. A `Run` calls [`settled`] again and again until they hold, or time out.
+//!
+//! All nodes of a cluster have the same state. That state has exactly the running routers and endpoints. Each gateway's *plan*,
+//! the entries that it wants in its switch, follows from the state, and the switch has these entries.
 
 use std::ops::Bound;
 use std::time::Duration;
 
-use dmux_controller::model::{Destination, Metalink, Model};
-use dmux_controller::plan::{Planner, State};
+use dmux_controller::model::{Destination, Metalink, Model, RegistrationKey};
+use dmux_controller::plan::{Plan, Planner, State, Status};
 
 use super::plan_destinations::new_clients;
 use crate::certs;
@@ -26,11 +29,13 @@ pub async fn settled(world: &World, nodes: &[Node], routers: &[Router], endpoint
     for (cluster, model) in nodes.chunks(CLUSTER_SITES).zip(&models) {
         cluster_is_settled(world, cluster, model, &models, routers).await?;
     }
+
     for (site, endpoint) in endpoints.iter().enumerate() {
         has_its_metalink(world, &models[topology::cluster(site)], site, endpoint)?;
     }
+
     for n in 0..routers.len() {
-        let owners = models.iter().filter(|model| model.own_registration(&topology::key(n)).is_some()).count();
+        let owners = models.iter().filter(|model| model.own_registration(&topology::router_key(n)).is_some()).count();
         if owners > 1 {
             return Err(format!("router {n} is registered at {owners} clusters"));
         }
@@ -44,11 +49,12 @@ fn common_state(nodes: &[Node]) -> Result<Model, String> {
     for node in nodes {
         let site = node.site();
         let store = node.store().ok_or(format!("node {} is off", site + 1))?;
-        if !node.has_announced() {
+        if !node.has_epoch() {
             return Err(format!("node {} does not own its switch yet: {:?}", site + 1, store.status()));
         }
-        models.push(store.read(|r| r.0.clone()));
+        models.push(store.read(|state| state.0.clone()));
     }
+
     let model = models.first().ok_or("a cluster has no node")?;
     for (site, other) in models.iter().enumerate() {
         if other != model {
@@ -63,7 +69,7 @@ fn common_state(nodes: &[Node]) -> Result<Model, String> {
     Ok(model.clone())
 }
 
-/// `all` has the state of each cluster.
+/// Checks one cluster with its `nodes` and its state `model`. `all` has the state of each cluster.
 async fn cluster_is_settled(
     world: &World,
     nodes: &[Node],
@@ -71,56 +77,72 @@ async fn cluster_is_settled(
     all: &[Model],
     routers: &[Router],
 ) -> Result<(), String> {
-    let histories = nodes[0].histories();
-    if let Some((name, lost)) = model.peers().find_map(|peer| Some((&peer.name, peer.lost.as_ref()?))) {
-        return Err(format!("peer {name} of site {} is lost: {}", nodes[0].site() + 1, lost.why));
+    let first_site = nodes[0].site() + 1;
+    for peer in model.peers() {
+        if let Some(lost) = &peer.lost {
+            return Err(format!("peer {} of site {first_site} is lost: {}", peer.name, lost.why));
+        }
     }
-    let is_revoked =
-        |n: usize| all.iter().any(|any| any.revocations().len() > 0 && any.revoked(&certs::router_keys(n)).is_some());
-    if model.config().version < histories.newest() {
+    let acknowledged = nodes[0].history().newest_acknowledged_version();
+    if model.config().version < acknowledged {
         return Err(format!(
-            "configuration {} was acknowledged and {} is in force",
-            histories.newest(),
+            "configuration {acknowledged} was acknowledged and {} is in force",
             model.config().version
         ));
     }
     // Only once the coordinates are stable, because each movement publishes them.
-    if world.setup().coordinates && model.gateways().any(|g| model.coordinate(g.id).is_none()) {
+    if world.setup().coordinates && model.gateways().any(|gateway| model.coordinate(gateway.id).is_none()) {
         return Err("some gateway has no coordinate yet".into());
     }
+
+    let mut alive = Vec::new();
     for (n, router) in routers.iter().enumerate() {
-        let key = topology::key(n);
-        let registered = model.registration(&key);
-        if is_revoked(n) && registered.is_some() {
-            return Err(format!("router {n} is revoked, and registered at site {}", nodes[0].site() + 1));
-        } else if is_revoked(n) {
-            continue;
-        }
-        let unix_ms = u64::try_from(world.wall(Clock::Router(n)).as_millis()).unwrap_or(u64::MAX);
-        if router.is_running() && model.suppressed_until(&key, unix_ms).is_some() {
-            return Err(format!("router {n} is still suppressed for flapping"));
-        }
-        let drains = registered.is_some_and(|r| r.registration.draining.is_some());
-        let is_drained = model.is_drained(&key)
-            || all.iter().any(|any| any.own_registration(&key).is_some() && any.is_drained(&key));
-        if router.is_running() && registered.is_some() && drains != (router.drains() || is_drained) {
-            return Err(format!("router {n} wants to drain: {}; it counts as draining: {drains}", router.drains()));
-        }
-        if router.is_running() && registered.is_none() {
-            return Err(format!("router {n} runs and is not registered ({:?})", router.belief()));
-        }
-        if !router.is_running()
-            && registered.is_some()
-            && world.now().saturating_sub(router.stopped()) > MAX_STALE_REGISTRATION
-        {
+        let is_registered = model.registration(&topology::router_key(n)).is_some();
+        if is_revoked(all, n) {
+            if is_registered {
+                return Err(format!("router {n} is revoked, and registered at site {first_site}"));
+            }
+        } else if router.is_running() {
+            running_router_is_registered(world, model, all, n, router)?;
+            alive.push(n);
+        } else if is_registered && world.now().saturating_sub(router.stopped()) > MAX_STALE_REGISTRATION {
             return Err(format!("router {n} stopped at {:?} and is still registered", router.stopped()));
         }
     }
-    let alive = |n: &usize| routers[*n].is_running() && !is_revoked(*n);
-    let alive: Vec<usize> = (0..routers.len()).filter(alive).collect();
+
     one_owner(model, nodes, &alive).await?;
     for node in nodes {
-        gateway_follows(world, node.site(), node, model, &alive).await?;
+        gateway_follows(world, node, model, &alive).await?;
+    }
+    Ok(())
+}
+
+/// Whether any cluster has revoked a key of the `n`th router.
+fn is_revoked(all: &[Model], n: usize) -> bool {
+    all.iter().any(|model| model.revocations().len() > 0 && model.revoked(&certs::router_keys(n)).is_some())
+}
+
+/// A running router is registered and not suppressed. It drains exactly if it or an operator wants that.
+fn running_router_is_registered(
+    world: &World,
+    model: &Model,
+    all: &[Model],
+    n: usize,
+    router: &Router,
+) -> Result<(), String> {
+    let key = topology::router_key(n);
+    if model.suppressed_until(&key, world.unix_ms(Clock::Router(n))).is_some() {
+        return Err(format!("router {n} is still suppressed for flapping"));
+    }
+    let Some(registered) = model.registration(&key) else {
+        return Err(format!("router {n} runs and is not registered ({:?})", router.view()));
+    };
+
+    let drains = registered.registration.draining.is_some();
+    let is_drained_at_home = all.iter().any(|any| any.own_registration(&key).is_some() && any.is_drained(&key));
+    let should_drain = router.drains() || model.is_drained(&key) || is_drained_at_home;
+    if drains != should_drain {
+        return Err(format!("router {n} wants to drain: {}; it counts as draining: {drains}", router.drains()));
     }
     Ok(())
 }
@@ -129,12 +151,13 @@ async fn cluster_is_settled(
 fn has_its_metalink(world: &World, model: &Model, site: Site, endpoint: &Endpoint) -> Result<(), String> {
     let own = |m: &&Metalink| m.link.gateway == gateway(site) && m.endpoint.mac == endpoint.mac();
     let has = model.metalinks_from(Bound::Unbounded).find(own);
-    let held = endpoint.belief().held;
+    let held = endpoint.view().held;
     if endpoint.is_running() {
         let same = has.zip(held).is_some_and(|(has, held)| (has.mli.0, has.rate) == (held.mli, held.rate));
         return if same { Ok(()) } else { Err(format!("endpoint {site} believes {held:?}; it has {has:?}")) };
     }
-    let now = u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX);
+
+    let now = world.unix_ms(Clock::Site(site));
     match has.filter(|has| has.until.saturating_add(MAX_STALE_REGISTRATION.as_millis() as u64) < now) {
         Some(has) => Err(format!("endpoint {site} is gone, and {has:?} has outlived its lease")),
         None => Ok(()),
@@ -144,14 +167,14 @@ fn has_its_metalink(world: &World, model: &Model, site: Site, endpoint: &Endpoin
 /// Exactly one gateway has a session with each active router: the one in the replicated state.
 async fn one_owner(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(), String> {
     for &n in alive {
-        let key = topology::key(n);
+        let key = topology::router_key(n);
         let mut heard = Vec::new();
         for node in nodes {
-            if node.look(move |inside| inside.registrar.last_heard(&key).is_some()).await == Some(true) {
+            if node.inspect(move |actor| actor.registrar.last_heard(&key).is_some()).await == Some(true) {
                 heard.push(gateway(node.site()));
             }
         }
-        let owner = model.own_registration(&key).map(|r| r.registration.gateway);
+        let owner = model.own_registration(&key).map(|state| state.registration.gateway);
         if heard != owner.into_iter().collect::<Vec<_>>() {
             return Err(format!("router {n} is owned by {owner:?} and has sessions with {heard:?}"));
         }
@@ -161,61 +184,82 @@ async fn one_owner(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(),
 
 /// A gateway's plan follows from state and observations, serves every active router, and equals the content of its
 /// switch.
-async fn gateway_follows(world: &World, site: Site, node: &Node, model: &Model, alive: &[usize]) -> Result<(), String> {
+async fn gateway_follows(world: &World, node: &Node, model: &Model, alive: &[usize]) -> Result<(), String> {
+    let number = node.site() + 1;
     let model = model.clone();
-    let served: Vec<_> = alive.iter().copied().map(topology::key).collect();
-    let look = node.look(move |inside| {
-        let planner = inside.planner;
-        let implied = planner.from_scratch(&model);
-        let same = implied.plan().table_entries() == planner.plan().table_entries()
-            && implied.plan().meter_rates() == planner.plan().meter_rates()
-            && implied.plan().punt_rates() == planner.plan().punt_rates()
-            && implied.selection() == planner.selection();
-        let mut unserved = Vec::new();
-        for key in served {
-            let Some(registered) = model.registration(&key) else { continue };
-            if !planner.local().is_live(&registered.registration) {
-                unserved.push(format!("{} is marked as unreachable", key.router));
-            }
-            for destination in Destination::served_by(&registered.registration) {
-                if planner.selection().get(destination).is_none() {
-                    unserved.push(format!("{destination:?} has no selection"));
-                }
-                unserved.extend(wrongly_sent(&model, planner, destination));
-            }
-        }
-        (same, unserved, inside.reconciler.status(), planner.plan().clone())
+    let alive: Vec<_> = alive.iter().copied().map(topology::router_key).collect();
+    let found = node.inspect(move |actor| PlanFindings {
+        follows_from_state: equals_plan_from_scratch(actor.planner, &model),
+        unserved: alive.iter().find_map(|key| why_unserved(&model, actor.planner, key)),
+        plan: actor.planner.plan().clone(),
+        switch_status: actor.reconciler.status(),
     });
-    let (same, unserved, status, plan) = look.await.ok_or(format!("the actor of node {} has ended", site + 1))?;
-    if !same {
-        return Err(format!("the plan of gateway {} does not follow from state and observations", site + 1));
+    let found = found.await.ok_or(format!("the actor of node {number} has ended"))?;
+
+    if !found.follows_from_state {
+        return Err(format!("the plan of gateway {number} does not follow from state and observations"));
     }
-    if let Some(unserved) = unserved.first() {
-        return Err(format!("gateway {} does not serve a living router: {unserved}", site + 1));
+    if let Some(unserved) = found.unserved {
+        return Err(format!("gateway {number} does not serve a living router: {unserved}"));
     }
+    let status = found.switch_status;
     if status.state != State::Synced {
-        return Err(format!("the switch of gateway {} is {}: {}", site + 1, status.state, status.detail));
+        return Err(format!("the switch of gateway {number} is {}: {}", status.state, status.detail));
     }
-    if !world.switch(site).holds(&plan) {
-        return Err(format!("the switch of gateway {} differs from the plan, and is reported as synced", site + 1));
+    if !world.switch(node.site()).holds(&found.plan) {
+        return Err(format!("the switch of gateway {number} differs from the plan, and is reported as synced"));
     }
     Ok(())
 }
 
-/// New clients of a destination must go to its routers, to all that the selection contains, and to none that drains
-/// unless all do.
+/// What an actor has shown of its plan.
+struct PlanFindings {
+    follows_from_state: bool,
+    /// The reason why a running router is not served.
+    unserved: Option<String>,
+    plan: Plan,
+    switch_status: Status,
+}
+
+/// Whether the plan, which has been changed step by step, equals one that is computed at once.
+fn equals_plan_from_scratch(planner: &Planner, model: &Model) -> bool {
+    let fresh = planner.from_scratch(model);
+    fresh.plan().table_entries() == planner.plan().table_entries()
+        && fresh.plan().meter_rates() == planner.plan().meter_rates()
+        && fresh.plan().punt_rates() == planner.plan().punt_rates()
+        && fresh.selection() == planner.selection()
+}
+
+/// The first reason why a plan does not serve a registered router.
+fn why_unserved(model: &Model, planner: &Planner, key: &RegistrationKey) -> Option<String> {
+    let registration = &model.registration(key)?.registration;
+    if !planner.local().is_live(registration) {
+        return Some(format!("{} is marked as unreachable", key.router));
+    }
+    for destination in Destination::served_by(registration) {
+        if planner.selection().get(destination).is_none() {
+            return Some(format!("{destination:?} has no selection"));
+        }
+        if let Some(why) = wrongly_sent(model, planner, destination) {
+            return Some(why);
+        }
+    }
+    None
+}
+
+/// New clients of a destination must go to its routers, and to none that drains unless all do.
 fn wrongly_sent(model: &Model, planner: &Planner, destination: Destination) -> Option<String> {
-    let taken = new_clients(planner.plan().table_entries(), destination);
-    let serving = || {
-        let all = model.registrations();
-        all.filter(move |r| Destination::served_by(&r.registration).contains(&destination))
-    };
-    let ready = serving().any(|r| r.registration.draining.is_none());
-    let allowed = |r: &dmux_controller::model::Registered| !ready || r.registration.draining.is_none();
-    let good: Vec<u32> = serving().filter(|r| allowed(r)).map(|r| r.router.0).collect();
-    if taken.is_empty() {
+    let used = new_clients(planner.plan().table_entries(), destination);
+    if used.is_empty() {
         return Some(format!("{destination:?} has no router"));
     }
-    let bad = taken.iter().find(|router| !good.contains(router))?;
-    Some(format!("new clients of {destination:?} are sent to router {bad}; {good:?} are there"))
+
+    let mut allowed: Vec<_> = model.registrations().collect();
+    allowed.retain(|known| Destination::served_by(&known.registration).contains(&destination));
+    if allowed.iter().any(|known| known.registration.draining.is_none()) {
+        allowed.retain(|known| known.registration.draining.is_none());
+    }
+    let allowed: Vec<u32> = allowed.iter().map(|known| known.router.0).collect();
+    let wrong = used.iter().find(|router| !allowed.contains(router))?;
+    Some(format!("new clients of {destination:?} are sent to router {wrong}; {allowed:?} are there"))
 }

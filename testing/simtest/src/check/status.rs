@@ -1,6 +1,8 @@
-//! `dmux status` is critical exactly if clients fail. It joins the findings of all gateways, and so does this check.
+//! The rule that `dmux status` is critical exactly if clients fail. That command joins the findings of all gateways, and
+//! so does this check. It compares them with what the switches' tables would do to clients.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_controller::model::Destination;
@@ -10,66 +12,85 @@ use super::TemporaryViolation;
 use super::answered::tunnels;
 use super::services::{SERVED_WITHIN, Sites};
 use crate::router::Router;
-use crate::topology;
+use crate::switch::ControllerProcess;
+use crate::topology::{self, PROTOCOLS, Site};
+use crate::world::World;
 
+/// Interval of the comparisons, which are costly.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a protocol without routers must count as having clients.
 const MISSED_FOR: Duration = Duration::from_mins(55);
 
+/// The state between two comparisons.
 #[derive(Default)]
 pub(super) struct StatusCheck {
-    next: Duration,
+    compare_at: Duration,
+    /// The result of the last comparison.
     violations: Vec<TemporaryViolation>,
     /// The last time at which a controller's process had routers of a protocol.
-    had_routers: BTreeMap<((u64, u64), ProtocolId), Duration>,
+    had_routers: BTreeMap<(ControllerProcess, ProtocolId), Duration>,
 }
 
 impl StatusCheck {
+    /// The protocols and groups about which the status is wrong.
     pub async fn false_verdicts(&mut self, sites: &Sites<'_>, routers: &[Router]) -> Vec<TemporaryViolation> {
-        if sites.world.now() >= self.next {
-            self.next = sites.world.now() + INTERVAL;
+        if sites.world.now() >= self.compare_at {
+            self.compare_at = sites.world.now() + INTERVAL;
             self.violations = self.compare(sites, routers).await;
         }
         self.violations.clone()
     }
 
     async fn compare(&mut self, sites: &Sites<'_>, routers: &[Router]) -> Vec<TemporaryViolation> {
-        let Sites { world, nodes, .. } = sites;
-        let mut wrong = Vec::new();
+        let mut subjects = Vec::new();
         let mut is_group_critical = false;
         for &site in &sites.operational {
-            let causes = nodes[site].failing_clients().await.unwrap_or_default();
-            is_group_critical |= causes.iter().any(|cause| cause.contains("group"));
+            let causes = sites.nodes[site].failing_clients().await.unwrap_or_default();
+            if causes.iter().any(|cause| cause.contains("group")) {
+                is_group_critical = true;
+            }
 
-            let reaches = |n| world.port(topology::address(n)).is_some_and(|port| world.net.connects(site, port.home));
-            let answers = |to| {
-                (0..routers.len()).any(|n| Some(topology::address(n)) == to && routers[n].is_running() && reaches(n))
-            };
-            for protocol in [41, 42].map(ProtocolId) {
-                let any = Destination::any(protocol);
-                let key = (nodes[site].process(), protocol);
-                if nodes[site].known(|model| model.gateways_serving(any).next().is_some()) == Some(true) {
-                    self.had_routers.insert(key, world.now());
-                }
-
-                let used = tunnels(world, site, any);
-                let is_served = !used.is_empty() && used.into_iter().all(answers);
-                let has_clients = self.had_routers.get(&key).is_some_and(|at| world.now() < *at + MISSED_FOR);
+            for protocol in PROTOCOLS {
+                let must_have_clients = self.has_had_routers(sites, site, protocol);
+                let is_served = is_served(sites.world, site, protocol, routers);
                 let cause = format!("protocol {protocol} has no live router");
                 let is_critical = causes.iter().any(|found| found.split(':').next() == Some(&cause));
-                if is_critical == is_served && (is_served || has_clients) {
-                    wrong.push(format!("protocol {protocol} at site {} (served: {is_served})", site + 1));
+                let is_wrong = if is_served { is_critical } else { must_have_clients && !is_critical };
+                if is_wrong {
+                    subjects.push(format!("protocol {protocol} at site {} (served: {is_served})", site + 1));
                 }
             }
         }
 
+        // A dead end that no controller can detect may be reported or not.
         let dead_ends: Vec<_> = sites.with_group().flat_map(|site| sites.dead_ends(site)).collect();
-        if if is_group_critical { dead_ends.is_empty() } else { dead_ends.iter().any(|end| !end.is_hidden) } {
-            wrong.push(format!("the group (served: {is_group_critical})"));
+        let is_wrong =
+            if is_group_critical { dead_ends.is_empty() } else { dead_ends.iter().any(|end| !end.is_hidden) };
+        if is_wrong {
+            subjects.push(format!("the group (served: {is_group_critical})"));
         }
-        wrong
-            .into_iter()
-            .map(|what| (format!("the status is wrong about {what}, {}", sites.starts()), SERVED_WITHIN))
-            .collect()
+
+        let texts =
+            subjects.into_iter().map(|subject| format!("the status is wrong about {subject}, {}", sites.starts()));
+        texts.map(|text| TemporaryViolation::new(text, SERVED_WITHIN)).collect()
     }
+
+    /// Notes whether a site's controller knows routers of a protocol. Returns whether it has known any recently.
+    fn has_had_routers(&mut self, sites: &Sites<'_>, site: Site, protocol: ProtocolId) -> bool {
+        let node = &sites.nodes[site];
+        let now = sites.world.now();
+        let key = (node.process(), protocol);
+        if node.read_known(|model| model.gateways_serving(Destination::any(protocol)).next().is_some()) == Some(true) {
+            self.had_routers.insert(key, now);
+        }
+        self.had_routers.get(&key).is_some_and(|at| now < *at + MISSED_FOR)
+    }
+}
+
+/// Whether a site's switch sends all new clients of a protocol to routers that run and are reachable.
+fn is_served(world: &World, site: Site, protocol: ProtocolId, routers: &[Router]) -> bool {
+    let is_running =
+        |to: SocketAddrV4| (0..routers.len()).any(|n| topology::address(n) == to && routers[n].is_running());
+    let used = tunnels(world, site, Destination::any(protocol));
+    !used.is_empty() && used.into_iter().all(|to| to.is_some_and(|to| is_running(to) && world.reaches(site, to)))
 }
