@@ -6,7 +6,7 @@
 //! | [`target`] | the embedded switch in this process, or BMv2, behind one interface |
 //! | [`stf`] | packet tests: p4c's language, translated to P4Runtime |
 //! | [`diff`] | differential tests with generated entries and frames |
-//! | [`fuzz`] | fuzzers of the loader, the packet path and the P4Runtime server |
+//! | [`fuzz`] | fuzzers of the loader and the packet path |
 //! | [`generate`] | generators of entries and frames for a program |
 //! | [`seeded_rng`] | a reproducible random generator |
 //!

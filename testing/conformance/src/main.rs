@@ -71,13 +71,15 @@ fn main() -> Result<std::process::ExitCode> {
     });
     // One thread, because BMv2 ends with the thread that started it.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let fine = match options.command {
+
+    let has_passed = match options.command {
         Command::Stf(options) => runtime.block_on(commands::stf::run(&options))?,
         Command::Diff(options) => runtime.block_on(commands::diff::run(&options))?,
         Command::Fuzz(options) => commands::fuzz::run(&options)?,
     };
+
     if matches!(options.flow_cache, FlowCache::Kernel) {
         println!("{} packets took the kernel path", dmux_softswitch_pipeline::internal::kernel::forced_packets());
     }
-    Ok(if fine { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE })
+    Ok(if has_passed { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE })
 }

@@ -1,4 +1,5 @@
-//! A compiled P4 program.
+//! A compiled P4 program: the BMv2 JSON and the P4Info that p4c makes of it. All tests and fuzzers begin with a [`Program`], which is
+//! read from files or made by the [`Compiler`].
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -23,8 +24,8 @@ pub struct Program {
 impl Program {
     /// Reads `prefix.json` and `prefix.p4info.txtpb`.
     pub fn load(prefix: &Path) -> Result<Self> {
-        let json = with_ending(prefix, ".json");
-        let info = with_ending(prefix, ".p4info.txtpb");
+        let json = with_suffix(prefix, ".json");
+        let info = with_suffix(prefix, ".p4info.txtpb");
         let text = std::fs::read_to_string(&info).with_context(|| format!("{} cannot be read", info.display()))?;
         let info = P4Info::from_text(&text).with_context(|| format!("{} is not a P4Info", info.display()))?;
         Ok(Self {
@@ -53,9 +54,9 @@ impl Program {
     }
 }
 
-fn with_ending(prefix: &Path, ending: &str) -> PathBuf {
+fn with_suffix(prefix: &Path, suffix: &str) -> PathBuf {
     let mut name = prefix.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
@@ -81,13 +82,14 @@ impl Compiler {
         let name = name(source);
         let json = self.cache.join(format!("{name}.json"));
         let info = self.cache.join(format!("{name}.p4info.bin"));
-        if !newer(&json, source) {
+        if !is_up_to_date(&json, source) {
             // Some programs use features that P4Runtime does not support. Those are compiled without a P4Info.
             if let Err(why) = self.run(source, &json, Some(&info)) {
                 self.run(source, &json, None).map_err(|_| why)?;
                 std::fs::write(&info, []).with_context(|| format!("{} cannot be written", info.display()))?;
             }
         }
+
         let info = std::fs::read(&info).with_context(|| format!("{} cannot be read", info.display()))?;
         Ok(Program {
             name,
@@ -102,19 +104,20 @@ impl Compiler {
         if let Some(info) = info {
             command.arg("--p4runtime-files").arg(info);
         }
+
         let output = command.stdin(Stdio::null()).output().context("p4c-bm2-ss cannot be started")?;
         if !output.status.success() {
             // Otherwise the next run would use the incomplete file.
             let _ = std::fs::remove_file(json);
-            let said = String::from_utf8_lossy(&output.stderr);
-            let line = said.lines().find(|l| l.contains("error")).unwrap_or("no word why").to_owned();
+            let messages = String::from_utf8_lossy(&output.stderr);
+            let line = messages.lines().find(|l| l.contains("error")).unwrap_or("no word why").to_owned();
             bail!("p4c: {line}");
         }
         Ok(())
     }
 }
 
-fn newer(result: &Path, source: &Path) -> bool {
+fn is_up_to_date(result: &Path, source: &Path) -> bool {
     let time = |path: &Path| path.metadata().and_then(|m| m.modified());
     matches!((time(result), time(source)), (Ok(result), Ok(source)) if result >= source)
 }

@@ -1,9 +1,10 @@
-//! `diff`: the differential harness.
+//! The subcommand `diff`: for each program and seed it generates a *case* (entries and frames), runs that on the embedded switch
+//! and on a *peer* (BMv2, or another version of the program), and prints whether the results are the same.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use dmux_conformance::diff::{Case, Peer, compare_with};
+use dmux_conformance::diff::{Case, Peer, Report, compare_with};
 use dmux_conformance::generate::Coverage;
 use dmux_conformance::program::{Program, on_path};
 
@@ -44,6 +45,66 @@ pub async fn run(options: &Options) -> Result<bool> {
         Some(other) => Peer::Version(other),
         None => Peer::Bmv2(bmv2.as_deref().context("simple_switch_grpc is not on PATH: give its path with --bmv2")?),
     };
+    let programs = load_programs(options)?;
+
+    let mut totals = Totals::default();
+    for program in &programs {
+        let mut coverage = Coverage::default();
+        for seed in options.seed..options.seed + options.rounds {
+            let name = format!("{:20} seed {seed}", program.name);
+            match run_case(peer, program, seed, options.frames, &mut coverage).await {
+                Ok((case, report)) => {
+                    print_report(&name, &case, &report);
+                    totals.add(&report);
+                }
+                Err(error) => {
+                    println!("{name}: FAILED: {error:#}");
+                    totals.failed += 1;
+                }
+            }
+        }
+
+        println!("{:20} {coverage}", program.name);
+        if options.missing {
+            coverage.missing().iter().for_each(|what| println!("    {what}"));
+        }
+    }
+
+    let Totals { failed, stopped, entries, frames_in, frames_out } = totals;
+    println!(
+        "\n{} programs, {entries} entries, {frames_in} frames in, {frames_out} out: {failed} cases of {} differ; BMv2 stopped in {stopped}",
+        programs.len(),
+        programs.len() as u64 * options.rounds
+    );
+    Ok(failed == 0)
+}
+
+/// The sums over all cases.
+#[derive(Default)]
+struct Totals {
+    /// Cases that differ or could not be run, and cases in which BMv2 stopped.
+    failed: usize,
+    stopped: usize,
+    entries: usize,
+    frames_in: usize,
+    frames_out: usize,
+}
+
+impl Totals {
+    fn add(&mut self, report: &Report) {
+        if !report.differences.is_empty() {
+            self.failed += 1;
+        }
+        if !report.stopped.is_empty() {
+            self.stopped += 1;
+        }
+        self.entries += report.written;
+        self.frames_in += report.sent;
+        self.frames_out += report.equal_frames;
+    }
+}
+
+fn load_programs(options: &Options) -> Result<Vec<Program>> {
     let mut programs = Vec::new();
     for path in &options.programs {
         if path.is_dir() {
@@ -52,53 +113,38 @@ pub async fn run(options: &Options) -> Result<bool> {
             programs.push(Program::load(path)?);
         }
     }
-    programs.retain(|p| options.only.as_ref().is_none_or(|only| p.name.contains(only.as_str())));
-    let (mut failed, mut stopped, mut sent, mut came, mut written) = (0, 0, 0, 0, 0);
-    for program in &programs {
-        let mut coverage = Coverage::default();
-        for seed in options.seed..options.seed + options.rounds {
-            let name = format!("{:20} seed {seed}", program.name);
-            let case = match Case::new(program, seed, options.frames) {
-                Ok(case) => case,
-                Err(error) => {
-                    println!("{name}: FAILED: {error:#}");
-                    failed += 1;
-                    continue;
-                }
-            };
-            coverage.join(&case.coverage);
-            match compare_with(peer, program, &case).await {
-                Ok(report) => {
-                    let verdict = match (report.differences.is_empty(), report.stopped.is_empty()) {
-                        (false, _) => "DIFFERENT",
-                        (true, false) => "BMv2 stopped",
-                        (true, true) => "same",
-                    };
-                    println!(
-                        "{name}: {verdict}: {} entries, {} frames in, {} out, {} excluded as unspecified by P4",
-                        report.written, report.sent, report.equal_frames, case.open
-                    );
-                    report.differences.iter().for_each(|d| println!("    {d}"));
-                    report.stopped.iter().for_each(|why| println!("    BMv2 stopped: {why}"));
-                    failed += usize::from(!report.differences.is_empty());
-                    stopped += usize::from(!report.stopped.is_empty());
-                    (sent, came, written) = (sent + report.sent, came + report.equal_frames, written + report.written);
-                }
-                Err(error) => {
-                    println!("{name}: FAILED: {error:#}");
-                    failed += 1;
-                }
-            }
-        }
-        println!("{:20} {coverage}", program.name);
-        if options.missing {
-            coverage.missing().iter().for_each(|what| println!("    {what}"));
-        }
+    if let Some(only) = &options.only {
+        programs.retain(|program| program.name.contains(only.as_str()));
     }
+    Ok(programs)
+}
+
+/// Generates the case of a seed, adds it to the program's coverage, and runs it.
+async fn run_case(
+    peer: Peer<'_>,
+    program: &Program,
+    seed: u64,
+    frames: usize,
+    coverage: &mut Coverage,
+) -> Result<(Case, Report)> {
+    let case = Case::new(program, seed, frames)?;
+    coverage.join(&case.coverage);
+    let report = compare_with(peer, program, &case).await?;
+    Ok((case, report))
+}
+
+fn print_report(name: &str, case: &Case, report: &Report) {
+    let verdict = if !report.differences.is_empty() {
+        "DIFFERENT"
+    } else if !report.stopped.is_empty() {
+        "BMv2 stopped"
+    } else {
+        "same"
+    };
     println!(
-        "\n{} programs, {written} entries, {sent} frames in, {came} out: {failed} cases of {} differ; BMv2 stopped in {stopped}",
-        programs.len(),
-        programs.len() as u64 * options.rounds
+        "{name}: {verdict}: {} entries, {} frames in, {} out, {} excluded as unspecified by P4",
+        report.written, report.sent, report.equal_frames, case.open
     );
-    Ok(failed == 0)
+    report.differences.iter().for_each(|difference| println!("    {difference}"));
+    report.stopped.iter().for_each(|why| println!("    BMv2 stopped: {why}"));
 }

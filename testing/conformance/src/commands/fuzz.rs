@@ -1,4 +1,4 @@
-//! `fuzz`: the fuzzers, with unlimited duration.
+//! The subcommand `fuzz`: it runs one fuzzer for a given time, and saves the input of a finding.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,26 +47,25 @@ pub fn run(options: &Options) -> Result<bool> {
     for path in &options.programs {
         programs.extend(Program::load_all(path)?);
     }
+
     let until = if options.once { Until::Rounds(1) } else { Until::Elapsed(Duration::from_secs(options.seconds)) };
-    let dice = SeededRng::new(options.seed);
+    let rng = SeededRng::new(options.seed);
     // Panics are reported below. Their location is only printed when a finding is reproduced.
     if !options.once {
         std::panic::set_hook(Box::new(|_| {}));
     }
+
     let result = match options.what {
         Target::Json => {
             let trees = programs.iter().map(Program::tree).collect::<Result<Vec<_>>>()?;
-            rounds(&dice, options.round, until, |dice| json::round(&trees, dice))
+            rounds(&rng, options.round, until, |rng| json::round(&trees, rng))
         }
         Target::Packets => {
-            // Programs with unsupported features are refused by name; only the remaining ones are fuzzed.
-            programs.retain(|p| dmux_softswitch::pipeline::Program::compile_plainly(&p.json).is_ok());
-            let subject = |p: &Program| Ok(packets::Subject::new(&p.name, &p.json, p.tree()?));
-            let subjects: Vec<_> =
-                programs.iter().map(subject).collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
-            rounds(&dice, options.round, until, |dice| packets::round(&subjects, dice))
+            let subjects = subjects(&programs)?;
+            rounds(&rng, options.round, until, |rng| packets::round(&subjects, rng))
         }
     };
+
     match result {
         Ok(rounds) => println!("{:?}: {rounds} rounds of seed {}: nothing found", options.what, options.seed),
         Err(Finding { round, what, input }) => {
@@ -82,4 +81,15 @@ pub fn run(options: &Options) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+/// The programs that the packet fuzzer can use. Those with unsupported features do not load, and are left out.
+fn subjects(programs: &[Program]) -> Result<Vec<packets::Subject>> {
+    let mut subjects = Vec::new();
+    for program in programs {
+        if dmux_softswitch::pipeline::Program::compile_plainly(&program.json).is_ok() {
+            subjects.extend(packets::Subject::new(&program.name, &program.json, program.tree()?));
+        }
+    }
+    Ok(subjects)
 }

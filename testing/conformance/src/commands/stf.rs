@@ -1,4 +1,5 @@
-//! `stf`: packet tests on the embedded switch and BMv2.
+//! The subcommand `stf`: it runs packet tests in p4c's language (STF) on the embedded switch, and on BMv2 if that is asked for, and
+//! prints a table of the results.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +8,7 @@ use comfy_table::{Table, presets};
 use dmux_conformance::program::{Compiler, Program, on_path};
 use dmux_conformance::stf::expect::hex;
 use dmux_conformance::stf::{self, Outcome, parse};
-use dmux_conformance::target::Kind;
+use dmux_conformance::target::{Frame, Kind};
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -34,32 +35,27 @@ pub struct Options {
 }
 
 /// Result of a test on one switch.
-enum Verdict {
-    Passed(Outcome),
-    Failed(String, Vec<(u16, Vec<u8>)>),
+struct Verdict {
+    /// The reason for its failure; `None` if it has passed.
+    failure: Option<String>,
+    /// The frames that the switch has sent.
+    frames: Vec<Frame>,
 }
 
 impl Verdict {
     fn of(result: Result<Outcome>) -> Self {
         match result {
-            Ok(outcome) if outcome.passed() => Self::Passed(outcome),
+            Ok(outcome) if outcome.passed() => Self { failure: None, frames: outcome.frames },
             Ok(outcome) => {
-                let refused = outcome.refused.first().map(|r| format!("; refused: {r}")).unwrap_or_default();
-                Self::Failed(format!("{}{refused}", outcome.wrong.join("; ")), outcome.frames)
+                let refused = outcome.refused.first().map(|why| format!("; refused: {why}")).unwrap_or_default();
+                Self { failure: Some(format!("{}{refused}", outcome.wrong.join("; "))), frames: outcome.frames }
             }
-            Err(error) => Self::Failed(format!("{error:#}"), Vec::new()),
+            Err(error) => Self { failure: Some(format!("{error:#}")), frames: Vec::new() },
         }
     }
 
     fn passed(&self) -> bool {
-        matches!(self, Self::Passed(_))
-    }
-
-    fn frames(&self) -> &[(u16, Vec<u8>)] {
-        match self {
-            Self::Passed(outcome) => &outcome.frames,
-            Self::Failed(_, frames) => frames,
-        }
+        self.failure.is_none()
     }
 
     fn cell(&self) -> &str {
@@ -67,10 +63,32 @@ impl Verdict {
     }
 
     fn why(&self) -> &str {
-        match self {
-            Self::Passed(_) => "",
-            Self::Failed(why, _) => why,
+        self.failure.as_deref().unwrap_or_default()
+    }
+
+    fn print_frames(&self, test: &str, switch: &str) {
+        for (port, frame) in &self.frames {
+            println!("{test}: {switch}: expect {port} {}$", hex(frame));
         }
+    }
+}
+
+/// The numbers of tests that were run, and that have passed on each switch and on both.
+#[derive(Default)]
+struct Totals {
+    run: usize,
+    ours: usize,
+    bmv2: usize,
+    both: usize,
+}
+
+impl Totals {
+    fn add(&mut self, ours: &Verdict, bmv2: Option<&Verdict>) {
+        let has_bmv2_passed = bmv2.is_some_and(Verdict::passed);
+        self.run += 1;
+        self.ours += usize::from(ours.passed());
+        self.bmv2 += usize::from(has_bmv2_passed);
+        self.both += usize::from(ours.passed() && has_bmv2_passed);
     }
 }
 
@@ -80,10 +98,11 @@ pub async fn run(options: &Options) -> Result<bool> {
     let bmv2 = options.bmv2.path()?.map(Kind::Bmv2);
     let tests = find(&options.tests, options.only.as_deref())?;
     std::fs::create_dir_all(&options.cache).with_context(|| format!("{} cannot be made", options.cache.display()))?;
+
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
     table.set_header(["test", "BMv2", "dmux", "why not"]);
-    let (mut ours_passed, mut bmv2_passed, mut both, mut run) = (0, 0, 0, 0);
+    let mut totals = Totals::default();
     for test in &tests {
         let name = test.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let program = match program(options, test) {
@@ -94,44 +113,45 @@ pub async fn run(options: &Options) -> Result<bool> {
                 continue;
             }
         };
-        run += 1;
+
         let theirs = match &bmv2 {
-            Some(kind) => Some(Verdict::of(one(kind, &program, test).await)),
+            Some(kind) => Some(Verdict::of(run_test(kind, &program, test).await)),
             None => None,
         };
-        let ours = Verdict::of(one(&Kind::Ours, &program, test).await);
+        let ours = Verdict::of(run_test(&Kind::Ours, &program, test).await);
+        totals.add(&ours, theirs.as_ref());
+
         if options.frames {
-            for (who, verdict) in [("BMv2", theirs.as_ref()), ("dmux", Some(&ours))] {
-                for (port, frame) in verdict.map_or(&[][..], Verdict::frames) {
-                    println!("{name}: {who}: expect {port} {}$", hex(frame));
-                }
+            if let Some(theirs) = &theirs {
+                theirs.print_frames(&name, "BMv2");
             }
+            ours.print_frames(&name, "dmux");
         }
-        ours_passed += usize::from(ours.passed());
-        bmv2_passed += usize::from(theirs.as_ref().is_some_and(Verdict::passed));
-        both += usize::from(ours.passed() && theirs.as_ref().is_some_and(Verdict::passed));
         if !options.failed || !ours.passed() {
-            let cell = theirs.as_ref().map_or("", Verdict::cell);
-            let why = match theirs.as_ref().map_or("", Verdict::why) {
-                "" => ours.why().to_owned(),
-                theirs => format!("{} (BMv2: {theirs})", ours.why()),
-            };
-            table.add_row([name, cell.to_owned(), ours.cell().to_owned(), why]);
+            table.add_row(row(name, &ours, theirs.as_ref()));
         }
     }
+
     println!("{table}\n");
-    match &bmv2 {
-        Some(_) => {
-            println!(
-                "{run} tests: BMv2 passes {bmv2_passed}, dmux passes {ours_passed}, {both} of those that BMv2 passes"
-            );
-        }
-        None => println!("{run} tests: dmux passes {ours_passed}"),
+    let Totals { run, ours, bmv2: theirs, both } = totals;
+    if bmv2.is_some() {
+        println!("{run} tests: BMv2 passes {theirs}, dmux passes {ours}, {both} of those that BMv2 passes");
+        Ok(both == theirs)
+    } else {
+        println!("{run} tests: dmux passes {ours}");
+        Ok(ours == run)
     }
-    Ok(if bmv2.is_some() { both == bmv2_passed } else { ours_passed == run })
 }
 
-async fn one(kind: &Kind, program: &Program, test: &Path) -> Result<Outcome> {
+fn row(name: String, ours: &Verdict, bmv2: Option<&Verdict>) -> [String; 4] {
+    let why = match bmv2.map_or("", Verdict::why) {
+        "" => ours.why().to_owned(),
+        theirs => format!("{} (BMv2: {theirs})", ours.why()),
+    };
+    [name, bmv2.map_or("", Verdict::cell).to_owned(), ours.cell().to_owned(), why]
+}
+
+async fn run_test(kind: &Kind, program: &Program, test: &Path) -> Result<Outcome> {
     let text = std::fs::read_to_string(test).with_context(|| format!("{} cannot be read", test.display()))?;
     stf::run(kind, program, &parse::parse(&text)?).await
 }
@@ -142,14 +162,16 @@ fn find(given: &[PathBuf], only: Option<&str>) -> Result<Vec<PathBuf>> {
     for path in given {
         if path.is_dir() {
             let entries = std::fs::read_dir(path).with_context(|| format!("{} cannot be read", path.display()))?;
-            tests
-                .extend(entries.filter_map(|e| Some(e.ok()?.path())).filter(|p| p.extension() == Some("stf".as_ref())));
+            let files = entries.flatten().map(|entry| entry.path());
+            tests.extend(files.filter(|file| file.extension() == Some("stf".as_ref())));
         } else {
             tests.push(path.clone());
         }
     }
     tests.sort();
-    tests.retain(|t| only.is_none_or(|only| t.file_stem().is_some_and(|n| n.to_string_lossy().contains(only))));
+    if let Some(only) = only {
+        tests.retain(|test| test.file_stem().is_some_and(|name| name.to_string_lossy().contains(only)));
+    }
     Ok(tests)
 }
 
@@ -160,11 +182,13 @@ fn program(options: &Options, test: &Path) -> Result<Option<Program>> {
     if prefix.with_extension("json").is_file() {
         return Program::load(&prefix).map(Some);
     }
+
     let source = test.with_extension("p4");
     let Ok(text) = std::fs::read_to_string(&source) else { bail!("there is no program {}", source.display()) };
     if !text.contains("v1model.p4") {
         return Ok(None);
     }
+
     let p4c = options.p4c.clone().or_else(|| on_path("p4c-bm2-ss"));
     let program = p4c.context("p4c-bm2-ss is not on PATH: give its path with --p4c")?;
     Compiler { program, cache: options.cache.clone() }.compile(&source).map(Some)

@@ -1,4 +1,5 @@
-//! Features that a program uses, from its BMv2 JSON.
+//! The features that a program uses, from its BMv2 JSON. The differential harness needs them to decide whether a case has multicast
+//! groups, and whether the order and the timing of frames can be compared.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +8,14 @@ use serde_json::Value;
 /// Fields and operations in a program's code. Its declarations contain more than it uses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Features {
+    /// The names of primitives and operators.
     operations: BTreeSet<String>,
     /// Standard metadata fields, including those of copies in functions and actions.
     standard: BTreeSet<String>,
 }
 
 impl Features {
+    /// The features of a program's JSON.
     pub(super) fn of(tree: &Value) -> Self {
         let headers = tree["headers"].as_array().into_iter().flatten();
         let standard = headers.filter(|h| h["header_type"] == "standard_metadata").filter_map(|h| h["name"].as_str());
@@ -21,6 +24,7 @@ impl Features {
         features
     }
 
+    /// Visits a node and all below it. `standard` has the names of the headers whose type is the standard metadata.
     fn collect(&mut self, node: &Value, standard: &BTreeSet<&str>) {
         match node {
             Value::Object(map) => {
@@ -40,8 +44,8 @@ impl Features {
     }
 
     /// Whether the program uses a primitive with this prefix.
-    pub(super) fn primitive(&self, begin: &str) -> bool {
-        self.operations.iter().any(|op| op.starts_with(begin))
+    pub(super) fn primitive(&self, prefix: &str) -> bool {
+        self.operations.iter().any(|op| op.starts_with(prefix))
     }
 
     /// Whether the program reads or writes a standard metadata field.

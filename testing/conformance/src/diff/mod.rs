@@ -2,10 +2,13 @@
 //! results. It also compares two versions of a program on the embedded switch, for example before and after an
 //! optimisation.
 //!
-//! A seed determines a case. The harness compares whether each write is accepted; every frame that leaves, port by
-//! port; every counter, including direct ones; every digest. Behaviour that P4 leaves unspecified is excluded
-//! ([`Unspecified`]). A write that only one switch accepts is undone, so that the rest of the case stays comparable.
-//! When frames differ, the case is repeated frame by frame to find the first different one.
+//! A seed determines a *case*, which is entries and frames. *Ours* is the embedded switch, and *theirs* is its peer. An
+//! *exchange* sends a batch of frames to a switch, and collects all that leave it.
+//!
+//! The harness compares whether each write is accepted; every frame that leaves, port by port; every counter, including
+//! direct ones; every digest. Behaviour that P4 leaves unspecified is excluded ([`Unspecified`]). A write that only one
+//! switch accepts is undone, so that the rest of the case stays comparable. When frames differ, the case is repeated frame by
+//! frame to find the first different one.
 
 mod features;
 mod state;
@@ -33,22 +36,22 @@ const FRAMES_PER_EXCHANGE: usize = 50;
 /// Maximum number of restarts after BMv2 has stopped during a case.
 const MAX_RESTARTS: usize = 3;
 
-/// A program, and a predicate for its frames with undefined behaviour.
-type Undefined = (&'static str, fn(&[u8]) -> bool);
-
-/// Frames that are excluded because BMv2 would crash, or might never finish.
-const UNDEFINED: [Undefined; 2] = [
-    // The number of rounds is in a header of 13 bytes, which the program does not check.
-    ("recirculate", |frame| frame.len() < 13),
-    // The stack has five elements.
-    ("stack_ops", |frame| matches!(frame, [5 | 6, index, ..] if *index >= 5)),
-];
+/// Whether a frame is excluded for a test program, because BMv2 would crash, or might never finish.
+fn is_undefined(program: &str, frame: &[u8]) -> bool {
+    match program {
+        // The number of rounds is in a header of 13 bytes, which the program does not check.
+        "recirculate" => frame.len() < 13,
+        // The operations 5 and 6 take an index into a stack of five elements.
+        "stack_ops" => matches!(frame, [5 | 6, index, ..] if *index >= 5),
+        _ => false,
+    }
+}
 
 /// A frame of a case.
 #[derive(Debug)]
 struct TestFrame {
     frame: Frame,
-    /// Expected frames, as masks of their unspecified bytes.
+    /// For each frame that it causes: the egress port, and a mask with 0xff for each unspecified byte.
     masks: Vec<Frame>,
 }
 
@@ -60,7 +63,7 @@ pub struct Case {
     /// Number of frames that were excluded because their result is unspecified.
     pub open: usize,
     /// Unspecified digest members.
-    members: BTreeSet<(String, usize)>,
+    unspecified_members: BTreeSet<(String, usize)>,
     /// Coverage on the embedded switch.
     pub coverage: Coverage,
 }
@@ -75,13 +78,13 @@ impl Case {
         let features = Features::of(&tree);
         let replication = features.primitive("clone_") || features.standard_metadata("mcast_grp");
         let pool = ConstantPool::new(&tree);
+
         let mut generator = Frames::new(tree);
         let headers = &program.info.controller_packet_metadata;
         generator.from_controller = headers.iter().filter_map(|h| h.preamble.as_ref()).any(|p| p.name == "packet_out");
+
         let (entries, mut frames) = explore(program, &generator, &pool, replication, count, &SeededRng::new(seed))?;
-        for (_, undefined) in UNDEFINED.iter().filter(|(name, _)| *name == program.name) {
-            frames.retain(|(_, frame)| !undefined(frame));
-        }
+        frames.retain(|(_, frame)| !is_undefined(&program.name, frame));
         Self::of(program, entries, frames, seed)
     }
 
@@ -97,7 +100,7 @@ impl Case {
         let open = drawn - frames.len();
         let coverage = coverage(program, &entries, &frames)?;
         let frames = frames.into_iter().zip(masks).map(|(frame, masks)| TestFrame { frame, masks }).collect();
-        Ok(Self { entries, frames, open, members, coverage })
+        Ok(Self { entries, frames, open, unspecified_members: members, coverage })
     }
 }
 
@@ -106,6 +109,7 @@ impl Case {
 pub struct Report {
     /// Number of writes that both accepted.
     pub written: usize,
+    /// Number of frames that were sent to each.
     pub sent: usize,
     /// Number of equal frames from both.
     pub equal_frames: usize,
@@ -119,6 +123,15 @@ enum Abort {
     /// BMv2 has crashed or does not answer.
     Bmv2(String),
     Ours(anyhow::Error),
+}
+
+impl Abort {
+    fn into_error(self) -> anyhow::Error {
+        match self {
+            Self::Bmv2(why) => anyhow!("BMv2 stops: {why}"),
+            Self::Ours(error) => error,
+        }
+    }
 }
 
 /// The peer that the embedded switch is compared with.
@@ -139,7 +152,7 @@ impl Peer<'_> {
     }
 
     /// An error of this peer: BMv2 is restarted, while an embedded switch must not fail.
-    fn broken(self, error: impl Into<anyhow::Error>) -> Abort {
+    fn abort(self, error: impl Into<anyhow::Error>) -> Abort {
         match self {
             Self::Bmv2(_) => Abort::Bmv2(format!("{:#}", error.into())),
             Self::Version(_) => Abort::Ours(error.into().context(self.name())),
@@ -163,35 +176,38 @@ pub async fn compare(bmv2: &Path, program: &Program, case: &Case) -> Result<Repo
 pub async fn compare_with(peer: Peer<'_>, program: &Program, case: &Case) -> Result<Report> {
     let mut report = Report::default();
     let rules = Rules::of(&Features::of(&program.tree()?));
-    let mut runs: VecDeque<&[TestFrame]> = case.frames.chunks(rules.together).collect();
+    let mut batches: VecDeque<&[TestFrame]> = case.frames.chunks(rules.batch_len).collect();
     loop {
         // Dropping it kills BMv2.
-        let mut both = match SwitchPair::start(peer, program).await {
-            Ok(both) => both,
+        let mut pair = match SwitchPair::start(peer, program).await {
+            Ok(pair) => pair,
             Err(Abort::Ours(error)) => return Err(error.context("dmux")),
             Err(Abort::Bmv2(why)) => {
                 report.stopped.push(why);
                 return Ok(report);
             }
         };
-        match both.run(program, case, &mut runs, rules, &mut report).await {
+
+        match pair.run(program, case, &mut batches, rules, &mut report).await {
             Ok(None) => return Ok(report),
             Ok(Some(frames)) => {
-                drop(both);
+                drop(pair);
                 let why = first_difference(peer, program, case, frames, rules).await;
                 report.differences.push(why.unwrap_or_else(|error| format!("frames differ; run again, {error:#}")));
                 return Ok(report);
             }
             Err(Abort::Ours(error)) => return Err(error.context("dmux")),
             Err(Abort::Bmv2(why)) => {
-                drop(both);
-                let at = match runs.pop_front() {
+                drop(pair);
+
+                // The batch that has stopped BMv2 is skipped after the restart.
+                let at = match batches.pop_front() {
                     Some(frames) => first_difference(peer, program, case, frames, rules).await,
                     None => Ok("after the last frame".to_owned()),
                 };
                 let at = at.unwrap_or_else(|error| format!("{error:#}"));
                 report.stopped.push(format!("{why}; run again, {at}"));
-                if report.stopped.len() > MAX_RESTARTS || runs.is_empty() {
+                if report.stopped.len() > MAX_RESTARTS || batches.is_empty() {
                     return Ok(report);
                 }
             }
@@ -203,7 +219,7 @@ pub async fn compare_with(peer: Peer<'_>, program: &Program, case: &Case) -> Res
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Rules {
     /// Frames per exchange.
-    together: usize,
+    batch_len: usize,
     /// Ignore the order, because BMv2 has several threads: clones and recirculated packets overtake others.
     any_order: bool,
 }
@@ -214,10 +230,19 @@ impl Rules {
         let queues = ["enq_qdepth", "deq_qdepth", "deq_timedelta"].iter().any(|f| features.standard_metadata(f));
         let copies = ["resubmit", "recirculate", "clone_"].iter().any(|op| features.primitive(op));
         let any_order = copies || features.standard_metadata("mcast_grp");
-        Self { together: if queues { 1 } else { FRAMES_PER_EXCHANGE }, any_order }
+        Self { batch_len: if queues { 1 } else { FRAMES_PER_EXCHANGE }, any_order }
     }
 }
 
+/// The comparison of one exchange.
+enum Comparison {
+    /// Both have sent the same frames, and this is their number.
+    Same(usize),
+    /// With a description of both results.
+    Different(String),
+}
+
+/// Both switches, each with its program loaded.
 struct SwitchPair<'p> {
     peer: Peer<'p>,
     theirs: Target,
@@ -230,85 +255,92 @@ impl<'p> SwitchPair<'p> {
             Peer::Bmv2(path) => Target::start(&Kind::Bmv2(path.to_owned()), program, &PORTS).await,
             Peer::Version(other) => Target::start(&Kind::Ours, other, &PORTS).await,
         };
-        let theirs = theirs.map_err(|error| peer.broken(error))?;
+        let theirs = theirs.map_err(|error| peer.abort(error))?;
         let ours = Target::start(&Kind::Ours, program, &PORTS).await.map_err(Abort::Ours)?;
         Ok(Self { peer, theirs, ours })
     }
 
-    /// Sends the remaining frames of a case. `Some` are the frames whose results differ.
+    /// Writes the entries, sends the remaining batches, and compares the final states. Returns the first batch whose results differ.
     async fn run<'a>(
         &mut self,
         program: &Program,
         case: &Case,
-        runs: &mut VecDeque<&'a [TestFrame]>,
+        batches: &mut VecDeque<&'a [TestFrame]>,
         rules: Rules,
         report: &mut Report,
     ) -> Result<Option<&'a [TestFrame]>, Abort> {
         let mut refusals = Vec::new();
         report.written = self.fill(program, &case.entries, &mut refusals).await?;
+
+        // After a restart these have been reported already.
         if report.stopped.is_empty() {
             report.differences.append(&mut refusals);
         }
-        while let Some(frames) = runs.front().copied() {
+
+        while let Some(frames) = batches.front().copied() {
             report.sent += frames.len();
             match self.exchange(frames, rules).await? {
-                Ok(came) => report.equal_frames += came,
-                Err(_) => return Ok(Some(frames)),
+                Comparison::Same(count) => report.equal_frames += count,
+                Comparison::Different(_) => return Ok(Some(frames)),
             }
-            runs.pop_front();
+            batches.pop_front();
         }
-        let theirs = state::read(&program.info, &mut self.theirs).await.map_err(|error| self.peer.broken(error))?;
+
+        let theirs = state::read(&program.info, &mut self.theirs).await.map_err(|error| self.peer.abort(error))?;
         let ours = state::read(&program.info, &mut self.ours).await.map_err(Abort::Ours)?;
-        report.differences.extend(state::differences(&theirs, &ours, &case.members));
+        report.differences.extend(state::differences(&theirs, &ours, &case.unspecified_members));
         Ok(None)
     }
 
-    /// Writes the entries. Returns the number that both accepted.
+    /// Writes the entries. Returns the number that both accepted. An entry that only one accepts is a difference, and is deleted.
     async fn fill(&self, program: &Program, entries: &Entries, differences: &mut Vec<String>) -> Result<usize, Abort> {
+        self.write_theirs(digest_configs(&program.info)).await?;
+        self.write_ours(digest_configs(&program.info)).await?;
+
+        let peer = self.peer.name();
         let mut written = 0;
-        self.theirs.write(digest_configs(&program.info)).await.map_err(|error| self.peer.broken(error))?;
-        self.ours.write(digest_configs(&program.info)).await.map_err(Abort::Ours)?;
         for entity in entries.all() {
-            let one = |of: &[Result<(), _>]| of.first().is_some_and(Result::is_ok);
-            let update: Vec<Update> = vec![insert(entity.clone())];
-            let theirs = self.theirs.write(update.clone()).await.map_err(|error| self.peer.broken(error))?;
-            let ours = self.ours.write(update).await.map_err(Abort::Ours)?;
-            match (one(&theirs), one(&ours)) {
+            let theirs = self.write_theirs(vec![insert(entity.clone())]).await?;
+            let ours = self.write_ours(vec![insert(entity.clone())]).await?;
+            match (is_accepted(&theirs), is_accepted(&ours)) {
                 (true, true) => written += 1,
                 (false, false) => {}
                 (true, false) => {
-                    differences.push(format!(
-                        "only {} accepts: dmux says {}; {entity:?}",
-                        self.peer.name(),
-                        refusal(&ours)
-                    ));
-                    self.theirs.write(vec![delete(entity)]).await.map_err(|error| self.peer.broken(error))?;
+                    differences.push(format!("only {peer} accepts: dmux says {}; {entity:?}", refusal(&ours)));
+                    self.write_theirs(vec![delete(entity)]).await?;
                 }
                 (false, true) => {
-                    differences.push(format!(
-                        "only dmux accepts: {} says {}; {entity:?}",
-                        self.peer.name(),
-                        refusal(&theirs)
-                    ));
-                    self.ours.write(vec![delete(entity)]).await.map_err(Abort::Ours)?;
+                    differences.push(format!("only dmux accepts: {peer} says {}; {entity:?}", refusal(&theirs)));
+                    self.write_ours(vec![delete(entity)]).await?;
                 }
             }
         }
         Ok(written)
     }
 
-    /// Sends frames to both. Returns the number of received frames, or their differences.
-    async fn exchange(&mut self, sent: &[TestFrame], rules: Rules) -> Result<Result<usize, String>, Abort> {
-        let frames: Vec<Frame> = sent.iter().map(|s| s.frame.clone()).collect();
-        let theirs = self.theirs.exchange(&frames, 0).await.map_err(|error| self.peer.broken(error))?;
-        let ours = self.ours.exchange(&frames, theirs.len()).await.map_err(Abort::Ours)?;
-        let count = ours.len();
-        Ok(if by_port(&theirs, sent, rules) == by_port(&ours, sent, rules) {
-            Ok(count)
-        } else {
-            Err(format!("{} sends {}; dmux sends {}", self.peer.name(), shown(&theirs), shown(&ours)))
-        })
+    async fn write_theirs(&self, updates: Vec<Update>) -> Result<Vec<UpdateResult>, Abort> {
+        self.theirs.write(updates).await.map_err(|error| self.peer.abort(error))
     }
+
+    async fn write_ours(&self, updates: Vec<Update>) -> Result<Vec<UpdateResult>, Abort> {
+        self.ours.write(updates).await.map_err(Abort::Ours)
+    }
+
+    /// Sends frames to both, and compares the results.
+    async fn exchange(&mut self, sent: &[TestFrame], rules: Rules) -> Result<Comparison, Abort> {
+        let frames: Vec<Frame> = sent.iter().map(|test| test.frame.clone()).collect();
+        let theirs = self.theirs.exchange(&frames, 0).await.map_err(|error| self.peer.abort(error))?;
+        let ours = self.ours.exchange(&frames, theirs.len()).await.map_err(Abort::Ours)?;
+
+        if by_port(&theirs, sent, rules) == by_port(&ours, sent, rules) {
+            return Ok(Comparison::Same(ours.len()));
+        }
+        Ok(Comparison::Different(format!("{} sends {}; dmux sends {}", self.peer.name(), shown(&theirs), shown(&ours))))
+    }
+}
+
+fn is_accepted(results: &[UpdateResult]) -> bool {
+    results.first().is_some_and(Result::is_ok)
 }
 
 fn refusal(results: &[UpdateResult]) -> String {
@@ -321,6 +353,7 @@ fn by_port(frames: &[Frame], sent: &[TestFrame], rules: Rules) -> BTreeMap<u16, 
     for (port, frame) in frames {
         ports.entry(*port).or_default().push(frame.clone());
     }
+
     for (port, frames) in &mut ports {
         let masks: Vec<&[u8]> =
             sent.iter().flat_map(|s| &s.masks).filter(|(at, _)| at == port).map(|(_, mask)| &**mask).collect();
@@ -333,6 +366,7 @@ fn by_port(frames: &[Frame], sent: &[TestFrame], rules: Rules) -> BTreeMap<u16, 
             }
         }
     }
+
     if rules.any_order {
         ports.values_mut().for_each(|frames| frames.sort());
     }
@@ -349,22 +383,22 @@ async fn first_difference(
     peer: Peer<'_>,
     program: &Program,
     case: &Case,
-    differ: &[TestFrame],
+    different_batch: &[TestFrame],
     rules: Rules,
 ) -> Result<String> {
-    let broken = |broken| match broken {
-        Abort::Bmv2(why) => anyhow!("BMv2 stops: {why}"),
-        Abort::Ours(error) => error,
-    };
-    let mut both = SwitchPair::start(peer, program).await.map_err(broken)?;
-    both.fill(program, &case.entries, &mut Vec::new()).await.map_err(broken)?;
-    for frames in case.frames.chunks(rules.together).take_while(|frames| !std::ptr::eq(*frames, differ)) {
-        both.exchange(frames, rules).await.map_err(broken)?.ok();
+    let mut pair = SwitchPair::start(peer, program).await.map_err(Abort::into_error)?;
+    pair.fill(program, &case.entries, &mut Vec::new()).await.map_err(Abort::into_error)?;
+
+    // The earlier frames may have changed registers.
+    for frames in case.frames.chunks(rules.batch_len).take_while(|frames| !std::ptr::eq(*frames, different_batch)) {
+        pair.exchange(frames, rules).await.map_err(Abort::into_error)?;
     }
-    for (n, sent) in differ.iter().enumerate() {
-        let which = format!("frame {n} of a run, {} at port {}", hex(&sent.frame.1), sent.frame.0);
-        let outcome = both.exchange(std::slice::from_ref(sent), rules).await.map_err(broken);
-        if let Err(why) = outcome.with_context(|| which.clone())? {
+
+    for (n, sent) in different_batch.iter().enumerate() {
+        let (port, frame) = &sent.frame;
+        let which = format!("frame {n} of a run, {} at port {port}", hex(frame));
+        let outcome = pair.exchange(std::slice::from_ref(sent), rules).await.map_err(Abort::into_error);
+        if let Comparison::Different(why) = outcome.with_context(|| which.clone())? {
             return Ok(format!("{which}: {why}"));
         }
     }

@@ -1,4 +1,5 @@
-//! Comparison of counters and digests.
+//! The comparison of counters and digests at the end of a case of the differential harness. *Theirs* is the state of BMv2, or of
+//! the other version of a program, and *ours* is that of the embedded switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,44 +13,59 @@ use crate::target::Target;
 
 /// Counters and digests of a switch at the end of a case.
 pub(super) struct State {
+    /// Packets and bytes, by a description of the cell.
     counters: BTreeMap<String, (i64, i64)>,
+    /// The name and the members of each digest.
     digests: Vec<(String, Vec<String>)>,
 }
 
+/// Reads all counters of a switch, and takes the digests that it has sent.
 pub(super) async fn read(info: &P4Info, target: &mut Target) -> Result<State> {
     Ok(State { counters: counters(info, target).await?, digests: digests(info, &target.digests) })
 }
 
-/// The differences, except for unspecified digest members.
-pub(super) fn differences(theirs: &State, ours: &State, open: &BTreeSet<(String, usize)>) -> Vec<String> {
+/// The differences. `unspecified` has the members of digests that may differ, each as the digest's name and a position.
+pub(super) fn differences(theirs: &State, ours: &State, unspecified: &BTreeSet<(String, usize)>) -> Vec<String> {
     let mut found = Vec::new();
     for (cell, value) in &theirs.counters {
-        match ours.counters.get(cell) {
-            Some(other) if other == value => {}
-            other => found.push(format!("{cell}: BMv2 counts {value:?}, dmux {other:?}")),
+        let other = ours.counters.get(cell);
+        if other != Some(value) {
+            found.push(format!("{cell}: BMv2 counts {value:?}, dmux {other:?}"));
         }
     }
-    let unknown = ours.counters.keys().filter(|c| !theirs.counters.contains_key(*c));
-    found.extend(unknown.map(|c| format!("{c}: BMv2 does not have it")));
-    // BMv2 sends equal digests only once within 100 ms.
-    let [theirs, ours] = [theirs, ours].map(|state| {
-        let mut digests = state.digests.clone();
-        for (name, members) in &mut digests {
-            for (_, member) in open.iter().filter(|(digest, _)| *digest == *name) {
-                members.get_mut(*member).into_iter().for_each(String::clear);
-            }
+    for cell in ours.counters.keys() {
+        if !theirs.counters.contains_key(cell) {
+            found.push(format!("{cell}: BMv2 does not have it"));
         }
-        BTreeSet::from_iter(digests)
-    });
+    }
+
+    let theirs = theirs.distinct_digests(unspecified);
+    let ours = ours.distinct_digests(unspecified);
     found.extend(theirs.difference(&ours).map(|digest| format!("only BMv2 sends the digest {digest:?}")));
     found.extend(ours.difference(&theirs).map(|digest| format!("only dmux sends the digest {digest:?}")));
     found
+}
+
+impl State {
+    /// The digests, with their unspecified members cleared. It is a set, because BMv2 sends equal digests only once within 100 ms.
+    fn distinct_digests(&self, unspecified: &BTreeSet<(String, usize)>) -> BTreeSet<(String, Vec<String>)> {
+        let mut digests = self.digests.clone();
+        for (name, members) in &mut digests {
+            for (position, member) in members.iter_mut().enumerate() {
+                if unspecified.contains(&(name.clone(), position)) {
+                    member.clear();
+                }
+            }
+        }
+        BTreeSet::from_iter(digests)
+    }
 }
 
 /// Packets and bytes of every counter cell.
 async fn counters(info: &P4Info, target: &Target) -> Result<BTreeMap<String, (i64, i64)>> {
     let mut cells = BTreeMap::new();
     let value = |data: Option<CounterData>| data.map_or((0, 0), |d| (d.packet_count, d.byte_count));
+
     for counter in &info.counters {
         let counter_id = counter.preamble.as_ref().map_or(0, |p| p.id);
         let wanted = CounterEntry { counter_id, ..Default::default() };
@@ -60,6 +76,8 @@ async fn counters(info: &P4Info, target: &Target) -> Result<BTreeMap<String, (i6
             }
         }
     }
+
+    // A direct counter is read with the entries of its table.
     for counter in &info.direct_counters {
         let wanted = TableEntry {
             table_id: counter.direct_table_id,

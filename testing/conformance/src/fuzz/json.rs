@@ -1,10 +1,10 @@
-//! Fuzzer of the loader: real programs with a mutation. Any JSON is either refused or runs. It must not cause a panic
-//! or excessive memory use.
+//! The fuzzer of the embedded switch's loader. Each round takes the BMv2 JSON of a real program, and changes a few of its nodes.
+//! Such a *mutant* must either be refused or run. It must not cause a panic or excessive memory use.
 
 use std::sync::Arc;
 
 use dmux_softswitch::pipeline::{Clock, Dataplane, Program, Worker};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::without_panic;
 use crate::fuzz::packets::fill;
@@ -13,6 +13,10 @@ use crate::seeded_rng::SeededRng;
 
 /// Number of frames for each mutant that loads.
 const FRAMES: usize = 8;
+/// Number of entries for each of its tables.
+const ENTRIES: usize = 3;
+/// Numbers at the limits of widths and sizes.
+const EXTREME_NUMBERS: [i64; 14] = [0, 1, -1, 7, 8, 64, 65, 128, 129, 1 << 16, 1 << 31, 1 << 32, i64::MAX, i64::MIN];
 
 /// A clock that stands still.
 pub(super) struct FrozenClock;
@@ -27,113 +31,105 @@ impl Clock for FrozenClock {
 ///
 /// # Errors
 /// The failure, and the mutant.
-pub fn round(programs: &[Value], dice: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
-    let Some(mut tree) = dice.pick(programs).cloned() else { return Ok(()) };
-    for _ in 0..1 + dice.below(4) {
-        mutate(&mut tree, dice);
+pub fn round(programs: &[Value], rng: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
+    let Some(mut tree) = rng.pick(programs).cloned() else { return Ok(()) };
+    for _ in 0..1 + rng.below(4) {
+        mutate(&mut tree, rng);
     }
     let json = tree.to_string().into_bytes();
-    survive(&json, &tree, dice).map_err(|what| (what, json))
+    survive(&json, &tree, rng).map_err(|what| (what, json))
 }
 
 /// Loads a JSON and, if it is valid, sends frames through the program.
 ///
 /// # Errors
 /// The message of a panic.
-pub fn survive(json: &[u8], tree: &Value, dice: &mut SeededRng) -> Result<(), String> {
-    let loaded = without_panic("loading", || Program::compile(json))?;
+pub fn survive(json: &[u8], tree: &Value, rng: &mut SeededRng) -> Result<(), String> {
+    let optimized = without_panic("loading", || Program::compile(json))?;
     let plain = without_panic("loading plainly", || Program::compile_plainly(json))?;
-    if loaded.is_ok() != plain.is_ok() {
+    if optimized.is_ok() != plain.is_ok() {
         return Err(format!(
             "the program loads only with or without the optimizer: {:?} {:?}",
-            loaded.err(),
+            optimized.err(),
             plain.err()
         ));
     }
-    let (Ok(program), Ok(_)) = (loaded, plain) else { return Ok(()) };
-    let dp = without_panic("making tables", || Dataplane::new(program, Arc::new(FrozenClock)))?;
+    let (Ok(program), Ok(_)) = (optimized, plain) else { return Ok(()) };
+
+    let dataplane = without_panic("making tables", || Dataplane::new(program, Arc::new(FrozenClock)))?;
     let pool = ConstantPool::new(tree);
-    let mut with = dice.clone();
-    without_panic("writing entries", || fill(&[&dp], &pool, 3, &mut with))??;
+    let mut rng_of_entries = rng.clone();
+    without_panic("writing entries", || fill(&[&dataplane], &pool, ENTRIES, &mut rng_of_entries))??;
+
     let frames = Frames::new(tree.clone());
-    let mut worker = Worker::new(&dp);
+    let mut worker = Worker::new(&dataplane);
     for _ in 0..FRAMES {
-        let (port, frame) = frames.frame(dice);
-        without_panic("a frame", || worker.process(&dp, port, &frame, 1_000_000, &mut |_, _: &[u8]| {}))?;
+        let (port, frame) = frames.frame(rng);
+        without_panic("a frame", || worker.process(&dataplane, port, &frame, 1_000_000, &mut |_, _: &[u8]| {}))?;
     }
     Ok(())
 }
 
-/// Mutates one node of a tree.
-fn mutate(tree: &mut Value, dice: &mut SeededRng) {
-    let donor = {
-        let nodes = count(tree);
-        let mut at = dice.below(nodes);
-        nth(tree, &mut at).cloned().unwrap_or(Value::Null)
-    };
-    let mut at = dice.below(count(tree));
-    if let Some(node) = nth_mut(tree, &mut at) {
-        change(node, donor, dice);
-    }
-}
-
-fn change(node: &mut Value, donor: Value, dice: &mut SeededRng) {
+/// Mutates one random node of a tree. Some mutations insert a copy of another random node, the donor.
+fn mutate(tree: &mut Value, rng: &mut SeededRng) {
+    let nodes = count(tree);
+    let donor = nth(tree, &mut rng.below(nodes)).cloned().unwrap_or(Value::Null);
+    let Some(node) = nth_mut(tree, &mut rng.below(nodes)) else { return };
     match node {
-        Value::Array(all) if !all.is_empty() => match dice.below(5) {
-            0 => {
-                all.remove(dice.below(all.len()));
-            }
-            1 => {
-                let copy = all[dice.below(all.len())].clone();
-                all.insert(dice.below(all.len() + 1), copy);
-            }
-            2 => {
-                let (a, b) = (dice.below(all.len()), dice.below(all.len()));
-                all.swap(a, b);
-            }
-            3 => {
-                let at = dice.below(all.len());
-                all[at] = donor;
-            }
-            _ => all.truncate(dice.below(all.len())),
-        },
-        Value::Object(map) if !map.is_empty() => {
-            let keys: Vec<String> = map.keys().cloned().collect();
-            let (Some(key), Some(other)) = (dice.pick(&keys).cloned(), dice.pick(&keys).cloned()) else { return };
-            match dice.below(3) {
-                0 => {
-                    map.remove(&key);
-                }
-                1 => {
-                    map.insert(key, donor);
-                }
-                _ => {
-                    let value = map.get(&other).cloned().unwrap_or(Value::Null);
-                    map.insert(key, value);
-                }
-            }
-        }
-        Value::Number(n) => {
-            let n = n.as_i64().unwrap_or(0);
-            let around = [n.wrapping_add(1), n.wrapping_sub(1), n.wrapping_neg(), n.wrapping_mul(2)];
-            let far = [0, 1, -1, 7, 8, 64, 65, 128, 129, 1 << 16, 1 << 31, 1 << 32, i64::MAX, i64::MIN];
-            *node = json!(if dice.one_in(2) { around[dice.below(4)] } else { far[dice.below(far.len())] });
-        }
-        Value::String(text) => {
-            *node = match dice.below(6) {
-                0 => donor,
-                1 => json!(""),
-                2 => json!(format!("0x{}", "f".repeat(1 + dice.below(80)))),
-                3 => json!("-0x01"),
-                4 => json!(text.chars().skip(1).collect::<String>()),
-                _ => json!(format!("{text}{text}")),
-            }
-        }
-        Value::Bool(b) => *node = json!(!*b),
+        Value::Array(elements) if !elements.is_empty() => mutate_array(elements, donor, rng),
+        Value::Object(map) if !map.is_empty() => mutate_object(map, donor, rng),
+        Value::Number(number) => *node = json!(other_number(number.as_i64().unwrap_or(0), rng)),
+        Value::String(text) => *node = other_string(text, donor, rng),
+        Value::Bool(value) => *value = !*value,
         _ => *node = donor,
     }
 }
 
+fn mutate_array(elements: &mut Vec<Value>, donor: Value, rng: &mut SeededRng) {
+    let mutation = rng.below(5);
+    let at = rng.below(elements.len());
+    match mutation {
+        0 => drop(elements.remove(at)),
+        1 => elements.insert(rng.below(elements.len() + 1), elements[at].clone()),
+        2 => {
+            let other = rng.below(elements.len());
+            elements.swap(at, other);
+        }
+        3 => elements[at] = donor,
+        _ => elements.truncate(at),
+    }
+}
+
+fn mutate_object(map: &mut Map<String, Value>, donor: Value, rng: &mut SeededRng) {
+    let keys: Vec<String> = map.keys().cloned().collect();
+    let key = keys[rng.below(keys.len())].clone();
+    let other = &keys[rng.below(keys.len())];
+    match rng.below(3) {
+        0 => map.remove(&key),
+        1 => map.insert(key, donor),
+        _ => map.insert(key, map[other].clone()),
+    };
+}
+
+fn other_number(number: i64, rng: &mut SeededRng) -> i64 {
+    let near = [number.wrapping_add(1), number.wrapping_sub(1), number.wrapping_neg(), number.wrapping_mul(2)];
+    let choices: &[i64] = if rng.one_in(2) { &near } else { &EXTREME_NUMBERS };
+    choices[rng.below(choices.len())]
+}
+
+/// Strings in a program are names, or numbers in hexadecimal.
+fn other_string(text: &str, donor: Value, rng: &mut SeededRng) -> Value {
+    match rng.below(6) {
+        0 => donor,
+        1 => json!(""),
+        2 => json!(format!("0x{}", "f".repeat(1 + rng.below(80)))),
+        3 => json!("-0x01"),
+        4 => json!(text.chars().skip(1).collect::<String>()),
+        _ => json!(format!("{text}{text}")),
+    }
+}
+
+/// The number of nodes in a tree.
 fn count(node: &Value) -> usize {
     1 + match node {
         Value::Array(all) => all.iter().map(count).sum(),
@@ -142,6 +138,7 @@ fn count(node: &Value) -> usize {
     }
 }
 
+/// The node with the number `at` in pre-order. `at` counts down as nodes are passed.
 fn nth<'a>(node: &'a Value, at: &mut usize) -> Option<&'a Value> {
     if *at == 0 {
         return Some(node);
@@ -177,10 +174,10 @@ mod tests {
         let all: Vec<Value> = (0..7).filter_map(|n| nth(&tree, &mut { n }).cloned()).collect();
         assert_eq!(all.len(), 7);
         assert!(nth(&tree, &mut 7).is_none());
-        let dice = SeededRng::new(5);
+        let rng = SeededRng::new(5);
         let changed = (0..100).filter(|n| {
             let mut mutant = tree.clone();
-            mutate(&mut mutant, &mut dice.derive(*n));
+            mutate(&mut mutant, &mut rng.derive(*n));
             mutant != tree
         });
         assert!(changed.count() > 60);

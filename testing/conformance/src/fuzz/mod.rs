@@ -1,8 +1,7 @@
-//! Fuzzers of the loader, the packet path and the P4Runtime server. No input may make them panic, hang, or contradict
-//! themselves.
+//! Fuzzers of the embedded switch's loader ([`json`]) and of its packet path ([`packets`]). No input may make them panic, hang, or
+//! contradict themselves. The subcommand `fuzz` and the tests run a fuzzer's `round` through [`rounds`].
 //!
-//! Each fuzzer runs in rounds. The seed and the round's number determine a round, so these two numbers reproduce a
-//! finding.
+//! The seed and the round's number determine a round, so these two numbers reproduce a finding.
 
 pub mod json;
 pub mod packets;
@@ -27,18 +26,20 @@ pub enum Until {
 /// A failed round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
+    /// Its number.
     pub round: u64,
+    /// A description of the failure.
     pub what: String,
     /// The input; empty if there is none to keep.
     pub input: Vec<u8>,
 }
 
-/// Runs rounds from `first` on. Returns their number.
+/// Runs rounds from `first` on. Returns their number. A round fails with a description, and the input that has caused it.
 ///
 /// # Errors
 /// The first finding.
 pub fn rounds(
-    dice: &SeededRng,
+    rng: &SeededRng,
     first: u64,
     until: Until,
     mut round: impl FnMut(&mut SeededRng) -> Result<(), (String, Vec<u8>)>,
@@ -53,15 +54,16 @@ pub fn rounds(
         if done {
             return Ok(n - first);
         }
-        let at = Instant::now();
+
+        let round_began = Instant::now();
         let finding = |what: String, input: Vec<u8>| Finding { round: n, what, input };
-        match catch_unwind(AssertUnwindSafe(|| round(&mut dice.derive(n)))) {
+        match catch_unwind(AssertUnwindSafe(|| round(&mut rng.derive(n)))) {
             Ok(Ok(())) => {}
             Ok(Err((what, input))) => return Err(finding(what, input)),
             Err(panic) => return Err(finding(format!("a panic: {}", panic_message(&*panic)), Vec::new())),
         }
-        if at.elapsed() > LONGEST_ROUND {
-            return Err(finding(format!("it took {:?}", at.elapsed()), Vec::new()));
+        if round_began.elapsed() > LONGEST_ROUND {
+            return Err(finding(format!("it took {:?}", round_began.elapsed()), Vec::new()));
         }
         n += 1;
     }
@@ -84,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_finding_names_its_round_and_is_found_again_by_it() {
-        let odd = |dice: &mut SeededRng| if dice.one_in(5) { Err(("five".to_owned(), vec![5])) } else { Ok(()) };
+        let odd = |rng: &mut SeededRng| if rng.one_in(5) { Err(("five".to_owned(), vec![5])) } else { Ok(()) };
         let finding = rounds(&SeededRng::new(3), 0, Until::Rounds(1000), odd).unwrap_err();
         let again = rounds(&SeededRng::new(3), finding.round, Until::Rounds(1), odd).unwrap_err();
         assert_eq!(finding, again);

@@ -1,5 +1,7 @@
-//! Fuzzer of the packet path: no frame may cause a panic, and a program must give the same results with and without the
-//! optimizer, machine code and the flow cache.
+//! The fuzzer of the embedded switch's packet path: no frame may cause a panic, and a program must give the same results with and
+//! without the optimizer, machine code and the flow cache.
+//!
+//! Each round loads one program in several *variants*, writes the same random entries to all, and sends the same frames.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,11 +16,14 @@ use super::without_panic;
 use crate::generate::{ConstantPool, Frames, PORTS, ones};
 use crate::seeded_rng::SeededRng;
 use crate::stf::expect::hex;
+use crate::target::Frame;
 
 /// Frames of a round. Half of them repeat an earlier one, so that they find its record in the flow cache.
 const FRAMES: usize = 48;
 /// Frames between two writes to the tables.
 const FRAMES_PER_WRITE: usize = 16;
+/// Entries for each table in one such write.
+const ENTRIES_PER_WRITE: usize = 3;
 /// Maximum length of a random frame.
 const MAX_BYTES: usize = 300;
 /// Width of v1model's port numbers.
@@ -37,6 +42,7 @@ pub struct Subject {
 
 #[derive(Debug)]
 struct Compiled {
+    /// Without the optimizer, and with it and machine code.
     plain: Arc<Program>,
     machine_code: Arc<Program>,
 }
@@ -44,13 +50,14 @@ struct Compiled {
 impl Subject {
     /// Loads a program's JSON. `None` for a program with random numbers, because two of its runs may differ.
     pub fn new(name: &str, json: &[u8], tree: Value) -> Option<Self> {
-        let random = String::from_utf8_lossy(json).contains("modify_field_rng_uniform");
-        let frames = Frames::new(tree.clone());
-        (!random).then(|| Self {
+        if String::from_utf8_lossy(json).contains("modify_field_rng_uniform") {
+            return None;
+        }
+        Some(Self {
             name: name.to_owned(),
             json: json.to_vec(),
             pool: ConstantPool::new(&tree),
-            frames,
+            frames: Frames::new(tree),
             compiled: OnceLock::new(),
         })
     }
@@ -63,70 +70,93 @@ impl Subject {
     }
 }
 
-/// One round: entries and frames, through all forms of a program.
-///
-/// # Errors
-/// The difference or the panic, and the frame.
-pub fn round(subjects: &[Subject], dice: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
-    let Some(subject) = dice.pick(subjects) else { return Ok(()) };
-    let fail = |what: String| (format!("{}: {what}", subject.name), Vec::new());
-    let refused = |e: &LoadError| fail(format!("it does not load: {e}"));
-    let Compiled { plain, machine_code } = subject.compiled().map_err(refused)?;
+/// One way to run a program, with its own tables.
+struct Variant {
+    name: &'static str,
+    worker: Worker,
+    dataplane: Dataplane,
+}
+
+/// All variants of a program, with empty tables. The error is that of the loader.
+fn variants(subject: &Subject) -> Result<[Variant; 5], String> {
+    let Compiled { plain, machine_code } = subject.compiled().map_err(LoadError::to_string)?;
     // Not shared by rounds, because their packets together would give it machine code.
-    let interpreted = Program::compile_tiered(&subject.json, Target::default()).map_err(|e| refused(&e))?;
-    let forms = [
+    let interpreted = Program::compile_tiered(&subject.json, Target::default()).map_err(|error| error.to_string())?;
+
+    let settings = [
         ("without the optimizer", plain, FlowCaching::Off),
         ("without machine code", &interpreted, FlowCaching::On),
         ("without the flow cache", machine_code, FlowCaching::Off),
         ("with records", machine_code, FlowCaching::On),
         ("with hot paths", machine_code, FlowCaching::Forced),
     ];
-    let mut forms = forms.map(|(name, program, caching)| {
-        let dp = Dataplane::new(Arc::clone(program), Arc::new(FrozenClock));
-        (name, Worker::new(&dp).with_flow_cache(caching), dp)
-    });
-    let mut earlier: Vec<(u16, Vec<u8>)> = Vec::new();
+    Ok(settings.map(|(name, program, caching)| {
+        let dataplane = Dataplane::new(Arc::clone(program), Arc::new(FrozenClock));
+        Variant { name, worker: Worker::new(&dataplane).with_flow_cache(caching), dataplane }
+    }))
+}
+
+/// One round: entries and frames, through all forms of a program.
+///
+/// # Errors
+/// The difference or the panic, and the frame.
+pub fn round(subjects: &[Subject], rng: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
+    let Some(subject) = rng.pick(subjects) else { return Ok(()) };
+    let without_frame = |what: String| (format!("{}: {what}", subject.name), Vec::new());
+    let mut variants = variants(subject).map_err(|error| without_frame(format!("it does not load: {error}")))?;
+
+    let mut earlier: Vec<Frame> = Vec::new();
     for n in 0..FRAMES {
         if n % FRAMES_PER_WRITE == 0 {
-            fill(&forms.each_ref().map(|(_, _, dp)| dp), &subject.pool, 3, dice).map_err(fail)?;
+            let dataplanes = variants.each_ref().map(|variant| &variant.dataplane);
+            fill(&dataplanes, &subject.pool, ENTRIES_PER_WRITE, rng).map_err(without_frame)?;
         }
-        let (port, frame) = match dice.pick(&earlier).cloned().filter(|_| dice.one_in(2)) {
-            Some((port, frame)) => (port, damaged(frame, dice)),
-            None => frame(subject, dice),
+
+        let (port, frame) = match rng.pick(&earlier) {
+            Some((port, frame)) if rng.one_in(2) => (*port, damaged(frame.clone(), rng)),
+            _ => new_frame(subject, rng),
         };
-        let failed = |what: String| (format!("{}, port {port}: {what}", subject.name), frame.clone());
-        let mut results = Vec::new();
-        for (name, worker, dp) in &mut forms {
-            let mut sent = String::new();
-            let run =
-                || worker.process(dp, port, &frame, 1_000_000, &mut |p, f: &[u8]| sent += &format!("{p}:{} ", hex(f)));
-            without_panic("a frame", run).map_err(failed)?;
-            results.push((*name, sent, worker.stats()));
-        }
-        if results.iter().any(|(_, sent, stats)| (sent, stats) != (&results[0].1, &results[0].2)) {
-            return Err(failed(format!("the results differ: {results:#?}")));
+        if let Err(what) = process_in_all(&mut variants, port, &frame) {
+            return Err((format!("{}, port {port}: {what}", subject.name), frame));
         }
         earlier.push((port, frame));
     }
     Ok(())
 }
 
-/// A frame that the parser accepts, or random bytes.
-fn frame(subject: &Subject, dice: &mut SeededRng) -> (u16, Vec<u8>) {
-    if dice.one_in(8) {
-        let length = dice.below(MAX_BYTES);
-        return (dice.pick(&PORTS).copied().unwrap_or(0), dice.bytes(length));
+/// Runs a frame in each variant. Fails unless all send the same frames, and have the same statistics.
+fn process_in_all(variants: &mut [Variant], port: u16, frame: &[u8]) -> Result<(), String> {
+    let mut results = Vec::new();
+    for Variant { name, worker, dataplane } in variants {
+        let mut sent = String::new();
+        let mut send = |port, frame: &[u8]| sent += &format!("{port}:{} ", hex(frame));
+        without_panic("a frame", || worker.process(dataplane, port, frame, 1_000_000, &mut send))?;
+        results.push((*name, sent, worker.stats()));
     }
-    let (port, frame) = subject.frames.frame(dice);
-    (port, damaged(frame, dice))
+
+    let (_, first_sent, first_stats) = &results[0];
+    if results.iter().any(|(_, sent, stats)| sent != first_sent || stats != first_stats) {
+        return Err(format!("the results differ: {results:#?}"));
+    }
+    Ok(())
+}
+
+/// A frame that the parser accepts, or random bytes.
+fn new_frame(subject: &Subject, rng: &mut SeededRng) -> Frame {
+    if rng.one_in(8) {
+        let length = rng.below(MAX_BYTES);
+        return (rng.pick(&PORTS).copied().unwrap_or(0), rng.bytes(length));
+    }
+    let (port, frame) = subject.frames.frame(rng);
+    (port, damaged(frame, rng))
 }
 
 /// The frame, sometimes with a few other bytes.
-fn damaged(mut frame: Vec<u8>, dice: &mut SeededRng) -> Vec<u8> {
-    if dice.one_in(4) && !frame.is_empty() {
-        for _ in 0..1 + dice.below(3) {
-            let at = dice.below(frame.len());
-            frame[at] = dice.next_u64() as u8;
+fn damaged(mut frame: Vec<u8>, rng: &mut SeededRng) -> Vec<u8> {
+    if rng.one_in(4) && !frame.is_empty() {
+        for _ in 0..1 + rng.below(3) {
+            let at = rng.below(frame.len());
+            frame[at] = rng.next_u64() as u8;
         }
     }
     frame
@@ -137,17 +167,17 @@ fn damaged(mut frame: Vec<u8>, dice: &mut SeededRng) -> Vec<u8> {
 /// # Errors
 /// Answers that differ.
 pub(super) fn fill(
-    dps: &[&Dataplane],
+    dataplanes: &[&Dataplane],
     pool: &ConstantPool,
     per_table: usize,
-    dice: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Result<(), String> {
-    let Some(first) = dps.first() else { return Ok(()) };
+    let Some(first) = dataplanes.first() else { return Ok(()) };
     let program = Arc::clone(first.program());
     for table in 0..program.tables().len() {
         for _ in 0..per_table {
-            let Some(spec) = entry(&program, table, pool, dice) else { break };
-            let answers: Vec<_> = dps.iter().map(|dp| dp.insert(TableIx(table), &spec)).collect();
+            let Some(spec) = entry(&program, table, pool, rng) else { break };
+            let answers: Vec<_> = dataplanes.iter().map(|dataplane| dataplane.insert(TableIx(table), &spec)).collect();
             if answers.iter().any(|a| *a != answers[0]) {
                 return Err(format!("{spec:?} is answered in different ways: {answers:?}"));
             }
@@ -156,44 +186,58 @@ pub(super) fn fill(
     Ok(())
 }
 
-fn entry(program: &Program, table: usize, pool: &ConstantPool, dice: &mut SeededRng) -> Option<EntrySpec> {
+/// A random entry for a table; `None` if the table has no action.
+fn entry(program: &Program, table: usize, pool: &ConstantPool, rng: &mut SeededRng) -> Option<EntrySpec> {
     let info = &program.tables()[table];
     let mut key = Vec::new();
     for field in &info.key {
-        let mut left = dice.below(field.width as usize + 1) as u32;
-        let anything = dice.one_in(3);
-        // Fields of more than 128 bits are generated in parts.
-        for width in pieces(field.width) {
-            let all = ones(width);
-            let value = pool.value(width, dice);
-            key.push(match field.kind {
-                MatchKind::Exact => MatchValue::Exact(value),
-                MatchKind::Lpm => {
-                    let prefix_len = left.min(width);
-                    left -= prefix_len;
-                    let mask = if prefix_len == 0 { 0 } else { all << (width - prefix_len) & all };
-                    MatchValue::Lpm { value: value & mask, prefix_len }
-                }
-                MatchKind::Ternary => {
-                    let mask = if dice.one_in(2) { all } else { pool.value(width, dice) };
-                    MatchValue::Ternary { value: value & mask, mask }
-                }
-                MatchKind::Range => {
-                    let other = pool.value(width, dice);
-                    MatchValue::Range { low: value.min(other), high: value.max(other) }
-                }
-                MatchKind::Optional => MatchValue::Optional((!anything).then_some(value)),
-            });
+        key.extend(field_match(field.kind, field.width, pool, rng));
+    }
+
+    let action = *rng.pick(&info.actions)?;
+    let mut args = Vec::new();
+    for width in program.actions().get(action.0)?.params.iter().flat_map(|param| pieces(param.width)) {
+        // An argument of this width is probably a port, and most frames should leave at one that exists.
+        if width == PORT_BITS && !rng.one_in(8) {
+            args.push(rng.pick(&PORTS).copied().unwrap_or(0).into());
+        } else {
+            args.push(pool.value(width, rng));
         }
     }
-    let action = *dice.pick(&info.actions)?;
-    let params = &program.actions().get(action.0)?.params;
-    let args = params.iter().flat_map(|p| pieces(p.width)).map(|width| match width {
-        PORT_BITS if !dice.one_in(8) => dice.pick(&PORTS).copied().unwrap_or(0).into(),
-        width => pool.value(width, dice),
-    });
-    let args = args.collect();
+
     // Unique, because the order of equal priorities is unspecified.
-    let priority = if info.needs_priority { 1 + dice.below(1 << 20) as i32 } else { 0 };
+    let priority = if info.needs_priority { 1 + rng.below(1 << 20) as i32 } else { 0 };
     Some(EntrySpec { key, priority, action: ActionCall { action, args } })
+}
+
+/// A random match of one key field, with one value for each piece of at most 128 bits.
+fn field_match(kind: MatchKind, field_width: u32, pool: &ConstantPool, rng: &mut SeededRng) -> Vec<MatchValue> {
+    let mut prefix_left = rng.below(field_width as usize + 1) as u32;
+    let is_wildcard = rng.one_in(3);
+
+    let mut values = Vec::new();
+    for width in pieces(field_width) {
+        let all = ones(width);
+        let value = pool.value(width, rng);
+        values.push(match kind {
+            MatchKind::Exact => MatchValue::Exact(value),
+            MatchKind::Lpm => {
+                let prefix_len = prefix_left.min(width);
+                prefix_left -= prefix_len;
+                let mask = if prefix_len == 0 { 0 } else { all << (width - prefix_len) & all };
+                MatchValue::Lpm { value: value & mask, prefix_len }
+            }
+            MatchKind::Ternary => {
+                let mask = if rng.one_in(2) { all } else { pool.value(width, rng) };
+                MatchValue::Ternary { value: value & mask, mask }
+            }
+            MatchKind::Range => {
+                let other = pool.value(width, rng);
+                MatchValue::Range { low: value.min(other), high: value.max(other) }
+            }
+            MatchKind::Optional if is_wildcard => MatchValue::Optional(None),
+            MatchKind::Optional => MatchValue::Optional(Some(value)),
+        });
+    }
+    values
 }

@@ -1,10 +1,12 @@
-//! Bit strings of frames, most significant bit first.
+//! The bits of a frame under construction, most significant first. The frame generator needs them singly, because the fields of a
+//! P4 header may have any width.
 
 /// A bit string that can be modified at any position.
 #[derive(Debug, Clone, Default)]
 pub struct BitString(Vec<bool>);
 
 impl BitString {
+    /// The number of bits.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -14,7 +16,7 @@ impl BitString {
         self.0.extend((0..width).rev().map(|bit| bit < 128 && value >> bit & 1 == 1));
     }
 
-    /// Overwrites bits; those beyond the end are ignored.
+    /// Overwrites `width` bits from position `at` with a number. Bits beyond the end are ignored.
     pub fn set(&mut self, at: usize, width: usize, value: u128) {
         for (n, bit) in (0..width).rev().enumerate() {
             if let Some(place) = self.0.get_mut(at + n) {
@@ -23,7 +25,7 @@ impl BitString {
         }
     }
 
-    /// `width` bits from position `at`.
+    /// `width` bits from position `at`, or fewer at the end.
     pub fn slice(&self, at: usize, width: usize) -> &[bool] {
         let end = (at + width).min(self.0.len());
         self.0.get(at..end).unwrap_or(&[])
@@ -36,13 +38,17 @@ impl BitString {
         }
     }
 
+    /// Appends bits.
     pub fn extend(&mut self, bits: &[bool]) {
         self.0.extend_from_slice(bits);
     }
 
     /// As bytes; the last one is padded with zeros.
     pub fn bytes(&self) -> Vec<u8> {
-        let byte = |bits: &[bool]| (0..8).fold(0, |n, at| n << 1 | u8::from(bits.get(at).copied().unwrap_or(false)));
-        self.0.chunks(8).map(byte).collect()
+        let mut bytes = vec![0; self.0.len().div_ceil(8)];
+        for (at, bit) in self.0.iter().enumerate() {
+            bytes[at / 8] |= u8::from(*bit) << (7 - at % 8);
+        }
+        bytes
     }
 }

@@ -1,4 +1,7 @@
-//! Generates table entries from a program's P4Info.
+//! Generates P4Runtime entities from a program's P4Info, for the search in `explore`: table entries, and the groups and members that
+//! they may refer to. An entry is either [random](random_entry), or is [made for a key](entry_for) that a frame has looked up.
+//!
+//! A field of 9 bits is taken for a port, and usually gets one that exists, so that frames leave the switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +12,8 @@ use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::p4::v1::field_match::{Exact, FieldMatchType, Lpm, Optional, Range, Ternary};
 use dmux_p4rt::p4::v1::table_action::Type;
 use dmux_p4rt::p4::v1::{
-    Action, ActionProfileGroup, ActionProfileMember, FieldMatch, TableAction, TableEntry, action, action_profile_group,
+    Action, ActionProfileGroup, ActionProfileMember, FieldMatch, Replica, TableAction, TableEntry, action,
+    action_profile_group,
 };
 use num_bigint::BigUint;
 
@@ -59,8 +63,8 @@ impl Values {
     }
 
     /// A random value of a width, if there is any.
-    pub(super) fn pick(&self, width: u32, dice: &mut SeededRng) -> Option<u128> {
-        self.0.get(&width).and_then(|known| dice.pick(known).copied())
+    pub(super) fn pick(&self, width: u32, rng: &mut SeededRng) -> Option<u128> {
+        self.0.get(&width).and_then(|known| rng.pick(known).copied())
     }
 
     /// Adds the keys and arguments of an entry.
@@ -78,6 +82,7 @@ impl Values {
             };
             self.add(field.bitwidth.unsigned_abs(), bytes);
         }
+
         let Some(Type::Action(call)) = entry.action.as_ref().and_then(|a| a.r#type.as_ref()) else { return };
         let Some(action) = info.actions.iter().find(|a| id(a.preamble.as_ref()) == call.action_id) else { return };
         for (param, given) in action.params.iter().zip(&call.params) {
@@ -88,73 +93,105 @@ impl Values {
 
 /// Entities that table entries may refer to: multicast groups and clone sessions (if the program uses them), members
 /// and groups of action profiles.
-pub(super) fn first(info: &P4Info, pool: &ConstantPool, replication: bool, dice: &mut SeededRng) -> Vec<Entity> {
+pub(super) fn prerequisites(info: &P4Info, pool: &ConstantPool, replication: bool, rng: &mut SeededRng) -> Vec<Entity> {
     let mut all = Vec::new();
-    for n in 1..=if replication { REPLICATIONS } else { 0 } {
-        let mut replicas = |n: usize| -> Vec<_> {
-            let ports: BTreeSet<u16> = (0..n).filter_map(|_| dice.pick(&PORTS).copied()).collect();
-            ports.into_iter().zip(1..).map(|(port, rid)| replica(rid, port)).collect()
-        };
-        all.push(multicast(n, replicas(3)));
-        all.push(clone_session(n, replicas(1)));
+    if replication {
+        for n in 1..=REPLICATIONS {
+            all.push(multicast(n, replicas(3, rng)));
+            all.push(clone_session(n, replicas(1, rng)));
+        }
     }
     for profile in &info.action_profiles {
-        profile_entries(info, profile, pool, dice, &mut all);
+        profile_entries(info, profile, pool, rng, &mut all);
     }
     all
 }
 
+/// Replicas to at most `most` different ports.
+fn replicas(most: usize, rng: &mut SeededRng) -> Vec<Replica> {
+    let ports: BTreeSet<u16> = (0..most).map(|_| random_port(rng)).collect();
+    ports.into_iter().zip(1..).map(|(port, rid)| replica(rid, port)).collect()
+}
+
+fn random_port(rng: &mut SeededRng) -> u16 {
+    rng.pick(&PORTS).copied().unwrap_or(0)
+}
+
+/// The id of an object of the P4Info.
 pub(super) fn id(preamble: Option<&info::Preamble>) -> u32 {
     preamble.map_or(0, |p| p.id)
 }
 
-fn call(info: &P4Info, ids: &[u32], near: &Values, pool: &ConstantPool, dice: &mut SeededRng) -> Option<Action> {
-    let action_id = *dice.pick(ids)?;
-    let action = info.actions.iter().find(|a| id(a.preamble.as_ref()) == action_id)?;
-    let params = action.params.iter().map(|p| {
-        let value = if p.bitwidth == PORT_BITS && !dice.one_in(8) {
-            dice.pick(&PORTS).copied().unwrap_or(0).into()
+/// A call of one of the actions with these ids. Its arguments are often taken from `known_values`.
+fn random_call(
+    info: &P4Info,
+    ids: &[u32],
+    known_values: &Values,
+    pool: &ConstantPool,
+    rng: &mut SeededRng,
+) -> Option<Action> {
+    let action_id = *rng.pick(ids)?;
+    let action = info.actions.iter().find(|action| id(action.preamble.as_ref()) == action_id)?;
+
+    let mut params = Vec::new();
+    for param in &action.params {
+        let width = param.bitwidth.unsigned_abs();
+        let value = if param.bitwidth == PORT_BITS && !rng.one_in(8) {
+            random_port(rng).into()
+        } else if rng.one_in(2)
+            && let Some(known) = known_values.pick(width, rng)
+        {
+            known.into()
         } else {
-            let width = p.bitwidth.unsigned_abs();
-            let near = if dice.one_in(2) { near.pick(width, dice) } else { None };
-            near.map_or_else(|| wide(width, pool, dice), BigUint::from)
+            wide_value(width, pool, rng)
         };
-        action::Param { param_id: p.id, value: value.to_bytes_be() }
-    });
-    Some(Action { action_id, params: params.collect() })
+        params.push(action::Param { param_id: param.id, value: value.to_bytes_be() });
+    }
+    Some(Action { action_id, params })
 }
 
 /// A value of any width, concatenated from values of 128 bits.
-fn wide(width: u32, pool: &ConstantPool, dice: &mut SeededRng) -> BigUint {
-    let mut value = BigUint::from(pool.value(width.min(128), dice));
+fn wide_value(width: u32, pool: &ConstantPool, rng: &mut SeededRng) -> BigUint {
+    let mut value = BigUint::from(pool.value(width.min(128), rng));
     let mut left = width.saturating_sub(128);
     while left > 0 {
-        value = value << 128 | BigUint::from(pool.value(128, dice));
+        value = value << 128 | BigUint::from(pool.value(128, rng));
         left = left.saturating_sub(128);
     }
-    value & ((BigUint::from(1u8) << width) - 1u8)
+    value & all_ones(width)
 }
 
+fn all_ones(width: u32) -> BigUint {
+    (BigUint::from(1u8) << width) - 1u8
+}
+
+/// The ids of the actions that a table's entries may have.
 fn entry_actions(table: &info::Table) -> Vec<u32> {
     table.action_refs.iter().filter(|a| a.scope != Scope::DefaultOnly as i32).map(|a| a.id).collect()
 }
 
+/// Adds the members of an action profile to `all`, and its groups if it has a selector.
 fn profile_entries(
     info: &P4Info,
     profile: &info::ActionProfile,
     pool: &ConstantPool,
-    dice: &mut SeededRng,
+    rng: &mut SeededRng,
     all: &mut Vec<Entity>,
 ) {
     let action_profile_id = id(profile.preamble.as_ref());
     let table = info.tables.iter().find(|t| t.implementation_id == action_profile_id);
     let Some(ids) = table.map(entry_actions) else { return };
+
     for member_id in 1..=MEMBERS {
-        let action = call(info, &ids, &Values::default(), pool, dice);
+        let action = random_call(info, &ids, &Values::default(), pool, rng);
         all.push(Entity::ActionProfileMember(ActionProfileMember { action_profile_id, member_id, action }));
     }
-    for group_id in 1..=if profile.with_selector { GROUPS } else { 0 } {
-        let members: BTreeSet<u32> = (0..3).map(|_| 1 + dice.below(MEMBERS as usize) as u32).collect();
+
+    if !profile.with_selector {
+        return;
+    }
+    for group_id in 1..=GROUPS {
+        let members: BTreeSet<u32> = (0..3).map(|_| 1 + rng.below(MEMBERS as usize) as u32).collect();
         let member = |member_id| action_profile_group::Member { member_id, weight: 1, ..Default::default() };
         all.push(Entity::ActionProfileGroup(ActionProfileGroup {
             action_profile_id,
@@ -170,134 +207,158 @@ pub(super) fn random_entry(
     info: &P4Info,
     table: &info::Table,
     pool: &ConstantPool,
-    dice: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Option<TableEntry> {
-    let fields = table.match_fields.iter().map(|f| field(f, pool, dice)).collect::<Option<Vec<_>>>()?;
-    entry(info, table, fields, &Values::default(), pool, dice)
+    let mut fields = Vec::new();
+    for field in &table.match_fields {
+        let matched = random_match(field, pool, rng).ok()?;
+        fields.extend(matched.map(|matched| FieldMatch { field_id: field.id, field_match_type: Some(matched) }));
+    }
+    entry(info, table, fields, &Values::default(), pool, rng)
 }
 
-/// An entry that matches a key. Its arguments are often values of `near`.
+/// An entry that matches a key. Its arguments are often values of `known_values`.
 pub(super) fn entry_for(
     info: &P4Info,
     table: &info::Table,
     key: &[BigUint],
-    near: &Values,
+    known_values: &Values,
     pool: &ConstantPool,
-    dice: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Option<TableEntry> {
-    let matching = |(f, value): (&info::MatchField, &BigUint)| field_for(f, value, dice);
-    let fields = table.match_fields.iter().zip(key).map(matching).collect::<Option<Vec<_>>>()?;
-    entry(info, table, fields, near, pool, dice)
+    let mut fields = Vec::new();
+    for (field, value) in table.match_fields.iter().zip(key) {
+        let matched = match_for(field, value, rng).ok()?;
+        fields.extend(matched.map(|matched| FieldMatch { field_id: field.id, field_match_type: Some(matched) }));
+    }
+    entry(info, table, fields, known_values, pool, rng)
 }
 
+/// An entry with these matches, a random action and a random priority.
 fn entry(
     info: &P4Info,
     table: &info::Table,
-    fields: Vec<Option<FieldMatch>>,
-    near: &Values,
+    fields: Vec<FieldMatch>,
+    known_values: &Values,
     pool: &ConstantPool,
-    dice: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Option<TableEntry> {
-    let fields: Vec<FieldMatch> = fields.into_iter().flatten().collect();
     // An entry that matches everything would hide all others.
     if fields.is_empty() {
         return None;
     }
-    let prioritised = table
-        .match_fields
-        .iter()
-        .any(|f| [MatchType::Ternary, MatchType::Range, MatchType::Optional].iter().any(|kind| is(f, *kind)));
+
     let action = if table.implementation_id == 0 {
-        Type::Action(call(info, &entry_actions(table), near, pool, dice)?)
+        Type::Action(random_call(info, &entry_actions(table), known_values, pool, rng)?)
     } else {
-        let profiles = &info.action_profiles;
-        let profile = profiles.iter().find(|p| id(p.preamble.as_ref()) == table.implementation_id);
-        if profile.is_some_and(|p| p.with_selector) && dice.one_in(2) {
-            Type::ActionProfileGroupId(1 + dice.below(GROUPS as usize) as u32)
+        let profile =
+            info.action_profiles.iter().find(|profile| id(profile.preamble.as_ref()) == table.implementation_id);
+        if profile.is_some_and(|profile| profile.with_selector) && rng.one_in(2) {
+            Type::ActionProfileGroupId(1 + rng.below(GROUPS as usize) as u32)
         } else {
-            Type::ActionProfileMemberId(1 + dice.below(MEMBERS as usize) as u32)
+            Type::ActionProfileMemberId(1 + rng.below(MEMBERS as usize) as u32)
         }
     };
+
+    let mut kinds = table.match_fields.iter().map(match_kind);
+    let needs_priority = kinds.any(|kind| matches!(kind, MatchType::Ternary | MatchType::Range | MatchType::Optional));
     Some(TableEntry {
         table_id: id(table.preamble.as_ref()),
         r#match: fields,
-        priority: if prioritised { 1 + dice.below(1000) as i32 } else { 0 },
+        priority: if needs_priority { 1 + rng.below(1000) as i32 } else { 0 },
         action: Some(TableAction { r#type: Some(action) }),
         ..Default::default()
     })
 }
 
-/// A match of a field that includes the value.
-fn field_for(field: &info::MatchField, value: &BigUint, dice: &mut SeededRng) -> Option<Option<FieldMatch>> {
+/// A field has a match kind that P4Runtime does not define.
+struct UnsupportedKind;
+
+/// A match of a field that includes the value. `None` is a wildcard, which P4Runtime writes by omitting the field.
+fn match_for(
+    field: &info::MatchField,
+    value: &BigUint,
+    rng: &mut SeededRng,
+) -> Result<Option<FieldMatchType>, UnsupportedKind> {
     let width = field.bitwidth.unsigned_abs();
-    let exactly = dice.one_in(2);
-    let behind = if exactly { 0 } else { dice.below(width as usize / 2 + 1) as u32 };
-    let all = (BigUint::from(1u8) << width) - 1u8;
-    let (part, mask) = (value >> behind << behind, &all >> behind << behind);
-    let written = |n: &BigUint| n.to_bytes_be();
-    let kind = if is(field, MatchType::Exact) {
-        Some(FieldMatchType::Exact(Exact { value: written(value) }))
-    } else if is(field, MatchType::Lpm) {
-        prefix(value, width, behind)
-    } else if is(field, MatchType::Ternary) {
-        let ternary = Ternary { value: written(&part), mask: written(&mask) };
-        (!dice.one_in(3)).then_some(FieldMatchType::Ternary(ternary))
-    } else if is(field, MatchType::Range) {
-        let high = if exactly { value.clone() } else { (value + 2u8).min(all.clone()) };
-        let range = Range { low: written(&part), high: written(&high) };
-        (part != BigUint::ZERO || high != all).then_some(FieldMatchType::Range(range))
-    } else if is(field, MatchType::Optional) {
-        exactly.then(|| FieldMatchType::Optional(Optional { value: written(value) }))
-    } else {
-        return None;
+    let is_exact = rng.one_in(2);
+    let ignored_bits = if is_exact { 0 } else { rng.below(width as usize / 2 + 1) as u32 };
+    let upper_part = value >> ignored_bits << ignored_bits;
+
+    let matched = match match_kind(field) {
+        MatchType::Exact => Some(FieldMatchType::Exact(Exact { value: value.to_bytes_be() })),
+        MatchType::Lpm => prefix(value, width, ignored_bits),
+        MatchType::Ternary if rng.one_in(3) => None,
+        MatchType::Ternary => Some(ternary(&upper_part, &(all_ones(width) >> ignored_bits << ignored_bits))),
+        MatchType::Range => {
+            let high = if is_exact { value.clone() } else { (value + 2u8).min(all_ones(width)) };
+            range(&upper_part, &high, width)
+        }
+        MatchType::Optional if is_exact => Some(FieldMatchType::Optional(Optional { value: value.to_bytes_be() })),
+        MatchType::Optional => None,
+        MatchType::Unspecified => return Err(UnsupportedKind),
     };
-    Some(kind.map(|kind| FieldMatch { field_id: field.id, field_match_type: Some(kind) }))
+    Ok(matched)
 }
 
-/// A prefix of a value without its last `behind` bits. `None` (any value) if nothing is left, and for a key whose width
+fn ternary(value: &BigUint, mask: &BigUint) -> FieldMatchType {
+    FieldMatchType::Ternary(Ternary { value: value.to_bytes_be(), mask: mask.to_bytes_be() })
+}
+
+/// `None` (any value) if the range has all values of this width.
+fn range(low: &BigUint, high: &BigUint, width: u32) -> Option<FieldMatchType> {
+    if *low == BigUint::ZERO && *high == all_ones(width) {
+        return None;
+    }
+    Some(FieldMatchType::Range(Range { low: low.to_bytes_be(), high: high.to_bytes_be() }))
+}
+
+/// A prefix of a value without its last `ignored_bits` bits. `None` (any value) if nothing is left, and for a key whose width
 /// is not a multiple of 8, because BMv2 counts such a prefix from the start of a whole byte and compares fewer bits.
-fn prefix(value: &BigUint, width: u32, behind: u32) -> Option<FieldMatchType> {
-    let prefix_len = width.checked_sub(behind).filter(|len| *len > 0 && width.is_multiple_of(8))?;
-    let value = (value >> behind << behind).to_bytes_be();
+fn prefix(value: &BigUint, width: u32, ignored_bits: u32) -> Option<FieldMatchType> {
+    let prefix_len = width.checked_sub(ignored_bits).filter(|len| *len > 0 && width.is_multiple_of(8))?;
+    let value = (value >> ignored_bits << ignored_bits).to_bytes_be();
     Some(FieldMatchType::Lpm(Lpm { value, prefix_len: prefix_len.cast_signed() }))
 }
 
-fn is(field: &info::MatchField, kind: MatchType) -> bool {
-    field.r#match == Some(Match::MatchType(kind as i32))
+fn match_kind(field: &info::MatchField) -> MatchType {
+    match field.r#match {
+        Some(Match::MatchType(kind)) => MatchType::try_from(kind).unwrap_or(MatchType::Unspecified),
+        _ => MatchType::Unspecified,
+    }
 }
 
-/// A random match of a field; `Some(None)` for any value, `None` for an unsupported match kind.
-fn field(field: &info::MatchField, pool: &ConstantPool, dice: &mut SeededRng) -> Option<Option<FieldMatch>> {
+/// A random match of a field. `None` is a wildcard.
+fn random_match(
+    field: &info::MatchField,
+    pool: &ConstantPool,
+    rng: &mut SeededRng,
+) -> Result<Option<FieldMatchType>, UnsupportedKind> {
     let width = field.bitwidth.unsigned_abs();
-    let value = if width == PORT_BITS.unsigned_abs() && !dice.one_in(4) {
-        dice.pick(&PORTS).copied().unwrap_or(0).into()
-    } else {
-        wide(width, pool, dice)
+    let takes_port = width == PORT_BITS.unsigned_abs() && !rng.one_in(4);
+    let value = if takes_port { random_port(rng).into() } else { wide_value(width, pool, rng) };
+    let is_wildcard = rng.one_in(3);
+
+    let matched = match match_kind(field) {
+        MatchType::Exact => Some(FieldMatchType::Exact(Exact { value: value.to_bytes_be() })),
+        MatchType::Lpm => {
+            let ignored_bits = if rng.one_in(2) { 0 } else { rng.below(width as usize + 1) as u32 };
+            prefix(&value, width, ignored_bits)
+        }
+        MatchType::Ternary => {
+            let mask = if rng.one_in(2) { all_ones(width) } else { wide_value(width, pool, rng) };
+            if is_wildcard || mask == BigUint::ZERO { None } else { Some(ternary(&(value & &mask), &mask)) }
+        }
+        MatchType::Range => {
+            let other = wide_value(width, pool, rng);
+            let (low, high) = if value <= other { (value, other) } else { (other, value) };
+            if is_wildcard { None } else { range(&low, &high, width) }
+        }
+        MatchType::Optional if is_wildcard => None,
+        MatchType::Optional => Some(FieldMatchType::Optional(Optional { value: value.to_bytes_be() })),
+        MatchType::Unspecified => return Err(UnsupportedKind),
     };
-    let all = (BigUint::from(1u8) << width) - 1u8;
-    let anything = dice.one_in(3);
-    let written = |n: &BigUint| n.to_bytes_be();
-    let kind = if is(field, MatchType::Exact) {
-        Some(FieldMatchType::Exact(Exact { value: written(&value) }))
-    } else if is(field, MatchType::Lpm) {
-        let behind = if dice.one_in(2) { 0 } else { dice.below(width as usize + 1) as u32 };
-        prefix(&value, width, behind)
-    } else if is(field, MatchType::Ternary) {
-        let mask = if dice.one_in(2) { all } else { wide(width, pool, dice) };
-        let ternary = Ternary { value: written(&(value & &mask)), mask: written(&mask) };
-        (mask != BigUint::ZERO && !anything).then_some(FieldMatchType::Ternary(ternary))
-    } else if is(field, MatchType::Range) {
-        let other = wide(width, pool, dice);
-        let (low, high) = if value <= other { (value, other) } else { (other, value) };
-        let range = Range { low: written(&low), high: written(&high) };
-        let anything = anything || low == BigUint::ZERO && high == all;
-        (!anything).then_some(FieldMatchType::Range(range))
-    } else if is(field, MatchType::Optional) {
-        (!anything).then(|| FieldMatchType::Optional(Optional { value: written(&value) }))
-    } else {
-        return None;
-    };
-    Some(kind.map(|kind| FieldMatch { field_id: field.id, field_match_type: Some(kind) }))
+    Ok(matched)
 }
 
 #[cfg(test)]
@@ -306,7 +367,7 @@ mod tests {
 
     #[test]
     fn prefixes_are_those_that_mean_the_same_to_bmv2() {
-        let made = |value: u32, width, behind| match prefix(&value.into(), width, behind) {
+        let made = |value: u32, width, ignored_bits| match prefix(&value.into(), width, ignored_bits) {
             Some(FieldMatchType::Lpm(lpm)) => Some((lpm.value, lpm.prefix_len)),
             _ => None,
         };

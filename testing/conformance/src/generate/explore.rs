@@ -6,9 +6,10 @@
 //! Frames and entries that lead to an array index out of bounds are excluded, because BMv2 may crash
 //! (docs/reference/bmv2-differences.md).
 //!
-//! The search selects inputs only; it does not determine expected results.
+//! Coverage is a set of *points*: parser states, outcomes of conditions, and tables with their actions. A *sketch* is a frame
+//! with the positions of its fields. The search selects inputs only; it does not determine expected results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use dmux_p4rt::client::delete;
@@ -17,9 +18,10 @@ use dmux_p4rt::p4::v1::TableEntry;
 use dmux_p4rt::p4::v1::entity::Entity;
 use serde_json::Value;
 
-use super::entries::{Entries, Values, entry_for, first, id, random_entry};
-use super::frame_path::{FramePath, TracedProgram};
+use super::entries::{Entries, Values, entry_for, id, prerequisites, random_entry};
+use super::frame_path::{FramePath, Lookup, TracedProgram};
 use super::frames::{Frames, Sketch};
+use super::json::list;
 use super::{ConstantPool, Coverage};
 use crate::program::Program;
 use crate::seeded_rng::SeededRng;
@@ -50,13 +52,15 @@ pub fn explore(
     pool: &ConstantPool,
     replication: bool,
     count: usize,
-    dice: &SeededRng,
+    rng: &SeededRng,
 ) -> Result<(Entries, Vec<Frame>)> {
-    let mut search = Search::new(program, frames, pool, replication, dice)?;
-    search.tries(TRIES, dice);
-    search.some_entries(&mut dice.derive(1));
+    let mut search = Search::new(program, frames, pool, replication, rng)?;
+    search.tries(TRIES, rng);
+    search.add_random_entries(&mut rng.derive(1));
+
+    // Each part of the search has a generator of its own: 0 and 1 for entries, then one for each try and for each frame.
     let from = 2 + TRIES as u64;
-    let chosen = (from..from + count as u64).map(|n| search.choose(&mut dice.derive(n))).collect();
+    let chosen = (from..from + count as u64).map(|n| search.choose(&mut rng.derive(n))).collect();
     Ok((search.entries, chosen))
 }
 
@@ -65,31 +69,33 @@ pub fn explore(
 /// # Errors
 /// The embedded switch refuses the program.
 pub fn coverage(program: &Program, entries: &Entries, frames: &[Frame]) -> Result<Coverage> {
-    let mut watched = TracedProgram::new(program, 1)?;
+    let mut traced = TracedProgram::new(program, 1)?;
     for entity in entries.all() {
-        watched.insert(entity);
+        traced.insert(entity);
     }
     let mut coverage = Coverage::of(&program.info, &program.tree()?);
     for (port, frame) in frames {
-        let way = watched.run(*port, frame);
-        for lookup in &way.lookups {
+        let path = traced.run(*port, frame);
+        for lookup in &path.lookups {
             coverage.add(&lookup.table, lookup.hit, lookup.action.as_deref());
         }
-        for state in way.points.iter().filter_map(|p| p.strip_prefix("parser state ")) {
+        for state in path.points.iter().filter_map(|p| p.strip_prefix("parser state ")) {
             coverage.states.entry(state.to_owned()).and_modify(|seen| *seen = true);
         }
     }
     Ok(coverage)
 }
 
+/// The state of the search for one case.
 struct Search<'a> {
     info: &'a P4Info,
     frames: &'a Frames,
     pool: &'a ConstantPool,
-    watched: TracedProgram,
+    traced: TracedProgram,
     entries: Entries,
     /// Keys and arguments of entries, which are used as field values so that frames hit them.
     values: Values,
+    /// All points that have been reached.
     seen: BTreeSet<String>,
     /// Frames with new coverage, in order of discovery.
     kept: Vec<Kept>,
@@ -99,6 +105,7 @@ struct Search<'a> {
 struct Kept {
     sketch: Sketch,
     frame: Frame,
+    /// The points that it reaches with the current entries.
     points: BTreeSet<String>,
 }
 
@@ -108,36 +115,37 @@ impl<'a> Search<'a> {
         frames: &'a Frames,
         pool: &'a ConstantPool,
         replication: bool,
-        dice: &SeededRng,
+        rng: &SeededRng,
     ) -> Result<Self> {
-        let first = first(&program.info, pool, replication, &mut dice.derive(0));
+        let first = prerequisites(&program.info, pool, replication, &mut rng.derive(0));
         let search = Self {
             info: &program.info,
             frames,
             pool,
-            watched: TracedProgram::new(program, 1)?,
+            traced: TracedProgram::new(program, 1)?,
             entries: Entries { first, tables: Vec::new() },
             values: Values::default(),
             seen: BTreeSet::new(),
             kept: Vec::new(),
         };
         for entity in &search.entries.first {
-            search.watched.insert(entity.clone());
+            search.traced.insert(entity.clone());
         }
         Ok(search)
     }
 
-    fn tries(&mut self, count: usize, dice: &SeededRng) {
+    /// Tries so many frames.
+    fn tries(&mut self, count: usize, rng: &SeededRng) {
         for n in 0..count as u64 {
-            self.step(&mut dice.derive(2 + n));
+            self.step(&mut rng.derive(2 + n));
         }
     }
 
     /// Adds some random entries to each table, which may never be hit.
-    fn some_entries(&mut self, dice: &mut SeededRng) {
+    fn add_random_entries(&mut self, rng: &mut SeededRng) {
         for table in self.info.tables.iter().filter(|t| takes_entries(t)) {
-            for _ in 0..dice.below(RANDOM_ENTRIES + 1) {
-                if let Some(entry) = random_entry(self.info, table, self.pool, dice)
+            for _ in 0..rng.below(RANDOM_ENTRIES + 1) {
+                if let Some(entry) = random_entry(self.info, table, self.pool, rng)
                     && self.try_entry(entry)
                     && self.loses_coverage(0)
                 {
@@ -151,135 +159,180 @@ impl<'a> Search<'a> {
     fn try_entry(&mut self, entry: TableEntry) -> bool {
         let of_table = || self.entries.tables.iter().filter(|e| e.table_id == entry.table_id);
         // If two entries of the same priority match, the result is unspecified.
-        let meets = |e: &TableEntry| e.r#match == entry.r#match || (e.priority == entry.priority && e.priority != 0);
-        if of_table().count() >= MAX_ENTRIES || of_table().any(meets) {
+        let conflicts =
+            |e: &TableEntry| e.r#match == entry.r#match || (e.priority == entry.priority && e.priority != 0);
+        if of_table().count() >= MAX_ENTRIES || of_table().any(conflicts) {
             return false;
         }
-        let accepted = self.watched.insert(Entity::TableEntry(entry.clone()));
+        let accepted = self.traced.insert(Entity::TableEntry(entry.clone()));
         if accepted {
             self.entries.tables.push(entry);
         }
         accepted
     }
 
+    /// Deletes the entry that was inserted last.
     fn drop_last(&mut self) {
         if let Some(entry) = self.entries.tables.pop() {
-            self.watched.write(delete(Entity::TableEntry(entry)));
+            self.traced.write(delete(Entity::TableEntry(entry)));
         }
     }
 
     /// Adds the coverage of a run. Returns whether any of it is new.
-    fn new_points(&mut self, way: &FramePath) -> bool {
+    fn add_points(&mut self, path: &FramePath) -> bool {
         let before = self.seen.len();
-        self.seen.extend(way.points.iter().cloned());
+        self.seen.extend(path.points.iter().cloned());
         self.seen.len() > before
     }
 
-    fn step(&mut self, dice: &mut SeededRng) {
-        let sketch = self.draw(dice);
-        let (port, frame) = self.frames.finish(&sketch, dice);
-        let mut way = self.watched.run(port, &frame);
-        let mut new = !way.index_out_of_bounds && self.new_points(&way);
-        let keyed: Vec<_> = way.lookups.iter().filter(|l| !l.key.is_empty()).cloned().collect();
-        let missed: Vec<_> = keyed.iter().filter(|l| !l.hit).cloned().collect();
-        // Tables without entries come first, because few frames reach them, and they hide the tables behind them.
-        let has_entries =
-            |table: &&info::Table| self.entries.tables.iter().any(|e| e.table_id == id(table.preamble.as_ref()));
-        let empty: Vec<_> =
-            self.info.tables.iter().filter(|table| takes_entries(table) && !has_entries(table)).map(name).collect();
-        let first: Vec<_> = missed.iter().filter(|l| empty.contains(&l.table.as_str())).cloned().collect();
-        let lookup = if dice.one_in(3) { dice.pick(&keyed) } else { dice.pick(&first).or_else(|| dice.pick(&missed)) };
-        if let Some(lookup) = lookup
-            && let Some(table) = self.info.tables.iter().find(|t| name(t) == lookup.table && takes_entries(t))
+    /// Tries one frame, and entries for one of its lookups. The frame is kept if it reaches a new point.
+    fn step(&mut self, rng: &mut SeededRng) {
+        let sketch = self.draw(rng);
+        let frame = self.frames.finish(&sketch, rng);
+        let mut path = self.traced.run(frame.0, &frame.1);
+        let mut is_new = !path.index_out_of_bounds && self.add_points(&path);
+
+        if let Some(lookup) = self.select_lookup(&path, rng)
+            && let Some(with_entry) = self.add_entry_for(lookup, &sketch, &frame, rng)
         {
-            let near = sketch.values();
-            for _ in 0..TRIES_OF_ENTRY {
-                let Some(entry) = entry_for(self.info, table, &lookup.key, &near, self.pool, dice) else { continue };
-                let replaced = self.take_out(&entry);
-                let accepted = self.try_entry(entry);
-                if accepted {
-                    let other = self.watched.run(port, &frame);
-                    let gain = other.points.difference(&self.seen).count();
-                    if gain > 0 && !other.index_out_of_bounds && !self.loses_coverage(gain) {
-                        new |= self.new_points(&other);
-                        way = other;
-                        if let Some(entry) = self.entries.tables.last() {
-                            self.values.learn(self.info, entry);
-                        }
-                        break;
-                    }
-                    self.drop_last();
-                }
-                if let Some(entry) = replaced {
-                    self.try_entry(entry);
-                }
-                if !accepted {
-                    break;
-                }
-            }
+            self.add_points(&with_entry);
+            is_new = true;
+            path = with_entry;
         }
-        if new && self.kept.len() < MAX_KEPT {
-            self.kept.push(Kept { sketch, frame: (port, frame), points: way.points });
+
+        if is_new && self.kept.len() < MAX_KEPT {
+            self.kept.push(Kept { sketch, frame, points: path.points });
         }
     }
 
-    /// Whether the kept frames have lost more coverage than `won`.
-    fn loses_coverage(&mut self, won: usize) -> bool {
-        let every = self.kept.len().div_ceil(SAMPLE).max(1);
-        let (mut before, mut after) = (BTreeSet::new(), BTreeSet::new());
-        let mut ways = Vec::new();
-        for (n, kept) in self.kept.iter().enumerate().rev().step_by(every) {
-            let way = self.watched.run(kept.frame.0, &kept.frame.1);
-            before.extend(kept.points.iter().cloned());
-            after.extend(way.points.iter().cloned());
-            ways.push((n, way.points));
+    /// The lookup of a path for which entries are tried: usually one that has missed.
+    fn select_lookup<'p>(&self, path: &'p FramePath, rng: &mut SeededRng) -> Option<&'p Lookup> {
+        let keyed: Vec<_> = path.lookups.iter().filter(|lookup| !lookup.key.is_empty()).collect();
+        if rng.one_in(3) {
+            return rng.pick(&keyed).copied();
         }
-        let lost = before.difference(&after).count() > won;
-        if !lost {
-            ways.into_iter().for_each(|(n, points)| self.kept[n].points = points);
+
+        // Tables without entries come first, because few frames reach them, and they hide the tables behind them.
+        let missed: Vec<_> = keyed.into_iter().filter(|lookup| !lookup.hit).collect();
+        let in_empty_tables: Vec<_> =
+            missed.iter().copied().filter(|lookup| self.is_empty_table(&lookup.table)).collect();
+        rng.pick(&in_empty_tables).or_else(|| rng.pick(&missed)).copied()
+    }
+
+    /// The table with this name, if it takes entries.
+    fn writable_table(&self, table_name: &str) -> Option<&'a info::Table> {
+        self.info.tables.iter().find(|table| name(table) == table_name && takes_entries(table))
+    }
+
+    fn is_empty_table(&self, table_name: &str) -> bool {
+        let Some(table) = self.writable_table(table_name) else { return false };
+        self.entries.tables.iter().all(|entry| entry.table_id != id(table.preamble.as_ref()))
+    }
+
+    /// Tries entries that match a lookup, until one takes the frame to new points. Returns the frame's path with that entry.
+    fn add_entry_for(
+        &mut self,
+        lookup: &Lookup,
+        sketch: &Sketch,
+        (port, frame): &Frame,
+        rng: &mut SeededRng,
+    ) -> Option<FramePath> {
+        let table = self.writable_table(&lookup.table)?;
+        let field_values = sketch.values();
+        for _ in 0..TRIES_OF_ENTRY {
+            let Some(entry) = entry_for(self.info, table, &lookup.key, &field_values, self.pool, rng) else { continue };
+            let replaced = self.remove_same_key(&entry);
+            if !self.try_entry(entry) {
+                self.restore(replaced);
+                return None;
+            }
+
+            let path = self.traced.run(*port, frame);
+            let gain = path.points.difference(&self.seen).count();
+            if gain > 0 && !path.index_out_of_bounds && !self.loses_coverage(gain) {
+                if let Some(entry) = self.entries.tables.last() {
+                    self.values.learn(self.info, entry);
+                }
+                return Some(path);
+            }
+
+            self.drop_last();
+            self.restore(replaced);
         }
-        lost
+        None
+    }
+
+    fn restore(&mut self, replaced: Option<TableEntry>) {
+        if let Some(entry) = replaced {
+            self.try_entry(entry);
+        }
+    }
+
+    /// Whether a sample of the kept frames has lost more points than `gain`. If not, their new points are recorded.
+    fn loses_coverage(&mut self, gain: usize) -> bool {
+        let stride = self.kept.len().div_ceil(SAMPLE).max(1);
+        let mut before = BTreeSet::new();
+        let mut after = BTreeSet::new();
+        let mut new_points = Vec::new();
+        for (n, Kept { frame: (port, frame), points, .. }) in self.kept.iter().enumerate().rev().step_by(stride) {
+            let path = self.traced.run(*port, frame);
+            before.extend(points.iter().cloned());
+            after.extend(path.points.iter().cloned());
+            new_points.push((n, path.points));
+        }
+
+        if before.difference(&after).count() > gain {
+            return true;
+        }
+        for (n, points) in new_points {
+            self.kept[n].points = points;
+        }
+        false
     }
 
     /// Deletes the entry with the same key, if there is one.
-    fn take_out(&mut self, entry: &TableEntry) -> Option<TableEntry> {
+    fn remove_same_key(&mut self, entry: &TableEntry) -> Option<TableEntry> {
         let same = |e: &TableEntry| e.table_id == entry.table_id && e.r#match == entry.r#match;
         let at = self.entries.tables.iter().position(same)?;
         let old = self.entries.tables.remove(at);
-        self.watched.write(delete(Entity::TableEntry(old.clone())));
+        self.traced.write(delete(Entity::TableEntry(old.clone())));
         Some(old)
     }
 
     /// A kept frame: the one with more coverage out of two random ones.
-    fn kept(&self, dice: &mut SeededRng) -> Option<&Kept> {
+    fn kept(&self, rng: &mut SeededRng) -> Option<&Kept> {
         let latest = &self.kept[self.kept.len().saturating_sub(8)..];
-        let of = if dice.one_in(3) { latest } else { &self.kept[..] };
-        let two = [dice.pick(of)?, dice.pick(of)?];
+        let of = if rng.one_in(3) { latest } else { &self.kept[..] };
+        let two = [rng.pick(of)?, rng.pick(of)?];
         two.into_iter().max_by_key(|kept| kept.points.len())
     }
 
     /// A frame: a mutated kept one, or a new one, possibly with fields of a kept one.
-    fn draw(&self, dice: &mut SeededRng) -> Sketch {
-        let Some(kept) = self.kept(dice).filter(|_| !dice.one_in(8)) else { return self.frames.sketch(dice) };
-        if dice.one_in(3) {
-            let mut sketch = self.frames.sketch(dice);
-            sketch.inherit(&kept.sketch, dice);
+    fn draw(&self, rng: &mut SeededRng) -> Sketch {
+        let kept = match self.kept(rng) {
+            Some(kept) if !rng.one_in(8) => kept,
+            _ => return self.frames.sketch(rng),
+        };
+        if rng.one_in(3) {
+            let mut sketch = self.frames.sketch(rng);
+            sketch.inherit(&kept.sketch, rng);
             return sketch;
         }
+
         let mut sketch = kept.sketch.clone();
-        self.frames.change(&mut sketch, &self.values, self.pool, dice);
+        self.frames.change(&mut sketch, &self.values, self.pool, rng);
         sketch
     }
 
     /// A frame for the case: usually a kept one, as it is or mutated.
-    fn choose(&mut self, dice: &mut SeededRng) -> Frame {
+    fn choose(&mut self, rng: &mut SeededRng) -> Frame {
         for _ in 0..MAX_REDRAWN {
-            let sketch = match self.kept(dice) {
-                Some(kept) if dice.one_in(3) => kept.sketch.clone(),
-                _ => self.draw(dice),
+            let sketch = match self.kept(rng) {
+                Some(kept) if rng.one_in(3) => kept.sketch.clone(),
+                _ => self.draw(rng),
             };
-            let (port, frame) = self.frames.finish(&sketch, dice);
-            if !self.watched.run(port, &frame).index_out_of_bounds {
+            let (port, frame) = self.frames.finish(&sketch, rng);
+            if !self.traced.run(port, &frame).index_out_of_bounds {
                 return (port, frame);
             }
         }
@@ -296,24 +349,33 @@ fn name(table: &info::Table) -> &str {
     table.preamble.as_ref().map_or("", |p| &p.name)
 }
 
+fn action_name(info: &P4Info, action_id: u32) -> &str {
+    let mut preambles = info.actions.iter().filter_map(|action| action.preamble.as_ref());
+    preambles.find(|preamble| preamble.id == action_id).map_or("", |preamble| &preamble.name)
+}
+
 impl Coverage {
+    /// All that a program has, with nothing reached.
     fn of(info: &P4Info, tree: &Value) -> Self {
-        let action = |id_wanted: u32| {
-            let found = info.actions.iter().find(|a| id(a.preamble.as_ref()) == id_wanted);
-            found.and_then(|a| a.preamble.as_ref()).map_or_else(String::new, |p| p.name.clone())
-        };
-        let tables: BTreeMap<String, bool> =
-            info.tables.iter().filter(|t| !t.match_fields.is_empty()).map(|t| (name(t).to_owned(), false)).collect();
-        let of_table = |t: &info::Table| {
-            let table = name(t).to_owned();
-            t.action_refs.iter().map(move |r| ((table.clone(), action(r.id)), false)).collect::<Vec<_>>()
-        };
-        let parsers = tree["parsers"].as_array().into_iter().flatten();
-        let states = parsers.flat_map(|p| p["parse_states"].as_array().into_iter().flatten());
-        let states = states.filter_map(|s| Some((s["name"].as_str()?.to_owned(), false))).collect();
-        Self { states, tables, actions: info.tables.iter().flat_map(of_table).collect() }
+        let mut coverage = Self::default();
+        for state in list(tree, "parsers").iter().flat_map(|parser| list(parser, "parse_states")) {
+            if let Some(name) = state["name"].as_str() {
+                coverage.states.insert(name.to_owned(), false);
+            }
+        }
+
+        for table in &info.tables {
+            if !table.match_fields.is_empty() {
+                coverage.tables.insert(name(table).to_owned(), false);
+            }
+            for action in &table.action_refs {
+                coverage.actions.insert((name(table).to_owned(), action_name(info, action.id).to_owned()), false);
+            }
+        }
+        coverage
     }
 
+    /// Records a lookup.
     fn add(&mut self, table: &str, hit: bool, action: Option<&str>) {
         if let Some(was) = self.tables.get_mut(table) {
             *was |= hit;

@@ -1,4 +1,5 @@
-//! Runs frames on the embedded switch and reads their path from the trace.
+//! Runs frames on the embedded switch, without ports or a server, and reads their path through the program from the switch's trace.
+//! The search for entries and frames takes its coverage from these paths. The search for unspecified behaviour compares them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +18,12 @@ use num_bigint::BigUint;
 use serde_json::Value;
 
 use super::hexstr;
+use super::json::{field_name, list, text};
 use super::unspecified::ManualClock;
 use crate::program::Program;
 use crate::target::Frame;
 
+/// The time of each frame, unless the caller gives one.
 const NOW_US: u64 = 1_000_000;
 /// BMv2 stores its clone sessions as the multicast groups from this one on.
 const BMV2_MULTICAST_GROUPS: u128 = 0x8000;
@@ -33,6 +36,7 @@ pub(super) struct TracedProgram {
     pipeline: ForwardingPipeline,
     worker: Worker,
     clock: Arc<ManualClock>,
+    /// For each field that is used as an array index, the size of the smallest such array.
     indices: Indices,
 }
 
@@ -49,10 +53,18 @@ pub(super) struct FrameResults {
 impl FrameResults {
     /// Whether the results differ in bytes only, not in number, length, port, or the cells of arrays.
     pub(super) fn alike(&self, other: &Self) -> bool {
-        let ports = |told: &Self| told.frames.iter().map(|(port, frame)| (*port, frame.len())).collect::<Vec<_>>();
-        let digests = |told: &Self| told.digests.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
         let has_same_path = self.points == other.points && self.indices == other.indices;
-        has_same_path && ports(self) == ports(other) && digests(self) == digests(other)
+        has_same_path
+            && self.ports_and_lengths() == other.ports_and_lengths()
+            && self.digest_names() == other.digest_names()
+    }
+
+    fn ports_and_lengths(&self) -> Vec<(u16, usize)> {
+        self.frames.iter().map(|(port, frame)| (*port, frame.len())).collect()
+    }
+
+    fn digest_names(&self) -> Vec<&String> {
+        self.digests.iter().map(|(name, _)| name).collect()
     }
 }
 
@@ -69,6 +81,22 @@ pub(super) struct Lookup {
     /// Whether an entry matched.
     pub hit: bool,
     pub action: Option<String>,
+}
+
+impl Lookup {
+    /// The lookup in a line of the form `table c.t: h.a=0x1, h.b=0xff`, still without its result.
+    fn parse(text: &str) -> Option<Self> {
+        let (table, fields) = text.strip_prefix("table ")?.split_once(": ")?;
+        let values = fields.split(", ").filter_map(|field| field.rsplit_once("=0x"));
+        let key = values.filter_map(|(_, digits)| BigUint::parse_bytes(digits.as_bytes(), 16)).collect();
+        Some(Self { table: table.to_owned(), key, hit: false, action: None })
+    }
+
+    /// Its name as a point of coverage.
+    fn point(&self) -> String {
+        let outcome = if self.hit { "hit" } else { "miss" };
+        format!("{} {outcome} {}", self.table, self.action.as_deref().unwrap_or(""))
+    }
 }
 
 /// The path of a frame through a program.
@@ -102,6 +130,7 @@ impl TracedProgram {
             .context("the embedded switch refuses the program")?;
         let mut worker = Worker::new(&pipeline.dataplane);
         worker.seed(seed);
+
         let mut indices = indices(&program.tree()?);
         indices.insert("intrinsic_metadata.mcast_grp".into(), BMV2_MULTICAST_GROUPS);
         Ok(Self { pipeline, worker, clock, indices })
@@ -134,7 +163,9 @@ impl TracedProgram {
         let digests = self.pipeline.dataplane.digests();
         for list in self.pipeline.dataplane.program().learn_lists() {
             let at_once = DigestConfig { max_list_size: 1, ..DigestConfig::default() };
-            digests.by_name(&list.name).into_iter().for_each(|digest| digests.configure(digest, Some(at_once)));
+            if let Some(digest) = digests.by_name(&list.name) {
+                digests.configure(digest, Some(at_once));
+            }
         }
     }
 
@@ -146,93 +177,126 @@ impl TracedProgram {
         let trace = batch.process_traced(port, frame, ingress_us, &mut |port, frame: &[u8]| {
             frames.push((port, frame.to_vec()));
         });
-        let (digests, lists) = (self.pipeline.dataplane.digests(), self.pipeline.dataplane.program().learn_lists());
-        let mut told = Vec::new();
+
+        let digests = self.pipeline.dataplane.digests();
+        let lists = self.pipeline.dataplane.program().learn_lists();
+        let mut sent_digests = Vec::new();
         for sent in digests.take(ingress_us * 1000) {
-            let Some(list) = lists.iter().find(|l| digests.by_name(&l.name) == Some(sent.digest)) else { continue };
+            let Some(list) = lists.iter().find(|list| digests.by_name(&list.name) == Some(sent.digest)) else {
+                continue;
+            };
             for sample in &sent.samples {
-                let mut rest = &sample[..];
-                let members = list.widths.iter().map(|width| {
-                    let (member, behind) = rest.split_at(rest.len().min(width.div_ceil(8) as usize));
-                    rest = behind;
-                    member.to_vec()
-                });
-                told.push((list.name.clone(), members.collect()));
+                sent_digests.push((list.name.clone(), split_members(sample, &list.widths)));
             }
         }
+
         let FramePath { points, indices, .. } = FramePath::read(&trace, &self.indices);
-        FrameResults { frames, digests: told, points, indices }
+        FrameResults { frames, digests: sent_digests, points, indices }
     }
+}
+
+/// Splits the bytes of a digest into its members, which have these widths in bits.
+fn split_members(mut sample: &[u8], widths: &[u32]) -> Vec<Vec<u8>> {
+    let mut members = Vec::new();
+    for width in widths {
+        let (member, rest) = sample.split_at(sample.len().min(width.div_ceil(8) as usize));
+        members.push(member.to_vec());
+        sample = rest;
+    }
+    members
 }
 
 impl FramePath {
-    /// Parses a trace. The indentation shows the level: parser and controls two spaces, steps and table results four,
-    /// changed values six.
-    fn read(trace: &str, indices: &Indices) -> Self {
-        let mut way = Self::default();
-        let mut before = String::new();
-        let mut applied: Option<(String, Vec<BigUint>)> = None;
+    /// Parses a trace. `sizes` has the bound of each index. The indentation shows the kind of each line:
+    ///
+    /// ```text
+    ///   parser state start
+    ///     extract h
+    ///       h.a = 0x1 (was 0x0)
+    ///   table c.t: h.a=0x1, h.b=0xff
+    ///     hit: c.go(port=0x2)
+    /// ```
+    fn read(trace: &str, sizes: &Indices) -> Self {
+        const STAGE: usize = 2;
+        const STEP: usize = 4;
+        const CHANGED_VALUE: usize = 6;
+
+        let mut path = Self::default();
+        // The lookup whose result comes next.
+        let mut pending = None;
         for line in trace.lines() {
             let text = line.trim_ascii_start();
-            let indent = line.len() - text.len();
-            if indent == 2 {
-                if let Some((table, key)) = text.strip_prefix("table ").and_then(|t| t.split_once(": ")) {
-                    let values = key
-                        .split(", ")
-                        .filter_map(|part| BigUint::parse_bytes(part.rsplit_once("=0x")?.1.as_bytes(), 16));
-                    applied = Some((table.to_owned(), values.collect()));
-                } else if POINTS.iter().any(|point| text.starts_with(point)) {
-                    way.points.insert(text.to_owned());
+            match line.len() - text.len() {
+                STAGE => {
+                    if let Some(lookup) = Lookup::parse(text) {
+                        pending = Some(lookup);
+                    } else if POINTS.iter().any(|point| text.starts_with(point)) {
+                        path.points.insert(text.to_owned());
+                    }
                 }
-            } else if indent == 6 {
-                if let Some((name, rest)) = text.split_once(" = ")
-                    && let Some(size) = indices.get(name)
-                    && let Some(value) = rest.split_whitespace().next().and_then(hexstr)
-                {
-                    way.index_out_of_bounds |= value >= *size;
-                    way.indices.insert(name.to_owned(), value);
-                    way.indices.retain(|_, value| *value != 0);
+                STEP => {
+                    if let Some((outcome @ ("hit" | "miss"), call)) = text.split_once(": ")
+                        && let Some(lookup) = pending.take()
+                    {
+                        let action = call.split_once('(').map(|(name, _)| name.to_owned());
+                        path.add_lookup(Lookup { hit: outcome == "hit", action, ..lookup });
+                    }
                 }
-            } else if indent == 4
-                && let Some((outcome, action)) = text.split_once(": ")
-                && matches!(outcome, "hit" | "miss")
-                && let Some((table, key)) = applied.take()
-            {
-                let action = action.split_once('(').map(|(name, _)| name.to_owned());
-                let point = format!("{table} {outcome} {}", action.as_deref().unwrap_or(""));
-                way.points.insert(format!("{before} > {point}"));
-                way.points.insert(point.clone());
-                before = point;
-                way.lookups.push(Lookup { table, key, hit: outcome == "hit", action });
+                CHANGED_VALUE => path.note_change(text, sizes),
+                _ => {}
             }
         }
-        way
+        path
+    }
+
+    /// Adds a lookup, with two points: the lookup itself, and its pair with the lookup before.
+    fn add_lookup(&mut self, lookup: Lookup) {
+        let point = lookup.point();
+        let before = self.lookups.last().map(Lookup::point).unwrap_or_default();
+        self.points.insert(format!("{before} > {point}"));
+        self.points.insert(point);
+        self.lookups.push(lookup);
+    }
+
+    /// Records the new value in a line of the form `h.a = 0x1 (was 0x0)`, if that field is an index.
+    fn note_change(&mut self, text: &str, sizes: &Indices) {
+        let Some((name, rest)) = text.split_once(" = ") else { return };
+        let Some(size) = sizes.get(name) else { return };
+        let Some(value) = rest.split_whitespace().next().and_then(hexstr) else { return };
+
+        if value >= *size {
+            self.index_out_of_bounds = true;
+        }
+        if value == 0 {
+            self.indices.remove(name);
+        } else {
+            self.indices.insert(name.to_owned(), value);
+        }
     }
 }
 
-/// The fields that a program (BMv2 JSON) uses directly as indices.
+/// The fields that a program (BMv2 JSON) uses directly as indices, each with the size of the smallest such array.
 fn indices(tree: &Value) -> Indices {
     let mut sizes = BTreeMap::new();
     for kind in ["counter_arrays", "meter_arrays", "register_arrays"] {
-        for array in tree.get(kind).and_then(Value::as_array).into_iter().flatten() {
+        for array in list(tree, kind) {
             if let (Some(name), Some(size)) = (array["name"].as_str(), array["size"].as_u64()) {
                 sizes.insert(name, u128::from(size));
             }
         }
     }
+
     let mut found = Indices::new();
-    for action in tree.get("actions").and_then(Value::as_array).into_iter().flatten() {
-        for primitive in action["primitives"].as_array().into_iter().flatten() {
-            let parameters = primitive["parameters"].as_array().map_or(&[][..], Vec::as_slice);
-            // The array precedes its index.
-            for two in parameters.windows(2) {
-                let array = two[0]["type"].as_str().filter(|t| t.ends_with("_array"));
-                let size = array.and_then(|_| sizes.get(two[0]["value"].as_str()?));
-                let index = two[1]["value"].as_array().filter(|_| two[1]["type"] == "field");
-                if let (Some(size), Some([header, field])) = (size, index.map(Vec::as_slice)) {
-                    let name = format!("{}.{}", header.as_str().unwrap_or(""), field.as_str().unwrap_or(""));
-                    found.entry(name).and_modify(|least| *least = (*least).min(*size)).or_insert(*size);
-                }
+    for primitive in list(tree, "actions").iter().flat_map(|action| list(action, "primitives")) {
+        // Among the parameters, an array precedes its index.
+        for [array, index] in list(primitive, "parameters").array_windows() {
+            if text(array, "type").ends_with("_array")
+                && text(index, "type") == "field"
+                && let Some(&size) = sizes.get(text(array, "value"))
+                && let Some((header, field)) = field_name(list(index, "value"))
+            {
+                let smallest = found.entry(format!("{header}.{field}")).or_insert(size);
+                *smallest = size.min(*smallest);
             }
         }
     }

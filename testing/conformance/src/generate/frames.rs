@@ -1,5 +1,10 @@
-//! Generates frames that a program's parser accepts: chooses a path through its states, and the bytes that lead along
-//! it.
+//! Generates frames that a program's parser accepts. The search for entries and the fuzzers call it.
+//!
+//! ```text
+//!  `sketch`: walk a random path through the parser ─▶ Sketch ─▶ `finish`: lengths, checksums, some damage ─▶ frame
+//!      each extraction appends random fields             ▲ │
+//!      each transition overwrites its key's fields       └─┘ `change`, `inherit`: mutations by the search
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -7,6 +12,7 @@ use serde_json::Value;
 
 use super::bit_string::BitString;
 use super::entries::Values;
+use super::json::{FieldName, field, field_name, list, text};
 use super::{ConstantPool, PORTS, hexstr, ones};
 use crate::seeded_rng::SeededRng;
 use crate::target::{CPU_PORT, Frame};
@@ -23,12 +29,20 @@ type Layout = Vec<(String, usize)>;
 #[derive(Debug)]
 pub struct Frames {
     program: Value,
+    /// The layout of each header and stack.
     layouts: HashMap<String, Layout>,
     /// For each parser state, the number of reachable states that extract a header.
-    beyond: HashMap<String, usize>,
+    reachable: HashMap<String, usize>,
     pool: ConstantPool,
     /// Whether packet-outs are generated.
     pub from_controller: bool,
+}
+
+/// The position and the width of a field in a frame, in bits.
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    at: usize,
+    width: usize,
 }
 
 /// A frame under construction, with the positions of its fields.
@@ -36,28 +50,38 @@ pub struct Frames {
 pub struct Sketch {
     bits: BitString,
     /// Positions of fields: of headers, of the last element of stacks, and of metadata that was copied from a field.
-    places: BTreeMap<(String, String), (usize, usize)>,
-    /// Values that lookaheads require: position, width, value.
-    wanted: Vec<(usize, usize, u128)>,
+    places: BTreeMap<FieldName, Place>,
+    /// Values that lookaheads require. They are written last, because their bits do not exist yet.
+    lookaheads: Vec<(Place, u128)>,
     /// Fields that determined the parser's path.
-    chosen: BTreeSet<(String, String)>,
+    path_fields: BTreeSet<FieldName>,
+    /// The ingress port.
     port: Option<u16>,
     /// Length of the headers in bits.
     headers: usize,
 }
 
 impl Sketch {
+    fn get(&self, place: Place) -> &[bool] {
+        self.bits.slice(place.at, place.width)
+    }
+
+    fn set(&mut self, place: Place, value: u128) {
+        self.bits.set(place.at, place.width, value);
+    }
+
     /// Copies another frame's port and most of its fields, except those that determined the parser's path.
-    pub(super) fn inherit(&mut self, other: &Self, dice: &mut SeededRng) {
+    pub(super) fn inherit(&mut self, other: &Self, rng: &mut SeededRng) {
         if self.port != Some(CPU_PORT) && other.port != Some(CPU_PORT) {
             self.port = other.port;
         }
-        for (name, (at, width)) in self.places.iter().filter(|(name, _)| !self.chosen.contains(*name)) {
-            if let Some((from, of)) = other.places.get(name)
-                && of == width
-                && !dice.one_in(8)
+        for (name, place) in &self.places {
+            if !self.path_fields.contains(name)
+                && let Some(from) = other.places.get(name)
+                && from.width == place.width
+                && !rng.one_in(8)
             {
-                self.bits.put(*at, other.bits.slice(*from, *width));
+                self.bits.put(place.at, other.get(*from));
             }
         }
     }
@@ -65,9 +89,9 @@ impl Sketch {
     /// Values of the fields, by width.
     pub(super) fn values(&self) -> Values {
         let mut values = Values::default();
-        for (at, width) in self.places.values().filter(|(_, width)| (1..=128).contains(width)) {
-            let number = self.bits.slice(*at, *width).iter().fold(0, |n, bit| n << 1 | u128::from(*bit));
-            values.add(*width as u32, &u128::to_be_bytes(number));
+        for place in self.places.values().filter(|place| (1..=128).contains(&place.width)) {
+            let number = self.get(*place).iter().fold(0, |n, bit| n << 1 | u128::from(*bit));
+            values.add(place.width as u32, &u128::to_be_bytes(number));
         }
         values
     }
@@ -76,12 +100,10 @@ impl Sketch {
 impl Frames {
     /// A generator for a program (BMv2 JSON).
     pub fn new(program: Value) -> Self {
-        let mut types: HashMap<&str, Layout> = HashMap::new();
-        for t in list(&program, "header_types") {
-            let width = |f: &Value| f.get(1).and_then(Value::as_u64).unwrap_or(0) as usize;
-            let field = |f: &Value| (f.get(0).and_then(Value::as_str).unwrap_or_default().to_owned(), width(f));
-            types.insert(text(t, "name"), list(t, "fields").iter().map(field).collect());
-        }
+        let types: HashMap<&str, Layout> = list(&program, "header_types")
+            .iter()
+            .map(|header_type| (text(header_type, "name"), layout(header_type)))
+            .collect();
         let layouts = list(&program, "headers")
             .iter()
             .chain(list(&program, "header_stacks"))
@@ -89,7 +111,7 @@ impl Frames {
             .collect();
         Self {
             layouts,
-            beyond: reachable_states(&program),
+            reachable: reachable_states(&program),
             pool: ConstantPool::new(&program),
             program,
             from_controller: false,
@@ -97,244 +119,317 @@ impl Frames {
     }
 
     /// A frame and its ingress port.
-    pub fn frame(&self, dice: &mut SeededRng) -> Frame {
-        let sketch = self.sketch(dice);
-        self.finish(&sketch, dice)
+    pub fn frame(&self, rng: &mut SeededRng) -> Frame {
+        let sketch = self.sketch(rng);
+        self.finish(&sketch, rng)
     }
 
     /// A frame for a random path through the parser.
-    pub(super) fn sketch(&self, dice: &mut SeededRng) -> Sketch {
-        let mut g = Sketch::default();
-        self.walk(&mut g, dice);
-        g.headers = g.bits.len();
-        for _ in 0..dice.below(MAX_PAYLOAD) {
-            g.bits.push(dice.next_u64().into(), 8);
+    pub(super) fn sketch(&self, rng: &mut SeededRng) -> Sketch {
+        let mut sketch = Sketch::default();
+        self.walk(&mut sketch, rng);
+        sketch.headers = sketch.bits.len();
+
+        for _ in 0..rng.below(MAX_PAYLOAD) {
+            sketch.bits.push(rng.next_u64().into(), 8);
         }
-        for (at, width, value) in std::mem::take(&mut g.wanted) {
-            g.bits.set(at, width, value);
+        for (place, value) in std::mem::take(&mut sketch.lookaheads) {
+            sketch.set(place, value);
         }
-        if g.port.is_none_or(|p| if p == CPU_PORT { !self.from_controller } else { !PORTS.contains(&p) }) {
-            g.port = dice.pick(&PORTS).copied();
+
+        let has_usable_port = match sketch.port {
+            Some(CPU_PORT) => self.from_controller,
+            Some(port) => PORTS.contains(&port),
+            None => false,
+        };
+        if !has_usable_port {
+            sketch.port = rng.pick(&PORTS).copied();
         }
-        g
+        sketch
     }
 
-    /// Mutates some fields of a frame, or its ingress port.
-    pub(super) fn change(&self, sketch: &mut Sketch, values: &Values, pool: &ConstantPool, dice: &mut SeededRng) {
+    /// Mutates some fields of a frame, or its ingress port. `values` are those of the entries so far.
+    pub(super) fn change(&self, sketch: &mut Sketch, values: &Values, pool: &ConstantPool, rng: &mut SeededRng) {
         let own = sketch.values();
         let places: Vec<_> = sketch.places.iter().map(|(name, place)| (name.clone(), *place)).collect();
         let decisive: Vec<_> = places.iter().filter(|(name, _)| pool.decides(name)).cloned().collect();
-        for _ in 0..1 + dice.below(3) {
-            if dice.one_in(6) && sketch.port != Some(CPU_PORT) {
-                sketch.port = dice.pick(&PORTS).copied();
+
+        for _ in 0..1 + rng.below(3) {
+            if rng.one_in(6) && sketch.port != Some(CPU_PORT) {
+                sketch.port = rng.pick(&PORTS).copied();
                 continue;
             }
-            let of = if dice.one_in(2) && !decisive.is_empty() { &decisive } else { &places };
-            let Some((name, (at, width))) = dice.pick(of).cloned() else { return };
-            let bits = width.min(128) as u32;
-            let value = match dice.below(8) {
-                0..=3 => values.pick(bits, dice),
-                4 => own.pick(bits, dice),
+
+            // Fields that conditions test are preferred.
+            let candidates = if rng.one_in(2) && !decisive.is_empty() { &decisive } else { &places };
+            let Some((name, place)) = rng.pick(candidates) else { return };
+            let bits = place.width.min(128) as u32;
+            let value = match rng.below(8) {
+                0..=3 => values.pick(bits, rng),
+                4 => own.pick(bits, rng),
                 _ => None,
             };
-            sketch.bits.set(at, width, value.unwrap_or_else(|| pool.field(&name, bits, dice)));
+            sketch.set(*place, value.unwrap_or_else(|| pool.field(name, bits, rng)));
         }
     }
 
     /// Usually corrects the frame's lengths and checksums. Returns it with its ingress port.
-    pub(super) fn finish(&self, sketch: &Sketch, dice: &mut SeededRng) -> Frame {
-        let mut g = sketch.clone();
-        if !dice.one_in(8) {
-            fix_lengths(&mut g);
+    pub(super) fn finish(&self, sketch: &Sketch, rng: &mut SeededRng) -> Frame {
+        let mut sketch = sketch.clone();
+        if !rng.one_in(8) {
+            fix_lengths(&mut sketch);
         }
-        if !dice.one_in(8) {
-            self.fix_checksums(&mut g);
+        if !rng.one_in(8) {
+            self.fix_checksums(&mut sketch);
         }
-        let mut frame = g.bits.bytes();
-        let port = g.port.unwrap_or(0);
+
+        // Some frames are truncated, or get a wrong bit in a header. A packet-out must keep its header.
+        let mut frame = sketch.bits.bytes();
+        let port = sketch.port.unwrap_or(0);
         if port != CPU_PORT {
-            if dice.one_in(8) {
-                frame.truncate(dice.below(frame.len() + 1));
-            } else if dice.one_in(6) && !frame.is_empty() {
-                let headers = g.headers.div_ceil(8);
-                let at = dice.below(headers.min(frame.len()).max(1));
-                frame[at] ^= 1 << dice.below(8);
+            if rng.one_in(8) {
+                frame.truncate(rng.below(frame.len() + 1));
+            } else if rng.one_in(6) && !frame.is_empty() {
+                let headers = sketch.headers.div_ceil(8);
+                let at = rng.below(headers.min(frame.len()).max(1));
+                frame[at] ^= 1 << rng.below(8);
             }
         }
+
         if frame.is_empty() {
             frame.push(0);
         }
         (port, frame)
     }
 
-    fn walk(&self, g: &mut Sketch, dice: &mut SeededRng) {
+    /// Follows a random path through the first parser, and builds the headers that lead along it.
+    fn walk(&self, sketch: &mut Sketch, rng: &mut SeededRng) {
         let Some(parser) = list(&self.program, "parsers").first() else { return };
-        let mut state = text(parser, "init_state").to_owned();
+        let mut name = text(parser, "init_state");
         for _ in 0..MAX_STATES {
-            let Some(s) = list(parser, "parse_states").iter().find(|s| text(s, "name") == state) else { return };
-            for op in list(s, "parser_ops") {
-                self.apply(op, g, dice);
+            let Some(state) = list(parser, "parse_states").iter().find(|state| text(state, "name") == name) else {
+                return;
+            };
+            for operation in list(state, "parser_ops") {
+                self.apply(operation, sketch, rng);
             }
-            let Some(t) = self.transition(s, dice) else { return };
-            if text(t, "type") == "hexstr" {
-                self.choose(list(s, "transition_key"), t, g, dice);
+
+            // Only a transition of this type has a value for the key; the default has none.
+            let Some(transition) = self.transition(state, rng) else { return };
+            if text(transition, "type") == "hexstr" {
+                self.satisfy(list(state, "transition_key"), transition, sketch, rng);
             }
-            let Some(next) = t.get("next_state").and_then(Value::as_str) else { return };
-            state = next.to_owned();
+            let Some(next) = transition["next_state"].as_str() else { return };
+            name = next;
         }
     }
 
     /// A transition of a state. Those with more reachable states are chosen more often, so that frames reach all
     /// states.
-    fn transition<'a>(&self, state: &'a Value, dice: &mut SeededRng) -> Option<&'a Value> {
+    fn transition<'a>(&self, state: &'a Value, rng: &mut SeededRng) -> Option<&'a Value> {
         let transitions = list(state, "transitions");
-        let weight = |t: &Value| 1 + self.beyond.get(text(t, "next_state")).copied().unwrap_or(0);
-        let mut at = dice.below(transitions.iter().map(weight).sum());
-        transitions.iter().find(|t| {
-            let found = at < weight(t);
-            at = at.saturating_sub(weight(t));
-            found
-        })
+        let weight = |t: &Value| 1 + self.reachable.get(text(t, "next_state")).copied().unwrap_or(0);
+        let mut ticket = rng.below(transitions.iter().map(weight).sum());
+        for transition in transitions {
+            if ticket < weight(transition) {
+                return Some(transition);
+            }
+            ticket -= weight(transition);
+        }
+        None
     }
 
-    fn apply(&self, op: &Value, g: &mut Sketch, dice: &mut SeededRng) {
-        let parameters = list(op, "parameters");
-        let first = parameters.first();
-        match text(op, "op") {
+    /// Does to the frame what an operation of the parser needs.
+    fn apply(&self, operation: &Value, sketch: &mut Sketch, rng: &mut SeededRng) {
+        let parameters = list(operation, "parameters");
+        let first_value = parameters.first().and_then(|parameter| parameter["value"].as_str());
+        match text(operation, "op") {
             "extract" | "extract_VL" => {
-                let Some(header) = first.and_then(|p| p.get("value")).and_then(Value::as_str) else { return };
-                for (field, width) in self.layouts.get(header).map_or(&[][..], Vec::as_slice) {
-                    let at = g.bits.len();
-                    let name = (header.to_owned(), field.clone());
-                    let high = width.saturating_sub(128);
-                    if high > 0 {
-                        g.bits.push(self.pool.value(high.min(128) as u32, dice), high);
-                    }
-                    g.bits.push(self.pool.field(&name, (*width).min(128) as u32, dice), *width - high);
-                    g.places.insert(name, (at, *width));
+                if let Some(header) = first_value {
+                    self.append_header(header, sketch, rng);
                 }
             }
             "advance" => {
-                let bits = first.and_then(|p| p.get("value")).and_then(Value::as_str).and_then(hexstr).unwrap_or(0);
-                g.bits.push(dice.next_u64().into(), bits.min(512) as usize);
+                let bits = first_value.and_then(hexstr).unwrap_or(0);
+                sketch.bits.push(rng.next_u64().into(), bits.min(512) as usize);
             }
+            // A later transition may test the copy of a field.
             "set" => {
-                let (Some(to), Some(from)) = (first.and_then(field), parameters.get(1).and_then(field)) else { return };
-                if let Some(place) = g.places.get(&from).copied() {
-                    g.places.insert(to, place);
+                if let [to, from, ..] = parameters
+                    && let Some(to) = field(to)
+                    && let Some(&place) = field(from).and_then(|from| sketch.places.get(&from))
+                {
+                    sketch.places.insert(to, place);
                 }
             }
             _ => {}
         }
     }
 
-    /// Sets the fields of the key to the values that a transition requires. Each part of the key uses whole bytes of
-    /// the value.
-    fn choose(&self, key: &[Value], transition: &Value, g: &mut Sketch, dice: &mut SeededRng) {
-        let Some(value) = hexstr(text(transition, "value")) else { return };
-        let mask = hexstr(text(transition, "mask")).unwrap_or(u128::MAX);
-        let mut left = 0;
+    fn append_header(&self, header: &str, sketch: &mut Sketch, rng: &mut SeededRng) {
+        let Some(layout) = self.layouts.get(header) else { return };
+        for &(ref field, width) in layout {
+            let name = (header.to_owned(), field.clone());
+            let place = Place { at: sketch.bits.len(), width };
+
+            // The pool's values have at most 128 bits, so a wider field takes two.
+            let low_bits = width.min(128);
+            let high_bits = width - low_bits;
+            if high_bits > 0 {
+                sketch.bits.push(self.pool.value(high_bits.min(128) as u32, rng), high_bits);
+            }
+            sketch.bits.push(self.pool.field(&name, low_bits as u32, rng), low_bits);
+            sketch.places.insert(name, place);
+        }
+    }
+
+    /// Sets the fields of a key to the values that a transition requires. The transition has one number for the whole key, in
+    /// which each part uses whole bytes, and the last part has the lowest.
+    fn satisfy(&self, key: &[Value], transition: &Value, sketch: &mut Sketch, rng: &mut SeededRng) {
+        let Some(key_value) = hexstr(text(transition, "value")) else { return };
+        let key_mask = hexstr(text(transition, "mask")).unwrap_or(u128::MAX);
+
+        let mut shift = 0;
         for part in key.iter().rev() {
-            let look = text(part, "type") == "lookahead";
-            let numbers = part.get("value").and_then(Value::as_array);
-            let number = |n: usize| numbers.and_then(|v| v.get(n)?.as_u64()).unwrap_or(0) as usize;
-            let place = if look { Some((g.bits.len() + number(0), number(1))) } else { None };
             let name = field(part);
-            let place = place.or_else(|| g.places.get(name.as_ref()?).copied());
-            let width = place.map_or_else(|| self.width(name.as_ref()), |p| p.1);
-            let taken = if left < 128 { value >> left } else { 0 };
-            let meant = if left < 128 { mask >> left } else { 0 };
-            left += width.next_multiple_of(8);
-            let all = ones(width.min(128) as u32);
-            let value = (taken & meant | self.pool.value(width.min(128) as u32, dice) & !meant) & all;
-            g.chosen.extend(name.clone().filter(|_| meant & all != 0));
-            match place {
-                Some((at, width)) if look => g.wanted.push((at, width, value)),
-                Some((at, width)) => g.bits.set(at, width, value),
-                None if name.is_some_and(|(h, f)| h == "standard_metadata" && f == "ingress_port") => {
-                    g.port = u16::try_from(value).ok();
-                }
-                None => {}
+            let lookahead = lookahead_place(part, sketch);
+            let place = lookahead.or_else(|| sketch.places.get(name.as_ref()?).copied());
+            let width = place.map_or_else(|| self.width(name.as_ref()), |place| place.width);
+
+            // The bits outside the mask are random.
+            let (required, mask) = if shift < 128 { (key_value >> shift, key_mask >> shift) } else { (0, 0) };
+            shift += width.next_multiple_of(8);
+            let bits = width.min(128) as u32;
+            let value = ((required & mask) | (self.pool.value(bits, rng) & !mask)) & ones(bits);
+
+            if let Some(place) = lookahead {
+                sketch.lookaheads.push((place, value));
+            } else if let Some(place) = place {
+                sketch.set(place, value);
+            } else if name
+                .as_ref()
+                .is_some_and(|(header, field)| header == "standard_metadata" && field == "ingress_port")
+            {
+                sketch.port = u16::try_from(value).ok();
+            }
+            if mask & ones(bits) != 0 {
+                sketch.path_fields.extend(name);
             }
         }
     }
 
-    fn width(&self, field: Option<&(String, String)>) -> usize {
-        let found = field.and_then(|(h, f)| self.layouts.get(h)?.iter().find(|(name, _)| name == f));
-        found.map_or(8, |f| f.1)
+    /// The width of a field that is not in the frame, such as metadata. An unknown one counts as a byte.
+    fn width(&self, name: Option<&FieldName>) -> usize {
+        let found = name.and_then(|(header, field)| self.layouts.get(header)?.iter().find(|(other, _)| other == field));
+        found.map_or(8, |(_, width)| *width)
     }
 
     /// Corrects the RFC 1071 checksums that the program verifies without conditions.
-    fn fix_checksums(&self, g: &mut Sketch) {
+    fn fix_checksums(&self, sketch: &mut Sketch) {
         for checksum in list(&self.program, "checksums") {
-            let wanted = checksum.get("verify").and_then(Value::as_bool) != Some(false);
-            let target = checksum.get("target").and_then(Value::as_array).map(Vec::as_slice);
-            let (true, Some(target)) = (wanted, target.and_then(pair)) else { continue };
-            let Some((at, width)) = g.places.get(&target).copied() else { continue };
-            let calculations = list(&self.program, "calculations");
-            let calculation = calculations.iter().find(|c| text(c, "name") == text(checksum, "calculation"));
-            let Some(calculation) = calculation.filter(|c| text(c, "algo") == "csum16") else { continue };
-            let mut input = BitString::default();
-            for part in list(calculation, "input") {
-                let place = field(part).and_then(|f| g.places.get(&f).copied());
-                match (place, text(part, "type")) {
-                    (Some((at, width)), "field") => {
-                        let bits = g.bits.slice(at, width).to_vec();
-                        input.extend(&bits);
-                    }
-                    (_, "payload") => {
-                        let end = g.places.values().map(|(at, width)| at + width).max().unwrap_or(0);
-                        let bits = g.bits.slice(end, g.bits.len()).to_vec();
-                        input.extend(&bits);
-                    }
-                    (_, "hexstr") => {
-                        let width = part.get("bitwidth").and_then(Value::as_u64).unwrap_or(0);
-                        input.push(hexstr(text(part, "value")).unwrap_or(0), width as usize);
-                    }
-                    _ => {}
-                }
+            if checksum["verify"] == false {
+                continue;
             }
-            g.bits.set(at, width, ones_complement(&input.bytes()).into());
+            let Some(target) = field_name(list(checksum, "target")) else { continue };
+            let Some(&place) = sketch.places.get(&target) else { continue };
+
+            let mut calculations = list(&self.program, "calculations").iter();
+            if let Some(calculation) = calculations.find(|any| text(any, "name") == text(checksum, "calculation"))
+                && text(calculation, "algo") == "csum16"
+            {
+                let input = checksum_input(calculation, sketch);
+                sketch.set(place, ones_complement(&input.bytes()).into());
+            }
         }
     }
 }
 
-/// For each state of the first parser, the number of reachable states, including itself.
+fn layout(header_type: &Value) -> Layout {
+    let mut layout = Layout::new();
+    for field in list(header_type, "fields") {
+        let name = field[0].as_str().unwrap_or_default();
+        let width = field[1].as_u64().unwrap_or(0);
+        layout.push((name.to_owned(), width as usize));
+    }
+    layout
+}
+
+/// The bits that a part of a key looks ahead to; `None` if it is no lookahead. Its value is an offset and a width.
+fn lookahead_place(part: &Value, sketch: &Sketch) -> Option<Place> {
+    if text(part, "type") != "lookahead" {
+        return None;
+    }
+    let offset = part["value"][0].as_u64().unwrap_or(0);
+    let width = part["value"][1].as_u64().unwrap_or(0);
+    Some(Place { at: sketch.bits.len() + offset as usize, width: width as usize })
+}
+
+/// The bits over which a checksum is calculated.
+fn checksum_input(calculation: &Value, sketch: &Sketch) -> BitString {
+    let mut input = BitString::default();
+    for part in list(calculation, "input") {
+        match text(part, "type") {
+            "field" => {
+                if let Some(&place) = field(part).and_then(|name| sketch.places.get(&name)) {
+                    input.extend(sketch.get(place));
+                }
+            }
+            "payload" => {
+                let end_of_fields = sketch.places.values().map(|place| place.at + place.width).max().unwrap_or(0);
+                input.extend(sketch.bits.slice(end_of_fields, sketch.bits.len()));
+            }
+            "hexstr" => {
+                let width = part["bitwidth"].as_u64().unwrap_or(0);
+                input.push(hexstr(text(part, "value")).unwrap_or(0), width as usize);
+            }
+            _ => {}
+        }
+    }
+    input
+}
+
+/// For each state of the first parser, the number of states that extract a header and are reachable from it, including itself.
 fn reachable_states(program: &Value) -> HashMap<String, usize> {
     let states = list(program, "parsers").first().map_or(&[][..], |parser| list(parser, "parse_states"));
-    let next: HashMap<&str, Vec<&str>> = states
-        .iter()
-        .map(|s| (text(s, "name"), list(s, "transitions").iter().map(|t| text(t, "next_state")).collect()))
-        .collect();
-    // States without an extraction reach nothing new.
-    let extracts = |op: &Value| text(op, "op").starts_with("extract");
-    let reading: BTreeSet<&str> = states
-        .iter()
-        .filter(|state| list(state, "parser_ops").iter().any(extracts))
-        .map(|state| text(state, "name"))
-        .collect();
-    let count = |from: &str| {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
-        while let Some(state) = open.pop() {
-            if let Some(following) = next.get(state).filter(|_| seen.insert(state)) {
-                open.extend(following);
+    let mut successors: HashMap<&str, Vec<&str>> = HashMap::new();
+    let mut extracting = BTreeSet::new();
+    for state in states {
+        let name = text(state, "name");
+        successors
+            .insert(name, list(state, "transitions").iter().map(|transition| text(transition, "next_state")).collect());
+        if list(state, "parser_ops").iter().any(|operation| text(operation, "op").starts_with("extract")) {
+            extracting.insert(name);
+        }
+    }
+
+    let mut counts = HashMap::new();
+    for &from in successors.keys() {
+        let mut seen = BTreeSet::new();
+        let mut unvisited = vec![from];
+        while let Some(state) = unvisited.pop() {
+            if let Some(following) = successors.get(state)
+                && seen.insert(state)
+            {
+                unvisited.extend(following);
             }
         }
-        seen.intersection(&reading).count()
-    };
-    next.keys().map(|state| ((*state).to_owned(), count(state))).collect()
+        counts.insert(from.to_owned(), seen.intersection(&extracting).count());
+    }
+    counts
 }
 
 /// Corrects the length fields of IPv4 and UDP (`total_len`, `length`), which count from the header's start to the
 /// frame's end. Fields that determined the parser's path stay unchanged.
-fn fix_lengths(g: &mut Sketch) {
-    let named = |field: &str| field.to_lowercase().contains("len");
-    let fields = g.places.iter().filter(|(name, place)| place.1 == 16 && named(&name.1) && !g.chosen.contains(*name));
-    let fields: Vec<_> = fields.map(|(name, place)| (name.0.clone(), *place)).collect();
-    for (header, (at, width)) in fields {
-        let begin = g.places.iter().filter(|(name, _)| name.0 == header).map(|(_, place)| place.0).min().unwrap_or(0);
-        let bytes = (g.bits.len() - begin) / 8;
-        g.bits.set(at, width, bytes as u128);
+fn fix_lengths(sketch: &mut Sketch) {
+    let Sketch { bits, places, path_fields, .. } = sketch;
+    for (name @ (header, field), place) in places.iter() {
+        let is_length = place.width == 16 && field.to_lowercase().contains("len");
+        if is_length && !path_fields.contains(name) {
+            let of_header = places.iter().filter(|((other, _), _)| other == header);
+            let header_start = of_header.map(|(_, place)| place.at).min().unwrap_or(0);
+            let bytes = (bits.len() - header_start) / 8;
+            bits.set(place.at, place.width, bytes as u128);
+        }
     }
 }
 
@@ -348,26 +443,6 @@ fn ones_complement(bytes: &[u8]) -> u16 {
     !(sum as u16)
 }
 
-fn list<'a>(node: &'a Value, name: &str) -> &'a [Value] {
-    node.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-fn text<'a>(node: &'a Value, name: &str) -> &'a str {
-    node.get(name).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// The field that a parameter or a key element refers to.
-fn field(node: &Value) -> Option<(String, String)> {
-    matches!(text(node, "type"), "field" | "stack_field").then(|| pair(list(node, "value")))?
-}
-
-fn pair(names: &[Value]) -> Option<(String, String)> {
-    match names {
-        [a, b] => Some((a.as_str()?.to_owned(), b.as_str()?.to_owned())),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -377,11 +452,11 @@ mod tests {
     fn generated_frames_reach_the_transport_parser_states() {
         let json = include_bytes!("../../../../bmv2-configs/gateway.json");
         let frames = Frames::new(serde_json::from_slice(json).unwrap());
-        let dice = SeededRng::new(1);
+        let rng = SeededRng::new(1);
         let mut deep = 0;
         for n in 0..400 {
-            let (_, frame) = frames.frame(&mut dice.derive(n));
-            let again = frames.frame(&mut dice.derive(n)).1;
+            let (_, frame) = frames.frame(&mut rng.derive(n));
+            let again = frames.frame(&mut rng.derive(n)).1;
             assert_eq!(frame, again, "a seed determines the frame");
 
             // IPv4 may follow a tag with VLAN 0.

@@ -2,12 +2,16 @@
 //!
 //! All values come from one [`ConstantPool`]: the program's constants and a few small numbers. Keys of entries and
 //! fields of frames use the same pool, so that frames hit entries.
+//!
+//! The differential harness calls [`explore()`] for its entries and frames, and then [`exclude_unspecified`]. The fuzzers use
+//! [`Frames`] and the pool directly. The order of all random draws determines which case a seed means.
 
 mod bit_string;
 mod entries;
 mod explore;
 mod frame_path;
 mod frames;
+mod json;
 mod unspecified;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde_json::Value;
 
 use crate::seeded_rng::SeededRng;
+use json::{FieldName, field_name, list, text};
 
 pub use entries::Entries;
 pub use explore::{coverage, explore};
@@ -57,19 +62,26 @@ impl Coverage {
 
     /// Everything that was not reached.
     pub fn missing(&self) -> Vec<String> {
-        let tables = self.tables.iter().filter(|t| !t.1).map(|(table, _)| format!("{table} is never hit"));
-        let actions = self.actions.iter().filter(|a| !a.1).map(|((table, action), _)| format!("{table}: {action}"));
-        let states = self.states.iter().filter(|s| !s.1).map(|(state, _)| format!("parser state {state}"));
+        let states = unreached(&self.states).map(|state| format!("parser state {state}"));
+        let tables = unreached(&self.tables).map(|table| format!("{table} is never hit"));
+        let actions = unreached(&self.actions).map(|(table, action)| format!("{table}: {action}"));
         states.chain(tables).chain(actions).collect()
     }
 }
 
+fn unreached<Key>(items: &BTreeMap<Key, bool>) -> impl Iterator<Item = &Key> {
+    items.iter().filter(|(_, is_reached)| !**is_reached).map(|(item, _)| item)
+}
+
+fn count_reached<Key>(items: &BTreeMap<Key, bool>) -> usize {
+    items.values().filter(|is_reached| **is_reached).count()
+}
+
 impl std::fmt::Display for Coverage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let done = |all: &mut dyn Iterator<Item = &bool>| all.filter(|done| **done).count();
-        let tables = done(&mut self.tables.values());
-        let actions = done(&mut self.actions.values());
-        let states = done(&mut self.states.values());
+        let states = count_reached(&self.states);
+        let tables = count_reached(&self.tables);
+        let actions = count_reached(&self.actions);
         write!(f, "{states} of {} parser states, {tables} of {} tables hit, ", self.states.len(), self.tables.len())?;
         write!(f, "{actions} of {} actions run", self.actions.len())
     }
@@ -83,7 +95,7 @@ const COMPARISONS: [&str; 6] = ["==", "!=", "<", "<=", ">", ">="];
 pub struct ConstantPool {
     constants: Vec<u128>,
     /// Constants that conditions compare each field with.
-    compared: HashMap<(String, String), Vec<u128>>,
+    compared: HashMap<FieldName, Vec<u128>>,
 }
 
 impl ConstantPool {
@@ -96,52 +108,50 @@ impl ConstantPool {
     }
 
     /// Whether a condition compares the field with a constant.
-    fn decides(&self, field: &(String, String)) -> bool {
+    fn decides(&self, field: &FieldName) -> bool {
         self.compared.contains_key(field)
     }
 
     /// A value for a field of `width` bits: usually one that a condition compares it with.
-    pub fn field(&self, field: &(String, String), width: u32, dice: &mut SeededRng) -> u128 {
+    pub fn field(&self, field: &FieldName, width: u32, rng: &mut SeededRng) -> u128 {
         match self.compared.get(field) {
-            Some(values) if !dice.one_in(4) => dice.pick(values).copied().unwrap_or(0) & ones(width),
-            _ => self.value(width, dice),
+            Some(values) if !rng.one_in(4) => rng.pick(values).copied().unwrap_or(0) & ones(width),
+            _ => self.value(width, rng),
         }
     }
 
     /// A value of at most `width` bits.
-    pub fn value(&self, width: u32, dice: &mut SeededRng) -> u128 {
+    pub fn value(&self, width: u32, rng: &mut SeededRng) -> u128 {
         let all = ones(width);
-        match dice.below(8) {
-            0 => u128::from(dice.next_u64()) << 64 & all | u128::from(dice.next_u64()) & all,
+        match rng.below(8) {
+            0 => {
+                let high = u128::from(rng.next_u64());
+                let low = u128::from(rng.next_u64());
+                (high << 64 | low) & all
+            }
             1 => all,
             2 => all >> 1,
-            3..=5 => dice.pick(&COMMON_VALUES).copied().unwrap_or(0) & all,
-            _ => dice.pick(&self.constants).copied().unwrap_or(0) & all,
+            3..=5 => rng.pick(&COMMON_VALUES).copied().unwrap_or(0) & all,
+            _ => rng.pick(&self.constants).copied().unwrap_or(0) & all,
         }
     }
 }
 
-fn collect(node: &Value, found: &mut BTreeSet<u128>, compared: &mut HashMap<(String, String), Vec<u128>>) {
-    let constant = |v: Option<&Value>| v?.get("value")?.as_str().and_then(hexstr);
+/// Visits a node and all below it. Adds each constant to `found`, and each comparison of a field with one to `compared`.
+fn collect(node: &Value, found: &mut BTreeSet<u128>, compared: &mut HashMap<FieldName, Vec<u128>>) {
+    if COMPARISONS.contains(&text(node, "op")) {
+        if let Some(field) = field_name(list(&node["left"], "value"))
+            && let Some(constant) = hexstr(text(&node["right"], "value"))
+        {
+            compared.entry(field).or_default().push(constant);
+        }
+    } else if text(node, "type") == "hexstr" {
+        found.extend(hexstr(text(node, "value")));
+    }
+
     match node {
-        Value::Object(map) if map.get("op").and_then(Value::as_str).is_some_and(|op| COMPARISONS.contains(&op)) => {
-            let names = map.get("left").and_then(|l| l.get("value")).and_then(Value::as_array);
-            if let (Some([header, field]), Some(n)) = (names.map(Vec::as_slice), constant(map.get("right")))
-                && let (Some(header), Some(field)) = (header.as_str(), field.as_str())
-            {
-                compared.entry((header.to_owned(), field.to_owned())).or_default().push(n);
-            }
-            map.values().for_each(|v| collect(v, found, compared));
-        }
-        Value::Object(map) => {
-            if map.get("type").and_then(Value::as_str) == Some("hexstr")
-                && let Some(n) = map.get("value").and_then(Value::as_str).and_then(hexstr)
-            {
-                found.insert(n);
-            }
-            map.values().for_each(|v| collect(v, found, compared));
-        }
-        Value::Array(all) => all.iter().for_each(|v| collect(v, found, compared)),
+        Value::Object(map) => map.values().for_each(|child| collect(child, found, compared)),
+        Value::Array(elements) => elements.iter().for_each(|child| collect(child, found, compared)),
         _ => {}
     }
 }

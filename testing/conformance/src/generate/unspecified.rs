@@ -1,7 +1,7 @@
 //! Finds behaviour that P4 leaves unspecified, where two switches may differ: results that depend on time or random
 //! numbers, or on fields of invalid headers (where BMv2 has values of an earlier packet).
 //!
-//! The case runs several times on the embedded switch, with different times, seeds and contents of invalid headers.
+//! A case of the differential harness, which is entries and frames, runs several times on the embedded switch, with different times, seeds and contents of invalid headers.
 //! Results that differ between the runs are unspecified.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,7 @@ use dmux_softswitch::pipeline::Clock;
 use serde_json::{Value, json};
 
 use super::frame_path::{FrameResults, TracedProgram};
+use super::json::{list, text};
 use super::{ConstantPool, Entries};
 use crate::program::Program;
 use crate::seeded_rng::SeededRng;
@@ -63,65 +64,94 @@ pub fn exclude_unspecified(
     program: &Program,
     entries: &Entries,
     frames: &mut Vec<Frame>,
-    dice: &SeededRng,
+    rng: &SeededRng,
 ) -> Result<Unspecified> {
     let tree = program.tree()?;
     let pool = ConstantPool::new(&tree);
     let mut programs = Vec::new();
     for run in 0..RUNS {
         // The first run keeps the embedded switch's own value, which is 0.
-        let rubbish = (run > 0).then_some(&pool);
-        let json = with_random_headers(tree.clone(), rubbish, &mut dice.derive(run))?;
+        let values = if run == 0 { None } else { Some(&pool) };
+        let json = with_random_headers(tree.clone(), values, &mut rng.derive(run))?;
         programs.push(Program { json: json.to_string().into_bytes(), ..program.clone() });
     }
+
     for _ in 1..PASSES {
-        let (open, stays) = compare(&programs, entries, frames)?;
-        if stays.iter().all(|stays| *stays) {
-            return Ok(open);
+        let Comparison { unspecified, has_same_path } = compare(&programs, entries, frames)?;
+        if !has_same_path.contains(&false) {
+            return Ok(unspecified);
         }
-        let mut stays = stays.into_iter();
-        frames.retain(|_| stays.next().unwrap_or(false));
+        let mut has_same_path = has_same_path.into_iter();
+        frames.retain(|_| has_same_path.next().unwrap_or(false));
     }
-    Ok(compare(&programs, entries, frames)?.0)
+    Ok(compare(&programs, entries, frames)?.unspecified)
 }
 
-/// The unspecified behaviour, and for each frame, whether its path is the same in all runs.
-fn compare(programs: &[Program], entries: &Entries, frames: &[Frame]) -> Result<(Unspecified, Vec<bool>)> {
-    let mut first: Vec<FrameResults> = Vec::new();
-    let (mut open, mut stays) = (Unspecified::default(), vec![true; frames.len()]);
-    for (run, program) in (0..).zip(programs) {
-        // Seeds start at 1.
-        let mut watched = TracedProgram::new(program, run + 1)?;
-        for entity in entries.all() {
-            watched.insert(entity);
-        }
-        watched.want_digests();
-        let [pause, wait] = [&PAUSES_US[..], &WAITS_US].map(|all| all[run as usize % all.len()]);
-        let mut now_us = begin(run);
-        for (n, (port, frame)) in frames.iter().enumerate() {
-            now_us += pause;
-            let told = watched.results(*port, frame, now_us, now_us + wait);
-            ensure!(!watched.has_looped(), "this frame at port {port} loops without end: {frame:02x?}");
-            match first.get(n) {
-                None => {
-                    open.masks.push(told.frames.iter().map(|(port, frame)| (*port, vec![0; frame.len()])).collect());
-                    first.push(told);
-                }
-                Some(other) if told.alike(other) => {
-                    for ((_, mask), (a, b)) in open.masks[n].iter_mut().zip(told.frames.iter().zip(&other.frames)) {
-                        let bytes = mask.iter_mut().zip(a.1.iter().zip(&b.1));
-                        bytes.filter(|(_, (a, b))| a != b).for_each(|(mask, _)| *mask = 0xff);
-                    }
-                    for ((name, a), (_, b)) in told.digests.iter().zip(&other.digests) {
-                        let differ = a.iter().zip(b).enumerate().filter(|(_, (a, b))| a != b);
-                        open.members.extend(differ.map(|(member, _)| (name.clone(), member)));
-                    }
-                }
-                Some(_) => stays[n] = false,
+/// The differences between the runs of a case.
+struct Comparison {
+    unspecified: Unspecified,
+    /// For each frame, whether its path is the same in all runs.
+    has_same_path: Vec<bool>,
+}
+
+/// Runs the case with each of the programs, and compares each run with the first.
+fn compare(programs: &[Program], entries: &Entries, frames: &[Frame]) -> Result<Comparison> {
+    let first = run_case(&programs[0], 0, entries, frames)?;
+    let mut unspecified = Unspecified::default();
+    for results in &first {
+        unspecified.masks.push(results.frames.iter().map(|(port, frame)| (*port, vec![0; frame.len()])).collect());
+    }
+
+    let mut has_same_path = vec![true; frames.len()];
+    for (run, program) in (0..).zip(programs).skip(1) {
+        for (n, results) in run_case(program, run, entries, frames)?.iter().enumerate() {
+            if results.alike(&first[n]) {
+                unspecified.add_differences(n, results, &first[n]);
+            } else {
+                has_same_path[n] = false;
             }
         }
     }
-    Ok((open, stays))
+    Ok(Comparison { unspecified, has_same_path })
+}
+
+/// The results of each frame, with the seed and the times of this run.
+fn run_case(program: &Program, run: u64, entries: &Entries, frames: &[Frame]) -> Result<Vec<FrameResults>> {
+    // Seeds start at 1.
+    let mut traced = TracedProgram::new(program, run + 1)?;
+    for entity in entries.all() {
+        traced.insert(entity);
+    }
+    traced.want_digests();
+
+    let pause_us = PAUSES_US[run as usize % PAUSES_US.len()];
+    let wait_us = WAITS_US[run as usize % WAITS_US.len()];
+    let mut now_us = begin(run);
+    let mut results = Vec::new();
+    for (port, frame) in frames {
+        now_us += pause_us;
+        results.push(traced.results(*port, frame, now_us, now_us + wait_us));
+        ensure!(!traced.has_looped(), "this frame at port {port} loops without end: {frame:02x?}");
+    }
+    Ok(results)
+}
+
+impl Unspecified {
+    /// Marks the bytes and the members of digests in which two results of the `n`th frame differ.
+    fn add_differences(&mut self, n: usize, a: &FrameResults, b: &FrameResults) {
+        for ((_, mask), ((_, frame_a), (_, frame_b))) in self.masks[n].iter_mut().zip(a.frames.iter().zip(&b.frames)) {
+            for position in different_positions(frame_a, frame_b) {
+                mask[position] = 0xff;
+            }
+        }
+        for ((name, members_a), (_, members_b)) in a.digests.iter().zip(&b.digests) {
+            self.members.extend(different_positions(members_a, members_b).map(|position| (name.clone(), position)));
+        }
+    }
+}
+
+fn different_positions<T: PartialEq>(a: &[T], b: &[T]) -> impl Iterator<Item = usize> {
+    (0..a.len().min(b.len())).filter(|position| a[*position] != b[*position])
 }
 
 /// Start time of a run. Every byte of a timestamp differs between any two runs.
@@ -131,31 +161,41 @@ fn begin(run: u64) -> u64 {
 
 /// Adds an initial parser state that sets every field of every header to a value of the pool, or 0. The headers stay
 /// invalid, and a later extraction or `setValid` overwrites the values.
-fn with_random_headers(mut tree: Value, pool: Option<&ConstantPool>, dice: &mut SeededRng) -> Result<Value> {
-    let types: BTreeMap<&str, &Vec<Value>> = tree["header_types"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|t| Some((t["name"].as_str()?, t["fields"].as_array()?)))
-        .collect();
-    let mut sets = Vec::new();
-    for header in tree["headers"].as_array().into_iter().flatten().filter(|h| h["metadata"] != true) {
-        let fields = header["header_type"].as_str().and_then(|t| types.get(t)).into_iter().copied().flatten();
-        for (name, width) in fields.filter_map(|f| Some((f[0].as_str()?, u32::try_from(f[1].as_u64()?).ok()?))) {
-            let header = header["name"].as_str().unwrap_or_default();
-            let value = pool.map_or(0, |pool| pool.field(&(header.to_owned(), name.to_owned()), width, dice));
-            sets.push(json!({"op": "set", "parameters": [
-                {"type": "field", "value": [header, name]}, {"type": "hexstr", "value": format!("{value:#x}")}]}));
-        }
-    }
+fn with_random_headers(mut tree: Value, pool: Option<&ConstantPool>, rng: &mut SeededRng) -> Result<Value> {
+    let assignments = header_assignments(&tree, pool, rng);
+
     let mut parsers = tree["parsers"].as_array_mut().into_iter().flatten();
     let parser = parsers.find(|p| p["name"] == "parser").context("a program without a parser")?;
     let first = std::mem::replace(&mut parser["init_state"], json!(RANDOM_HEADERS));
     let states = parser["parse_states"].as_array_mut().context("a parser without states")?;
-    let on = json!({"type": "default", "value": null, "mask": null, "next_state": first});
-    let state = json!({"name": RANDOM_HEADERS, "parser_ops": sets, "transition_key": [], "transitions": [on]});
+    let transition = json!({"type": "default", "value": null, "mask": null, "next_state": first});
+    let state =
+        json!({"name": RANDOM_HEADERS, "parser_ops": assignments, "transition_key": [], "transitions": [transition]});
     states.push(state);
     Ok(tree)
+}
+
+/// The parser operations that set each field of each header, but not of metadata.
+fn header_assignments(tree: &Value, pool: Option<&ConstantPool>, rng: &mut SeededRng) -> Vec<Value> {
+    let types: BTreeMap<&str, &[Value]> = list(tree, "header_types")
+        .iter()
+        .map(|header_type| (text(header_type, "name"), list(header_type, "fields")))
+        .collect();
+
+    let mut assignments = Vec::new();
+    for header in list(tree, "headers").iter().filter(|header| header["metadata"] != true) {
+        let Some(&fields) = types.get(text(header, "header_type")) else { continue };
+        let header = text(header, "name");
+        for field in fields {
+            // A field of variable length has no number as its width.
+            let Some(name) = field[0].as_str() else { continue };
+            let Some(width) = field[1].as_u64().and_then(|width| u32::try_from(width).ok()) else { continue };
+            let value = pool.map_or(0, |pool| pool.field(&(header.to_owned(), name.to_owned()), width, rng));
+            assignments.push(json!({"op": "set", "parameters": [
+                {"type": "field", "value": [header, name]}, {"type": "hexstr", "value": format!("{value:#x}")}]}));
+        }
+    }
+    assignments
 }
 
 #[cfg(test)]

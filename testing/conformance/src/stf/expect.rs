@@ -1,5 +1,5 @@
-//! Expected frames of a test, and the comparison with the received ones (p4c's rule: per port, in order, and the same
-//! number).
+//! The frames that a packet test expects, and their comparison with the received ones. The runner of tests collects the `expect`
+//! commands here. As in p4c, each port must get the same number of frames, in the same order.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,9 +16,10 @@ impl Pattern {
 
     /// The difference between `frame` and the pattern. A frame may be longer than the pattern unless that ends in `$`.
     pub fn mismatch(&self, frame: &[u8]) -> Option<String> {
-        let (pattern, exact) = self.0.strip_suffix('$').map_or((self.0.as_str(), false), |p| (p, true));
+        let is_exact = self.0.ends_with('$');
+        let pattern = self.0.strip_suffix('$').unwrap_or(&self.0);
         let got = hex(frame);
-        if got.len() < pattern.len() || (exact && got.len() > pattern.len()) {
+        if got.len() < pattern.len() || (is_exact && got.len() > pattern.len()) {
             return Some(format!("expected {pattern}, got {got}: another length"));
         }
         let at = pattern.chars().zip(got.chars()).position(|(want, got)| want != '*' && want != got)?;
@@ -44,11 +45,11 @@ impl Expectations {
         self.ports.values().map(Vec::len).sum()
     }
 
-    /// Compares with the frames that were received at the ports in `named`.
-    pub fn judge(&self, named: &[u16], came: &[(u16, Vec<u8>)]) -> Vec<String> {
+    /// Compares the expected frames with the `received` ones, at the ports that the test has `named`. Returns the differences.
+    pub fn judge(&self, named: &[u16], received: &[(u16, Vec<u8>)]) -> Vec<String> {
         let mut wrong = Vec::new();
         for port in named {
-            let got: Vec<&Vec<u8>> = came.iter().filter(|(at, _)| at == port).map(|(_, frame)| frame).collect();
+            let got: Vec<&Vec<u8>> = received.iter().filter(|(at, _)| at == port).map(|(_, frame)| frame).collect();
             let want = self.ports.get(port).map_or(&[][..], Vec::as_slice);
             if want.len() != got.len() {
                 let frames: Vec<String> = got.iter().map(|f| hex(f)).collect();
@@ -59,6 +60,7 @@ impl Expectations {
                     frames.join(" ")
                 ));
             }
+
             for (n, (want, got)) in want.iter().zip(got).enumerate() {
                 if let Some(why) = want.as_ref().and_then(|w| w.mismatch(got)) {
                     wrong.push(format!("port {port}, frame {n}: {why}"));

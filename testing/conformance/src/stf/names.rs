@@ -1,4 +1,5 @@
-//! Translates names in tests (complete, or the last part of one) to P4Runtime messages.
+//! Translates the commands of packet tests, which name tables, fields and actions, to P4Runtime messages, which have ids. The runner
+//! of tests calls it. As in p4c's runner, a test may give only the last part of a name.
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_p4rt::bytestring::canonical;
@@ -11,17 +12,19 @@ use dmux_p4rt::p4::v1::{Action, FieldMatch, TableAction, TableEntry, action};
 use super::number;
 use super::parse::{Call, EntryAction, Key, Value};
 
-/// Finds an object by its name, or by a unique last part of it.
+/// Finds an object by its name, or by a unique last part of it. `kind` is for messages, and `preamble` gives an object's name.
 pub fn find<'a, T>(kind: &str, name: &str, all: &'a [T], preamble: impl Fn(&T) -> Option<&Preamble>) -> Result<&'a T> {
-    let named = |t: &T, test: &dyn Fn(&str) -> bool| preamble(t).is_some_and(|p| test(&p.name));
-    if let Some(one) = all.iter().find(|t| named(t, &|n| n == name)) {
-        return Ok(one);
+    let named = || all.iter().filter_map(|object| Some((&preamble(object)?.name, object)));
+    if let Some((_, object)) = named().find(|(full_name, _)| *full_name == name) {
+        return Ok(object);
     }
+
+    // Whole components of a name come before any other ending.
     for ending in [format!(".{name}"), name.to_owned()] {
-        let mut found = all.iter().filter(|t| named(t, &|n| n.ends_with(&ending)));
-        match (found.next(), found.next()) {
-            (Some(one), None) => return Ok(one),
-            (None, _) => {}
+        let found: Vec<_> = named().filter(|(full_name, _)| full_name.ends_with(&ending)).collect();
+        match found[..] {
+            [] => {}
+            [(_, object)] => return Ok(object),
             _ => bail!("the P4Info has several {kind}s whose name ends in {name}"),
         }
     }
@@ -47,32 +50,34 @@ pub fn profile<'a>(info: &'a P4Info, name: &str) -> Result<&'a ActionProfile> {
 pub fn entry(info: &P4Info, name: &str, priority: Option<i32>, keys: &[Key], does: &EntryAction) -> Result<TableEntry> {
     let table = table(info, name)?;
     let mut fields = Vec::new();
-    let mut prioritised = false;
-    let mut used = vec![false; keys.len()];
+    let mut is_used = vec![false; keys.len()];
     for field in &table.match_fields {
-        let key = keys.iter().position(|(key, _)| is_named(field, key, &table.match_fields));
-        if let Some(key) = key {
-            used[key] = true;
+        let mut given = None;
+        if let Some(position) = keys.iter().position(|(key, _)| is_named(field, key, &table.match_fields)) {
+            is_used[position] = true;
+            given = Some(&keys[position].1);
         }
-        let given = key.map(|k| &keys[k].1);
-        prioritised |= matches!(kind(field), MatchType::Ternary | MatchType::Range | MatchType::Optional);
         if let Some(value) = field_match(field, given).with_context(|| format!("key field {}", field.name))? {
             fields.push(FieldMatch { field_id: field.id, field_match_type: Some(value) });
         }
     }
-    if let Some(stray) = used.iter().position(|used| !used) {
+    if let Some(stray) = is_used.iter().position(|is_used| !is_used) {
         bail!("table {name} has no key field {}", keys[stray].0);
     }
+
     let action = match does {
         EntryAction::Action(call) => Type::Action(action(info, &table_actions(table), call)?),
         EntryAction::Member(id) => Type::ActionProfileMemberId(*id),
         EntryAction::Group(id) => Type::ActionProfileGroupId(*id),
     };
+
+    let mut kinds = table.match_fields.iter().map(kind);
+    let needs_priority = kinds.any(|kind| matches!(kind, MatchType::Ternary | MatchType::Range | MatchType::Optional));
     Ok(TableEntry {
         table_id: id(table.preamble.as_ref()),
         r#match: fields,
         // P4Runtime's priorities begin at 1, those of the tests at 0.
-        priority: if prioritised { priority.unwrap_or(0).saturating_add(1) } else { 0 },
+        priority: if needs_priority { priority.unwrap_or(0).saturating_add(1) } else { 0 },
         action: Some(TableAction { r#type: Some(action) }),
         ..Default::default()
     })
@@ -107,12 +112,13 @@ pub fn action(info: &P4Info, among: &[u32], call: &Call) -> Result<Action> {
     if let Some((stray, _)) = call.args.iter().find(|(name, _)| action.params.iter().all(|p| p.name != *name)) {
         bail!("action {} has no parameter {stray}", call.name);
     }
-    let param = |p: &dmux_p4rt::p4::config::v1::action::Param| {
-        let given = call.args.iter().find(|(name, _)| *name == p.name);
-        let (_, text) = given.with_context(|| format!("action {} needs the argument {}", call.name, p.name))?;
-        Ok(action::Param { param_id: p.id, value: number::exact(text)? })
-    };
-    let params = action.params.iter().map(param).collect::<Result<_>>()?;
+
+    let mut params = Vec::new();
+    for param in &action.params {
+        let given = call.args.iter().find(|(name, _)| *name == param.name);
+        let (_, text) = given.with_context(|| format!("action {} needs the argument {}", call.name, param.name))?;
+        params.push(action::Param { param_id: param.id, value: number::exact(text)? });
+    }
     Ok(Action { action_id: id(action.preamble.as_ref()), params })
 }
 
@@ -131,15 +137,18 @@ fn is_named(field: &MatchField, key: &str, all: &[MatchField]) -> bool {
     if let Some(whole) = all.iter().find(|f| forms.contains(&f.name)) {
         return whole.id == field.id;
     }
-    let ends = |f: &MatchField| {
-        f.name.ends_with(&format!(".{key}"))
-            || f.name.ends_with(&format!(".{key}$"))
-            || (key == "valid" && f.name.ends_with("$valid$"))
-    };
-    // The last match, as in p4c's runner.
-    all.iter().rev().find(|f| ends(f)).is_some_and(|f| f.id == field.id)
+
+    // The last match counts, as in p4c's runner.
+    all.iter().rev().find(|any| is_last_part(&key, &any.name)).is_some_and(|last| last.id == field.id)
 }
 
+fn is_last_part(key: &str, name: &str) -> bool {
+    name.ends_with(&format!(".{key}"))
+        || name.ends_with(&format!(".{key}$"))
+        || (key == "valid" && name.ends_with("$valid$"))
+}
+
+/// Converts `h.valid` to `h.$valid$`. The result is empty for other keys.
 fn valid(key: &str) -> String {
     key.strip_suffix(".valid").map_or_else(String::new, |header| format!("{header}.$valid$"))
 }
@@ -154,19 +163,21 @@ fn unescape(key: &str) -> String {
 /// The match of a field; `None` for any value.
 fn field_match(field: &MatchField, given: Option<&Value>) -> Result<Option<FieldMatchType>> {
     let width = field.bitwidth.unsigned_abs();
-    let anything = |v: &&Value| matches!(v, Value::Number(text) if text == "*");
-    let given = given.filter(|v| !anything(v));
+    let given = given.filter(|value| !matches!(value, Value::Number(text) if text == "*"));
     Ok(match (kind(field), given) {
+        (MatchType::Lpm | MatchType::Ternary | MatchType::Range | MatchType::Optional, None) => None,
+
         (MatchType::Exact, None) => Some(FieldMatchType::Exact(Exact { value: vec![0] })),
         (MatchType::Exact, Some(Value::Number(text))) => {
             Some(FieldMatchType::Exact(Exact { value: number::exact(text)? }))
         }
-        (MatchType::Lpm | MatchType::Ternary | MatchType::Range | MatchType::Optional, None) => None,
+
         (MatchType::Lpm, Some(Value::Prefix(text, prefix))) => lpm(&number::exact(text)?, *prefix, width),
         (MatchType::Lpm, Some(Value::Number(text))) => {
             let masked = number::masked(text)?;
-            lpm(&masked.value, if masked.decimal { width } else { masked.meant.min(width) }, width)
+            lpm(&masked.value, if masked.decimal { width } else { masked.significant_bits.min(width) }, width)
         }
+
         (MatchType::Ternary, Some(Value::Number(text))) => {
             let masked = number::masked(text)?;
             ternary(&masked.value, if masked.decimal { number::ones(width) } else { masked.mask })
@@ -175,15 +186,18 @@ fn field_match(field: &MatchField, given: Option<&Value>) -> Result<Option<Field
         (MatchType::Ternary, Some(Value::Prefix(value, prefix))) => {
             ternary(&number::exact(value)?, number::prefix_mask(*prefix, width))
         }
+
         (MatchType::Range, Some(Value::Range(low, high))) => {
-            let (low, high) = (number::exact(low)?, number::exact(high)?);
-            let whole = low == [0] && high == number::ones(width);
-            (!whole).then_some(FieldMatchType::Range(Range { low, high }))
+            let low = number::exact(low)?;
+            let high = number::exact(high)?;
+            let has_all_values = low == [0] && high == number::ones(width);
+            if has_all_values { None } else { Some(FieldMatchType::Range(Range { low, high })) }
         }
         (MatchType::Range, Some(Value::Number(text))) => {
             let value = number::exact(text)?;
             Some(FieldMatchType::Range(Range { low: value.clone(), high: value }))
         }
+
         (MatchType::Optional, Some(Value::Number(text))) => {
             Some(FieldMatchType::Optional(Optional { value: number::exact(text)? }))
         }
@@ -195,13 +209,13 @@ fn field_match(field: &MatchField, given: Option<&Value>) -> Result<Option<Field
 fn lpm(value: &[u8], prefix: u32, width: u32) -> Option<FieldMatchType> {
     // Tests contain non-zero bits after the prefix, which P4Runtime does not allow (1.4 §9.1.1).
     let value = number::and(value, &number::prefix_mask(prefix, width));
-    (prefix > 0).then_some(FieldMatchType::Lpm(Lpm { value, prefix_len: prefix.cast_signed() }))
+    if prefix == 0 { None } else { Some(FieldMatchType::Lpm(Lpm { value, prefix_len: prefix.cast_signed() })) }
 }
 
 fn ternary(value: &[u8], mask: Vec<u8>) -> Option<FieldMatchType> {
     let mask = canonical(&mask).to_vec();
     let value = number::and(value, &mask);
-    (mask != [0]).then_some(FieldMatchType::Ternary(Ternary { value, mask }))
+    if mask == [0] { None } else { Some(FieldMatchType::Ternary(Ternary { value, mask })) }
 }
 
 /// One member of a value set.

@@ -1,4 +1,5 @@
-//! Parses numbers of any width in packet tests to big-endian bytes.
+//! Parses the numbers of packet tests, which may have any width, to big-endian bytes. *Canonical* bytes have no leading zeros, as
+//! P4Runtime requires, and 0 is one byte.
 
 use anyhow::{Result, bail, ensure};
 use dmux_p4rt::bytestring::canonical;
@@ -8,18 +9,18 @@ use dmux_p4rt::bytestring::canonical;
 pub struct Masked {
     /// The number, with 0 for wildcards. Canonical.
     pub value: Vec<u8>,
-    /// 1 for each bit that is not a wildcard. It has the length of the written number, including leading zeros.
+    /// 1 for each written bit that is not a wildcard. Canonical, and empty for a decimal number.
     pub mask: Vec<u8>,
     /// Written in decimal: without wildcards, so the whole field is compared.
     pub decimal: bool,
     /// Number of bits in the written digits, without wildcards.
-    pub meant: u32,
+    pub significant_bits: u32,
 }
 
 /// Parses `0x12**`, `0b1*01`, `0o17` or `42`.
 pub fn masked(text: &str) -> Result<Masked> {
     let lower = text.to_ascii_lowercase();
-    let (digits, bits) = match lower.get(..2) {
+    let (digits, bits_per_digit) = match lower.get(..2) {
         Some("0x") => (&lower[2..], 4),
         Some("0o") => (&lower[2..], 3),
         Some("0b") => (&lower[2..], 1),
@@ -29,25 +30,27 @@ pub fn masked(text: &str) -> Result<Masked> {
                 value: dmux_p4rt::bytestring::encode(value),
                 mask: Vec::new(),
                 decimal: true,
-                meant: 0,
+                significant_bits: 0,
             });
         }
     };
     ensure!(!digits.is_empty(), "{text} is not a number");
-    let (mut value, mut mask) = (Bits::default(), Bits::default());
-    let mut meant = 0;
+
+    let mut value = Bits::default();
+    let mut mask = Bits::default();
+    let mut significant_bits = 0;
     for digit in digits.chars() {
         if digit == '*' {
-            value.push(0, bits);
-            mask.push(0, bits);
+            value.push(0, bits_per_digit);
+            mask.push(0, bits_per_digit);
             continue;
         }
-        let Some(digit) = digit.to_digit(1 << bits) else { bail!("{text} is not a number") };
-        value.push(digit, bits);
-        mask.push(u32::MAX, bits);
-        meant += bits;
+        let Some(digit) = digit.to_digit(1 << bits_per_digit) else { bail!("{text} is not a number") };
+        value.push(digit, bits_per_digit);
+        mask.push(u32::MAX, bits_per_digit);
+        significant_bits += bits_per_digit;
     }
-    Ok(Masked { value: value.bytes(), mask: mask.bytes(), decimal: false, meant })
+    Ok(Masked { value: value.bytes(), mask: mask.bytes(), decimal: false, significant_bits })
 }
 
 /// Parses a number without wildcards.
@@ -117,11 +120,11 @@ mod tests {
     #[test]
     fn digits_that_may_be_anything_are_not_in_the_mask() {
         let n = masked("0x****0202").unwrap();
-        assert_eq!((n.value, n.mask, n.meant), (vec![2, 2], vec![0xff, 0xff], 16));
+        assert_eq!((n.value, n.mask, n.significant_bits), (vec![2, 2], vec![0xff, 0xff], 16));
         let n = masked("0x25**").unwrap();
-        assert_eq!((n.value, n.mask, n.meant), (vec![0x25, 0], vec![0xff, 0], 8));
+        assert_eq!((n.value, n.mask, n.significant_bits), (vec![0x25, 0], vec![0xff, 0], 8));
         let n = masked("0b1*1").unwrap();
-        assert_eq!((n.value, n.mask, n.meant), (vec![5], vec![5], 2));
+        assert_eq!((n.value, n.mask, n.significant_bits), (vec![5], vec![5], 2));
     }
 
     #[test]

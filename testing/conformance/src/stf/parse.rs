@@ -26,6 +26,9 @@ use anyhow::{Context, Result, bail, ensure};
 use super::expect::Pattern;
 use super::tokens::Tokens;
 
+/// Commands that p4c's runner ignores as well.
+const IGNORED_COMMANDS: [&str; 5] = ["register_read", "counter_read", "mirroring_get", "meter_get_rates", "remove"];
+
 /// A key field: name and value.
 pub type Key = (String, Value);
 
@@ -71,6 +74,7 @@ pub struct Rates {
     pub peak: (u64, u64),
 }
 
+/// The operator of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
     /// `==`
@@ -219,83 +223,86 @@ pub fn parse(text: &str) -> Result<Vec<(usize, Command)>> {
     Ok(commands)
 }
 
+/// Parses a line without its comment.
 fn command(line: &str) -> Result<Command> {
     let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let word = word.to_ascii_lowercase();
-    match word.as_str() {
-        "packet" => {
-            let (port, data) = port_and_data(rest)?;
-            let digits: String = data.chars().filter(|c| !c.is_whitespace()).collect();
-            return Ok(Command::Packet { port, frame: unhex(&digits)? });
-        }
-        "expect" => {
-            let (port, data) = port_and_data(rest)?;
-            let pattern = (!data.trim().is_empty()).then(|| Pattern::new(data));
-            return Ok(Command::Expect { port, pattern });
-        }
-        _ => {}
+
+    // The digits of a frame are no tokens, because blanks may stand anywhere between them.
+    if word == "packet" {
+        let (port, data) = port_and_data(rest)?;
+        let digits: String = data.chars().filter(|c| !c.is_whitespace()).collect();
+        return Ok(Command::Packet { port, frame: unhex(&digits)? });
     }
-    let mut t = Tokens::new(rest)?;
-    let command = match word.as_str() {
-        "add" => add(&mut t)?,
-        "setdefault" => Command::SetDefault { table: t.word()?, call: call(&mut t)? },
-        "member" => Command::Member { profile: t.word()?, id: t.int()?, call: call(&mut t)? },
-        "group" => Command::Group { profile: t.word()?, id: t.int()?, members: t.ints()? },
-        "no_packet" => Command::NoPacket,
-        "mirroring_add" => Command::Mirror { session: t.int()?, port: t.int()? },
-        "mirroring_add_mc" => Command::MirrorGroup { session: t.int()?, group: t.int()? },
-        "mirroring_delete" => Command::MirrorDelete { session: t.int()? },
-        "mc_mgrp_create" => Command::McGroup { group: t.int()? },
-        "mc_node_create" => Command::McNode { rid: t.int()?, ports: t.ints()? },
-        "mc_node_associate" => Command::McAssociate { group: t.int()?, node: t.int()? },
-        "value_set" => {
-            let name = t.word()?;
-            let mut values = Vec::new();
-            while !t.done() {
-                values.push(value(&mut t)?);
-            }
-            Command::ValueSet { name, values }
-        }
-        "register_write" => Command::RegisterWrite { name: t.word()?, index: t.int()?, value: t.word()? },
-        "register_reset" => Command::RegisterReset { name: t.word()? },
-        "check_register" => {
-            let (name, index) = indexed(&mut t)?;
-            Command::CheckRegister { name, index, is: comparison(&mut t)?, value: t.int()? }
-        }
-        "counter_write" => {
-            Command::CounterWrite { name: t.word()?, index: t.int()?, packets: t.int()?, bytes: t.int()? }
-        }
-        "check_counter" => {
-            let (name, index) = indexed(&mut t)?;
-            if t.done() {
-                return Ok(Command::Nothing);
-            }
-            let bytes = match t.word()?.to_ascii_lowercase().as_str() {
-                "bytes" => true,
-                "packets" => false,
-                other => bail!("{other} is neither packets nor bytes"),
-            };
-            Command::CheckCounter { name, index, bytes, is: comparison(&mut t)?, value: t.int()? }
-        }
-        "meter_set_rates" => Command::Meter { name: t.word()?, index: Some(t.int()?), rates: rates(&mut t)? },
-        "meter_array_set_rates" => Command::Meter { name: t.word()?, index: None, rates: rates(&mut t)? },
-        "expect_digest" => {
-            let name = t.word()?;
-            let mut fields = Vec::new();
-            while !t.done() {
-                fields.push(t.word()?);
-            }
-            Command::ExpectDigest { name, fields }
-        }
-        "wait" => Command::Wait,
-        "test" => Command::Test { name: t.word()? },
-        "register_read" | "counter_read" | "mirroring_get" | "meter_get_rates" => return Ok(Command::Nothing),
-        // p4c's runner ignores it.
-        "remove" => return Ok(Command::Nothing),
-        other => bail!("{other} is not a command"),
-    };
-    ensure!(t.done(), "more than {word} takes: {:?}", t.left());
+    if word == "expect" {
+        let (port, data) = port_and_data(rest)?;
+        let pattern = if data.trim().is_empty() { None } else { Some(Pattern::new(data)) };
+        return Ok(Command::Expect { port, pattern });
+    }
+
+    let mut tokens = Tokens::new(rest)?;
+    if IGNORED_COMMANDS.contains(&word.as_str()) {
+        return Ok(Command::Nothing);
+    }
+    let command = arguments(&word, &mut tokens)?;
+    ensure!(tokens.done(), "more than {word} takes: {:?}", tokens.left());
     Ok(command)
+}
+
+/// Parses the arguments of the command `word`. The fields of each variant take the tokens in the order in which they stand here.
+fn arguments(word: &str, tokens: &mut Tokens) -> Result<Command> {
+    Ok(match word {
+        "add" => add(tokens)?,
+        "setdefault" => Command::SetDefault { table: tokens.word()?, call: call(tokens)? },
+        "member" => Command::Member { profile: tokens.word()?, id: tokens.int()?, call: call(tokens)? },
+        "group" => Command::Group { profile: tokens.word()?, id: tokens.int()?, members: tokens.ints()? },
+        "value_set" => Command::ValueSet { name: tokens.word()?, values: tokens.remaining(value)? },
+
+        "mirroring_add" => Command::Mirror { session: tokens.int()?, port: tokens.int()? },
+        "mirroring_add_mc" => Command::MirrorGroup { session: tokens.int()?, group: tokens.int()? },
+        "mirroring_delete" => Command::MirrorDelete { session: tokens.int()? },
+        "mc_mgrp_create" => Command::McGroup { group: tokens.int()? },
+        "mc_node_create" => Command::McNode { rid: tokens.int()?, ports: tokens.ints()? },
+        "mc_node_associate" => Command::McAssociate { group: tokens.int()?, node: tokens.int()? },
+
+        "register_write" => {
+            Command::RegisterWrite { name: tokens.word()?, index: tokens.int()?, value: tokens.word()? }
+        }
+        "register_reset" => Command::RegisterReset { name: tokens.word()? },
+        "check_register" => {
+            let (name, index) = indexed(tokens)?;
+            Command::CheckRegister { name, index, is: comparison(tokens)?, value: tokens.int()? }
+        }
+        "counter_write" => Command::CounterWrite {
+            name: tokens.word()?,
+            index: tokens.int()?,
+            packets: tokens.int()?,
+            bytes: tokens.int()?,
+        },
+        "check_counter" => check_counter(tokens)?,
+        "meter_set_rates" => Command::Meter { name: tokens.word()?, index: Some(tokens.int()?), rates: rates(tokens)? },
+        "meter_array_set_rates" => Command::Meter { name: tokens.word()?, index: None, rates: rates(tokens)? },
+
+        "no_packet" => Command::NoPacket,
+        "expect_digest" => Command::ExpectDigest { name: tokens.word()?, fields: tokens.remaining(Tokens::word)? },
+        "wait" => Command::Wait,
+        "test" => Command::Test { name: tokens.word()? },
+        other => bail!("{other} is not a command"),
+    })
+}
+
+/// Parses `NAME(INDEX) packets == N`. Without a comparison the command checks nothing.
+fn check_counter(tokens: &mut Tokens) -> Result<Command> {
+    let (name, index) = indexed(tokens)?;
+    if tokens.done() {
+        return Ok(Command::Nothing);
+    }
+    let bytes = match tokens.word()?.to_ascii_lowercase().as_str() {
+        "bytes" => true,
+        "packets" => false,
+        other => bail!("{other} is neither packets nor bytes"),
+    };
+    Ok(Command::CheckCounter { name, index, bytes, is: comparison(tokens)?, value: tokens.int()? })
 }
 
 fn port_and_data(rest: &str) -> Result<(u16, &str)> {
@@ -310,84 +317,91 @@ fn unhex(digits: &str) -> Result<Vec<u8>> {
     (0..digits.len()).step_by(2).map(byte).collect()
 }
 
-fn add(t: &mut Tokens) -> Result<Command> {
-    let table = t.word()?;
+/// Parses `TABLE [PRIORITY] KEY:VALUE… ACTION(…) [= NAME]`.
+fn add(tokens: &mut Tokens) -> Result<Command> {
+    let table = tokens.word()?;
     let mut priority = None;
-    if t.peek(1) != Some(":")
-        && let Some(n) = t.peek(0).and_then(|w| w.parse().ok())
+    if tokens.peek(1) != Some(":")
+        && let Some(n) = tokens.peek(0).and_then(|w| w.parse().ok())
     {
         priority = Some(n);
-        t.word()?;
+        tokens.word()?;
     }
+
     let mut keys = Vec::new();
-    while t.peek(1) == Some(":") {
-        let name = t.word()?;
-        t.punctuation(":")?;
-        keys.push((name, value(t)?));
+    while tokens.peek(1) == Some(":") {
+        let name = tokens.word()?;
+        tokens.punctuation(":")?;
+        keys.push((name, value(tokens)?));
     }
-    let does = match (t.peek(0), t.peek(2)) {
+
+    // `member(7)` refers to a member, but `member(port:7)` calls an action of that name.
+    let does = match (tokens.peek(0), tokens.peek(2)) {
         (Some(kind @ ("member" | "group")), Some(id)) if id.parse::<u32>().is_ok() => {
             let member = kind == "member";
-            t.word()?;
-            t.punctuation("(")?;
-            let id = t.int()?;
-            t.punctuation(")")?;
+            tokens.word()?;
+            tokens.punctuation("(")?;
+            let id = tokens.int()?;
+            tokens.punctuation(")")?;
             if member { EntryAction::Member(id) } else { EntryAction::Group(id) }
         }
-        _ => EntryAction::Action(call(t)?),
+        _ => EntryAction::Action(call(tokens)?),
     };
+
     // An optional name for the entry, which has no use.
-    if t.peek(0) == Some("=") {
-        t.punctuation("=")?;
-        t.word()?;
+    if tokens.peek(0) == Some("=") {
+        tokens.punctuation("=")?;
+        tokens.word()?;
     }
     Ok(Command::Add { table, priority, keys, does })
 }
 
-fn call(t: &mut Tokens) -> Result<Call> {
-    let name = t.word()?;
+/// Parses `ACTION(ARG:VALUE, …)`.
+fn call(tokens: &mut Tokens) -> Result<Call> {
+    let name = tokens.word()?;
     let mut args = Vec::new();
-    t.punctuation("(")?;
-    while t.peek(0) != Some(")") {
-        let name = t.word()?;
-        t.punctuation(":")?;
-        args.push((name, t.word()?));
-        if t.peek(0) == Some(",") {
-            t.punctuation(",")?;
+    tokens.punctuation("(")?;
+    while tokens.peek(0) != Some(")") {
+        let name = tokens.word()?;
+        tokens.punctuation(":")?;
+        args.push((name, tokens.word()?));
+        if tokens.peek(0) == Some(",") {
+            tokens.punctuation(",")?;
         }
     }
-    t.punctuation(")")?;
+    tokens.punctuation(")")?;
     Ok(Call { name, args })
 }
 
-fn value(t: &mut Tokens) -> Result<Value> {
-    let first = t.word()?;
+fn value(tokens: &mut Tokens) -> Result<Value> {
+    let first = tokens.word()?;
     if let Some((low, high)) = first.split_once("..") {
         return Ok(Value::Range(low.to_owned(), high.to_owned()));
     }
-    match t.peek(0) {
+    match tokens.peek(0) {
         Some("/") => {
-            t.punctuation("/")?;
-            Ok(Value::Prefix(first, t.int()?))
+            tokens.punctuation("/")?;
+            Ok(Value::Prefix(first, tokens.int()?))
         }
         Some("&&&") => {
-            t.punctuation("&&&")?;
-            Ok(Value::Mask(first, t.word()?))
+            tokens.punctuation("&&&")?;
+            Ok(Value::Mask(first, tokens.word()?))
         }
         _ => Ok(Value::Number(first)),
     }
 }
 
-fn indexed(t: &mut Tokens) -> Result<(String, u64)> {
-    let name = t.word()?;
-    t.punctuation("(")?;
-    let index = t.int()?;
-    t.punctuation(")")?;
+/// Parses `NAME(INDEX)`.
+fn indexed(tokens: &mut Tokens) -> Result<(String, u64)> {
+    let name = tokens.word()?;
+    tokens.punctuation("(")?;
+    let index = tokens.int()?;
+    tokens.punctuation(")")?;
     Ok((name, index))
 }
 
-fn comparison(t: &mut Tokens) -> Result<Comparison> {
-    Ok(match t.next()?.as_str() {
+fn comparison(tokens: &mut Tokens) -> Result<Comparison> {
+    Ok(match tokens.next()?.as_str() {
         "==" => Comparison::Equal,
         "!=" => Comparison::Different,
         "<" => Comparison::Less,
@@ -398,15 +412,16 @@ fn comparison(t: &mut Tokens) -> Result<Comparison> {
     })
 }
 
-/// BMv2's command line uses units per µs, P4Runtime units per second.
-fn rates(t: &mut Tokens) -> Result<Rates> {
-    let mut one = || -> Result<(u64, u64)> {
-        let rate: f64 = t.word()?.parse().context("a rate is a number")?;
-        t.punctuation(":")?;
-        ensure!((0.0..=1e12).contains(&rate), "{rate} is not a rate");
-        Ok(((rate * 1e6).round() as u64, t.int()?))
-    };
-    Ok(Rates { committed: one()?, peak: one()? })
+fn rates(tokens: &mut Tokens) -> Result<Rates> {
+    Ok(Rates { committed: rate_and_burst(tokens)?, peak: rate_and_burst(tokens)? })
+}
+
+/// Parses `RATE:BURST`. BMv2's command line uses units per µs, P4Runtime units per second.
+fn rate_and_burst(tokens: &mut Tokens) -> Result<(u64, u64)> {
+    let rate: f64 = tokens.word()?.parse().context("a rate is a number")?;
+    tokens.punctuation(":")?;
+    ensure!((0.0..=1e12).contains(&rate), "{rate} is not a rate");
+    Ok(((rate * 1e6).round() as u64, tokens.int()?))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Entries of the packet replication engine.
+//! P4Runtime's entities of the packet replication engine, for packet tests and generated cases.
 
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;

@@ -1,4 +1,5 @@
-//! BMv2 as a child process, which ends with this one.
+//! BMv2 (`simple_switch_grpc`) as a child process, which exits with this one. A `Target` starts it, and exchanges frames with it
+//! through a gRPC stream. BMv2 listens on two free ports of the loopback interface: for P4Runtime, and for its data plane.
 
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
@@ -15,17 +16,19 @@ use tonic::transport::{Channel, Endpoint};
 use super::{CPU_PORT, DEVICE_ID, Frame, bmv2_dataplane};
 
 /// Timeout for BMv2's start: a second on an idle machine.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of one exchange of frames: usually half a second.
-const EXCHANGE: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(20);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running `simple_switch_grpc`.
 pub(super) struct Bmv2 {
     process: Child,
+    /// The address of its data plane, and the connection to that once it is open.
     dataplane: String,
     channel: Option<Channel>,
-    _log: tempfile::NamedTempFile,
+    /// Its output, whose last line explains an exit.
+    log: tempfile::NamedTempFile,
 }
 
 impl Drop for Bmv2 {
@@ -47,6 +50,7 @@ impl Bmv2 {
         let address = format!("127.0.0.1:{}", free_port()?);
         let dataplane = format!("127.0.0.1:{}", free_port()?);
         let log = tempfile::NamedTempFile::new().context("no file for BMv2's log")?;
+
         let mut command = Command::new(program);
         command
             .args(["--no-p4", "--device-id", &DEVICE_ID.to_string(), "--"])
@@ -57,13 +61,14 @@ impl Bmv2 {
             .stderr(log.reopen()?);
         // SAFETY: prctl is async-signal-safe, and nothing else runs between fork and exec here.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+
         let process = command.spawn().with_context(|| format!("{} cannot be started", program.display()))?;
-        Ok((Self { process, dataplane, channel: None, _log: log }, address))
+        Ok((Self { process, dataplane, channel: None, log }, address))
     }
 
     /// Opens the session once BMv2 listens.
     pub(super) async fn connect(&mut self, address: &str) -> Result<(Session, Events)> {
-        let deadline = Instant::now() + START;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match super::connect(address).await {
                 Ok(session) => return Ok(session),
@@ -72,7 +77,7 @@ impl Bmv2 {
                     if Instant::now() >= deadline {
                         return Err(error);
                     }
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
@@ -81,8 +86,8 @@ impl Bmv2 {
     /// Fails if BMv2 has ended.
     pub(super) fn check(&mut self) -> Result<()> {
         if let Some(status) = self.process.try_wait()? {
-            let said = std::fs::read_to_string(self._log.path()).unwrap_or_default();
-            let last = said.lines().rev().find(|l| !l.trim().is_empty()).unwrap_or("").to_owned();
+            let output = std::fs::read_to_string(self.log.path()).unwrap_or_default();
+            let last = output.lines().rev().find(|l| !l.trim().is_empty()).unwrap_or("").to_owned();
             bail!("BMv2 ended with {status}: {last}");
         }
         Ok(())
@@ -100,10 +105,11 @@ impl Bmv2 {
             tokio::time::sleep(super::QUIET).await;
             Ok(())
         };
-        let out = tokio::time::timeout(EXCHANGE, bmv2_dataplane::listen(channel, meanwhile)).await;
+        let out = tokio::time::timeout(EXCHANGE_TIMEOUT, bmv2_dataplane::listen(channel, meanwhile)).await;
         out.context("BMv2 has not finished with packet-outs")??.context("BMv2's data plane is not ready")
     }
 
+    /// The connection to the data plane, which is opened at the first call.
     async fn channel(&mut self) -> Result<Channel> {
         Ok(match &self.channel {
             Some(channel) => channel.clone(),
@@ -122,19 +128,20 @@ impl Bmv2 {
             loop {
                 match bmv2_dataplane::exchange(channel.clone(), frames).await? {
                     Some(out) => return Ok(out),
-                    None => tokio::time::sleep(POLL).await,
+                    None => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
-        match tokio::time::timeout(EXCHANGE, exchange).await {
+
+        match tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await {
             Ok(Ok(out)) => Ok(out),
             Ok(Err(error)) => {
                 // If BMv2 has ended, report that rather than the broken connection.
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 self.check()?;
                 Err(error)
             }
-            Err(_) => bail!("BMv2 has not finished with {} frames after {EXCHANGE:?}", frames.len()),
+            Err(_) => bail!("BMv2 has not finished with {} frames after {EXCHANGE_TIMEOUT:?}", frames.len()),
         }
     }
 }

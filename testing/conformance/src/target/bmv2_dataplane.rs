@@ -1,4 +1,5 @@
-//! BMv2's data plane over gRPC: the two messages of its `p4.bm.DataplaneInterface`, written by hand.
+//! The client of BMv2's data plane over gRPC (`p4.bm.DataplaneInterface`), whose one message is written by hand. A stream carries
+//! frames to BMv2's ports, and the frames that leave them back. The handle of the BMv2 process calls it.
 
 use anyhow::{Context, Result};
 use tokio_stream::Stream;
@@ -39,6 +40,7 @@ pub(super) async fn listen(
     channel: Channel,
     meanwhile: impl Future<Output = Result<()>>,
 ) -> Result<Option<Vec<Frame>>> {
+    // Nothing is sent on this channel. The stream stays open as long as its sender exists.
     let (open, closed) = tokio::sync::mpsc::channel(1);
     let stream = run(channel, ReceiverStream::new(closed));
     let (out, done) = tokio::join!(stream, async {
@@ -50,18 +52,21 @@ pub(super) async fn listen(
     out
 }
 
+/// Sends packets on a new stream, and collects frames until BMv2 closes it. `None` if BMv2 is not ready yet.
 async fn run(channel: Channel, packets: impl Stream<Item = Packet> + Send + 'static) -> Result<Option<Vec<Frame>>> {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.context("BMv2's data plane is gone")?;
     let path = PathAndQuery::from_static("/p4.bm.DataplaneInterface/PacketStream");
     let request = tonic::Request::new(packets);
     let codec: ProstCodec<Packet, Packet> = ProstCodec::default();
+
     let mut answers = match client.streaming(request, path, codec).await {
         Ok(answers) => answers.into_inner(),
         // BMv2 listens before its ports and the service are ready.
         Err(status) if matches!(status.code(), Code::Unavailable | Code::Unimplemented) => return Ok(None),
         Err(status) => return Err(status).context("BMv2's data plane"),
     };
+
     let mut out = Vec::new();
     while let Some(packet) = answers.message().await.context("BMv2's data plane")? {
         out.push((u16::try_from(packet.port).context("a port beyond 65535")?, packet.packet));

@@ -1,4 +1,5 @@
-//! The embedded switch, in this process.
+//! The embedded switch, in this process, as one kind of `Target`. Its ports are queues in memory, and its P4Runtime server listens
+//! on a free port of the loopback interface.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use dmux_softswitch::{MemoryPort, Switch};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use super::{CPU_PORT, DEVICE_ID, Frame, PATIENCE};
+use super::{CPU_PORT, DEVICE_ID, FRAME_TIMEOUT, Frame};
 
 thread_local! {
     static CACHING: Cell<FlowCaching> = const { Cell::new(FlowCaching::On) };
@@ -27,6 +28,7 @@ pub fn set_flow_cache(caching: FlowCaching) {
 pub(super) struct EmbeddedSwitch {
     switch: Arc<Switch>,
     ports: BTreeMap<u16, MemoryPort>,
+    /// Number of frames that were sent to it.
     sent: u64,
     /// Ends the server when dropped.
     _stop: oneshot::Sender<()>,
@@ -41,6 +43,7 @@ impl EmbeddedSwitch {
         for port in ports.iter().filter(|p| **p != CPU_PORT) {
             ends.insert(*port, switch.add_memory_port(*port, &LinkConfig::default())?);
         }
+
         let listener = TcpListener::bind("127.0.0.1:0").await.context("no port for the P4Runtime server")?;
         let address = listener.local_addr()?.to_string();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -55,14 +58,15 @@ impl EmbeddedSwitch {
     /// Sends frames in order. The switch polls its ports in any order, so a frame for another port is sent only after
     /// the earlier ones were taken.
     pub(super) async fn send(&mut self, frames: &[Frame]) -> Result<()> {
-        let mut last = None;
-        let deadline = Instant::now() + PATIENCE;
+        let mut last_port = None;
+        let deadline = Instant::now() + FRAME_TIMEOUT;
         for (port, frame) in frames {
-            while last.is_some_and(|last| last != *port) && !self.has_taken_all() {
+            while last_port.is_some_and(|last_port| last_port != *port) && !self.has_taken_all() {
                 ensure!(Instant::now() < deadline, "the switch does not take frames");
                 tokio::time::sleep(Duration::from_micros(200)).await;
             }
-            last = Some(*port);
+
+            last_port = Some(*port);
             let end = self.ports.get(port).with_context(|| format!("port {port} was not made"))?;
             ensure!(end.send(frame), "port {port} takes no more frames");
             self.sent += 1;

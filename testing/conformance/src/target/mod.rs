@@ -38,7 +38,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_mins(3);
 /// A switch without such a report has finished when it was silent for this long.
 const QUIET: Duration = Duration::from_millis(40);
 /// Timeout for expected frames.
-const PATIENCE: Duration = Duration::from_secs(3);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The kind of switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +52,7 @@ pub enum Kind {
 /// A frame with its ingress or egress port.
 pub type Frame = (u16, Vec<u8>);
 
+/// The way of frames to and from a switch's ports.
 enum Wire {
     Ours(embedded_switch::EmbeddedSwitch),
     Bmv2(bmv2::Bmv2),
@@ -76,18 +77,22 @@ impl Target {
     /// The switch does not start or refuses the program.
     pub async fn start(kind: &Kind, program: &Program, ports: &[u16]) -> Result<Self> {
         let io = PacketIo::new(&program.info);
-        let (wire, address) = match kind {
-            Kind::Ours => embedded_switch::EmbeddedSwitch::start(ports)
-                .await
-                .map(|(ours, address)| (Wire::Ours(ours), address))?,
-            Kind::Bmv2(path) => bmv2::Bmv2::start(path).await.map(|(bmv2, address)| (Wire::Bmv2(bmv2), address))?,
+        let (mut wire, address) = match kind {
+            Kind::Ours => {
+                let (ours, address) = embedded_switch::EmbeddedSwitch::start(ports).await?;
+                (Wire::Ours(ours), address)
+            }
+            Kind::Bmv2(path) => {
+                let (bmv2, address) = bmv2::Bmv2::start(path).await?;
+                (Wire::Bmv2(bmv2), address)
+            }
         };
-        let mut wire = wire;
         let (session, events) = match &mut wire {
             Wire::Ours(_) => connect(&address).await?,
             Wire::Bmv2(bmv2) => bmv2.connect(&address).await?,
         };
         ensure!(session.arbitration() == Arbitration::Primary, "another client is the primary");
+
         let config = ForwardingPipelineConfig {
             p4info: Some(program.info.clone()),
             p4_device_config: program.json.clone(),
@@ -112,65 +117,76 @@ impl Target {
     pub async fn exchange(&mut self, frames: &[Frame], at_least: usize) -> Result<Vec<Frame>> {
         let mut out = Vec::new();
         // Packet-outs use another channel than frames, so consecutive frames of one kind are sent together.
-        for run in frames.chunk_by(|a, b| (a.0 == CPU_PORT) == (b.0 == CPU_PORT)) {
+        let batches = frames.chunk_by(|(a, _), (b, _)| (*a == CPU_PORT) == (*b == CPU_PORT));
+        for (number, batch) in batches.enumerate() {
             // Frames of one channel must not overtake those of the other.
-            if !std::ptr::eq(run.as_ptr(), frames.as_ptr()) {
+            if number > 0 {
                 self.settle(&mut out, 0).await?;
             }
-            let to_controller = run.first().is_some_and(|(port, _)| *port == CPU_PORT);
-            match (&mut self.wire, to_controller) {
-                (Wire::Ours(ours), false) => ours.send(run).await?,
-                (Wire::Bmv2(bmv2), false) => out.extend(bmv2.exchange(run).await?),
-                (Wire::Ours(_), true) => packet_outs(&self.session, &self.io, run).await?,
+
+            let is_packet_out = batch.first().is_some_and(|(port, _)| *port == CPU_PORT);
+            match (&mut self.wire, is_packet_out) {
+                (Wire::Ours(ours), false) => ours.send(batch).await?,
+                (Wire::Bmv2(bmv2), false) => out.extend(bmv2.exchange(batch).await?),
+                (Wire::Ours(_), true) => packet_outs(&self.session, &self.io, batch).await?,
                 (Wire::Bmv2(bmv2), true) => {
-                    let sending = packet_outs(&self.session, &self.io, run);
+                    let sending = packet_outs(&self.session, &self.io, batch);
                     out.extend(bmv2.listen(sending).await?);
                 }
             }
         }
+
         self.settle(&mut out, at_least).await?;
         // BMv2's stream also contains frames to ports that the switch does not have.
         out.retain(|(port, _)| *port == CPU_PORT || self.ports.contains(port));
         Ok(out)
     }
 
-    /// Waits until the switch has finished.
+    /// Collects frames and digests until the switch has finished and `out` has `at_least` frames, or until the timeout.
     async fn settle(&mut self, out: &mut Vec<Frame>, at_least: usize) -> Result<()> {
+        // BMv2 has reported the end of its frames, so only packet-ins and digests may still be under way.
+        let quiet = match &self.wire {
+            Wire::Bmv2(_) if !self.io.any() => Duration::ZERO,
+            _ => QUIET,
+        };
+
         let began = tokio::time::Instant::now();
-        let mut last = began;
+        let mut last_arrival = began;
         loop {
             let before = out.len() + self.digests.len();
-            match &mut self.wire {
-                Wire::Ours(ours) => ours.collect(out),
-                Wire::Bmv2(bmv2) => bmv2.check()?,
-            }
-            while let Some(event) = self.events.try_next() {
-                match event {
-                    Event::PacketIn(packet) => out.push((CPU_PORT, self.io.frame(&packet))),
-                    Event::Digest(list) => self.digests.push(list),
-                    Event::StreamError(error) => bail!("the switch reports an error: {}", error.message),
-                    Event::IdleTimeout(_) => {}
-                }
-            }
+            self.collect(out)?;
             let now = tokio::time::Instant::now();
             if out.len() + self.digests.len() > before {
-                last = now;
+                last_arrival = now;
             }
-            let finished = match &self.wire {
+
+            let has_taken_all = match &self.wire {
                 Wire::Ours(ours) => ours.has_taken_all(),
-                // BMv2 has reported the end of the frames; packet-ins use another channel.
                 Wire::Bmv2(_) => true,
             };
-            let quiet = match &self.wire {
-                Wire::Bmv2(_) if !self.io.any() => Duration::ZERO,
-                _ => QUIET,
-            };
-            let enough = out.len() >= at_least && finished;
-            if (enough && now - last >= quiet) || now - began >= PATIENCE.max(quiet) {
+            let has_finished = has_taken_all && out.len() >= at_least && now - last_arrival >= quiet;
+            if has_finished || now - began >= FRAME_TIMEOUT.max(quiet) {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
+    }
+
+    /// Takes the frames, packet-ins and digests that have arrived.
+    fn collect(&mut self, out: &mut Vec<Frame>) -> Result<()> {
+        match &mut self.wire {
+            Wire::Ours(ours) => ours.collect(out),
+            Wire::Bmv2(bmv2) => bmv2.check()?,
+        }
+        while let Some(event) = self.events.try_next() {
+            match event {
+                Event::PacketIn(packet) => out.push((CPU_PORT, self.io.frame(&packet))),
+                Event::Digest(list) => self.digests.push(list),
+                Event::StreamError(error) => bail!("the switch reports an error: {}", error.message),
+                Event::IdleTimeout(_) => {}
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,6 @@
-//! Converts packet-ins and packet-outs to frames with the controller header, as the program sees them at the CPU port.
+//! Converts between frames at the CPU port and P4Runtime's packet-ins and packet-outs. A program sees a *controller header* before
+//! such a frame, while P4Runtime carries the fields of that header as metadata. Tests write frames as the program sees them, so a
+//! `Target` converts in both directions.
 
 use anyhow::{Result, ensure};
 use dmux_p4rt::p4::config::v1::P4Info;
@@ -15,35 +17,32 @@ pub struct PacketIo {
 impl PacketIo {
     /// Reads the controller headers from a P4Info.
     pub fn new(info: &P4Info) -> Self {
-        let fields = |name: &str| {
-            let header =
-                info.controller_packet_metadata.iter().find(|h| h.preamble.as_ref().is_some_and(|p| p.name == name));
-            header.map_or_else(Vec::new, |h| h.metadata.iter().map(|m| (m.id, m.bitwidth.unsigned_abs())).collect())
-        };
         Self {
-            to_controller: fields("packet_in"),
-            from_controller: fields("packet_out"),
+            to_controller: header_fields(info, "packet_in"),
+            from_controller: header_fields(info, "packet_out"),
             digests: !info.digests.is_empty(),
         }
     }
 
-    /// Whether the program has any controller header.
+    /// Whether the program can send or receive anything on the P4Runtime stream: it has a controller header or a digest.
     pub fn any(&self) -> bool {
         self.digests || !self.to_controller.is_empty() || !self.from_controller.is_empty()
     }
 
     /// The packet-out for a frame that enters at the CPU port.
     pub fn packet_out(&self, frame: &[u8]) -> Result<PacketOut> {
-        let bits: u32 = self.from_controller.iter().map(|f| f.1).sum();
+        let bits: u32 = self.from_controller.iter().map(|(_, width)| width).sum();
         let header = bits.div_ceil(8) as usize;
         ensure!(frame.len() >= header, "it is shorter than the header of a packet-out ({header} bytes)");
+
+        let mut metadata = Vec::new();
         let mut at = 0;
-        let metadata = self.from_controller.iter().map(|(id, width)| {
-            let bits = (at..at + *width as usize).map(|bit| frame[bit / 8] >> (7 - bit % 8) & 1 == 1);
-            at += *width as usize;
-            PacketMetadata { metadata_id: *id, value: bytes(bits) }
-        });
-        let metadata = metadata.collect();
+        for &(metadata_id, width) in &self.from_controller {
+            let end = at + width as usize;
+            let bits = (at..end).map(|bit| frame[bit / 8] >> (7 - bit % 8) & 1 == 1);
+            metadata.push(PacketMetadata { metadata_id, value: bytes(bits) });
+            at = end;
+        }
         Ok(PacketOut { payload: frame[header..].to_vec().into(), metadata })
     }
 
@@ -52,15 +51,28 @@ impl PacketIo {
         let mut bits = Vec::new();
         for (id, width) in &self.to_controller {
             let value = packet.metadata.iter().find(|m| m.metadata_id == *id).map_or(&[][..], |m| &m.value);
-            bits.extend((0..*width as usize).rev().map(|bit| {
-                let from_end = bit / 8;
-                from_end < value.len() && value[value.len() - 1 - from_end] >> (bit % 8) & 1 == 1
-            }));
+            bits.extend((0..*width as usize).rev().map(|bit| is_set(value, bit)));
         }
+
         let mut frame: Vec<u8> = bits.chunks(8).map(|b| b.iter().fold(0, |n, bit| n << 1 | u8::from(*bit))).collect();
         frame.extend_from_slice(&packet.payload);
         frame
     }
+}
+
+/// The id and the width of each field of the controller header with this name.
+fn header_fields(info: &P4Info, name: &str) -> Vec<(u32, u32)> {
+    let mut headers = info.controller_packet_metadata.iter();
+    let Some(header) = headers.find(|header| header.preamble.as_ref().is_some_and(|preamble| preamble.name == name))
+    else {
+        return Vec::new();
+    };
+    header.metadata.iter().map(|field| (field.id, field.bitwidth.unsigned_abs())).collect()
+}
+
+/// Whether a big-endian number has this bit, counted from the least significant one.
+fn is_set(number: &[u8], bit: usize) -> bool {
+    number.iter().rev().nth(bit / 8).is_some_and(|byte| byte >> (bit % 8) & 1 == 1)
 }
 
 /// Bits, most significant first, as a canonical byte string.
