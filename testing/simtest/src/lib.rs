@@ -50,6 +50,7 @@ mod scenarios;
 mod server;
 mod setup;
 mod switch;
+mod switch_session;
 mod topology;
 mod upgrade;
 mod world;

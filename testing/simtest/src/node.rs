@@ -10,29 +10,24 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use dmux_controller::config::{ConfigBuilder, ConfigFile};
-use dmux_controller::internal::plan::{Action, Event, Update};
 use dmux_controller::model::{Level, Model, RegistrationKey};
 use dmux_controller::peering::Peering;
-use dmux_controller::runtime::internal::{SwitchAction, SwitchEvent, SwitchInput};
-use dmux_controller::runtime::{ActorView, PacketOutSink, Parts, Replicated, SimulatedController, SwitchInputs};
-use dmux_p4rt::ElectionId;
-use dmux_p4rt::p4::v1::PacketOut;
+use dmux_controller::runtime::{ActorView, Parts, Replicated, SimulatedController};
 use dmux_raft_store::engine::CrashEngine;
 use dmux_raft_store::{Listen, Simulated, SnapshotPolicy, Start, Store, StoreBuilder, StoreConfig, StoreError, Timing};
-use dmux_tables::internal::{AnyEntry, MetalinkRxAction};
-use dmux_wire::{CONTROL_MLI, Ethernet, MacAddr, Substrate, ethernet};
+use dmux_wire::MacAddr;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
-use crate::crash_points::FaultPoint;
 use crate::histories::AppliedStates;
 use crate::net::{MemberTransport, PeerListener};
 use crate::peer_network::PeerNetwork;
 use crate::switch::ControllerProcess;
+use crate::switch_session::{Session, ToSwitch};
 use crate::topology::{self, ACCESS_LINK, ACCESS_PORT, Site, unicast};
 use crate::world::World;
 use crate::{access, certs};
@@ -384,168 +379,5 @@ async fn follow(world: Arc<World>, store: Store<Replicated>, history: Arc<Applie
         if changed.changed().await.is_err() {
             return;
         }
-    }
-}
-
-/// The way of a controller's packet-outs to its switch.
-struct ToSwitch {
-    world: Arc<World>,
-    site: Site,
-    connected: Arc<AtomicBool>,
-}
-
-impl PacketOutSink for ToSwitch {
-    fn is_connected(&self) -> bool {
-        self.connected.load(Ordering::Relaxed)
-    }
-
-    fn send(&self, packet: PacketOut) -> Result<(), String> {
-        if self.world.switch(self.site).boot() == 0 {
-            return Err("the switch is off".into());
-        }
-
-        let is_to_endpoint = is_answer(&packet.payload);
-        let crash_points = &self.world.crash_points;
-        if crash_points.is_dead(self.site) || (is_to_endpoint && crash_points.reached(self.site, FaultPoint::Answering))
-        {
-            return Err("it is dead".into());
-        }
-
-        self.world.from_switch(self.site, &packet.payload);
-        if is_to_endpoint {
-            crash_points.reached(self.site, FaultPoint::Answered);
-        }
-        Ok(())
-    }
-}
-
-/// Whether a frame answers an endpoint's request.
-fn is_answer(frame: &[u8]) -> bool {
-    let Ok((header, rest)) = Ethernet::parse(frame) else { return false };
-    let substrate = Substrate::parse(rest).map(|(substrate, _)| substrate);
-    header.ether_type == ethernet::SUBSTRATE && substrate.is_ok_and(|substrate| substrate.mli == CONTROL_MLI)
-}
-
-/// Whether an action creates, changes or deletes a metalink.
-fn writes_metalink(action: &Action) -> bool {
-    let Action::Write(updates) = action else { return false };
-    updates.iter().any(|update| match update {
-        Update::Insert(entry, _) | Update::Modify(entry, _) | Update::Delete(entry) => {
-            matches!(entry, AnyEntry::MetalinkRx(_, MetalinkRxAction::Metalink { .. }))
-        }
-        _ => false,
-    })
-}
-
-/// The task that stands for a controller's P4Runtime client. It connects again and again, and counts these *generations*, so
-/// that the actor can ignore the events of an earlier connection.
-struct Session {
-    world: Arc<World>,
-    site: Site,
-    process: ControllerProcess,
-    epoch: watch::Receiver<Option<u64>>,
-    actions: mpsc::Receiver<SwitchAction>,
-    inputs: SwitchInputs,
-    connected: Arc<AtomicBool>,
-}
-
-impl Session {
-    async fn run(mut self) {
-        let mut generation = 0;
-        loop {
-            let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|e| *e) else { return };
-            let (node, _) = self.process;
-            let id = ElectionId::of_epoch(epoch.unwrap_or(0), node);
-            generation += 1;
-            let Some(why) = self.serve(generation, id).await else { return };
-
-            self.connected.store(false, Ordering::Relaxed);
-            if !self.report(generation, Event::Disconnected { why }).await {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(self.world.net.pick(50..500))).await;
-        }
-    }
-
-    /// Passes an event to the actor. Returns `false` if the actor has stopped.
-    async fn report(&self, generation: u64, event: Event) -> bool {
-        self.inputs.deliver(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await
-    }
-
-    /// Runs one connection, and returns the reason why it has ended; `None` if the controller has stopped.
-    async fn serve(&mut self, generation: u64, id: ElectionId) -> Option<String> {
-        let (cpu, mut packets) = mpsc::unbounded_channel();
-        let mut switch_changes = self.world.session_notifications(self.site);
-        let boot = self.world.switch(self.site).boot();
-        if boot == 0 {
-            return Some("connection refused".into());
-        }
-        if let Err(primary) = self.world.switch(self.site).claim(id, self.process, cpu) {
-            return Some(format!("another controller, with election id {primary}, is its primary"));
-        }
-
-        self.world.notify_sessions(self.site);
-        self.connected.store(true, Ordering::Relaxed);
-        self.report(generation, Event::Connected).await;
-
-        loop {
-            tokio::select! {
-                changed = switch_changes.changed() => {
-                    let switch = self.world.switch(self.site);
-                    if changed.is_err() || switch.boot() != boot {
-                        return Some("the switch closed the stream".into());
-                    }
-                    if !switch.is_primary(id, self.process) {
-                        return Some("another controller is its primary".into());
-                    }
-                }
-                packet = packets.recv() => {
-                    let Some(packet) = packet else { return Some("the switch closed the stream".into()) };
-                    let event = SwitchEvent::PacketIn(packet);
-                    if !self.inputs.deliver(SwitchInput { generation, event }).await {
-                        return None;
-                    }
-                }
-                action = self.actions.recv() => {
-                    let action = action?;
-                    if action.generation == generation {
-                        self.spawn_action(boot, id, action);
-                    }
-                }
-                changed = self.epoch.changed() => {
-                    changed.ok()?;
-                    return Some("another epoch".into());
-                }
-            }
-        }
-    }
-
-    /// Performs an action after a short latency, and reports its result after another. The action is lost if the switch has
-    /// restarted since `boot`, or if the controller crashes at this step.
-    fn spawn_action(&self, boot: u64, id: ElectionId, SwitchAction { generation, action, .. }: SwitchAction) {
-        let Self { site, process, .. } = *self;
-        let world = self.world.clone();
-        let inputs = self.inputs.clone();
-        tokio::spawn(async move {
-            let latency = || Duration::from_millis(world.net.pick(1..5));
-            let crashes_at = |point| writes_metalink(&action) && world.crash_points.reached(site, point);
-
-            tokio::time::sleep(latency()).await;
-            if world.crash_points.is_dead(site) || crashes_at(FaultPoint::Writing) {
-                return;
-            }
-            if world.switch(site).boot() != boot {
-                return;
-            }
-            let event = world.switch(site).perform(id, process, &action);
-            if crashes_at(FaultPoint::Written) {
-                return;
-            }
-
-            tokio::time::sleep(latency()).await;
-            if let Some(event) = event {
-                inputs.deliver(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await;
-            }
-        });
     }
 }
