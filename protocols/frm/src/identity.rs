@@ -36,8 +36,8 @@ impl Sources {
         address == self.ipv4 || address == self.ipv6
     }
 
-    /// The addresses of a key. The first half of the hash is the proof of work, and the second half fills the host bits of
-    /// both addresses. `None` if the first half lacks its zero bits.
+    /// The addresses of a key. The first half of the hash is the proof of work, and the second half fills the host bits
+    /// of both addresses. `None` if the first half lacks its zero bits.
     fn of(public_key: &[u8; 32], modifier: u64) -> Option<Self> {
         let mut hash = Context::new(&SHA256);
         hash.update(CONTEXT);

@@ -1,8 +1,8 @@
 //! The parts of IPv4 and IPv6 packets that multicast forwarding needs.
 //!
-//! Hosts and routers check each packet with [`Packet::parse`], and routers decrement its TTL. A host that serves a LAN also
-//! replaces the source address of the LAN's datagrams, and fragments those that exceed the tunnel's MTU. The free functions
-//! build packets for IGMP, MLD and simulations.
+//! Hosts and routers check each packet with [`Packet::parse`], and routers decrement its TTL. A host that serves a LAN
+//! also replaces the source address of the LAN's datagrams, and fragments those that exceed the tunnel's MTU. The free
+//! functions build packets for IGMP, MLD and simulations.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -142,7 +142,8 @@ impl<'a> Packet<'a> {
         })
     }
 
-    /// The packet's part of a UDP datagram; `None` for other protocols. A whole datagram gets the identification `next_id`.
+    /// The packet's part of a UDP datagram; `None` for other protocols. A whole datagram gets the identification
+    /// `next_id`.
     fn as_fragment(&self, next_id: u32) -> Option<Fragment<'a>> {
         match (self.ipv4, self.protocol) {
             (Some(header), UDP) if header.is_fragment() => Some(Fragment {

@@ -1,7 +1,8 @@
-//! The groups of one host, from its reports. A router keeps a [`Membership`] for each host, and the host keeps a copy for its
-//! status.
+//! The groups of one host, from its reports. A router keeps a [`Membership`] for each host, and the host keeps a copy
+//! for its status.
 //!
-//! The host is alone on its link, so a leave needs no query for other members (explicit tracking, RFC 3376 appendix A.2).
+//! The host is alone on its link, so a leave needs no query for other members (explicit tracking, RFC 3376 appendix
+//! A.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -9,8 +9,8 @@
 //!    ── Report, Packet, and a Refresh each second ──▶
 //! ```
 //!
-//! A *path* is the return path in dmux, on which a router reaches a host. A *cookie* is a number that the router derives
-//! from the path and the time. A host that returns the cookie has proved that it receives on that path.
+//! A *path* is the return path in dmux, on which a router reaches a host. A *cookie* is a number that the router
+//! derives from the path and the time. A host that returns the cookie has proved that it receives on that path.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,10 @@
-//! The groups of a LAN with any number of hosts: the router's part of RFC 3376 §6 and §7.3.2, and RFC 3810 §7. A host that
-//! serves a LAN passes the LAN's reports to a [`Querier`], and sends the queries that it returns. There is no IO here.
+//! The groups of a LAN with any number of hosts: the router's part of RFC 3376 §6 and §7.3.2, and RFC 3810 §7. A host
+//! that serves a LAN passes the LAN's reports to a [`Querier`], and sends the queries that it returns. There is no IO
+//! here.
 //!
-//! A group is in mode INCLUDE, in which only the listed sources are wanted, or in mode EXCLUDE, in which all others are. A
-//! leave only shortens timers and causes queries, because other hosts may still be members. A query for a group also stands
-//! for a query for some of its sources, because the answers name all sources that are wanted.
+//! A group is in mode INCLUDE, in which only the listed sources are wanted, or in mode EXCLUDE, in which all others
+//! are. A leave only shortens timers and causes queries, because other hosts may still be members. A query for a group
+//! also stands for a query for some of its sources, because the answers name all sources that are wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! Routers and hosts in simulated time, for tests and for `dmux-bench multicast`. A seed determines a run.
 //!
-//! A *domain* is one router with its hosts. Domains and hosts are numbered from 0. Each step of time collects the datagrams
-//! that all machines have queued, and delivers those that are not lost.
+//! A *domain* is one router with its hosts. Domains and hosts are numbered from 0. Each step of time collects the
+//! datagrams that all machines have queued, and delivers those that are not lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -80,7 +80,8 @@ pub fn key(number: usize) -> SigningKey {
     SigningKey::from_bytes(&seed)
 }
 
-/// A return path for each number. Numbers that differ only in their lowest 16 bits get paths with the same public address.
+/// A return path for each number. Numbers that differ only in their lowest 16 bits get paths with the same public
+/// address.
 pub fn path(number: usize) -> ReturnPath {
     let mut path = [0; PATH_LEN];
 

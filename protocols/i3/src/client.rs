@@ -1,9 +1,9 @@
-//! A host's attachment to its nearest server, and the leases of its triggers. [`Client`] has no IO: [`Host`](crate::Host)
-//! feeds it with messages and the time, and sends its output.
+//! A host's attachment to its nearest server, and the leases of its triggers. [`Client`] has no IO:
+//! [`Host`](crate::Host) feeds it with messages and the time, and sends its output.
 //!
-//! A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its *lease*
-//! expires, so the client inserts it again and again. A *cookie* is the server's number for the host's return path: the host
-//! *attaches* by signing it, and repeats it in each request. A *refresh* is the host's keepalive.
+//! A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its
+//! *lease* expires, so the client inserts it again and again. A *cookie* is the server's number for the host's return
+//! path: the host *attaches* by signing it, and repeats it in each request. A *refresh* is the host's keepalive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -158,7 +158,8 @@ impl Client {
         self.output.push(encode(&ToServer { cookie: self.cookies[0], request }, payload));
     }
 
-    /// Handles a message that has come through the tunnel. An answer counts only if it repeats one of this host's cookies.
+    /// Handles a message that has come through the tunnel. An answer counts only if it repeats one of this host's
+    /// cookies.
     pub fn receive(&mut self, now: Duration, message: &[u8]) -> Option<Event> {
         let (header, data) = decode(message).ok()?;
         match header {

@@ -1,5 +1,5 @@
-//! Identifiers, to which packets are sent, and the names of keys. A host receives the packets for an identifier by inserting
-//! a *trigger* for it at the servers.
+//! Identifiers, to which packets are sent, and the names of keys. A host receives the packets for an identifier by
+//! inserting a *trigger* for it at the servers.
 //!
 //! ```text
 //!  │ prefix (128 bits)                    │ suffix (128 bits) │

@@ -9,8 +9,8 @@
 //!    ── Insert, Remove, Send, Refresh ────────────▶
 //! ```
 //!
-//! A *cookie* is a number that the server derives from the host's return path and the time. A host that returns it has proved
-//! that it receives on that path. A *stack* is a list of identifiers that a packet visits in order.
+//! A *cookie* is a number that the server derives from the host's return path and the time. A host that returns it has
+//! proved that it receives on that path. A *stack* is a list of identifiers that a packet visits in order.
 
 use dmux_overlay::encoding::Malformed;
 use dmux_overlay::hosts::Refusal;

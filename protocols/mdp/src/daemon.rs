@@ -1,5 +1,5 @@
-//! The control daemon of MDP. `dmux endpoint` moves the packets of all sockets on a host, and knows no protocol. So this
-//! daemon describes MDP's header to it, and gives each socket its address. `mdp daemon` runs it.
+//! The control daemon of MDP. `dmux endpoint` moves the packets of all sockets on a host, and knows no protocol. So
+//! this daemon describes MDP's header to it, and gives each socket its address. `mdp daemon` runs it.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
 //! The interface between a protocol's router and the daemon that runs it. FRM's router and i3's server implement it.
 //!
-//! The daemon owns the sockets and the clock. It passes each datagram to the router, calls `poll` when that is `due`, and then
-//! sends the router's `output`.
+//! The daemon owns the sockets and the clock. It passes each datagram to the router, calls `poll` when that is `due`,
+//! and then sends the router's `output`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,9 +1,10 @@
-//! The hosts that are attached to a router. FRM's router and i3's server keep their state of each host in [`Attachments`].
+//! The hosts that are attached to a router. FRM's router and i3's server keep their state of each host in
+//! [`Attachments`].
 //!
-//! A host is known by its return *path*, which may be forged. A *cookie* is an HMAC of the path and the time, so only a host
-//! that receives on the path can return it. As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for a path, and
-//! sends it no more than it receives from it, until the host there has returned a cookie. The host must go on returning new
-//! cookies, in its *refreshes*.
+//! A host is known by its return *path*, which may be forged. A *cookie* is an HMAC of the path and the time, so only a
+//! host that receives on the path can return it. As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for
+//! a path, and sends it no more than it receives from it, until the host there has returned a cookie. The host must go
+//! on returning new cookies, in its *refreshes*.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;

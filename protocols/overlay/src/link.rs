@@ -1,13 +1,13 @@
-//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order. The mesh has one
-//! [`Link`] for each neighbour. A link begins with a handshake, whose datagrams are called *hellos* here, and then has one
-//! session until the mesh drops it. A session's datagrams have this form:
+//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order. The mesh has
+//! one [`Link`] for each neighbour. A link begins with a handshake, whose datagrams are called *hellos* here, and then
+//! has one session until the mesh drops it. A session's datagrams have this form:
 //!
 //! ```text
 //!  1 │ counter (8) │ frame │ tag (16)
 //! ```
 //!
-//! Packets are sent once. Updates are sent in *rounds* of numbered frames. The unacknowledged frames of a round are repeated,
-//! and the next round begins when all are acknowledged (go-back-N).
+//! Packets are sent once. Updates are sent in *rounds* of numbered frames. The unacknowledged frames of a round are
+//! repeated, and the next round begins when all are acknowledged (go-back-N).
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;

@@ -1,8 +1,8 @@
-//! The sessions of a router with its neighbours, which are registered routers of its protocol. FRM's router and i3's server
-//! each have one [`Mesh`], and learn of its sessions as its [`Listener`].
+//! The sessions of a router with its neighbours, which are registered routers of its protocol. FRM's router and i3's
+//! server each have one [`Mesh`], and learn of its sessions as its [`Listener`].
 //!
-//! The gateway lists the *registered* routers with their keys. A router is *certified* while it is listed, and for a short time
-//! afterwards. Each neighbour has a *link*, which sends *hellos* until its handshake has led to a *session*.
+//! The gateway lists the *registered* routers with their keys. A router is *certified* while it is listed, and for a
+//! short time afterwards. Each neighbour has a *link*, which sends *hellos* until its handshake has led to a *session*.
 //!
 //! ```text
 //!  no link ── wanted, or it calls first ──▶ link in its handshake ──▶ session
@@ -129,7 +129,8 @@ pub struct Mesh<Update> {
 }
 
 impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
-    /// A mesh without neighbours. Routers that call first are accepted while there are fewer than `accepts_below` links.
+    /// A mesh without neighbours. Routers that call first are accepted while there are fewer than `accepts_below`
+    /// links.
     pub fn new(protocol: Protocol, own: Ipv4Addr, key: SigningKey, accepts_below: usize, random: StdRng) -> Self {
         Self {
             protocol,

@@ -1,5 +1,5 @@
-//! A compiled P4 program: the BMv2 JSON and the P4Info that p4c makes of it. All tests and fuzzers begin with a [`Program`], which is
-//! read from files or made by the [`Compiler`].
+//! A compiled P4 program: the BMv2 JSON and the P4Info that p4c makes of it. All tests and fuzzers begin with a
+//! [`Program`], which is read from files or made by the [`Compiler`].
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

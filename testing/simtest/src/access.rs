@@ -1,7 +1,8 @@
-//! The access links and the metanet that simulated operators create, and the metalink that each simulated endpoint requests.
+//! The access links and the metanet that simulated operators create, and the metalink that each simulated endpoint
+//! requests.
 //!
-//! An *access link* is the capacity of a site's LAN. A *metanet* is a network that endpoints on such a LAN can join, and a
-//! *metalink* is one endpoint's leased share of the link, towards one metanet.
+//! An *access link* is the capacity of a site's LAN. A *metanet* is a network that endpoints on such a LAN can join,
+//! and a *metalink* is one endpoint's leased share of the link, towards one metanet.
 
 use dmux_controller::model::{AccessLink, Admission, Destination, LinkKey, Metanet};
 use dmux_host::endpoint::MetalinkRequest;

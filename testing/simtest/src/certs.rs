@@ -1,5 +1,5 @@
-//! Certificates for the simulated routers, servers and controllers. Each key is made from a fixed byte, so the certificates
-//! are the same in all runs, and most are created only once.
+//! Certificates for the simulated routers, servers and controllers. Each key is made from a fixed byte, so the
+//! certificates are the same in all runs, and most are created only once.
 //!
 //! ```text
 //!  a cluster's CA ─┬─ provider n ── router n

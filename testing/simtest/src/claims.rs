@@ -1,7 +1,7 @@
 //! A scenario: concurrent claims of one access link's capacity, through all controllers.
 //!
-//! A *claim* is the command by which a controller asks the cluster for a metalink, which is an endpoint's share of the link.
-//! Here tasks propose the claims directly, so that many are under way at once.
+//! A *claim* is the command by which a controller asks the cluster for a metalink, which is an endpoint's share of the
+//! link. Here tasks propose the claims directly, so that many are under way at once.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -114,8 +114,8 @@ fn as_granted(metalink: &Metalink) -> Granted {
     (metalink.endpoint.mac, metalink.mli.0, metalink.rate)
 }
 
-/// Sends the claim to one controller after the other until one answers. If the rate is too high, claims the offered one.
-/// `None` if no capacity is left.
+/// Sends the claim to one controller after the other until one answers. If the rate is too high, claims the offered
+/// one. `None` if no capacity is left.
 async fn claimer(
     world: Arc<World>,
     stores: Vec<Store<Replicated>>,

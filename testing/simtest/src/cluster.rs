@@ -1,5 +1,5 @@
-//! Scenarios of the Raft cluster: distant members, a partitioned member, leaders in trouble, a lost quorum, a member that crashes
-//! while it receives a snapshot, and a replaced member that returns.
+//! Scenarios of the Raft cluster: distant members, a partitioned member, leaders in trouble, a lost quorum, a member
+//! that crashes while it receives a snapshot, and a replaced member that returns.
 //!
 //! Each public function starts a cluster of three controllers, and runs the steps in the private function below it.
 //! `Run::settle` waits until all controllers agree and all switches are in sync.

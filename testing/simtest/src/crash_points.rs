@@ -67,7 +67,8 @@ pub struct PlannedCrash {
 }
 
 impl PlannedCrash {
-    /// Whether this step of a site's controller causes the crash. All steps but one are those of the endpoint's own site.
+    /// Whether this step of a site's controller causes the crash. All steps but one are those of the endpoint's own
+    /// site.
     fn is_caused_by(&self, site: Site, point: FaultPoint) -> bool {
         let is_right_site = if point == FaultPoint::AppliedElsewhere { site != self.home } else { site == self.home };
         point == self.point && is_right_site

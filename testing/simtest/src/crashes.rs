@@ -1,8 +1,9 @@
-//! Scenarios of metalinks, above all: a controller crashes at a chosen step of a request by an endpoint or an operator. Nothing
-//! leaks, the capacity is accounted for, and a retry succeeds.
+//! Scenarios of metalinks, above all: a controller crashes at a chosen step of a request by an endpoint or an operator.
+//! Nothing leaks, the capacity is accounted for, and a retry succeeds.
 //!
-//! A *metalink* is an endpoint's leased share of an access link, with an identifier (MLI) and a rate. The link here has room for
-//! exactly one, so a leaked metalink would block the next. Each scenario compares the endpoint, all replicas and the switch.
+//! A *metalink* is an endpoint's leased share of an access link, with an identifier (MLI) and a rate. The link here has
+//! room for exactly one, so a leaked metalink would block the next. Each scenario compares the endpoint, all replicas
+//! and the switch.
 
 use std::fmt;
 use std::ops::Bound;

@@ -1,6 +1,7 @@
 //! Scenarios in which two controllers have the same gateway id in their configurations.
 //!
-//! The cluster records which Raft node *owns* each gateway. Only the owner gets an *epoch*, with which it may write the switch.
+//! The cluster records which Raft node *owns* each gateway. Only the owner gets an *epoch*, with which it may write the
+//! switch.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

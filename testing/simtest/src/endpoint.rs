@@ -1,5 +1,6 @@
-//! An endpoint on a site's access LAN: the real state machine of `dmux endpoint` on a simulated switch port. It requests one
-//! *metalink*, a leased share of the access link. Runs and scenarios start and stop an [`Endpoint`], and read its view.
+//! An endpoint on a site's access LAN: the real state machine of `dmux endpoint` on a simulated switch port. It
+//! requests one *metalink*, a leased share of the access link. Runs and scenarios start and stop an [`Endpoint`], and
+//! read its view.
 
 use std::sync::Arc;
 use std::time::Duration;

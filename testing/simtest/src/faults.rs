@@ -1,7 +1,8 @@
-//! The faults of a run, and their generation from its seed. [`draw`] returns them with their times, and the `Run` applies each.
+//! The faults of a run, and their generation from its seed. [`draw`] returns them with their times, and the `Run`
+//! applies each.
 //!
-//! A seed selects a few [`Kind`]s, and then some episodes of these kinds. Each episode yields one or more [`Fault`]s. The order
-//! of the random draws here determines which run a seed means, and tests name the seeds of rare failures.
+//! A seed selects a few [`Kind`]s, and then some episodes of these kinds. Each episode yields one or more [`Fault`]s.
+//! The order of the random draws here determines which run a seed means, and tests name the seeds of rare failures.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -256,7 +257,8 @@ impl Episode<'_> {
             Kind::MoveFromPartition => self.move_from_partition(),
             Kind::StalledExpiry => self.stalled_expiry(),
             Kind::Drain => {
-                // Either the router or an operator drains, because an operator's end of draining also overrides the router.
+                // Either the router or an operator drains, because an operator's end of draining also overrides the
+                // router.
                 let drain = if router.is_multiple_of(2) { Fault::RouterDrain } else { Fault::Drain };
                 self.maybe_for_ever(drain(router, true), 0.5, drain(router, false));
             }
@@ -311,9 +313,9 @@ impl Episode<'_> {
     fn wrong_clock(&mut self) {
         let whose = if self.random.random_bool(0.7) { Clock::Site(self.site) } else { Clock::Router(self.router) };
 
-        // A router whose clock was ahead may be refused after a restart until true time reaches its last accepted sequence
-        // number, and a gateway whose clock is ahead suppresses flapping routers for longer. So the error must be small in
-        // these cases.
+        // A router whose clock was ahead may be refused after a restart until true time reaches its last accepted
+        // sequence number, and a gateway whose clock is ahead suppresses flapping routers for longer. So the error must
+        // be small in these cases.
         let max_seconds = if matches!(whose, Clock::Site(_)) && !self.setup.dampening { 600 } else { 15 };
         let seconds = self.random.random_range(1..=max_seconds);
         let error = if self.random.random_bool(0.5) { seconds } else { -seconds };

@@ -1,8 +1,8 @@
-//! Clusters of different operators that peer under one anycast prefix: runs with seeded faults, and the scenarios that peering
-//! promises.
+//! Clusters of different operators that peer under one anycast prefix: runs with seeded faults, and the scenarios that
+//! peering promises.
 //!
-//! Peers *import* each other's routers, so a gateway may send its clients to a router of another cluster. A router that anycast
-//! leads to another operator's gateway registers there as a *guest*. Sites are numbered through all clusters.
+//! Peers *import* each other's routers, so a gateway may send its clients to a router of another cluster. A router that
+//! anycast leads to another operator's gateway registers there as a *guest*. Sites are numbered through all clusters.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! The data plane of anycast groups, as far as controllers and checks depend on it. The checks ask to which *targets* a switch
-//! sends new flows: members of the group, or other gateways. The `World` asks whether a controller's frame is a probe that the
-//! network would answer. There are two kinds of probes:
+//! The data plane of anycast groups, as far as controllers and checks depend on it. The checks ask to which *targets* a
+//! switch sends new flows: members of the group, or other gateways. The `World` asks whether a controller's frame is a
+//! probe that the network would answer. There are two kinds of probes:
 //!
 //! - a *check* is a TCP SYN or a UDP datagram to a member, directly or in a tunnel through the member's gateway;
 //! - a *query* is a tunnelled packet that the other gateway's switch itself returns.

@@ -1,7 +1,8 @@
-//! A scenario: restarts are invisible to the clients of anycast groups. From the kill of a controller until it is in sync again, no
-//! switch changes its decisions for old or new flows. Nor does a restart of `dmux member` end a flow.
+//! A scenario: restarts are invisible to the clients of anycast groups. From the kill of a controller until it is in
+//! sync again, no switch changes its decisions for old or new flows. Nor does a restart of `dmux member` end a flow.
 //!
-//! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is none.
+//! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is
+//! none.
 
 use std::time::Duration;
 

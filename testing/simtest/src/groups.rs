@@ -1,5 +1,6 @@
-//! A scenario: the effect on an anycast group's clients when a component on their path fails. The times are the rows of table 1 in
-//! the PIAS paper (Ballani and Francis, "Towards a Global IP Anycast Service", 2005), whose terms [`FailoverTimes`] uses.
+//! A scenario: the effect on an anycast group's clients when a component on their path fails. The times are the rows of
+//! table 1 in the PIAS paper (Ballani and Francis, "Towards a Global IP Anycast Service", 2005), whose terms
+//! [`FailoverTimes`] uses.
 //!
 //! ```text
 //!  client ──▶ its gateway (ingress proxy) ── tunnel ──▶ the member's gateway (join proxy) ──▶ member

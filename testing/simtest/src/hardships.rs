@@ -1,5 +1,5 @@
-//! A scenario: slow is not dead. On slow or lossy paths, and through a pause of their controller, routers stay registered and servers
-//! stay members.
+//! A scenario: slow is not dead. On slow or lossy paths, and through a pause of their controller, routers stay
+//! registered and servers stay members.
 
 use std::time::Duration;
 

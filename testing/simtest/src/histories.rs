@@ -1,8 +1,8 @@
 //! The history of a cluster's replicated state, with the invariants that compare it across nodes and over time.
 //!
-//! Each node reports every state that it applies to [`AppliedStates::note`]. A violation is stored, and fails the run at its next
-//! check. To detect lost writes, a run keeps changing the configuration: each version gives one service another address, whose
-//! last byte is the version's *marker*.
+//! Each node reports every state that it applies to [`AppliedStates::note`]. A violation is stored, and fails the run
+//! at its next check. To detect lost writes, a run keeps changing the configuration: each version gives one service
+//! another address, whose last byte is the version's *marker*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

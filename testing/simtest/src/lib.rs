@@ -12,10 +12,10 @@
 //!   faults ──▶ Net, disks, clocks, switches, nodes, routers        checks ──▶ during, settled
 //! ```
 //!
-//! A *site* has one switch and one controller, whose machine is a `Node`. The `World` holds what all machines share. A `Run`
-//! owns the machines, applies faults at their times, and checks the invariants. A cluster is *settled* when all that must
-//! hold after the last fault holds. [`run()`] draws its faults from the seed; the other exported functions are *scenarios*,
-//! each with a fixed sequence of events. The tests in `tests/it` call both with many seeds.
+//! A *site* has one switch and one controller, whose machine is a `Node`. The `World` holds what all machines share. A
+//! `Run` owns the machines, applies faults at their times, and checks the invariants. A cluster is *settled* when all
+//! that must hold after the last fault holds. [`run()`] draws its faults from the seed; the other exported functions
+//! are *scenarios*, each with a fixed sequence of events. The tests in `tests/it` call both with many seeds.
 //!
 //! An `Err(String)` in this crate is the text of a condition that did not hold. It ends the run as a [`Failure`].
 

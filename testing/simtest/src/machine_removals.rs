@@ -1,5 +1,6 @@
-//! A scenario: a run with the faults of a seed, in a cluster that machines join by tokens and from which operators remove them.
-//! This file sets the cluster up and ends the run. [`Machines`] acts during it, and checks that no removed machine is served.
+//! A scenario: a run with the faults of a seed, in a cluster that machines join by tokens and from which operators
+//! remove them. This file sets the cluster up and ends the run. [`Machines`] acts during it, and checks that no removed
+//! machine is served.
 
 use std::time::Duration;
 

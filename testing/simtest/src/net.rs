@@ -1,8 +1,9 @@
-//! The simulated network between sites: latency, loss and partitions. It also has the other seeded delays, such as those of disks.
+//! The simulated network between sites: latency, loss and partitions. It also has the other seeded delays, such as
+//! those of disks.
 //!
-//! [`Net`] carries nothing itself. It has the current faults, and tells a sender how long its message takes, or that it is lost.
-//! Datagrams may be lost or duplicated; streams, which stand for TCP, are only delayed. [`MemberTransport`] carries Raft's calls
-//! on such streams.
+//! [`Net`] carries nothing itself. It has the current faults, and tells a sender how long its message takes, or that it
+//! is lost. Datagrams may be lost or duplicated; streams, which stand for TCP, are only delayed. [`MemberTransport`]
+//! carries Raft's calls on such streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -346,7 +347,8 @@ impl MemberTransport {
             return Err(TransportError::Unreached);
         };
 
-        // A task delivers the call, because a message in flight arrives even if the caller no longer waits for the answer.
+        // A task delivers the call, because a message in flight arrives even if the caller no longer waits for the
+        // answer.
         let arrival = tokio::spawn({
             let net = self.net.clone();
             let addr = addr.clone();

@@ -1,5 +1,5 @@
-//! The machine of one controller: the real store on a disk that can lose power, and the real actor, which is the task that has
-//! all of a controller's state. A `Run` starts and crashes a [`Node`], and the checks read its state.
+//! The machine of one controller: the real store on a disk that can lose power, and the real actor, which is the task
+//! that has all of a controller's state. A `Run` starts and crashes a [`Node`], and the checks read its state.
 //!
 //! ```text
 //!  other nodes ◀─ MemberTransport ─▶ Store ◀─▶ actor ◀─ Session, ToSwitch ─▶ the site's simulated switch
@@ -161,7 +161,8 @@ impl Node {
         Ok(())
     }
 
-    /// Reads the state from which its gateway serves: its replica, and provisional registrations. `None` while it is off.
+    /// Reads the state from which its gateway serves: its replica, and provisional registrations. `None` while it is
+    /// off.
     pub fn read_known<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
         self.running.as_ref().map(|running| running.controller.read_known_state(read))
     }
@@ -344,7 +345,8 @@ impl Node {
         drop(running.controller);
         self.world.switch(self.site).end_session(self.process());
 
-        // The seed selects one of the states in which a loss of power may leave the disk. The old process writes no more.
+        // The seed selects one of the states in which a loss of power may leave the disk. The old process writes no
+        // more.
         let mut outcomes = self.disk.after_crash();
         let chosen = self.world.net.pick(0..outcomes.len() as u64);
         let surviving = outcomes.swap_remove(usize::try_from(chosen).unwrap_or(0));

@@ -1,7 +1,7 @@
 //! A scenario: failures of a gateway do not count as flaps of its routers, but restarts of a router do.
 //!
-//! A router *flaps* when its registration ends and begins again. Each flap adds to its *penalty*, and a router with a high penalty
-//! gets no clients (flap dampening).
+//! A router *flaps* when its registration ends and begins again. Each flap adds to its *penalty*, and a router with a
+//! high penalty gets no clients (flap dampening).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The faults of a long loss of the quorum, in which controllers, switches and routers restart, and routers die and move. Runs and
-//! scenarios schedule them, and restore the quorum themselves afterwards.
+//! The faults of a long loss of the quorum, in which controllers, switches and routers restart, and routers die and
+//! move. Runs and scenarios schedule them, and restore the quorum themselves afterwards.
 
 use std::ops::Range;
 use std::time::Duration;

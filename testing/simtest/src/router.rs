@@ -1,5 +1,5 @@
-//! A protocol router: the real state machine of `dmux router` on a simulated socket. It registers at the gateway to which anycast
-//! routes its datagrams. Faults start, stop and move a [`Router`], and the checks read its view.
+//! A protocol router: the real state machine of `dmux router` on a simulated socket. It registers at the gateway to
+//! which anycast routes its datagrams. Faults start, stop and move a [`Router`], and the checks read its view.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! One run: a cluster starts, faults occur and end, and the invariants are checked. Scenarios use a [`Run`] step by step, and
-//! [`run`] draws all steps from a seed:
+//! One run: a cluster starts, faults occur and end, and the invariants are checked. Scenarios use a [`Run`] step by
+//! step, and [`run`] draws all steps from a seed:
 //!
 //! ```text
 //!  0 s          2 s        4 s             20 s, or 60 s without a quorum
@@ -7,7 +7,8 @@
 //!  and routers  created    ──────────── invariants checked every 250 ms ────────────
 //! ```
 //!
-//! A cluster is *settled* when its controllers agree, know exactly the running routers, and have their switches in sync.
+//! A cluster is *settled* when its controllers agree, know exactly the running routers, and have their switches in
+//! sync.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -355,7 +356,8 @@ impl Run {
         Ok(())
     }
 
-    /// Partitions a controller, and starts a successor. This happens once at most, because the others must be a majority.
+    /// Partitions a controller, and starts a successor. This happens once at most, because the others must be a
+    /// majority.
     async fn replace_controller(&mut self, site: Site) -> Result<(), String> {
         if !self.replaced_nodes.is_empty() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! The steps that all scenarios share, and three scenarios: revoked keys, a lost disk, and a wrong clock.
 //!
-//! A *scenario* starts a cluster, waits until it is *settled* (all controllers agree, and all switches are in sync), causes one
-//! event, and checks the result. The seed varies latencies and timing. All invariants are checked while it waits.
+//! A *scenario* starts a cluster, waits until it is *settled* (all controllers agree, and all switches are in sync),
+//! causes one event, and checks the result. The seed varies latencies and timing. All invariants are checked while it
+//! waits.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! A server of an anycast group: the real state machine of `dmux member` on a simulated socket. It joins its group at the gateway
-//! to which anycast routes its datagrams, and renews that lease until it is stopped. Runs and scenarios own the [`Server`]s.
+//! A server of an anycast group: the real state machine of `dmux member` on a simulated socket. It joins its group at
+//! the gateway to which anycast routes its datagrams, and renews that lease until it is stopped. Runs and scenarios own
+//! the [`Server`]s.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The features and parameters of a run's cluster. Runs with seeded faults draw a [`Setup`] from their seed, and scenarios start
-//! from [`Setup::PLAIN`]. Each controller's configuration follows from it.
+//! The features and parameters of a run's cluster. Runs with seeded faults draw a [`Setup`] from their seed, and
+//! scenarios start from [`Setup::PLAIN`]. Each controller's configuration follows from it.
 
 use dmux_controller::config::ConfigBuilder;
 use dmux_controller::model::GroupAddress;

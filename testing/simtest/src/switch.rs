@@ -1,8 +1,8 @@
 //! A simulated switch: tables that only the primary may write, and the parts of the data plane that the control plane
 //! depends on. A controller's session performs its actions here, and the `World` and the checks read the tables.
 //!
-//! The *primary* is the P4Runtime client with the highest election id. *Fixtures* are the static entities of a plan, such as
-//! multicast groups. To *punt* a packet is to send it to the controller.
+//! The *primary* is the P4Runtime client with the highest election id. *Fixtures* are the static entities of a plan,
+//! such as multicast groups. To *punt* a packet is to send it to the controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

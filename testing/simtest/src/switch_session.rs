@@ -1,6 +1,7 @@
-//! The connection between a simulated controller and its switch, in place of P4Runtime. A `Node` creates both parts when it
-//! starts: a [`Session`] performs the actor's writes and reads and passes packet-ins to it, and [`ToSwitch`] takes its
-//! packet-outs. The *actor* is the task that has all of a controller's state. Both parts stop at a planned crash point.
+//! The connection between a simulated controller and its switch, in place of P4Runtime. A `Node` creates both parts
+//! when it starts: a [`Session`] performs the actor's writes and reads and passes packet-ins to it, and [`ToSwitch`]
+//! takes its packet-outs. The *actor* is the task that has all of a controller's state. Both parts stop at a planned
+//! crash point.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,8 +71,8 @@ fn writes_metalink(action: &Action) -> bool {
     })
 }
 
-/// The task that stands for a controller's P4Runtime client. It connects again and again, and counts these *generations*, so
-/// that the actor can ignore the events of an earlier connection.
+/// The task that stands for a controller's P4Runtime client. It connects again and again, and counts these
+/// *generations*, so that the actor can ignore the events of an earlier connection.
 pub struct Session {
     pub world: Arc<World>,
     pub site: Site,
@@ -154,8 +155,8 @@ impl Session {
         }
     }
 
-    /// Performs an action after a short latency, and reports its result after another. The action is lost if the switch has
-    /// restarted since `boot`, or if the controller crashes at this step.
+    /// Performs an action after a short latency, and reports its result after another. The action is lost if the switch
+    /// has restarted since `boot`, or if the controller crashes at this step.
     fn spawn_action(&self, boot: u64, id: ElectionId, SwitchAction { generation, action, .. }: SwitchAction) {
         let Self { site, process, .. } = *self;
         let world = self.world.clone();

@@ -1,7 +1,9 @@
-//! The fixed addresses and ids of a simulation. Sites and routers are numbered from 0, and all else follows from the number.
+//! The fixed addresses and ids of a simulation. Sites and routers are numbered from 0, and all else follows from the
+//! number.
 //!
-//! A *site* has one gateway: a switch with its controller. Three sites form a cluster. A *router* registers at a gateway for
-//! one protocol and one provider. The servers of an anycast group take their addresses from the same series as routers.
+//! A *site* has one gateway: a switch with its controller. Three sites form a cluster. A *router* registers at a
+//! gateway for one protocol and one provider. The servers of an anycast group take their addresses from the same series
+//! as routers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;

@@ -1,7 +1,8 @@
-//! A scenario: a rolling upgrade. Controllers of an earlier release are restarted one after the other with the newest one.
+//! A scenario: a rolling upgrade. Controllers of an earlier release are restarted one after the other with the newest
+//! one.
 //!
-//! A release is simulated by the newest *format version* (`Level`) that its store supports. A cluster uses the highest version that
-//! all its controllers support.
+//! A release is simulated by the newest *format version* (`Level`) that its store supports. A cluster uses the highest
+//! version that all its controllers support.
 
 use std::sync::Arc;
 use std::time::Duration;

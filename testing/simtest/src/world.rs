@@ -1,4 +1,5 @@
-//! What all machines of a simulation share: the time and the wall clocks, the switches, the log, and the paths of frames.
+//! What all machines of a simulation share: the time and the wall clocks, the switches, the log, and the paths of
+//! frames.
 //!
 //! ```text
 //!  router or server ── from_host ─────▶ arrive ────────▶ packet-in to the controller, or a reflected probe

@@ -1,7 +1,7 @@
 //! The TUN device of a host's daemon, with the addresses and routes that make the kernel use it for groups.
 //!
-//! The kernel keeps the memberships of applications in the device, and forgets them when it is removed. So the device is
-//! persistent: it outlasts the daemon while applications are members, and the next daemon takes it over.
+//! The kernel keeps the memberships of applications in the device, and forgets them when it is removed. So the device
+//! is persistent: it outlasts the daemon while applications are members, and the next daemon takes it over.
 
 use std::ffi::c_int;
 use std::fs;
@@ -79,8 +79,8 @@ impl Device {
 
     /// Whether the kernel lists a tunnelled group for the device.
     ///
-    /// A line of `igmp6` has a device's index, its name and a group. In `igmp`, the groups follow their device in lines of
-    /// their own, which begin with a tab.
+    /// A line of `igmp6` has a device's index, its name and a group. In `igmp`, the groups follow their device in lines
+    /// of their own, which begin with a tab.
     fn has_members(&self) -> bool {
         let index = self.tun.if_index().unwrap_or_default().to_string();
         let tables = ["igmp", "igmp6"]

@@ -1,4 +1,5 @@
-//! Multicast for the machines of a LAN: the host acts as their IGMP and MLD proxy (RFC 4605). Its daemon calls this module.
+//! Multicast for the machines of a LAN: the host acts as their IGMP and MLD proxy (RFC 4605). Its daemon calls this
+//! module.
 //!
 //! ```text
 //!  LAN ── reports ──▶ Querier ── one socket for each group joins it on the TUN device ──▶ kernel ── report ──▶ Host
@@ -6,7 +7,8 @@
 //!  LAN ◀─ packets of the joined groups, from the tunnel and from this host
 //! ```
 //!
-//! Ordinary sockets join the LAN's groups, so that the kernel merges them with the groups of the host's own applications.
+//! Ordinary sockets join the LAN's groups, so that the kernel merges them with the groups of the host's own
+//! applications.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -216,8 +218,8 @@ fn socket_for(address: IpAddr) -> io::Result<Socket> {
     Socket::new(Domain::for_address((address, 0).into()), Type::DGRAM, None)
 }
 
-/// Joins a group on the device with a new socket: only the included sources, if the kernel takes so many, and otherwise all
-/// sources. [`Lan::forward`] drops the packets of unwanted ones.
+/// Joins a group on the device with a new socket: only the included sources, if the kernel takes so many, and otherwise
+/// all sources. [`Lan::forward`] drops the packets of unwanted ones.
 fn join(device: u32, group: IpAddr, wanted: &SourceFilter) -> io::Result<Socket> {
     let socket = socket_for(group)?;
     if !wanted.excludes && wanted.sources.iter().all(|source| join_source(&socket, device, group, *source).is_ok()) {

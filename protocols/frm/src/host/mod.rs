@@ -39,7 +39,8 @@ const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 /// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_LOST_PROBES: u8 = 4;
-/// The MTU on such a path. It is needed with routers of release 4118787; with later ones, the tunnel fragments long packets.
+/// The MTU on such a path. It is needed with routers of release 4118787; with later ones, the tunnel fragments long
+/// packets.
 const SMALL_MTU: u16 = 1280;
 /// Length of the header before an IP packet in a message.
 const HEADER_LEN: usize = 9;
@@ -94,7 +95,8 @@ pub struct Host {
     state: State,
     /// The cookie for requests, and the one before it.
     cookies: [u64; 2],
-    /// The random number of the router's process. Packets with another one are duplicates from the router before a move.
+    /// The random number of the router's process. Packets with another one are duplicates from the router before a
+    /// move.
     instance: Option<u32>,
     /// Time of the next refresh, and the earliest time of the next attachment.
     refresh_at: Duration,

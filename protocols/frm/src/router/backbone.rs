@@ -1,8 +1,8 @@
 //! The side of a router that faces other domains: neighbours, routes, and forwarding by trees. The router calls it.
 //!
-//! A *domain* is one router with its hosts. Neighbours exchange routes, each with a Bloom filter of the groups that have
-//! members in its domain. From these, the sender's router computes a packet's *tree*: the paths to all domains with members.
-//! The tree travels in the packet's header, so routers in transit need no state for groups.
+//! A *domain* is one router with its hosts. Neighbours exchange routes, each with a Bloom filter of the groups that
+//! have members in its domain. From these, the sender's router computes a packet's *tree*: the paths to all domains
+//! with members. The tree travels in the packet's header, so routers in transit need no state for groups.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

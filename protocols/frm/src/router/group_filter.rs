@@ -1,7 +1,8 @@
-//! The Bloom filter of the groups that have members in a domain (FRM §4.1). A router builds the [`OwnFilter`] from its hosts'
-//! joins, and each route has a [`GroupFilter`] of another domain.
+//! The Bloom filter of the groups that have members in a domain (FRM §4.1). A router builds the [`OwnFilter`] from its
+//! hosts' joins, and each route has a [`GroupFilter`] of another domain.
 //!
-//! A filter consists of pages, and all bits of a key are in one page, so a join changes one page whatever the filter's size.
+//! A filter consists of pages, and all bits of a key are in one page, so a join changes one page whatever the filter's
+//! size.
 //!
 //! ```text
 //!  group, source ─▶ Key ─ salt ─▶ hash ─┬─ its highest `order` bits ─▶ one of 2^order pages

@@ -1,8 +1,9 @@
-//! The side of a router that faces its hosts: their attachments, their reports, and limits. The router passes each message of
-//! a host to [`Hosts::receive`].
+//! The side of a router that faces its hosts: their attachments, their reports, and limits. The router passes each
+//! message of a host to [`Hosts::receive`].
 //!
-//! A host is known by its return *path*. It *attaches* by signing a *cookie*, which the router has sent on that path in a
-//! challenge. Afterwards it sends a *refresh* each second, and the answer may ask it to query its kernel for its groups.
+//! A host is known by its return *path*. It *attaches* by signing a *cookie*, which the router has sent on that path in
+//! a challenge. Afterwards it sends a *refresh* each second, and the answer may ask it to query its kernel for its
+//! groups.
 
 use std::collections::HashMap;
 use std::net::Ipv6Addr;
@@ -268,7 +269,8 @@ impl Host {
         }
     }
 
-    /// Returns whether to query the host. If so, the host leaves the groups that it has not reported for several queries.
+    /// Returns whether to query the host. If so, the host leaves the groups that it has not reported for several
+    /// queries.
     fn refresh(&mut self, now: Duration, path: ReturnPath, request: &Request, members: &mut Members) -> bool {
         if let Request::Refresh { sequence } = request {
             self.expect_reports(now, *sequence);

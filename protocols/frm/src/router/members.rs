@@ -1,5 +1,5 @@
-//! The members of each group in this domain, which is one router with its hosts. The reports of hosts change them, and the
-//! router asks them for the receivers of each packet.
+//! The members of each group in this domain, which is one router with its hosts. The reports of hosts change them, and
+//! the router asks them for the receivers of each packet.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -37,7 +37,8 @@ impl Members {
 
     /// Sets the sources that a host wants. Without any, it leaves the group.
     pub fn set(&mut self, path: ReturnPath, group: IpAddr, wanted: SourceFilter) {
-        // The new keys are added before the old ones are removed, so that the filter does not change for those that stay.
+        // The new keys are added before the old ones are removed, so that the filter does not change for those that
+        // stay.
         self.entries += wanted.entries();
         keys(group, &wanted).for_each(|key| self.filter.add(key));
 

@@ -1,5 +1,5 @@
-//! A multicast router. With its hosts it forms one *domain*. It has no IO: `dmux frm` and the simulation drive it through
-//! [`daemon::Router`].
+//! A multicast router. With its hosts it forms one *domain*. It has no IO: `dmux frm` and the simulation drive it
+//! through [`daemon::Router`].
 //!
 //! ```text
 //!  a host's packet ─────── originate ─┬─▶ this domain's members

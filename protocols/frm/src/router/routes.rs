@@ -1,9 +1,9 @@
-//! Routes between domains, by a path vector as in BGP. Each route has the group filter of its domain: a Bloom filter of the
-//! groups with members there, which is sent in *pages*.
+//! Routes between domains, by a path vector as in BGP. Each route has the group filter of its domain: a Bloom filter of
+//! the groups with members there, which is sent in *pages*.
 //!
 //! The backbone passes the updates of neighbours to [`Routes::receive`], and takes those for them from
-//! [`Routes::next_update`]. Updates are not queued. A change only marks its domain as *pending* for each neighbour, and an
-//! update is the difference between the best route and what the neighbour was sent.
+//! [`Routes::next_update`]. Updates are not queued. A change only marks its domain as *pending* for each neighbour, and
+//! an update is the difference between the best route and what the neighbour was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -152,7 +152,8 @@ impl Routes {
         Ok(())
     }
 
-    /// An equal page of another neighbour's route, or else this page. Neighbours send the same pages, which are stored once.
+    /// An equal page of another neighbour's route, or else this page. Neighbours send the same pages, which are stored
+    /// once.
     fn shared_page(&self, domain: Domain, id: PageId, page: Box<Page>) -> Arc<Page> {
         for neighbour in self.neighbours.values() {
             if let Some(route) = neighbour.received.get(&domain)

@@ -1,5 +1,5 @@
-//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2). The sender's router [encodes](encode) the paths to all
-//! domains with members. Each further router sends a copy to the neighbours whose edges are in the filter.
+//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2). The sender's router [encodes](encode) the paths to
+//! all domains with members. Each further router sends a copy to the neighbours whose edges are in the filter.
 //!
 //! An edge is hashed with the whole path before it, and this hash is its *trail*:
 //!
@@ -7,9 +7,10 @@
 //!  salt ── step(B) ──▶ trail of the edge to B ── step(C) ──▶ trail of the edge to C ── hosts_edge ──▶ C's hosts
 //! ```
 //!
-//! That has the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based multicast",
-//! 2011). A copy that a false positive has led astray therefore meets neither the tree nor its own path again. At most half of
-//! the bits are ones, so it passes each further edge with a probability of 1 in 256 at most, and dies out.
+//! That has the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based
+//! multicast", 2011). A copy that a false positive has led astray therefore meets neither the tree nor its own path
+//! again. At most half of the bits are ones, so it passes each further edge with a probability of 1 in 256 at most, and
+//! dies out.
 
 use std::collections::BTreeSet;
 
@@ -87,8 +88,9 @@ impl Tree {
         Self { trail, hops: 1, filter }
     }
 
-    /// Whether false positives could take the packet to any hosts other than those at the ends of the paths. Such hosts might
-    /// get it twice. The sender does not know the links off the tree, so it assumes that all these `domains` are neighbours.
+    /// Whether false positives could take the packet to any hosts other than those at the ends of the paths. Such hosts
+    /// might get it twice. The sender does not know the links off the tree, so it assumes that all these `domains` are
+    /// neighbours.
     fn has_duplicates(&self, paths: &[&[Domain]], domains: &[Domain]) -> bool {
         let trail_of = |path: &[Domain]| path.iter().fold(self.trail, step);
         let ends: BTreeSet<_> = paths.iter().copied().map(trail_of).collect();

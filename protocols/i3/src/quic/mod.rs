@@ -1,7 +1,7 @@
 //! QUIC connections to names, for `dmux i3 listen` and `dmux i3 connect`.
 //!
-//! A *name* is the hash of a key. A *listener* inserts a trigger for its name, and a *dialler* connects to that name. The
-//! listener admits a dialler by its name, or by a *ticket*: an [`Address`] with a secret that is valid once.
+//! A *name* is the hash of a key. A *listener* inserts a trigger for its name, and a *dialler* connects to that name.
+//! The listener admits a dialler by its name, or by a *ticket*: an [`Address`] with a secret that is valid once.
 //!
 //! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
 //! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`] otherwise.

@@ -1,7 +1,7 @@
 //! A socket for quinn whose addresses are prefixes of identifiers. A `Node` runs its QUIC endpoint on it.
 //!
-//! A listener's *public trigger* is for its name, and may be on a distant server. Each end also has a *private trigger*, for a
-//! random identifier on its nearest server.
+//! A listener's *public trigger* is for its name, and may be on a distant server. Each end also has a *private
+//! trigger*, for a random identifier on its nearest server.
 //!
 //! ```text
 //!  prefix of the sender's private trigger (16) │ QUIC datagram

@@ -5,8 +5,8 @@
 //!  greeting │ n × ( length (4) │ data ) │ 0 (4): the end │ 0 (4): all of the other direction is written
 //! ```
 //!
-//! A stream that ends earlier means a reset. Such a reset follows its data as TCP's does, where QUIC's reset would discard
-//! them. *Outward* is the direction from the local application into the stream, and *inward* is the other one.
+//! A stream that ends earlier means a reset. Such a reset follows its data as TCP's does, where QUIC's reset would
+//! discard them. *Outward* is the direction from the local application into the stream, and *inward* is the other one.
 
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -196,8 +196,8 @@ async fn carry_inward(
     Ok(())
 }
 
-/// Waits for both directions. [`Failure::Io`] comes from the local application, and all other failures from the other end.
-/// If a direction fails at its receiver, the opposite direction gets some time for that receiver's last data.
+/// Waits for both directions. [`Failure::Io`] comes from the local application, and all other failures from the other
+/// end. If a direction fails at its receiver, the opposite direction gets some time for that receiver's last data.
 async fn both(
     outward: impl Future<Output = Result<(), Failure>>,
     inward: impl Future<Output = Result<(), Failure>>,

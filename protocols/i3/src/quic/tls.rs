@@ -1,5 +1,5 @@
-//! The TLS of the QUIC connections: version 1.3, with raw Ed25519 keys (RFC 7250) on both sides. There are no certificates,
-//! because a [`Name`] is the hash of a key. The listener is TLS's server, and the dialler is its client.
+//! The TLS of the QUIC connections: version 1.3, with raw Ed25519 keys (RFC 7250) on both sides. There are no
+//! certificates, because a [`Name`] is the hash of a key. The listener is TLS's server, and the dialler is its client.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
     Ok(Arc::new(CertifiedKey::new(vec![public.into()], private)))
 }
 
-/// A listener's settings. They accept all keys: the listener checks a key after the handshake, because a ticket may admit it.
+/// A listener's settings. They accept all keys: the listener checks a key after the handshake, because a ticket may
+/// admit it.
 pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
     let builder =
         rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);

@@ -1,16 +1,16 @@
 //! An i3 server. It has no IO: `dmux i3` drives it through [`daemon::Router`].
 //!
-//! A host's nearest server checks its messages, and passes each as an *order* to the server of its identifier. That server
-//! stores the identifier's *triggers*. It answers or forwards on return paths itself, so a packet takes at most one hop
-//! between servers for each identifier.
+//! A host's nearest server checks its messages, and passes each as an *order* to the server of its identifier. That
+//! server stores the identifier's *triggers*. It answers or forwards on return paths itself, so a packet takes at most
+//! one hop between servers for each identifier.
 //!
 //! ```text
 //!  sender ── Request ──▶ nearest server ── Order ──▶ the identifier's server ── ToHost ──▶ receivers
 //!                           `request`                      `execute`         └─ Order ──▶ the next identifier's server
 //! ```
 //!
-//! A packet is addressed to a *stack* of identifiers. A trigger either leads to a host, or replaces the first identifier by
-//! a stack of its own.
+//! A packet is addressed to a *stack* of identifiers. A trigger either leads to a host, or replaces the first
+//! identifier by a stack of its own.
 
 mod ring;
 mod triggers;

@@ -1,7 +1,7 @@
 //! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own share.
 //!
-//! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest stores the
-//! identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
+//! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest
+//! stores the identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

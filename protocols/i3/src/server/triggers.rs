@@ -1,5 +1,5 @@
-//! The triggers that a server stores. A *trigger* sends the packets for an identifier to a host, or on to other identifiers.
-//! It has a *lease*, and expires unless its owner inserts it again.
+//! The triggers that a server stores. A *trigger* sends the packets for an identifier to a host, or on to other
+//! identifiers. It has a *lease*, and expires unless its owner inserts it again.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,11 +1,13 @@
-//! The handshake of release 4118787, which has no forward secrecy. It is tried beside Noise, for neighbours of that release.
+//! The handshake of release 4118787, which has no forward secrecy. It is tried beside Noise, for neighbours of that
+//! release.
 //!
 //! ```text
 //!  hello    0 │ own nonce (8) │ the neighbour's nonce, or 0 (8) │ HMAC-SHA256 (32)
 //! ```
 //!
-//! Each hello is answered with a hello that echoes its nonce. A router that gets its own nonce back derives the session's keys
-//! from both nonces and the secret, which is the Diffie-Hellman value of the keys in both routers' certificates.
+//! Each hello is answered with a hello that echoes its nonce. A router that gets its own nonce back derives the
+//! session's keys from both nonces and the secret, which is the Diffie-Hellman value of the keys in both routers'
+//! certificates.
 
 use std::net::Ipv4Addr;
 

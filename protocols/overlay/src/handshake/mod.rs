@@ -1,5 +1,5 @@
-//! The keys of a session: Noise KK between the keys of both routers' certificates, in their X25519 form. A link calls this
-//! module to begin its session, and the session's keyring calls it to replace the keys.
+//! The keys of a session: Noise KK between the keys of both routers' certificates, in their X25519 form. A link calls
+//! this module to begin its session, and the session's keyring calls it to replace the keys.
 //!
 //! ```text
 //!  initiator ── INITIATION ──────────────────▶ responder
@@ -7,8 +7,9 @@
 //!            ── SEALED, with the new keys ───▶ has keys
 //! ```
 //!
-//! An initiation may be a replay, so the responder's session begins with the first datagram that has the new keys. If both
-//! routers initiate, the lower address has *precedence*. `HELLO` belongs to the handshake of an [`earlier`] release.
+//! An initiation may be a replay, so the responder's session begins with the first datagram that has the new keys. If
+//! both routers initiate, the lower address has *precedence*. `HELLO` belongs to the handshake of an [`earlier`]
+//! release.
 
 mod earlier;
 

@@ -1,5 +1,6 @@
-//! The subcommand `diff`: for each program and seed it generates a *case* (entries and frames), runs that on the embedded switch
-//! and on a *peer* (BMv2, or another version of the program), and prints whether the results are the same.
+//! The subcommand `diff`: for each program and seed it generates a *case* (entries and frames), runs that on the
+//! embedded switch and on a *peer* (BMv2, or another version of the program), and prints whether the results are the
+//! same.
 
 use std::path::PathBuf;
 

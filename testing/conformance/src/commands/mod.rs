@@ -1,4 +1,5 @@
-//! The subcommands of `dmux-conformance`. Each has its `Options` and a function `run`, which returns whether all is well.
+//! The subcommands of `dmux-conformance`. Each has its `Options` and a function `run`, which returns whether all is
+//! well.
 
 pub mod diff;
 pub mod fuzz;

@@ -1,5 +1,5 @@
-//! The subcommand `stf`: it runs packet tests in p4c's language (STF) on the embedded switch, and on BMv2 if that is asked for, and
-//! prints a table of the results.
+//! The subcommand `stf`: it runs packet tests in p4c's language (STF) on the embedded switch, and on BMv2 if that is
+//! asked for, and prints a table of the results.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! The features that a program uses, from its BMv2 JSON. The differential harness needs them to decide whether a case has multicast
-//! groups, and whether the order and the timing of frames can be compared.
+//! The features that a program uses, from its BMv2 JSON. The differential harness needs them to decide whether a case
+//! has multicast groups, and whether the order and the timing of frames can be compared.
 
 use std::collections::BTreeSet;
 

@@ -7,8 +7,8 @@
 //!
 //! The harness compares whether each write is accepted; every frame that leaves, port by port; every counter, including
 //! direct ones; every digest. Behaviour that P4 leaves unspecified is excluded ([`Unspecified`]). A write that only one
-//! switch accepts is undone, so that the rest of the case stays comparable. When frames differ, the case is repeated frame by
-//! frame to find the first different one.
+//! switch accepts is undone, so that the rest of the case stays comparable. When frames differ, the case is repeated
+//! frame by frame to find the first different one.
 
 mod features;
 mod state;
@@ -260,7 +260,8 @@ impl<'p> SwitchPair<'p> {
         Ok(Self { peer, theirs, ours })
     }
 
-    /// Writes the entries, sends the remaining batches, and compares the final states. Returns the first batch whose results differ.
+    /// Writes the entries, sends the remaining batches, and compares the final states. Returns the first batch whose
+    /// results differ.
     async fn run<'a>(
         &mut self,
         program: &Program,
@@ -292,7 +293,8 @@ impl<'p> SwitchPair<'p> {
         Ok(None)
     }
 
-    /// Writes the entries. Returns the number that both accepted. An entry that only one accepts is a difference, and is deleted.
+    /// Writes the entries. Returns the number that both accepted. An entry that only one accepts is a difference, and
+    /// is deleted.
     async fn fill(&self, program: &Program, entries: &Entries, differences: &mut Vec<String>) -> Result<usize, Abort> {
         self.write_theirs(digest_configs(&program.info)).await?;
         self.write_ours(digest_configs(&program.info)).await?;

@@ -1,5 +1,5 @@
-//! The comparison of counters and digests at the end of a case of the differential harness. *Theirs* is the state of BMv2, or of
-//! the other version of a program, and *ours* is that of the embedded switch.
+//! The comparison of counters and digests at the end of a case of the differential harness. *Theirs* is the state of
+//! BMv2, or of the other version of a program, and *ours* is that of the embedded switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,8 @@ pub(super) fn differences(theirs: &State, ours: &State, unspecified: &BTreeSet<(
 }
 
 impl State {
-    /// The digests, with their unspecified members cleared. It is a set, because BMv2 sends equal digests only once within 100 ms.
+    /// The digests, with their unspecified members cleared. It is a set, because BMv2 sends equal digests only once
+    /// within 100 ms.
     fn distinct_digests(&self, unspecified: &BTreeSet<(String, usize)>) -> BTreeSet<(String, Vec<String>)> {
         let mut digests = self.digests.clone();
         for (name, members) in &mut digests {

@@ -1,5 +1,5 @@
-//! The fuzzer of the embedded switch's loader. Each round takes the BMv2 JSON of a real program, and changes a few of its nodes.
-//! Such a *mutant* must either be refused or run. It must not cause a panic or excessive memory use.
+//! The fuzzer of the embedded switch's loader. Each round takes the BMv2 JSON of a real program, and changes a few of
+//! its nodes. Such a *mutant* must either be refused or run. It must not cause a panic or excessive memory use.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Fuzzers of the embedded switch's loader ([`json`]) and of its packet path ([`packets`]). No input may make them panic, hang, or
-//! contradict themselves. The subcommand `fuzz` and the tests run a fuzzer's `round` through [`rounds`].
+//! Fuzzers of the embedded switch's loader ([`json`]) and of its packet path ([`packets`]). No input may make them
+//! panic, hang, or contradict themselves. The subcommand `fuzz` and the tests run a fuzzer's `round` through
+//! [`rounds`].
 //!
 //! The seed and the round's number determine a round, so these two numbers reproduce a finding.
 
@@ -34,7 +35,8 @@ pub struct Finding {
     pub input: Vec<u8>,
 }
 
-/// Runs rounds from `first` on. Returns their number. A round fails with a description, and the input that has caused it.
+/// Runs rounds from `first` on. Returns their number. A round fails with a description, and the input that has caused
+/// it.
 ///
 /// # Errors
 /// The first finding.

@@ -1,7 +1,8 @@
-//! The fuzzer of the embedded switch's packet path: no frame may cause a panic, and a program must give the same results with and
-//! without the optimizer, machine code and the flow cache.
+//! The fuzzer of the embedded switch's packet path: no frame may cause a panic, and a program must give the same
+//! results with and without the optimizer, machine code and the flow cache.
 //!
-//! Each round loads one program in several *variants*, writes the same random entries to all, and sends the same frames.
+//! Each round loads one program in several *variants*, writes the same random entries to all, and sends the same
+//! frames.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,5 +1,5 @@
-//! The bits of a frame under construction, most significant first. The frame generator needs them singly, because the fields of a
-//! P4 header may have any width.
+//! The bits of a frame under construction, most significant first. The frame generator needs them singly, because the
+//! fields of a P4 header may have any width.
 
 /// A bit string that can be modified at any position.
 #[derive(Debug, Clone, Default)]

@@ -1,5 +1,6 @@
-//! Generates P4Runtime entities from a program's P4Info, for the search in `explore`: table entries, and the groups and members that
-//! they may refer to. An entry is either [random](random_entry), or is [made for a key](entry_for) that a frame has looked up.
+//! Generates P4Runtime entities from a program's P4Info, for the search in `explore`: table entries, and the groups and
+//! members that they may refer to. An entry is either [random](random_entry), or is [made for a key](entry_for) that a
+//! frame has looked up.
 //!
 //! A field of 9 bits is taken for a port, and usually gets one that exists, so that frames leave the switch.
 
@@ -313,8 +314,9 @@ fn range(low: &BigUint, high: &BigUint, width: u32) -> Option<FieldMatchType> {
     Some(FieldMatchType::Range(Range { low: low.to_bytes_be(), high: high.to_bytes_be() }))
 }
 
-/// A prefix of a value without its last `ignored_bits` bits. `None` (any value) if nothing is left, and for a key whose width
-/// is not a multiple of 8, because BMv2 counts such a prefix from the start of a whole byte and compares fewer bits.
+/// A prefix of a value without its last `ignored_bits` bits. `None` (any value) if nothing is left, and for a key whose
+/// width is not a multiple of 8, because BMv2 counts such a prefix from the start of a whole byte and compares fewer
+/// bits.
 fn prefix(value: &BigUint, width: u32, ignored_bits: u32) -> Option<FieldMatchType> {
     let prefix_len = width.checked_sub(ignored_bits).filter(|len| *len > 0 && width.is_multiple_of(8))?;
     let value = (value >> ignored_bits << ignored_bits).to_bytes_be();

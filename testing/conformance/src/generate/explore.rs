@@ -6,8 +6,8 @@
 //! Frames and entries that lead to an array index out of bounds are excluded, because BMv2 may crash
 //! (docs/reference/bmv2-differences.md).
 //!
-//! Coverage is a set of *points*: parser states, outcomes of conditions, and tables with their actions. A *sketch* is a frame
-//! with the positions of its fields. The search selects inputs only; it does not determine expected results.
+//! Coverage is a set of *points*: parser states, outcomes of conditions, and tables with their actions. A *sketch* is a
+//! frame with the positions of its fields. The search selects inputs only; it does not determine expected results.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,8 @@ pub fn explore(
     search.tries(TRIES, rng);
     search.add_random_entries(&mut rng.derive(1));
 
-    // Each part of the search has a generator of its own: 0 and 1 for entries, then one for each try and for each frame.
+    // Each part of the search has a generator of its own: 0 and 1 for entries, then one for each try and for each
+    // frame.
     let from = 2 + TRIES as u64;
     let chosen = (from..from + count as u64).map(|n| search.choose(&mut rng.derive(n))).collect();
     Ok((search.entries, chosen))
@@ -229,7 +230,8 @@ impl<'a> Search<'a> {
         self.entries.tables.iter().all(|entry| entry.table_id != id(table.preamble.as_ref()))
     }
 
-    /// Tries entries that match a lookup, until one takes the frame to new points. Returns the frame's path with that entry.
+    /// Tries entries that match a lookup, until one takes the frame to new points. Returns the frame's path with that
+    /// entry.
     fn add_entry_for(
         &mut self,
         lookup: &Lookup,

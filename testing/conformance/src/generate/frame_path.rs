@@ -1,5 +1,6 @@
-//! Runs frames on the embedded switch, without ports or a server, and reads their path through the program from the switch's trace.
-//! The search for entries and frames takes its coverage from these paths. The search for unspecified behaviour compares them.
+//! Runs frames on the embedded switch, without ports or a server, and reads their path through the program from the
+//! switch's trace. The search for entries and frames takes its coverage from these paths. The search for unspecified
+//! behaviour compares them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

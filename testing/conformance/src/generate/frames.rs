@@ -283,8 +283,8 @@ impl Frames {
         }
     }
 
-    /// Sets the fields of a key to the values that a transition requires. The transition has one number for the whole key, in
-    /// which each part uses whole bytes, and the last part has the lowest.
+    /// Sets the fields of a key to the values that a transition requires. The transition has one number for the whole
+    /// key, in which each part uses whole bytes, and the last part has the lowest.
     fn satisfy(&self, key: &[Value], transition: &Value, sketch: &mut Sketch, rng: &mut SeededRng) {
         let Some(key_value) = hexstr(text(transition, "value")) else { return };
         let key_mask = hexstr(text(transition, "mask")).unwrap_or(u128::MAX);
@@ -388,7 +388,8 @@ fn checksum_input(calculation: &Value, sketch: &Sketch) -> BitString {
     input
 }
 
-/// For each state of the first parser, the number of states that extract a header and are reachable from it, including itself.
+/// For each state of the first parser, the number of states that extract a header and are reachable from it, including
+/// itself.
 fn reachable_states(program: &Value) -> HashMap<String, usize> {
     let states = list(program, "parsers").first().map_or(&[][..], |parser| list(parser, "parse_states"));
     let mut successors: HashMap<&str, Vec<&str>> = HashMap::new();

@@ -1,5 +1,5 @@
-//! Access to a program's BMv2 JSON, for the generators. A missing or mistyped member counts as empty, because the fuzzer of the
-//! loader also generates frames for damaged programs.
+//! Access to a program's BMv2 JSON, for the generators. A missing or mistyped member counts as empty, because the
+//! fuzzer of the loader also generates frames for damaged programs.
 
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 //! All values come from one [`ConstantPool`]: the program's constants and a few small numbers. Keys of entries and
 //! fields of frames use the same pool, so that frames hit entries.
 //!
-//! The differential harness calls [`explore()`] for its entries and frames, and then [`exclude_unspecified`]. The fuzzers use
-//! [`Frames`] and the pool directly. The order of all random draws determines which case a seed means.
+//! The differential harness calls [`explore()`] for its entries and frames, and then [`exclude_unspecified`]. The
+//! fuzzers use [`Frames`] and the pool directly. The order of all random draws determines which case a seed means.
 
 mod bit_string;
 mod entries;
@@ -137,7 +137,8 @@ impl ConstantPool {
     }
 }
 
-/// Visits a node and all below it. Adds each constant to `found`, and each comparison of a field with one to `compared`.
+/// Visits a node and all below it. Adds each constant to `found`, and each comparison of a field with one to
+/// `compared`.
 fn collect(node: &Value, found: &mut BTreeSet<u128>, compared: &mut HashMap<FieldName, Vec<u128>>) {
     if COMPARISONS.contains(&text(node, "op")) {
         if let Some(field) = field_name(list(&node["left"], "value"))

@@ -1,8 +1,8 @@
 //! Finds behaviour that P4 leaves unspecified, where two switches may differ: results that depend on time or random
 //! numbers, or on fields of invalid headers (where BMv2 has values of an earlier packet).
 //!
-//! A case of the differential harness, which is entries and frames, runs several times on the embedded switch, with different times, seeds and contents of invalid headers.
-//! Results that differ between the runs are unspecified.
+//! A case of the differential harness, which is entries and frames, runs several times on the embedded switch, with
+//! different times, seeds and contents of invalid headers. Results that differ between the runs are unspecified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! The frames that a packet test expects, and their comparison with the received ones. The runner of tests collects the `expect`
-//! commands here. As in p4c, each port must get the same number of frames, in the same order.
+//! The frames that a packet test expects, and their comparison with the received ones. The runner of tests collects the
+//! `expect` commands here. As in p4c, each port must get the same number of frames, in the same order.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -45,7 +45,8 @@ impl Expectations {
         self.ports.values().map(Vec::len).sum()
     }
 
-    /// Compares the expected frames with the `received` ones, at the ports that the test has `named`. Returns the differences.
+    /// Compares the expected frames with the `received` ones, at the ports that the test has `named`. Returns the
+    /// differences.
     pub fn judge(&self, named: &[u16], received: &[(u16, Vec<u8>)]) -> Vec<String> {
         let mut wrong = Vec::new();
         for port in named {

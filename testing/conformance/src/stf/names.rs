@@ -1,5 +1,5 @@
-//! Translates the commands of packet tests, which name tables, fields and actions, to P4Runtime messages, which have ids. The runner
-//! of tests calls it. As in p4c's runner, a test may give only the last part of a name.
+//! Translates the commands of packet tests, which name tables, fields and actions, to P4Runtime messages, which have
+//! ids. The runner of tests calls it. As in p4c's runner, a test may give only the last part of a name.
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_p4rt::bytestring::canonical;
@@ -12,7 +12,8 @@ use dmux_p4rt::p4::v1::{Action, FieldMatch, TableAction, TableEntry, action};
 use super::number;
 use super::parse::{Call, EntryAction, Key, Value};
 
-/// Finds an object by its name, or by a unique last part of it. `kind` is for messages, and `preamble` gives an object's name.
+/// Finds an object by its name, or by a unique last part of it. `kind` is for messages, and `preamble` gives an
+/// object's name.
 pub fn find<'a, T>(kind: &str, name: &str, all: &'a [T], preamble: impl Fn(&T) -> Option<&Preamble>) -> Result<&'a T> {
     let named = || all.iter().filter_map(|object| Some((&preamble(object)?.name, object)));
     if let Some((_, object)) = named().find(|(full_name, _)| *full_name == name) {

@@ -1,5 +1,5 @@
-//! Parses the numbers of packet tests, which may have any width, to big-endian bytes. *Canonical* bytes have no leading zeros, as
-//! P4Runtime requires, and 0 is one byte.
+//! Parses the numbers of packet tests, which may have any width, to big-endian bytes. *Canonical* bytes have no leading
+//! zeros, as P4Runtime requires, and 0 is one byte.
 
 use anyhow::{Result, bail, ensure};
 use dmux_p4rt::bytestring::canonical;

@@ -249,7 +249,8 @@ fn command(line: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Parses the arguments of the command `word`. The fields of each variant take the tokens in the order in which they stand here.
+/// Parses the arguments of the command `word`. The fields of each variant take the tokens in the order in which they
+/// stand here.
 fn arguments(word: &str, tokens: &mut Tokens) -> Result<Command> {
     Ok(match word {
         "add" => add(tokens)?,

@@ -1,7 +1,8 @@
 //! Runs a file of packet tests on one switch, command by command.
 //!
-//! `packet` and the `expect` commands are only collected. The collected frames are sent together before the next command that
-//! writes or reads the switch. The expectations are checked at the end of each test: at a `test` command, and at the end of the file.
+//! `packet` and the `expect` commands are only collected. The collected frames are sent together before the next
+//! command that writes or reads the switch. The expectations are checked at the end of each test: at a `test` command,
+//! and at the end of the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Splits one line of a packet test into tokens, which the parser then takes from left to right. A token is a sign, a quoted name,
-//! or a *word*: a name or a number.
+//! Splits one line of a packet test into tokens, which the parser then takes from left to right. A token is a sign, a
+//! quoted name, or a *word*: a name or a number.
 
 use anyhow::{Context, Result, ensure};
 

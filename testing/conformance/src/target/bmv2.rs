@@ -1,5 +1,6 @@
-//! BMv2 (`simple_switch_grpc`) as a child process, which exits with this one. A `Target` starts it, and exchanges frames with it
-//! through a gRPC stream. BMv2 listens on two free ports of the loopback interface: for P4Runtime, and for its data plane.
+//! BMv2 (`simple_switch_grpc`) as a child process, which exits with this one. A `Target` starts it, and exchanges
+//! frames with it through a gRPC stream. BMv2 listens on two free ports of the loopback interface: for P4Runtime, and
+//! for its data plane.
 
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;

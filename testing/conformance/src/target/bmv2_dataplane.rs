@@ -1,5 +1,5 @@
-//! The client of BMv2's data plane over gRPC (`p4.bm.DataplaneInterface`), whose one message is written by hand. A stream carries
-//! frames to BMv2's ports, and the frames that leave them back. The handle of the BMv2 process calls it.
+//! The client of BMv2's data plane over gRPC (`p4.bm.DataplaneInterface`), whose one message is written by hand. A
+//! stream carries frames to BMv2's ports, and the frames that leave them back. The handle of the BMv2 process calls it.
 
 use anyhow::{Context, Result};
 use tokio_stream::Stream;

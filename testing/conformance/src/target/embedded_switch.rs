@@ -1,5 +1,5 @@
-//! The embedded switch, in this process, as one kind of `Target`. Its ports are queues in memory, and its P4Runtime server listens
-//! on a free port of the loopback interface.
+//! The embedded switch, in this process, as one kind of `Target`. Its ports are queues in memory, and its P4Runtime
+//! server listens on a free port of the loopback interface.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

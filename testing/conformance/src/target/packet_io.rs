@@ -1,6 +1,6 @@
-//! Converts between frames at the CPU port and P4Runtime's packet-ins and packet-outs. A program sees a *controller header* before
-//! such a frame, while P4Runtime carries the fields of that header as metadata. Tests write frames as the program sees them, so a
-//! `Target` converts in both directions.
+//! Converts between frames at the CPU port and P4Runtime's packet-ins and packet-outs. A program sees a *controller
+//! header* before such a frame, while P4Runtime carries the fields of that header as metadata. Tests write frames as
+//! the program sees them, so a `Target` converts in both directions.
 
 use anyhow::{Result, ensure};
 use dmux_p4rt::p4::config::v1::P4Info;
@@ -24,7 +24,8 @@ impl PacketIo {
         }
     }
 
-    /// Whether the program can send or receive anything on the P4Runtime stream: it has a controller header or a digest.
+    /// Whether the program can send or receive anything on the P4Runtime stream: it has a controller header or a
+    /// digest.
     pub fn any(&self) -> bool {
         self.digests || !self.to_controller.is_empty() || !self.from_controller.is_empty()
     }

@@ -1,11 +1,13 @@
 //! Invariants that must hold at every moment of a run, whatever the faults. A `Run` calls [`Checks::during`] regularly.
 //!
 //! - All nodes of a cluster apply the same states, and only one controller writes a switch in each epoch.
-//! - Each gateway's sessions and its *plan*, the entries that it wants in its switch, follow from the state that it knows.
+//! - Each gateway's sessions and its *plan*, the entries that it wants in its switch, follow from the state that it
+//!   knows.
 //! - Clients are answered, groups are served, metalinks work, and `dmux status` says so.
 //! - Only routers that flap get penalties, and acknowledged registrations are not lost.
 //!
-//! A gateway *knows* its replica of the cluster's state, and *provisional* registrations, which it has accepted without a quorum.
+//! A gateway *knows* its replica of the cluster's state, and *provisional* registrations, which it has accepted without
+//! a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,8 +37,8 @@ const MAX_REACTION: Duration = Duration::from_millis(400);
 const EXPIRY_TIMEOUT: Duration = Duration::from_millis(2_900 + 500);
 /// Further silence for which a router keeps the clients that have no other.
 const SUSPECT_FOR: Duration = Duration::from_millis(2 * 2_900);
-/// The timeout for a router without an answer since an outage of the gateway's switch or controller. It is longer, because
-/// the router's pauses between retries have grown.
+/// The timeout for a router without an answer since an outage of the gateway's switch or controller. It is longer,
+/// because the router's pauses between retries have grown.
 const EXPIRY_TIMEOUT_AFTER_OUTAGE: Duration = EXPIRY_TIMEOUT.saturating_add(MAX_ROUTER_PAUSE);
 /// Time in which a gateway finds that a router has stopped answering its checks.
 const CHECKS_FAIL_AFTER: Duration = Duration::from_secs(5);
@@ -244,7 +246,8 @@ impl Checks {
                 violate(format!("{me} sends clients to {}, which is suppressed", key.router), MAX_REACTION);
             }
 
-            // The owner removes a silent router from its plan even without a quorum. A router that answers checks has only moved.
+            // The owner removes a silent router from its plan even without a quorum. A router that answers checks has
+            // only moved.
             let is_overdue = self.follow_silence(world.now(), view, n, &known.registration);
             let may_answer = router.is_running() || world.now().saturating_sub(router.stopped()) < CHECKS_FAIL_AFTER;
             if is_overdue && is_planned && !may_answer {
@@ -283,7 +286,8 @@ impl Checks {
         now.saturating_sub(last.since) > last.timeout + suspect_for
     }
 
-    /// A registration that was acknowledged must be in a cluster's newest state, unless it may have expired or is provisional.
+    /// A registration that was acknowledged must be in a cluster's newest state, unless it may have expired or is
+    /// provisional.
     fn acknowledged_registration_exists(
         &self,
         world: &World,

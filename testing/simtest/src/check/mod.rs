@@ -1,4 +1,5 @@
-//! The invariants of a run. A `Run` calls [`Checks::during`] four times a second, and [`settled()`] after all faults have ended.
+//! The invariants of a run. A `Run` calls [`Checks::during`] four times a second, and [`settled()`] after all faults
+//! have ended.
 //!
 //! Some conditions may be false for a while, because controllers need time to react. A check returns these as
 //! [`TemporaryViolation`]s, and the run fails when one lasts too long.

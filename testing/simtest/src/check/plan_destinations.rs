@@ -1,5 +1,5 @@
-//! Reads from table entries where clients' packets go. The checks apply this to a controller's *plan*, which is the entries that
-//! it wants in its switch, and to the entries that a switch really has.
+//! Reads from table entries where clients' packets go. The checks apply this to a controller's *plan*, which is the
+//! entries that it wants in its switch, and to the entries that a switch really has.
 //!
 //! ```text
 //!  demux (protocol, provider) ─┬─────────────────────▶ router's index ──▶ tunnel to its address

@@ -1,7 +1,8 @@
-//! The rules for anycast groups and metalinks, whatever the faults: a switch that could use a live member of the group sends
-//! new flows only to live members, and an endpoint that has got its metalink can use it.
+//! The rules for anycast groups and metalinks, whatever the faults: a switch that could use a live member of the group
+//! sends new flows only to live members, and an endpoint that has got its metalink can use it.
 //!
-//! A switch sends a new flow to a *target*: one of its own members, or another gateway, whose switch then selects a member.
+//! A switch sends a new flow to a *target*: one of its own members, or another gateway, whose switch then selects a
+//! member.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -33,8 +34,8 @@ pub(super) struct Sites<'a> {
 pub(super) struct DeadEnd {
     /// `None` if the switch has no target at all.
     pub target: Option<Ipv4Addr>,
-    /// No controller can detect it. The target is a gateway without a controller, and a check from another gateway either
-    /// finds a live member there, or is impossible because the group is for UDP.
+    /// No controller can detect it. The target is a gateway without a controller, and a check from another gateway
+    /// either finds a live member there, or is impossible because the group is for UDP.
     pub is_hidden: bool,
 }
 
@@ -112,7 +113,8 @@ impl<'a> Sites<'a> {
         dead_ends
     }
 
-    /// The sites that drop the group's IPv6 clients, or send clients to a dead end although they could use a live member.
+    /// The sites that drop the group's IPv6 clients, or send clients to a dead end although they could use a live
+    /// member.
     pub fn unserved_groups(&self) -> Vec<TemporaryViolation> {
         let mut texts = Vec::new();
         for site in self.with_group() {

@@ -1,7 +1,7 @@
 //! The invariants after all faults have ended. A `Run` calls [`settled`] again and again until they hold, or time out.
 //!
-//! All nodes of a cluster have the same state. That state has exactly the running routers and endpoints. Each gateway's *plan*,
-//! the entries that it wants in its switch, follows from the state, and the switch has these entries.
+//! All nodes of a cluster have the same state. That state has exactly the running routers and endpoints. Each gateway's
+//! *plan*, the entries that it wants in its switch, follows from the state, and the switch has these entries.
 
 use std::ops::Bound;
 use std::time::Duration;

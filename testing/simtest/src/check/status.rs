@@ -1,5 +1,5 @@
-//! The rule that `dmux status` is critical exactly if clients fail. That command joins the findings of all gateways, and
-//! so does this check. It compares them with what the switches' tables would do to clients.
+//! The rule that `dmux status` is critical exactly if clients fail. That command joins the findings of all gateways,
+//! and so does this check. It compares them with what the switches' tables would do to clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
