@@ -1,10 +1,8 @@
 //! Identifiers, to which packets are sent, and the names of keys. A host receives the packets for an identifier by
 //! inserting a *trigger* for it at the servers.
 //!
-//! ```text
-//!  │ prefix (128 bits)                    │ suffix (128 bits) │
-//!  │ locator (32 bits) │  The first bit is set if the prefix is the name of a key.
-//! ```
+//! An identifier has a prefix and a suffix of 128 bits each. The first 32 bits of the prefix are its *locator*, which
+//! selects the servers. The very first bit is set if the prefix is the name of a key.
 
 use std::fmt;
 use std::str::FromStr;

@@ -96,6 +96,7 @@ async fn partition_and_return(run: &mut Run, site: Site) -> Result<(), String> {
         write(run, other).await?;
     }
     wait(run, OUTAGE).await?;
+
     let term = term_of(run, other)?;
     let missed = applied(run, other);
     run.perform(Fault::Sever(site, false)).await?;
@@ -168,6 +169,7 @@ async fn lose_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), Str
     }
     run.settle().await?;
 
+    // The quorum is lost from now until the end.
     for (at, fault) in quorum_loss::draw(seed, SITES, run.routers.len(), run.world.now()..end, max_pause) {
         run.schedule(at, ScheduledEvent::Fault(fault));
     }
@@ -198,6 +200,7 @@ async fn close_leaders_port(run: &mut Run) -> Result<(), String> {
     if leader(run) != new_leader || has_quorum(run, old) {
         return Err(format!("site {:?} leads, and the old leader has a quorum: {}", leader(run), has_quorum(run, old)));
     }
+
     run.perform(Fault::ClosePort(old, false)).await?;
     run.settle().await.map(|_| ())
 }
