@@ -9,16 +9,11 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 
-use dmux_kernel::link::index_of;
-use dmux_kernel::netlink::{self, Netlink};
-use netlink_packet_core::Parseable;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE};
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressMessageBuffer};
-use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-use netlink_packet_route::route::{
-    RouteAttribute, RouteMessage, RouteMessageBuffer, RouteProtocol, RouteScope, RouteType,
-};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use dmux_kernel::address::Assignment;
+use dmux_kernel::link::{self, index_of};
+use dmux_kernel::netlink::{IfExists, Netlink};
+use dmux_kernel::prefix::Prefix;
+use dmux_kernel::route::{LOCAL_TABLE, MAIN_TABLE, Protocol, Route};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::MTU;
@@ -26,7 +21,7 @@ use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, Sources, is_source};
 use crate::scope::Scope;
 
 /// The route that the kernel gives each device, with its metric, and the metric of the one that replaces it.
-const ALL_IPV6_GROUPS: (IpAddr, u8) = (IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
+const ALL_IPV6_GROUPS: Prefix = Prefix { address: IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), length: 8 };
 const KERNEL_METRIC: u32 = 256;
 const LAST_RESORT_METRIC: u32 = 4096;
 
@@ -56,7 +51,7 @@ impl Device {
         };
         let device = Self { tun, name: name.to_owned(), sources, scope };
 
-        set_mark(device.tun.if_index()?)?;
+        link::set_alias(&Netlink::for_routing()?, device.tun.if_index()?, MARK)?;
         // Any user may open a device without an owner, so root becomes the owner.
         device.control(libc::TUNSETOWNER, 0)?;
         device.control(libc::TUNSETPERSIST, 1)?;
@@ -102,48 +97,24 @@ impl Device {
     /// Removes the source addresses of other keys from the device.
     fn remove_other_sources(&self) -> io::Result<()> {
         let index = self.tun.if_index()?;
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
-
-        let mut stale = Vec::new();
-        socket.dump(&RouteNetlinkMessage::GetAddress(AddressMessage::default()), |payload| {
-            let parsed = AddressMessageBuffer::new_checked(&payload).and_then(|buffer| AddressMessage::parse(&buffer));
-            if let Ok(address) = parsed
-                && address.header.index == index
-                && address.attributes.iter().any(|attribute| self.is_other_source(attribute))
-            {
-                stale.push(address);
+        let socket = Netlink::for_routing()?;
+        for listed in dmux_kernel::address::all()? {
+            let is_other_source = is_source(listed.address) && !self.sources.contains(listed.address);
+            if listed.interface == index && is_other_source {
+                Assignment::new(Prefix::new(listed.address, listed.prefix_length), index).remove(&socket)?;
             }
-        })?;
-
-        for address in stale {
-            socket.request(&netlink::encode(&RouteNetlinkMessage::DelAddress(address), NLM_F_ACK))?;
         }
         Ok(())
     }
 
-    fn is_other_source(&self, attribute: &AddressAttribute) -> bool {
-        let AddressAttribute::Address(address) = *attribute else { return false };
-        is_source(address) && !self.sources.contains(address)
-    }
-
     /// Removes the routes that [`configure`](Self::configure) has added.
     fn remove_routes(&self) -> io::Result<()> {
-        let own_device = RouteAttribute::Oif(self.tun.if_index()?);
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
-
-        let mut routes = Vec::new();
-        socket.dump(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), |payload| {
-            let parsed = RouteMessageBuffer::new_checked(&payload).and_then(|buffer| RouteMessage::parse(&buffer));
-            if let Ok(route) = parsed
-                && route.header.protocol == RouteProtocol::Static
-                && route.attributes.contains(&own_device)
-            {
-                routes.push(route);
+        let index = self.tun.if_index()?;
+        let socket = Netlink::for_routing()?;
+        for route in Route::list(&socket, None, Protocol::STATIC)? {
+            if route.interface == Some(index) {
+                route.remove_listed(&socket)?;
             }
-        })?;
-
-        for route in routes {
-            socket.request(&netlink::encode(&RouteNetlinkMessage::DelRoute(route), NLM_F_ACK))?;
         }
         Ok(())
     }
@@ -153,21 +124,23 @@ impl Device {
         let index = self.tun.if_index()?;
         let setting = fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", self.name));
         let has_ipv6 = setting.is_ok_and(|value| value.trim() == "0");
-        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
-        let add = |message| request(&socket, &message, NLM_F_ACK | NLM_F_CREATE, libc::EEXIST);
+        let socket = Netlink::for_routing()?;
+
         // The prefixes give routes to all sources, which a strict `rp_filter` requires.
-        add(address((self.sources.ipv4.into(), IPV4_SOURCES.1), index))?;
-        for prefix in self.scope.prefixes().into_iter().filter(|(group, _)| has_ipv6 || group.is_ipv4()) {
-            add(RouteNetlinkMessage::NewRoute(route(prefix, KERNEL_METRIC, index)))?;
+        add_address(&socket, Prefix::new(self.sources.ipv4, IPV4_SOURCES.1), index)?;
+        for (group, length) in self.scope.prefixes() {
+            if has_ipv6 || group.is_ipv4() {
+                add_route(&socket, route(Prefix::new(group, length), KERNEL_METRIC, index))?;
+            }
         }
 
         if has_ipv6 {
-            add(address((self.sources.ipv6.into(), IPV6_SOURCES.1), index))?;
+            add_address(&socket, Prefix::new(self.sources.ipv6, IPV6_SOURCES.1), index)?;
             // Queries need such a route. With the kernel's metric it would take the local groups of a LAN that comes up later.
-            add(RouteNetlinkMessage::NewRoute(route(ALL_IPV6_GROUPS, LAST_RESORT_METRIC, index)))?;
-            let mut kernel_route = route(ALL_IPV6_GROUPS, KERNEL_METRIC, index);
-            kernel_route.header.protocol = RouteProtocol::Unspec;
-            request(&socket, &RouteNetlinkMessage::DelRoute(kernel_route), NLM_F_ACK, libc::ESRCH)?;
+            add_route(&socket, route(ALL_IPV6_GROUPS, LAST_RESORT_METRIC, index))?;
+            let kernel_route =
+                Route { protocol: Protocol::UNSPECIFIED, ..route(ALL_IPV6_GROUPS, KERNEL_METRIC, index) };
+            unless_done(kernel_route.remove(&socket), libc::ESRCH)?;
         }
         Ok(())
     }
@@ -182,11 +155,11 @@ impl Drop for Device {
     }
 }
 
-/// Sends a request. The error number `harmless` means that there was nothing to do.
-fn request(socket: &Netlink, message: &RouteNetlinkMessage, flags: u16, harmless: c_int) -> io::Result<()> {
-    match socket.request(&netlink::encode(message, flags)) {
-        Err(error) if error.raw_os_error() != Some(harmless) => Err(error),
-        _ => Ok(()),
+/// The result of a request, for which the error number `done_already` means that there was nothing to do.
+fn unless_done(result: io::Result<()>, done_already: c_int) -> io::Result<()> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(done_already) => Ok(()),
+        other => other,
     }
 }
 
@@ -200,49 +173,24 @@ fn parse_proc_group(word: &str) -> Option<IpAddr> {
     }
 }
 
-fn set_mark(index: u32) -> io::Result<()> {
-    let mut link = LinkMessage::default();
-    link.header.index = index;
-    link.attributes.push(LinkAttribute::IfAlias(MARK.into()));
-    Netlink::open(libc::NETLINK_ROUTE)?.request(&netlink::encode(&RouteNetlinkMessage::SetLink(link), NLM_F_ACK))
-}
-
 /// Whether the interface with this index has the alias [`MARK`].
 fn has_mark(index: u32) -> io::Result<bool> {
-    let mut link = LinkMessage::default();
-    link.header.index = index;
-    let answer = Netlink::open(libc::NETLINK_ROUTE)?.get(&RouteNetlinkMessage::GetLink(link))?;
-    Ok(answer.windows(MARK.len()).any(|bytes| bytes == MARK.as_bytes()))
+    let alias = link::alias(&Netlink::for_routing()?, index)?;
+    Ok(alias.is_some_and(|alias| alias.contains(MARK)))
 }
 
-fn family(address: IpAddr) -> AddressFamily {
-    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+fn add_address(socket: &Netlink, own: Prefix, index: u32) -> io::Result<()> {
+    let assignment = Assignment { skips_duplicate_detection: own.address.is_ipv6(), ..Assignment::new(own, index) };
+    unless_done(assignment.add(socket, IfExists::AddBeside), libc::EEXIST)
 }
 
-/// The request that adds an address, with its prefix length, to an interface.
-fn address((address, length): (IpAddr, u8), index: u32) -> RouteNetlinkMessage {
-    let mut message = AddressMessage::default();
-    message.header.family = family(address);
-    message.header.prefix_len = length;
-    message.header.index = index;
-    message.attributes = vec![AddressAttribute::Local(address), AddressAttribute::Address(address)];
-    if address.is_ipv6() {
-        message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
-    }
-    RouteNetlinkMessage::NewAddress(message)
+fn add_route(socket: &Netlink, route: Route) -> io::Result<()> {
+    unless_done(route.add(socket, IfExists::AddBeside), libc::EEXIST)
 }
 
 /// A static route for a prefix of groups through an interface.
-fn route((prefix, length): (IpAddr, u8), metric: u32, index: u32) -> RouteMessage {
-    let mut message = RouteMessage::default();
-    message.header.address_family = family(prefix);
-    message.header.destination_prefix_length = length;
+fn route(groups: Prefix, metric: u32, index: u32) -> Route {
     // The kernel has the IPv6 groups of all devices in the table that it searches first.
-    message.header.table = if prefix.is_ipv4() { libc::RT_TABLE_MAIN } else { libc::RT_TABLE_LOCAL };
-    message.header.protocol = RouteProtocol::Static;
-    message.header.scope = RouteScope::Link;
-    message.header.kind = RouteType::Unicast;
-    message.attributes =
-        vec![RouteAttribute::Destination(prefix.into()), RouteAttribute::Oif(index), RouteAttribute::Priority(metric)];
-    message
+    let table = if groups.address.is_ipv4() { MAIN_TABLE } else { LOCAL_TABLE };
+    Route { table, metric: Some(metric), ..Route::on_link(groups, index, Protocol::STATIC) }
 }
