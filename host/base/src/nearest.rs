@@ -2,6 +2,8 @@
 //!
 //! [`Probes`] measures one gateway, and [`choose`] compares them; both are pure, and the agent uses them for its tunnels.
 //! [`follow`] runs them on a UDP socket, for clients and routers. [`ToNearest`] sends a router's requests to the result.
+//!
+//! A *site* is a gateway's location. *Pure* code does no I/O and reads no clock: the caller passes the time.
 
 use std::fmt::Display;
 use std::io;
@@ -21,18 +23,21 @@ use crate::transport::Transport;
 
 /// Interval of probes while packets pass, and at the start of a silence.
 const BUSY: Duration = Duration::from_millis(80);
-/// During a silence the interval grows with this fraction of its length, up to [`SILENT`].
+/// During a silence the interval is the silence's length divided by this, between [`BUSY`] and [`SILENT`].
 const SILENCE_PER_INTERVAL: u32 = 8;
+/// Longest interval of probes during a silence.
 const SILENT: Duration = Duration::from_secs(2);
 /// Interval of probes without traffic, which keeps NATs open.
 const IDLE: Duration = Duration::from_secs(10);
-/// The most by which one answer lengthens the round trip, because the own traffic fills queues.
+/// The most by which one answer lengthens the known round trip; a shorter one counts at once. The host's own traffic
+/// fills queues, which must not make the gateway in use seem farther.
 const MAX_INCREASE: Duration = Duration::from_micros(100);
-/// Time without an answer after which another gateway is preferred. The last one stays in use however long it is silent.
+/// Time without an answer after which another gateway is preferred. If none answers, the present one stays in use.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(250));
 /// Another gateway takes over if it is nearer by a quarter and this much.
 const MARGIN: Duration = Duration::from_millis(10);
-/// The start of a probe to a site's port 51700, whose agent returns it. It has no version of the shim.
+/// The start of a probe to a site's port 51700, whose agent returns it. The first byte is no valid version of the
+/// shim, dmux's header on that port, so a probe is never taken for a tunnelled packet.
 pub const PROBE: &[u8] = b"\0dmux nearest";
 
 /// The probes to one gateway. Pure.
@@ -167,6 +172,7 @@ impl<A: Into<SocketAddr> + Copy + PartialEq + Display> Prober<A> {
 
     async fn send_probes(&mut self, now: Duration, in_use: A) {
         for (gateway, probes) in &mut self.gateways {
+            // This task sees no traffic, so the chosen gateway always counts as busy, and the others as idle.
             probes.is_used = *gateway == in_use;
             if probes.sends(now) {
                 let probe = [&self.head[..], &(now.as_micros() as u64).to_be_bytes()].concat();
@@ -192,6 +198,7 @@ impl<A: Into<SocketAddr> + Copy + PartialEq + Display> Prober<A> {
 }
 
 /// A router's transport on which its requests go to the nearest gateway in place of its registration address.
+/// That is the one address, normally anycast, at which the router expects to reach a gateway.
 #[derive(Debug)]
 pub struct ToNearest<T> {
     pub transport: T,
@@ -199,7 +206,8 @@ pub struct ToNearest<T> {
     pub nearest: watch::Receiver<SocketAddrV4>,
 }
 
-/// Whether a datagram is about the registration. Checks and clients' packets concern the gateway that they come from.
+/// Whether a datagram is about the registration. Clients' packets and checks, by which any gateway tests the router,
+/// concern the gateway that they come from.
 fn is_of_registration(datagram: &[u8]) -> bool {
     let Ok((shim, message)) = Shim::parse(datagram) else { return false };
     if shim.kind != ShimKind::Control {
@@ -222,6 +230,7 @@ impl<T: Transport> Transport for ToNearest<T> {
         self.transport.send(to, payload).await
     }
 
+    // Batches carry clients' packets, so their destination stays.
     async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
         self.transport.send_many(to, payloads, length).await
     }

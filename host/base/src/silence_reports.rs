@@ -1,4 +1,6 @@
 //! Reports that no gateway answers a daemon: when they are due, and the cause.
+//!
+//! A *registration address* is the address, normally anycast, at which a daemon registers with a gateway.
 
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
@@ -27,7 +29,8 @@ impl Silence {
         Self { since: now, due: now + FIRST_REPORT }
     }
 
-    /// As [`new`](Self::new), but the first report is due after the longer interval, because the start needs none.
+    /// As [`new`](Self::new), but the first report is due after the longer interval. For a caller that reports the
+    /// start of a silence by itself.
     pub fn reported(now: Duration) -> Self {
         Self { since: now, due: now + REPORT_INTERVAL }
     }
@@ -42,7 +45,8 @@ impl Silence {
     }
 }
 
-/// Finds where the packets to a registration address end, by two empty datagrams. Takes a second at most.
+/// Finds where the packets to a registration address end, by the ICMP errors for two empty datagrams: one to its port,
+/// and one to a closed port. Takes a second at most.
 #[doc(hidden)]
 pub async fn find_cause(registration: SocketAddrV4) -> String {
     find_cause_at(registration.into()).await
@@ -61,6 +65,7 @@ pub async fn find_cause_at(registration: std::net::SocketAddr) -> String {
     if finding == Finding::NoGateway {
         return "neither an answer nor an ICMP error comes back; check that UDP gets there and back".into();
     }
+    // No problem of the path means that the closed port was refused, so something at the address answers.
     finding.path_problem(registration, "--registration").unwrap_or_else(|| {
         format!("the address is reached, but its port {} is silent; check --registration", registration.port())
     })

@@ -1,4 +1,6 @@
 //! The interface of a router to its UDP datagrams, and its implementation on a frame link.
+//!
+//! A *router* is the daemon that serves the clients of a protocol through the gateways, not a router of the IP network.
 
 use std::future::Future;
 use std::io;

@@ -32,11 +32,13 @@ impl TableSizes {
             return Err(Refusal::TooManyRegistrations(self.routers));
         }
 
-        // A destination needs buckets from its second router on: an active set, and a standby.
+        // Half of the table is for standby sets, which hold each destination's backup ready for a failover.
         let limit = self.buckets / 2;
+        // A router serves two destinations: its provider's, and that of any provider. Each needs buckets from its
+        // second router on, so those that have exactly one now get a new set.
         let served = Destination::served_by(new).into_iter();
         let new_sets = served.filter(|destination| routers_up_to_two(model, *destination) == 1).count();
-        // The replicated state enforces its own limit.
+        // The replicated state enforces `MAX_BUCKETS`, so only a lower limit needs a check here.
         if new_sets == 0 || limit >= MAX_BUCKETS {
             return Ok(());
         }

@@ -12,6 +12,9 @@
 //!
 //! A reachable next hop is asked by unicast, and by broadcast if it does not answer. Another station that answers a
 //! broadcast is only a *candidate*: it replaces the held one if that stays silent.
+//!
+//! An unreachable next hop still counts as a way out of the site, so a short silence does not withdraw the gateway's
+//! anycast routes. A dead one does not count. *Dead* is no `State` of its own, but `Unreachable` with `is_dead`.
 
 use std::time::Duration;
 
@@ -64,8 +67,10 @@ pub(super) struct Neighbour<A> {
     pub since: Duration,
     /// Time of its last answer to this process.
     pub answered_at: Option<Duration>,
-    /// When to call [`Self::request`]; `None` while the port is unusable.
+    /// When to call [`Self::request`]: for the next request, or earlier if the silence changes the verdict before.
+    /// `None` while the port is unusable.
     pub next_call: Option<Duration>,
+    /// Times the silence since the first unanswered request, and allows a margin for what recent answers took.
     liveness: Liveness,
     /// The verdict is kept, because a silence is forgotten while the port is unusable.
     is_dead: bool,
@@ -152,6 +157,7 @@ impl<A: Clone> Neighbour<A> {
             self.mac = Some(mac);
             self.state = State::Reachable;
             self.since = now;
+            // The next call of `request` then begins a new round, which checks the adopted address.
             self.pause();
         }
     }
@@ -172,6 +178,7 @@ impl<A: Clone> Neighbour<A> {
 
     /// Judges the next hop. Returns the destination of the next request if it is due.
     pub fn request(&mut self, now: Duration) -> Option<MacAddr> {
+        // If this call is late, the controller's own delay must not count as the next hop's silence.
         self.liveness.woke(now, self.next_call.unwrap_or(now));
         let is_due = now >= *self.next_request.get_or_insert(now);
 
@@ -232,6 +239,7 @@ impl<A: Clone> Neighbour<A> {
         let is_pending = self.unanswered > 0 && self.next_request.is_some();
         let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
         match self.mac {
+            // A different station may take over only in answer to a broadcast, and only if no third one has answered.
             Some(held) if held != mac => {
                 let is_only_candidate = self.candidate.is_none_or(|candidate| candidate == mac);
                 if is_pending && is_broadcast && is_only_candidate {
@@ -243,6 +251,7 @@ impl<A: Clone> Neighbour<A> {
                 Err(self.duplicate(held, mac))
             }
             _ if !is_pending => Err(ReplyError::Unsolicited),
+            // The held station, or the first one ever. Its answer counts even if a candidate makes it a duplicate.
             _ => {
                 let candidate = self.candidate.take();
                 self.answered(now, mac);

@@ -56,7 +56,8 @@ impl ClockUnit {
         }
     }
 
-    /// Converts the stamps of this gateway's switch to µs. Those of the reflecting switch are in µs already.
+    /// Converts the stamps of this gateway's switch to µs. Those of the reflecting switch need no conversion: they are
+    /// in µs already, or both 0 if that switch is a Tofino.
     pub fn stamps(self, stamps: Stamps) -> Stamps {
         match self {
             Self::Micros => stamps,

@@ -1,14 +1,21 @@
 //! Ends the registrations of routers whose deadline has passed. [`Registrar::tick`] calls it.
 //!
+//! Each message of a router sets its *deadline* to `expire_after_ms` later, or to the end of its certificates' validity
+//! if that is earlier.
+//!
 //! ```text
 //!          deadline passes          a second deadline passes                    the cluster commits
 //!  alive ─────────────────▶ suspect ──────────────────────▶ `Expire` proposed ─────────────────────▶ gone
-//!    └───────── the router answers no checks, or its ───────────▲
+//!    └───────── the router supports no checks, or its ──────────▲
 //!               certificates or its CA are no longer valid
 //! ```
 //!
-//! The router is *silent* from the first deadline on, so this gateway's plan avoids it at once. Any message makes it
-//! alive again. *Checks* are the probes that gateways send to a router on the path of its clients.
+//! The router is *silent* from the first deadline on, so this gateway's switch avoids it at once. Any message makes it
+//! alive again. *Checks* are the probes that gateways send to a router on the path of its clients. A router declares
+//! whether it supports them; those of early releases do not.
+//!
+//! An expiry adds to the router's *flap penalty*, by which routers that often come and go are suppressed. It is
+//! *excused*, and adds none, if the network or this gateway may have caused the silence.
 
 use super::pending::Purpose;
 use super::registrar::Registrar;
@@ -24,8 +31,9 @@ impl Registrar {
     /// Handles a router whose deadline has passed: makes it suspect, or proposes its expiry.
     pub(super) fn expire(&mut self, now: Now, view: &dyn RegistrationView, key: RegistrationKey) -> Vec<Effect> {
         let Some(session) = self.sessions.get(&key) else { return Vec::new() };
-        // The highest number received, not the registration's: a restart with unchanged attributes is not replicated,
-        // and no replay of it may register the router again.
+        // After the expiry, signed messages up to this number cannot register the router again. The replicated
+        // registration's number may be too low to stop a replay: a router's restart with unchanged attributes is not
+        // replicated.
         let sequence = session.last_sequence;
         let has_expired_chain = self.sessions.has_expired_chain(now, &key);
         let is_certified = !has_expired_chain && !self.is_authority_removed(self.authority_of(view, &key));
@@ -34,7 +42,7 @@ impl Registrar {
         let was_alive = self.sessions.mark_silent(key);
         if was_alive {
             effects.push(Effect::Liveness { key, alive: false });
-            // Other gateways notice a silent router by their own checks. If the router answers no checks, only its
+            // Other gateways notice a silent router by their own checks. If the router supports none, only its
             // expiry tells them, so the expiry must not wait.
             if is_certified && self.answers_checks(&key) {
                 self.sessions.suspect(now, &key, expiry_time(view) * SUSPECT_FOR_EXPIRIES);
@@ -42,6 +50,7 @@ impl Registrar {
             }
         }
 
+        // A proposal for this router, or too many for others, still wait for the cluster.
         if !self.pending.has_room_for(&key) {
             self.sessions.set_deadline(&key, now.mono, EXPIRE_RETRY);
             return effects;
@@ -51,10 +60,11 @@ impl Registrar {
         // If the proposal has no effect, this deadline repeats it.
         self.sessions.set_deadline(&key, now.mono, PROPOSAL_DEADLINE + EXPIRE_RETRY);
 
-        // An excused expiry adds no flap penalty, because the router is not at fault.
+        // A drain of this gateway moves its routers to other gateways, so their silence here is not their fault.
         let is_network_fault = self.gateway_drains.affects(now.mono, self.gateway)
             || self.sessions.is_excused(&key, keepalive_interval(view), self.is_isolated);
         let at = now.unix_ms();
+        // `excuses` is false until every controller supports `ExpireExcused`.
         let command = if view.excuses() && is_network_fault && !has_expired_chain {
             Command::ExpireExcused { at, key, gateway: self.gateway, sequence }
         } else {

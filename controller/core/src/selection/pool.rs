@@ -1,10 +1,12 @@
 //! The routers that share a destination's clients, maintained incrementally: the cost of a change does not depend on
 //! the number of routers.
 //!
-//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that step 1 of
-//! selection has chosen. The *members*, which get the clients, are those of the first [`Tier`] that has any router.
+//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that
+//! `gateways.rs` has chosen for it. The *members*, which get the clients, are those of the first [`Tier`] that has any
+//! router: serving, draining, suppressed for flapping, or answering no checks.
+//!
 //! With [`Policy::ClosestRouter`] they are further limited to the routers that are about as close to their gateway as
-//! the closest.
+//! the closest. A router without a measured round trip is then a member only if none of its tier has one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -73,8 +75,8 @@ impl Pool {
         self.tiers.iter().find(|tier| !tier.all.is_empty()).unwrap_or(&self.tiers[0]).members()
     }
 
-    /// Assigns `buckets` buckets to the members. `before` is their previous assignment, which stays if they have not
-    /// changed.
+    /// Assigns `buckets` buckets to the members; a client's hash picks its bucket, and so its router. `before` is their
+    /// previous assignment, which stays if they have not changed.
     pub(super) fn assign_buckets(&mut self, before: &BucketOwners, buckets: usize) -> BucketOwners {
         if !self.changed && before.buckets().len() == buckets {
             return before.clone();
@@ -180,6 +182,7 @@ impl Candidates {
     /// Follows a change of the shortest round trip: adds or removes the routers between the old limit and the new one.
     /// Returns whether the limit has changed.
     fn follow_limit(&mut self) -> bool {
+        // `hysteresis` is the least difference that matters, so routers within it count as equally close.
         let new = self.by_rtt.first().map(|&(shortest, _)| shortest.saturating_add(hysteresis(shortest)));
         let old = std::mem::replace(&mut self.limit, new);
         match (old, new) {

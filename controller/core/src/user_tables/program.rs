@@ -1,4 +1,8 @@
 //! Checks an entry against a program's P4Info, and translates it to P4Runtime.
+//!
+//! Users may fill the tables, meters and multicast groups that dmux does not use itself. An entry is stored under its
+//! *resource*, such as its table, and its *slot*: the key as a text that is the same for all its spellings. So two
+//! entries that the switch would take for the same one have the same slot.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -103,6 +107,7 @@ impl<'a> Program<'a> {
     /// Checks a whole entry.
     pub fn check(self, written: &UserEntry) -> Result<CheckedEntry, EntryError> {
         let CheckedKey { key, resource, slot, mut entity } = self.check_key(&written.key)?;
+        // Only the parts that this kind of entry can have are copied, so any others show in the comparison at the end.
         let mut entry = UserEntry { key, action: None, rates: None, replicas: Vec::new() };
 
         match (&entry.key, &mut entity) {
@@ -228,6 +233,7 @@ fn table_key(table: &Table, matches: &NamedValues, priority: u32) -> Result<Chec
     let mut matches = Vec::new();
     for (field, text, pattern) in given.into_values() {
         matches.push((field.name.clone(), text.clone()));
+        // P4Runtime omits a field that matches anything, and so does the slot.
         let Some(encoded) = pattern.encode(field.bits, field.kind) else { continue };
         entry.r#match.push(v1::FieldMatch { field_id: field.id, field_match_type: Some(encoded) });
         slot += &format!(" {}={}", field.name, pattern.slot());

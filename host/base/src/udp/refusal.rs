@@ -17,7 +17,7 @@ pub(super) const HEADERS: usize = IPV4_LEN + UDP_LEN;
 pub(super) enum Refusal {
     /// They exceed the path MTU, which is this if it is known.
     TooLong(Option<usize>),
-    /// The interface cannot segment a batch.
+    /// The interface cannot segment a batch: several datagrams that were sent as one buffer (`UDP_SEGMENT`).
     Batch,
     /// There is no route, or a firewall forbids it.
     Undeliverable,
