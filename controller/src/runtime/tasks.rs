@@ -16,6 +16,9 @@
 //!
 //! The replicated store is not drawn: nearly every task reads it or proposes commands to it. The controller stops when
 //! any task ends, except the gateway's claim.
+//!
+//! The claim makes this controller the owner of its switch. Each claim gets the next epoch, and the switch obeys only
+//! the latest. Leases are those of metalinks: the renewals' task extends them, and the leases' task ends expired ones.
 
 use std::sync::Arc;
 
@@ -161,7 +164,8 @@ impl Spawner<'_> {
         self.spawn("revocations' task", trust::follow(store.clone(), config.clone(), operator_recheck));
     }
 
-    /// The session with the switch, and the tasks that use it beside the actor.
+    /// The session with the switch, and the tasks that use it beside the actor. `cut_off` tells whether all WAN ports
+    /// are down.
     fn switch(&mut self, session_task: SwitchTask<Input>, cut_off: watch::Sender<bool>) {
         let Shared { current, store, wall, .. } = self.shared;
         let Handles { inputs, session, user_tables, .. } = self.handles;

@@ -44,7 +44,7 @@ pub struct Limits {
     pub rate: u64,
     /// The rate up to which it borrows from its parent, bit/s.
     pub ceiling: u64,
-    /// Maximum lead over both rates.
+    /// How far it may run ahead of either rate: after a pause, it sends the bytes of this much time at once.
     pub burst: Duration,
     /// Bytes that are added to the length of each frame.
     pub overhead: u16,
@@ -106,7 +106,7 @@ impl Htb {
         self.socket.create(&NewQueueDiscipline(message), IfExists::AddBeside)
     }
 
-    /// The name of the interface, if another program has replaced this queueing discipline.
+    /// The name of the interface, if another program has replaced this queueing discipline. Another HTB goes unnoticed.
     pub fn replaced_on(&self) -> Option<String> {
         let link = Link::get(&self.socket, self.interface.cast_unsigned())?;
         if link.qdisc? == "htb" { None } else { Some(link.name) }

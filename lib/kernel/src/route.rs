@@ -72,7 +72,8 @@ impl Route {
         Self { interface: Some(interface), has_link_scope: true, ..Self::new(destination, protocol) }
     }
 
-    /// The routes of one protocol in all tables; of both families with `None`.
+    /// The routes of one protocol in all tables; of both families with `None`. Other types than unicast, such as
+    /// blackholes, are listed without their type.
     pub fn list(socket: &Netlink, family: Option<Family>, protocol: Protocol) -> io::Result<Vec<Self>> {
         let mut query = RouteMessage::default();
         query.header.address_family = family.map(Family::in_header).unwrap_or_default();

@@ -40,8 +40,8 @@ pub struct Rule {
     /// The firewall mark.
     pub mark: Option<u32>,
     pub action: Action,
-    /// Rules with lower numbers come first. The kernel puts a new rule without one before the others, and lists none
-    /// for priority 0.
+    /// Rules with lower numbers come first. With `None`, the kernel puts a new rule before all but the first one.
+    /// In a listed rule, `None` means 0.
     pub priority: Option<u32>,
     pub protocol: Protocol,
 }

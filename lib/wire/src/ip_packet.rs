@@ -6,7 +6,8 @@
 //!  └───────────────────────────────── Packet::parse ───────────────────────────────────┘
 //! ```
 //!
-//! Other extension headers of IPv6 are not skipped: the first of them counts as the packet's protocol.
+//! Other extension headers of IPv6 are not skipped: the first of them counts as the packet's protocol. The checksum
+//! of an IPv4 header is verified, but not those of TCP, UDP and ICMP.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -17,7 +18,7 @@ use crate::ipv6::{ICMPV6, IPV6_LEN};
 use crate::tcp::Tcp;
 use crate::{Ipv4, Ipv6, Udp, WireError, twin};
 
-/// IP protocol numbers of the tunnels in which a switch passes on a visitor's packets.
+/// IP protocol numbers of the tunnels in which a switch passes on the packets of an anycast group's clients.
 pub const IPV4_IN_IPV4: u8 = 4;
 pub const IPV6_IN_IPV4: u8 = twin::TUNNEL;
 /// Length of an ICMP or ICMPv6 error before the packet that it quotes.
@@ -191,6 +192,7 @@ impl<'a> Packet<'a> {
     pub fn answered_flow(&self) -> Option<Flow> {
         match self.content {
             Content::Tcp(header) if header.opens_connection() => None,
+            // A genuine error goes to the sender of the packet that it quotes.
             Content::IcmpError(cause) if cause.source.ip() == self.flow.destination.ip() => Some(cause),
             Content::IcmpError(_) | Content::Tunnel => None,
             Content::Tcp(_) | Content::Udp | Content::LaterFragment | Content::Other => Some(self.flow.reversed()),

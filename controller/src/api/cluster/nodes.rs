@@ -38,7 +38,8 @@ use crate::replicated::Replicated;
 
 /// Size of a backup's parts, in bytes.
 const BACKUP_PART: usize = 256 << 10;
-/// Maximum wait of a backup for a quorum, and for its confirmation. Twice this is below the timeout of `dmux`.
+/// Maximum wait of a backup for a quorum, and then for this copy of the state to catch up. Twice this is below the
+/// timeout of `dmux`.
 const MAX_BACKUP_WAIT: Duration = Duration::from_secs(2);
 /// The version of all releases without `GetBuild`.
 const FIRST_VERSION: &str = "0.1.0";
@@ -77,6 +78,7 @@ impl NodesService {
     }
 
     /// The list as the leader sees it. If no leader can be reached, it is the list of this node.
+    /// A request with `local` is not forwarded, so a forwarded one cannot go in a circle.
     async fn leaders_view(&self, request: GetRequest) -> v1::NodeList {
         // A leader that hangs remains the leader until the next election, so the deadline is short.
         if !request.local
@@ -85,6 +87,7 @@ impl NodesService {
         {
             return answer.into_inner();
         }
+        // A node whose cluster was replaced by a forced new one never has a quorum again, so it seeks none.
         if request.local || self.store.status().leader.is_some() || self.store.replaced_by().is_some() {
             return self.own_view().await;
         }
@@ -351,6 +354,7 @@ impl Nodes for NodesService {
         }
 
         wait_for_quorum(&self.store, self.within).await?;
+        // Unlike a change of votes, the store itself forwards this to the leader.
         self.store.remove_member(id, self.within).await.map_err(status_of)?;
         Ok(Response::new(v1::RemoveNodeReply {}))
     }

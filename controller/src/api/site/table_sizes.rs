@@ -2,7 +2,8 @@
 //! things:
 //!
 //! - the smallest table sizes in the cluster, because every switch needs the entries of all routers;
-//! - the gateways whose switches answer the checks of tunnels, which not every P4 program does.
+//! - the gateways whose switches answer the checks of tunnels, which not every P4 program does. Such a check tests
+//!   the tunnel by which clients of groups go to another gateway (`actor/groups/tunnel_checks.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! A metalink is a rate that is promised to an endpoint. To keep it, the port must be fast enough for all promises, and
 //! its queues must serve metalinks first. dmux's switch has a shaper for that. BMv2 needs queues in the kernel, and a
 //! limit on its input (`max_packet_rate`). A `Line` is a port's rate together with the rate that is promised on it.
+//!
+//! Each metalink leases its rate from the capacity of an access link, which is a set of ports towards endpoints.
 
 use dmux_p4rt::port_shaping::PortShaping;
 use dmux_tables::internal::{Table, TrafficClassTable};
@@ -54,7 +56,7 @@ pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     for (&port, &line) in &lines {
         problems.extend(overbooked(port, line, shaper_of(port)));
     }
-    // The switch and its queues may be on another machine, so this key turns all checks of queues off.
+    // The switch and its queues may be on another machine, so the operator can vouch for them.
     if file.routing.has_priority_queues {
         return problems;
     }
@@ -64,6 +66,7 @@ pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     let kernel = tokio::task::spawn_blocking(move || KernelQueues::read(&to_read)).await.unwrap_or_default();
     problems.extend(kernel.output_problems(&file.routing.port_rates));
     for &port in lines.keys().filter(|port| !kernel.has_output_queue(**port)) {
+        // Higher queues are served first, so queue 0 comes before no other traffic.
         let is_in_queue_0 = file.site.access_links.iter().any(|link| link.queue == 0 && link.ports.contains(&port));
         problems.extend(without_priority(port, shaper_of(port), is_in_queue_0));
     }

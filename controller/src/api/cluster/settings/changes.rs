@@ -61,7 +61,8 @@ impl Changes {
         trial.change_entries(&differences)?;
         trial.change_drains(&differences)?;
 
-        // A new group's IPv6 address is known only now.
+        // A group with only an IPv6 address is stored under a hidden IPv4 address, which users must not see. For a new
+        // group, the IPv6 address to show instead is known only now.
         for description in &mut trial.changes.descriptions {
             *description = Ipv6View(&trial.model).revealed(&description);
         }
@@ -150,6 +151,7 @@ impl Trial {
             if let Err(fault) = self.apply(command) {
                 return Err(match place {
                     Some(place) => place.error(fault),
+                    // No line of the files asks for a removal.
                     None => SettingsError::Removal { description: describe(&self.model, command), fault },
                 });
             }
