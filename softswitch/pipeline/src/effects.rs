@@ -26,7 +26,7 @@ impl Program {
         }
         match op {
             Op::Apply { ways, .. } | Op::ApplyVia { ways, .. } => {
-                let ways = &self.ways[ways as usize];
+                let ways = &self.action_targets[ways as usize];
                 f(ways.none);
                 ways.actions.iter().for_each(|(hit, miss)| {
                     f(*hit);
@@ -255,11 +255,11 @@ impl Program {
         let asked = |s: Option<Slot>, f: &mut dyn FnMut(Slot, Access)| s.iter().for_each(|s| f(*s, Read));
         match *op {
             Op::CloneIngress => {
-                asked(self.asked.clone, f);
+                asked(self.requests.clone, f);
                 self.preserved(Read, f);
             }
             Op::Learn => {
-                asked(self.asked.learn, f);
+                asked(self.requests.learn, f);
                 for m in self.learn_lists.iter().flat_map(|l| &l.members) {
                     if let Member::Field(x) = m {
                         field(*x, Read, f);
@@ -268,11 +268,11 @@ impl Program {
                 }
             }
             Op::Resubmit => {
-                asked(self.asked.resubmit, f);
+                asked(self.requests.resubmit, f);
                 self.preserved(Read, f);
             }
             Op::Recirculate => {
-                asked(self.asked.recirculate, f);
+                asked(self.requests.recirculate, f);
                 self.preserved(Read, f);
             }
             Op::Multicast { .. } => {
@@ -282,7 +282,7 @@ impl Program {
                 self.egress_entry_writes(f);
             }
             Op::Cloned { .. } | Op::CloneEgress { .. } => {
-                asked(self.asked.clone, f);
+                asked(self.requests.clone, f);
                 self.preserved(Read, f);
                 // A copy's metadata is 0 except for preserved fields, which may be header fields, too.
                 for h in self.headers.iter().filter(|h| h.metadata) {
@@ -388,7 +388,7 @@ impl Program {
     fn egress_entry_writes(&self, f: &mut dyn FnMut(Slot, Access)) {
         self.std.of_egress().chain(self.std.of_queue()).for_each(|d| f(d.slot, MayWrite));
         opt(self.std.priority, MayWrite, f);
-        self.asked.slots().for_each(|s| f(s, MayWrite));
+        self.requests.slots().for_each(|s| f(s, MayWrite));
         f(self.exit_slot, MayWrite);
     }
 

@@ -43,7 +43,7 @@ pub(crate) struct Field {
 
 impl Field {
     /// Whether the field has at least two slots.
-    pub(crate) fn wide(&self) -> bool {
+    pub(crate) fn needs_two_slots(&self) -> bool {
         self.width > 64
     }
     /// The slots, low word first.
@@ -73,7 +73,7 @@ pub(crate) struct Header {
     /// Holds the header's position in the frame, plus 1; 0 if the program created the header.
     pub origin: Slot,
     /// The reduced set of fields to extract and emit, if not all are needed.
-    pub wire: Option<PartialHeader>,
+    pub partial: Option<PartialHeader>,
     pub varbit: Option<Varbit>,
     /// Validity slots of the other members of its union.
     pub others: Box<[Slot]>,

@@ -28,5 +28,5 @@ pub(crate) enum Mark {
     /// The key of a table lookup.
     Key { table: usize, parts: Vec<Named> },
     /// The result of a table lookup.
-    Way { table: usize, hit: bool, action: Option<String>, args: Vec<Named> },
+    Lookup { table: usize, hit: bool, action: Option<String>, args: Vec<Named> },
 }

@@ -365,7 +365,7 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    /// The jump target, if the instruction has one (those of `Apply` and `Select` are in `Program::ways` and
+    /// The jump target, if the instruction has one (those of `Apply` and `Select` are in `Program::action_targets` and
     /// `Program::selects`).
     pub(crate) fn target(&mut self) -> Option<&mut u32> {
         match self {

@@ -128,12 +128,12 @@ pub struct Program {
     /// Fields that a cloned, resubmitted or recirculated packet preserves.
     pub(crate) field_lists: Vec<Vec<Field>>,
     pub(crate) learn_lists: Vec<LearnList>,
-    pub(crate) asked: RequestSlots,
+    pub(crate) requests: RequestSlots,
     pub(crate) headers: Vec<Header>,
     /// Headers in the order in which they are emitted.
     pub(crate) deparse: Vec<usize>,
     pub(crate) selects: Vec<Select>,
-    pub(crate) ways: Vec<ActionTargets>,
+    pub(crate) action_targets: Vec<ActionTargets>,
     pub(crate) lookaheads: Vec<Lookahead>,
     pub(crate) stacks: Vec<Stack>,
     pub(crate) slow: Vec<Slow>,
@@ -206,7 +206,7 @@ impl Program {
 
     /// Slots that are 0 at `restart`, where preserved fields may have any value. `None` if no packet restarts.
     pub(crate) fn zero_at_restart(&self) -> Option<Vec<Slot>> {
-        self.asked.resubmit.or(self.asked.recirculate)?;
+        self.requests.resubmit.or(self.requests.recirculate)?;
         let set = self.field_lists.iter().flatten().chain(&self.std.instance_type);
         let set: HashSet<Slot> = set.flat_map(Field::slots).collect();
         Some(self.zero_at_start().into_iter().filter(|s| !set.contains(s)).collect())

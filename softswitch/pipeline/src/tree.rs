@@ -30,7 +30,7 @@ impl Ty {
         self.bits <= if self.neg { 63 } else { 64 }
     }
     /// Fits two slots: as u128, or as i128.
-    pub(crate) fn wide(self) -> bool {
+    pub(crate) fn fits_two_slots(self) -> bool {
         self.bits <= if self.neg { 127 } else { 128 }
     }
     pub(crate) fn join(self, o: Self) -> Self {

@@ -161,7 +161,7 @@ impl<'a> Compiler<'a> {
                 let index = number(self, index)?;
                 let index = self.b.gen_u64(&index)?;
                 match to {
-                    LValue::Field(f) if !f.wide() && !f.signed => {
+                    LValue::Field(f) if !f.needs_two_slots() && !f.signed => {
                         self.b.emit(Op::Meter { meter, index, d: f.slot, w: f.width as u8 });
                     }
                     to => {
@@ -184,7 +184,7 @@ impl<'a> Compiler<'a> {
                     *self.register_names.get(name).ok_or_else(|| LoadError::unknown("register", name, ctx))?;
                 let index = number(self, index)?;
                 match to {
-                    LValue::Field(dst) if width <= 64 && !dst.wide() => {
+                    LValue::Field(dst) if width <= 64 && !dst.needs_two_slots() => {
                         let index = self.b.gen_u64(&index)?;
                         // The cell is read directly into the destination and then truncated, because the destination
                         // keeps its value if the index is beyond the array.

@@ -16,10 +16,10 @@ pub(super) fn check(p: &Program) -> Result<(), LoadError> {
     for h in &p.headers {
         header(h, Access::Read, &mut slot);
         slot(h.valid, Access::Read);
-        for w in h.wire.iter().flat_map(|w| &w.read) {
+        for w in h.partial.iter().flat_map(|w| &w.read) {
             slot(w.slot, Access::Read);
         }
-        for (s, _, _) in h.wire.iter().flat_map(|w| &w.patches).flat_map(|p| &p.fields) {
+        for (s, _, _) in h.partial.iter().flat_map(|w| &w.patches).flat_map(|p| &p.fields) {
             slot(*s, Access::Read);
         }
     }
@@ -35,7 +35,7 @@ pub(super) fn check(p: &Program) -> Result<(), LoadError> {
         slot(f.slot, Access::Read);
         f.slots().for_each(|s| slot(s, Access::Read));
     }
-    p.asked.slots().for_each(|s| slot(s, Access::Read));
+    p.requests.slots().for_each(|s| slot(s, Access::Read));
     p.consts.iter().for_each(|(s, _)| slot(*s, Access::Write));
 
     let lands = |t: u32| (t as usize) < p.code.len();
@@ -47,8 +47,10 @@ pub(super) fn check(p: &Program) -> Result<(), LoadError> {
         let narrow = s.narrow.iter().flat_map(|n| n.cases.iter().map(|(_, _, t)| *t));
         lands(s.default) && s.cases.iter().all(|(_, _, t)| lands(*t)) && narrow.into_iter().all(lands)
     });
-    let tables =
-        p.ways.iter().all(|w| lands(w.none) && w.actions.iter().all(|(hit, miss)| lands(*hit) && lands(*miss)));
+    let tables = p
+        .action_targets
+        .iter()
+        .all(|w| lands(w.none) && w.actions.iter().all(|(hit, miss)| lands(*hit) && lands(*miss)));
     let starts = [p.start, p.restart, p.reparse].into_iter().all(lands);
     let closed = p.code.last().is_some_and(Op::ends) && starts;
     if slots_exist && jumps && selects && tables && closed && p.field_slots <= p.slots {

@@ -106,7 +106,7 @@ impl Compiler<'_> {
         params: &[(Slot, u32)],
         ctx: &str,
     ) -> Result<(), LoadError> {
-        let asked = self.out.asked;
+        let asked = self.out.requests;
         let number = |c: &Self, v: &Value| parse_number(v, &c.scope(params, ctx));
         let Some((list, rest)) = args.split_last() else {
             return Err(LoadError::invalid(format!("{op} without a list"), ctx));
@@ -170,14 +170,14 @@ impl Compiler<'_> {
 
     /// After the parser: a copy continues at `cloned`.
     pub(super) fn gen_after_parser(&mut self, cloned: Label) {
-        if let Some(a) = self.out.asked.cloned {
+        if let Some(a) = self.out.requests.cloned {
             self.b.emit(Op::BrNz { a, t: cloned.0 });
         }
     }
 
     /// Between ingress and egress, in BMv2's order.
     pub(super) fn gen_after_ingress(&mut self, egress: Label) -> Result<(), LoadError> {
-        let (asked, std) = (self.out.asked, self.out.std);
+        let (asked, std) = (self.out.requests, self.out.std);
         self.gen_if_requested(asked.clone, Op::CloneIngress)?;
         self.gen_if_requested(asked.learn, Op::Learn)?;
         self.gen_if_requested(asked.resubmit, Op::Resubmit)?;
@@ -210,14 +210,14 @@ impl Compiler<'_> {
 
     /// Between egress and the deparser.
     pub(super) fn gen_after_egress(&mut self, egress: Label) -> Result<(), LoadError> {
-        self.gen_if_requested(self.out.asked.clone, Op::CloneEgress { t: egress.0 })
+        self.gen_if_requested(self.out.requests.clone, Op::CloneEgress { t: egress.0 })
     }
 
     /// After the checksums, up to the end of the code.
     pub(super) fn gen_end(&mut self, egress: Label, cloned: Label) -> Result<(), LoadError> {
-        self.gen_if_requested(self.out.asked.recirculate, Op::Recirculate)?;
+        self.gen_if_requested(self.out.requests.recirculate, Op::Recirculate)?;
         self.b.emit(Op::End);
-        if self.out.asked.cloned.is_some() {
+        if self.out.requests.cloned.is_some() {
             self.b.place(cloned);
             self.b.emit(Op::Cloned { t: egress.0 });
         }

@@ -132,7 +132,7 @@ impl Builder {
 fn is_evaluated_from_tree(e: &Expr) -> bool {
     match e {
         Expr::ValidAt(_) | Expr::Same(..) | Expr::Member(..) => true,
-        Expr::Rel(_, a, b) => !a.ty().join(b.ty()).wide(),
+        Expr::Rel(_, a, b) => !a.ty().join(b.ty()).fits_two_slots(),
         _ => false,
     }
 }

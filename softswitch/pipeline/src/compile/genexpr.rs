@@ -55,7 +55,7 @@ impl Builder {
     fn store(&mut self, dst: Field, v: Val) -> Result<(), LoadError> {
         let w = dst.width as u8;
         let d = dst.slot;
-        if dst.wide() {
+        if dst.needs_two_slots() {
             let v = self.widen(v)?;
             let a = v.slot;
             self.emit(if dst.signed { Op::WSext { d, a, w } } else { Op::WMov { d, a, w } });
@@ -104,7 +104,7 @@ impl Builder {
     fn gen_tree(&mut self, e: &Expr, ty: Ty, need: Need) -> Result<Val, LoadError> {
         let wide = match need {
             Need::Low(n) => n > 64,
-            Need::Exact if !ty.wide() => return Err(self.too_wide(ty)),
+            Need::Exact if !ty.fits_two_slots() => return Err(self.too_wide(ty)),
             Need::Exact => !ty.narrow(),
         };
         let slot = if wide { self.wide_temp()? } else { self.temp()? };
@@ -122,7 +122,7 @@ impl Builder {
         let ty = e.ty();
         // If more bits are needed than the value has, the exact value is needed.
         let need = match need {
-            Need::Low(n) if !ty.neg && ty.bits <= n && ty.wide() => Need::Exact,
+            Need::Low(n) if !ty.neg && ty.bits <= n && ty.fits_two_slots() => Need::Exact,
             n => n,
         };
         if is_evaluated_from_tree(e, ty, need) {
@@ -133,7 +133,7 @@ impl Builder {
                 if self.egress_ts == Some(f.slot) {
                     self.emit(Op::EgressClock);
                 }
-                Ok(leaf(f.slot, f.wide(), ty, need))
+                Ok(leaf(f.slot, f.needs_two_slots(), ty, need))
             }
             Expr::Param(s, w) => Ok(leaf(*s, *w > 64, ty, need)),
             Expr::Const(neg, mag) => self.gen_const(*neg, *mag, ty, need),
@@ -186,7 +186,7 @@ impl Builder {
     }
 
     pub(super) fn check(&self, ty: Ty) -> Result<(), LoadError> {
-        if ty.wide() { Ok(()) } else { Err(self.too_wide(ty)) }
+        if ty.fits_two_slots() { Ok(()) } else { Err(self.too_wide(ty)) }
     }
 
     fn unary(
@@ -406,14 +406,14 @@ impl Builder {
 
 /// Whether a number is evaluated from its tree at run time. If not, the needed bits of all operands fit 128 bits.
 fn is_evaluated_from_tree(e: &Expr, ty: Ty, need: Need) -> bool {
-    let exact = need == Need::Exact && !ty.wide();
+    let exact = need == Need::Exact && !ty.fits_two_slots();
     match e {
         Expr::At { .. } | Expr::Varbit(..) | Expr::Lookahead { .. } | Expr::Register { .. } | Expr::Big(_) => true,
         Expr::TwoComp(_, w) => *w > 128,
-        Expr::Sat(a, w, _) => *w > 128 || !a.ty().wide(),
-        Expr::Bin(Bin::Div | Bin::Rem, a, b) => a.ty().neg || b.ty().neg || !a.ty().join(b.ty()).wide(),
-        Expr::Bin(Bin::Shl, _, b) => exact || b.ty().neg || !b.ty().wide(),
-        Expr::Bin(Bin::Shr, a, b) => !a.ty().wide() || b.ty().neg || !b.ty().wide(),
+        Expr::Sat(a, w, _) => *w > 128 || !a.ty().fits_two_slots(),
+        Expr::Bin(Bin::Div | Bin::Rem, a, b) => a.ty().neg || b.ty().neg || !a.ty().join(b.ty()).fits_two_slots(),
+        Expr::Bin(Bin::Shl, _, b) => exact || b.ty().neg || !b.ty().fits_two_slots(),
+        Expr::Bin(Bin::Shr, a, b) => !a.ty().fits_two_slots() || b.ty().neg || !b.ty().fits_two_slots(),
         Expr::Field(_) | Expr::Param(..) | Expr::Const(..) | Expr::Bin(..) | Expr::Not(_) | Expr::Choose(..) => exact,
         _ => false,
     }
@@ -435,6 +435,6 @@ fn leaf(slot: Slot, wide: bool, ty: Ty, need: Need) -> Val {
     // The low slot of a wide leaf suffices for at most 64 bits.
     match need {
         Need::Low(n) if n <= 64 => Val { slot, wide: false, exact: (!wide).then_some(ty) },
-        _ => Val { slot, wide, exact: ty.wide().then_some(ty) },
+        _ => Val { slot, wide, exact: ty.fits_two_slots().then_some(ty) },
     }
 }

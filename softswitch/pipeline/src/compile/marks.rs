@@ -80,7 +80,7 @@ impl Compiler<'_> {
             args.extend(params.map(|(p, (slot, width))| Named { name: p.name.clone(), slot: *slot, width: *width }));
         }
         let action = action.map(|a| self.out.actions[a].name.clone());
-        self.mark(Mark::Way { table, hit, action, args });
+        self.mark(Mark::Lookup { table, hit, action, args });
     }
 
     /// Collects the values that a trace shows when they change.

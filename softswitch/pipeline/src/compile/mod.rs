@@ -146,7 +146,7 @@ fn compile(json: &[u8], mode: Mode, target: Target) -> Result<Arc<Program>, Load
             error_slot,
             checksum_slot,
             loop_slot,
-            asked,
+            requests: asked,
             header_types: types::header_types(&root)?,
             ..Program::default()
         },
@@ -205,9 +205,9 @@ impl Compiler<'_> {
             let field = l.field("standard_metadata", f, "program (is it for v1model?)")?;
             // The machine reads and writes these fields as words.
             let other = || LoadError::unsupported(format!("a {f} of other than 1 to 64 bits"), "standard_metadata");
-            if field.wide() || field.width == 0 { Err(other()) } else { Ok(field) }
+            if field.needs_two_slots() || field.width == 0 { Err(other()) } else { Ok(field) }
         };
-        let narrow = |f: Option<Field>| f.filter(|f| !f.wide() && f.width > 0);
+        let narrow = |f: Option<Field>| f.filter(|f| !f.needs_two_slots() && f.width > 0);
         let std = |f: &str| narrow(l.find("standard_metadata", f));
         let intrinsic = |f: &str| narrow(l.find("intrinsic_metadata", f));
         let queueing = |f: &str| narrow(l.find("queueing_metadata", f));
@@ -327,7 +327,7 @@ impl Compiler<'_> {
                 }
                 to.none = self.b.at(*none)?;
             }
-            self.out.ways.push(to);
+            self.out.action_targets.push(to);
             self.out.table_rt.push(rt);
         }
         Ok(())

@@ -32,7 +32,7 @@ pub(super) fn plan_partial_headers(p: &mut Program) {
         });
     }
     for h in &mut p.headers {
-        h.wire = wire(h, &read, &written);
+        h.partial = wire(h, &read, &written);
     }
 }
 

@@ -233,7 +233,7 @@ impl<'a> Compiler<'a> {
             if let Some(t) = direct_table {
                 let (h, f) = json::pair(json::get(m, "result_target", &ctx)?, &ctx)?;
                 let f = self.b.layout.field(h, f, &ctx)?;
-                if f.wide() || f.width == 0 || f.signed {
+                if f.needs_two_slots() || f.width == 0 || f.signed {
                     return Err(LoadError::unsupported("a colour in a signed field or one not of 1 to 64 bits", &ctx));
                 }
                 self.out.tables[t.0].direct_meter = Some((name.to_owned(), unit));

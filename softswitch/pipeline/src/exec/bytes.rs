@@ -5,7 +5,7 @@
 //! variable length) stays in the received frame: its slots have only its position and its length. Positions in slots
 //! are stored plus 1, so that 0 can mean "not from the frame".
 //!
-//! If the program uses only some fields of a header ([`Header::wire`]), only these are extracted. Such a header is
+//! If the program uses only some fields of a header ([`Header::partial`]), only these are extracted. Such a header is
 //! emitted as a copy of the received bytes, with the written fields patched in.
 
 use num_bigint::BigUint;
@@ -92,7 +92,7 @@ pub(super) fn sign128(value: u128, width: u32) -> u128 {
 /// Reads a header's fields; `buf` is the whole header.
 #[inline]
 pub(super) fn extract(header: &Header, buf: &[u8], slots: Slots<'_>) {
-    match &header.wire {
+    match &header.partial {
         Some(partial) => {
             for window in &partial.read {
                 slots.set(window.slot, load_word(buf, window.at) >> window.shift & mask(window.width));
@@ -153,7 +153,7 @@ pub(super) fn extract_with_varbit(
 pub(super) fn emit(out: &mut [u8], header: &Header, slots: Slots<'_>, frame: &[u8]) {
     let origin = slots.get(header.origin) as usize;
     if origin != 0
-        && let Some(partial) = &header.wire
+        && let Some(partial) = &header.partial
         && let Some(received) = frame.get(origin - 1..origin - 1 + out.len())
     {
         copy_words(out, received);

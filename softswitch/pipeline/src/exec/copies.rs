@@ -11,7 +11,7 @@
 //! Deferred packets are processed in order, right after the packet that they come from. So frames leave a port in the
 //! order in which BMv2 queues them.
 //!
-//! The program passes the arguments of these instructions in its request slots, `Program::asked`.
+//! The program passes the arguments of these instructions in its request slots, `Program::requests`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -123,14 +123,14 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return;
         }
-        let preserved = self.requested_fields(self.p.asked.resubmit);
+        let preserved = self.requested_fields(self.p.requests.resubmit);
         self.restart_later(Start::Again { instance: instance::RESUBMITTED, preserved });
         self.pkt.verdict = Verdict::Deferred;
     }
 
     /// Has the frame parsed again after the deparser, instead of being sent.
     pub(super) fn recirculate(&mut self) {
-        self.deferred.recirculated_fields = Some(self.requested_fields(self.p.asked.recirculate));
+        self.deferred.recirculated_fields = Some(self.requested_fields(self.p.requests.recirculate));
         // BMv2 recirculates the whole frame, even if it was truncated.
         self.pkt.truncate = usize::MAX;
         self.pkt.flags |= RECIRCULATE;
@@ -220,7 +220,7 @@ impl Machine<'_, '_> {
 
     /// The program's request for a clone; `None` if its session has no replicas, which is counted.
     fn clone_request(&mut self) -> Option<CloneRequest> {
-        let request = self.p.asked.clone.map_or(0, |slot| self.slots.get(slot));
+        let request = self.p.requests.clone.map_or(0, |slot| self.slots.get(slot));
         let session = self.dp.replication().session(request as u16 & MAX_SESSION);
         let Some(session) = session.filter(|session| !session.replicas.is_empty()) else {
             self.deferred.no_session += 1;
@@ -262,7 +262,7 @@ impl Machine<'_, '_> {
     fn replicate(&mut self, template: Template, replicas: &[Replica]) -> Vec<DeferredPacket> {
         let Template { at, mut slots, class, truncate, passes } = template;
         // The copies do not repeat the packet's requests.
-        for slot in self.p.asked.slots() {
+        for slot in self.p.requests.slots() {
             slots[usize::from(slot)] = 0;
         }
         let slots: Arc<[u64]> = Arc::from(slots);

@@ -196,7 +196,7 @@ impl Batch<'_, '_> {
             Start::Copy(request) => {
                 // The ingress port is the only metadata of a copy in the parser, as in BMv2.
                 slots.set_field(program.std.ingress_port, u64::from(packet.ingress_port));
-                if let Some(cloned) = program.asked.cloned {
+                if let Some(cloned) = program.requests.cloned {
                     slots.set(cloned, 1);
                 }
                 worker.deferred.cloning = Some(request);

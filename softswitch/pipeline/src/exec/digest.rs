@@ -15,7 +15,7 @@ impl Machine<'_, '_> {
     #[inline(never)]
     pub(super) fn learn(&mut self) {
         // The slot has the index of the learn list plus 1, or 0 if the program has requested no digest.
-        let request = self.p.asked.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
+        let request = self.p.requests.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
         let Some(index) = request.checked_sub(1) else { return };
         let Some(list) = self.p.learn_lists.get(index) else { return };
 

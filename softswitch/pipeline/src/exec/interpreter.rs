@@ -357,7 +357,7 @@ impl Machine<'_, '_> {
     #[inline(always)]
     pub(super) fn enter_action(&self, table: usize, targets: usize, found: LookupResult<'_>) -> u32 {
         let actions = &self.p.table_rt[table].actions;
-        let targets = &self.p.ways[targets];
+        let targets = &self.p.action_targets[targets];
         let index = found.action as usize;
         let (Some(action), Some((after_hit, after_miss))) = (actions.get(index), targets.actions.get(index)) else {
             return targets.none;

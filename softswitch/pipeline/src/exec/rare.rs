@@ -141,7 +141,7 @@ impl Machine<'_, '_> {
     #[inline]
     fn pass_mark(&mut self, index: u32) {
         let Some(mark) = self.p.marks.get(index as usize) else { return };
-        if let Mark::Way { table, hit, .. } = mark
+        if let Mark::Lookup { table, hit, .. } = mark
             && *table < self.p.tables.len()
         {
             // SAFETY: the worker has counts for each table of the program.

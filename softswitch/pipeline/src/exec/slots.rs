@@ -79,7 +79,7 @@ impl<'a> Slots<'a> {
             return;
         }
 
-        match (field.wide(), field.signed) {
+        match (field.needs_two_slots(), field.signed) {
             (false, false) => self.set(field.slot, value as u64 & mask(field.width as u8)),
             (false, true) => self.set(field.slot, sign64(value as u64, field.width)),
             (true, false) => self.set_wide(field.slot, value & wide_mask(field.width as u8)),

@@ -100,7 +100,7 @@ impl Trace {
                 // Looked up before the table is applied, because its action may change the key.
                 self.entry = dp.matched(side, *table, slots).map(|entry| matched::describe(program, info, &entry));
             }
-            Mark::Way { hit, action, args, .. } => {
+            Mark::Lookup { hit, action, args, .. } => {
                 self.add_lookup_result(*hit, action.as_deref(), NamedValues { names: args, slots });
             }
         }

@@ -25,7 +25,7 @@ impl Gen<'_, '_> {
         if self.tree.is_some() && calc.inputs.iter().any(has_computed_validity) {
             self.miss_train();
         }
-        let fast = calc.fast().filter(|_| !calc.payload && !c.target.wide() && !c.target.signed)?;
+        let fast = calc.fast().filter(|_| !calc.payload && !c.target.needs_two_slots() && !c.target.signed)?;
         if self.tree.is_some() {
             return self.hot_checksum(&calc.inputs, c.target, verify);
         }

@@ -54,7 +54,7 @@ impl Emitter<'_> {
         self.b.switch_to_block(valid);
         let to = self.b.ins().iadd(self.out, at);
         let end = self.b.ins().iadd_imm_u(at, i64::from(h.bytes));
-        if let Some(wire) = &h.wire {
+        if let Some(wire) = &h.partial {
             let (came, made) = (self.b.create_block(), self.b.create_block());
             let origin = self.slot(h.origin);
             self.b.ins().brif(origin, came, NONE, made, NONE);

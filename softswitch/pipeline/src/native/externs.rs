@@ -42,7 +42,7 @@ impl Gen<'_, '_> {
             }
             Op::Hash { ix } => self.hash(ix)?,
             Op::Mark { ix } if self.p.target.marking == Marking::Tables => {
-                let Some(Mark::Way { table, hit, .. }) = self.p.marks.get(ix as usize) else { return None };
+                let Some(Mark::Lookup { table, hit, .. }) = self.p.marks.get(ix as usize) else { return None };
                 self.effect(Effect::Tally(2 * table + usize::from(*hit)));
             }
             _ => return None,

@@ -169,7 +169,7 @@ impl<'a, 'f> Gen<'a, 'f> {
             }
             if let Op::Apply { ways, .. } | Op::ApplyVia { ways, .. } = op {
                 // An action with the same code for hit and miss has one jump to it.
-                let same = p.ways[ways as usize].actions.iter().filter(|(hit, miss)| hit == miss);
+                let same = p.action_targets[ways as usize].actions.iter().filter(|(hit, miss)| hit == miss);
                 same.for_each(|(t, _)| self.ways[*t as usize] -= 1);
             }
         }

@@ -95,7 +95,7 @@ impl Gen<'_, '_> {
         let (at, end) = self.next_bytes(h.bytes, t);
         let base = self.b.ins().iadd(self.frame, at);
         // Hot paths extract all fields, because cranelift omits the unused ones there.
-        match h.wire.as_ref().filter(|_| self.tree.is_none()) {
+        match h.partial.as_ref().filter(|_| self.tree.is_none()) {
             Some(wire) => {
                 for w in &wire.read {
                     let v = self.load_be(types::I64, base, i32::from(w.at));

@@ -59,7 +59,7 @@ impl Gen<'_, '_> {
             }
         };
         self.forget(op);
-        let ways = &self.p.ways[ways as usize];
+        let ways = &self.p.action_targets[ways as usize];
         if self.tree.is_some() {
             self.enter_hot_action(t, ways, args, found);
         } else {

@@ -79,7 +79,7 @@ impl Zeros {
         if let Some(slots) = p.zero_at_restart() {
             join(&mut all, p.restart, &self.set_of(slots));
         }
-        if let Some(cloned) = p.asked.cloned {
+        if let Some(cloned) = p.requests.cloned {
             let mut zero = self.at_start(p);
             zero.remove(cloned);
             join(&mut all, p.reparse, &zero);

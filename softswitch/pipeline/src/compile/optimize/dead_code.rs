@@ -26,7 +26,7 @@ fn compact(p: &mut Program, keep: &[bool]) {
         keep[n - 1]
     });
     let targets = p.code.iter_mut().filter_map(Op::target);
-    let ways = p.ways.iter_mut().flat_map(|w| w.targets());
+    let ways = p.action_targets.iter_mut().flat_map(|w| w.targets());
     for t in targets.chain(ways).chain([&mut p.start, &mut p.restart, &mut p.reparse]) {
         *t = place[*t as usize];
     }

@@ -65,7 +65,7 @@ pub(super) fn specialize(p: &mut Program, live: &Liveness) {
     let zeros = |slots: Vec<Slot>| KnownValues(slots.into_iter().map(|s| (s, 0)).collect());
     let fresh = s.label(p.start, &zeros(p.zero_at_start()));
     let again = p.zero_at_restart().map(|slots| s.label(p.restart, &zeros(slots)));
-    let copy = p.asked.cloned.map(|cloned| {
+    let copy = p.requests.cloned.map(|cloned| {
         let mut facts = zeros(p.zero_at_start());
         facts.0.insert(cloned, 1);
         s.label(p.reparse, &facts)
@@ -87,7 +87,7 @@ pub(super) fn specialize(p: &mut Program, live: &Liveness) {
     let [start, restart, reparse] =
         [Some(fresh), again, copy].map(|l| places[l.unwrap_or(fresh) as usize].unwrap_or(0));
     (p.start, p.restart, p.reparse) = (start, restart, reparse);
-    (p.code, p.selects, p.ways, p.slots) = (code, selects, ways, slots);
+    (p.code, p.selects, p.action_targets, p.slots) = (code, selects, ways, slots);
     p.consts.extend(new_consts);
 }
 
@@ -145,7 +145,7 @@ impl Specializer<'_> {
             Op::Select { ix } => return self.select(ix, facts),
             Op::Apply { t, ways } | Op::ApplyVia { t, ways } => {
                 self.remove_written(&op, facts);
-                let old = self.p.ways[ways as usize].clone();
+                let old = self.p.action_targets[ways as usize].clone();
                 let mut new = old;
                 for t in new.targets() {
                     *t = self.label(*t, facts);
@@ -176,7 +176,7 @@ impl Specializer<'_> {
                 self.remove_written(&op, facts);
                 // The requests of the original packet do not apply to its copies.
                 let mut there = facts.clone();
-                there.0.extend(self.p.asked.slots().chain([self.p.exit_slot]).map(|s| (s, 0)));
+                there.0.extend(self.p.requests.slots().chain([self.p.exit_slot]).map(|s| (s, 0)));
                 if let Some(t) = op.target() {
                     *t = self.label(*t, &there);
                 }

@@ -30,7 +30,7 @@ pub(super) fn block_starts(p: &Program) -> Vec<bool> {
             out[*t as usize] = true;
         }
     }
-    for w in &p.ways {
+    for w in &p.action_targets {
         out[w.none as usize] = true;
         w.actions.iter().for_each(|(hit, miss)| {
             out[*hit as usize] = true;
@@ -54,7 +54,7 @@ pub(super) fn max_bits(p: &Program) -> Vec<u8> {
         bits[usize::from(h.valid)] = 1;
         bits[usize::from(h.origin)] = 64;
         for f in &h.fields {
-            let most = if f.wide() || f.signed { 64 } else { f.width as u8 };
+            let most = if f.needs_two_slots() || f.signed { 64 } else { f.width as u8 };
             f.slots().for_each(|s| bits[usize::from(s)] = most);
         }
     }

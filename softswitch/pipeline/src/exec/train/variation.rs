@@ -270,7 +270,7 @@ impl<'a> Variations<'a> {
 
     /// Writes a field. Only an unsigned one of one slot keeps a variation other than `Constant`.
     fn store(&mut self, field: Field, variation: Variation) {
-        let is_plain = !field.signed && !field.wide();
+        let is_plain = !field.signed && !field.needs_two_slots();
         let stored = if is_plain || variation == Constant { variation.truncated(field.width) } else { Unknown };
         for slot in field.slots() {
             self.set(slot, stored);

@@ -132,7 +132,7 @@ impl Recording {
                 self.counts.push(Count::Counter { counter: counter.into(), index });
             }
             Op::Mark { ix } => {
-                if let Some(&Mark::Way { table, hit, .. }) = program.marks.get(ix as usize) {
+                if let Some(&Mark::Lookup { table, hit, .. }) = program.marks.get(ix as usize) {
                     self.counts.push(Count::Tally { table, hit });
                 }
             }
