@@ -1,11 +1,16 @@
-//! Slots that each instruction reads and writes, for the checks at load and for the optimizer.
+//! What each instruction does to the control flow and to the slots (the 64-bit words that hold a packet's fields).
+//!
+//! The verifier, the optimizer, the liveness analysis and the translation to machine code all rely on this one
+//! description. An access that is missing here lets them drop a value that the interpreter needs.
 
-use super::calc::Input;
-use super::info::Member;
-use super::layout::{Field, Header, Part, Slot, words};
-use super::ops::{KeyPart, Op, SelectFrom};
-use super::program::Program;
-use super::tree::{Expr, ExtractTo, HeaderAt, LValue, Slow};
+mod trees;
+
+use self::Access::{MayWrite, Read, Write};
+use crate::calc::Input;
+use crate::info::Member;
+use crate::layout::{Field, Header, Slot, words};
+use crate::ops::{Op, SelectFrom, TableRuntime};
+use crate::program::Program;
 
 /// An access to a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,39 +20,54 @@ pub(crate) enum Access {
     /// Written under some conditions only.
     MayWrite,
 }
-use Access::{MayWrite, Read, Write};
 
 impl Program {
-    /// Calls `f` with every possible successor of the instruction at `pc`. A successor may be repeated.
-    pub(crate) fn successors(&self, pc: usize, f: &mut dyn FnMut(u32)) {
-        let mut op = self.code[pc];
-        if let Some(t) = op.target() {
-            f(*t);
+    /// Calls `visit` with every possible successor of the instruction at `pc`. A successor may be repeated.
+    pub(crate) fn successors(&self, pc: usize, visit: &mut dyn FnMut(u32)) {
+        let op = self.code[pc];
+        if let Some(target) = op.jump_target() {
+            visit(target);
         }
+
         match op {
-            Op::Apply { ways, .. } | Op::ApplyVia { ways, .. } => {
-                let ways = &self.action_targets[ways as usize];
-                f(ways.none);
-                ways.actions.iter().for_each(|(hit, miss)| {
-                    f(*hit);
-                    f(*miss);
-                });
+            Op::Apply { ways: index, .. } | Op::ApplyVia { ways: index, .. } => {
+                self.action_targets[index as usize].targets().for_each(&mut *visit);
             }
-            Op::Select { ix } => {
-                let s = &self.selects[ix as usize];
-                f(s.default);
-                s.cases.iter().for_each(|(_, _, t)| f(*t));
-            }
+            Op::Select { ix } => self.selects[ix as usize].targets().for_each(&mut *visit),
             _ => {}
         }
-        if !op.ends() {
-            f(pc as u32 + 1);
+
+        if !op.is_terminator() {
+            visit(pc as u32 + 1);
         }
     }
 
-    /// Calls `f` with every slot that the instruction accesses, reads before writes.
-    pub(crate) fn for_each_access(&self, op: &Op, f: &mut dyn FnMut(Slot, Access)) {
+    /// Calls `visit` with every slot that the instruction accesses, reads before writes.
+    pub(crate) fn for_each_access(&self, op: &Op, visit: &mut dyn FnMut(Slot, Access)) {
+        Accesses { program: self, visit }.instruction(op);
+    }
+
+    /// Calls `visit` with every slot that the instruction writes or may write.
+    pub(crate) fn for_each_write(&self, op: &Op, visit: &mut dyn FnMut(Slot)) {
+        self.for_each_access(op, &mut |slot, access| {
+            if access != Read {
+                visit(slot);
+            }
+        });
+    }
+}
+
+/// Reports accesses. Each method calls `visit` for the slots of the thing that it is named after.
+struct Accesses<'p, 'v> {
+    program: &'p Program,
+    visit: &'v mut dyn FnMut(Slot, Access),
+}
+
+impl<'p> Accesses<'p, '_> {
+    /// Any instruction. `d` is its destination, and `a` and `b` are its operands.
+    fn instruction(&mut self, op: &Op) {
         match *op {
+            // Operations on single slots.
             Op::Mov { d, a, .. }
             | Op::Copy { d, a }
             | Op::Not { d, a, .. }
@@ -55,8 +75,8 @@ impl Program {
             | Op::ShrI { d, a, .. }
             | Op::SarI { d, a, .. }
             | Op::Sext { d, a, .. } => {
-                f(a, Read);
-                f(d, Write);
+                self.slot(a, Read);
+                self.slot(d, Write);
             }
             Op::Add { d, a, b, .. }
             | Op::Sub { d, a, b, .. }
@@ -70,388 +90,303 @@ impl Program {
             | Op::Div { d, a, b }
             | Op::Rem { d, a, b }
             | Op::Set { d, a, b, .. } => {
-                f(a, Read);
-                f(b, Read);
-                f(d, Write);
+                self.slots([a, b], Read);
+                self.slot(d, Write);
             }
+
+            // Operations on 128 bits, which are two consecutive slots.
             Op::WMov { d, a, .. }
             | Op::WNot { d, a, .. }
             | Op::WSext { d, a, .. }
             | Op::WSat { d, a, .. }
             | Op::WSatU { d, a, .. } => {
-                pair(a, Read, f);
-                pair(d, Write, f);
+                self.slots([a, a + 1], Read);
+                self.slots([d, d + 1], Write);
             }
             Op::WBin { d, a, b, .. } => {
-                pair(a, Read, f);
-                pair(b, Read, f);
-                pair(d, Write, f);
+                self.slots([a, a + 1, b, b + 1], Read);
+                self.slots([d, d + 1], Write);
             }
             Op::WShift { d, a, b, .. } => {
-                pair(a, Read, f);
-                f(b, Read);
-                pair(d, Write, f);
+                self.slots([a, a + 1, b], Read);
+                self.slots([d, d + 1], Write);
             }
             Op::WSet { d, a, b, .. } => {
-                pair(a, Read, f);
-                pair(b, Read, f);
-                f(d, Write);
+                self.slots([a, a + 1, b, b + 1], Read);
+                self.slot(d, Write);
             }
             Op::ZExt { d, a } | Op::SExt { d, a } => {
-                f(a, Read);
-                pair(d, Write, f);
+                self.slot(a, Read);
+                self.slots([d, d + 1], Write);
             }
-            Op::Advance { a, .. } => {
-                f(a, Read);
-                f(self.error_slot, MayWrite);
-            }
-            Op::ParseFail { a, .. } => {
-                f(a, Read);
-                f(self.error_slot, Write);
-            }
-            Op::State { .. } => f(self.error_slot, MayWrite),
-            Op::BrZ { a, .. } | Op::BrNz { a, .. } | Op::Truncate { a } | Op::Assert { a } => f(a, Read),
+
+            Op::BrZ { a, .. } | Op::BrNz { a, .. } | Op::Truncate { a } | Op::Assert { a } => self.slot(a, Read),
             Op::BrEq { a, b, .. }
             | Op::BrNe { a, b, .. }
             | Op::BrLtU { a, b, .. }
             | Op::BrLeU { a, b, .. }
             | Op::BrLtS { a, b, .. }
-            | Op::BrLeS { a, b, .. } => {
-                f(a, Read);
-                f(b, Read);
-            }
-            Op::Count { index, .. } => f(index, Read),
-            Op::Meter { index, d, .. } | Op::RegRead { index, d, .. } => {
-                f(index, Read);
-                f(d, MayWrite);
-            }
-            Op::RegWrite { index, a, .. } => {
-                f(index, Read);
-                f(a, Read);
-            }
-            Op::EgressClock => opt(self.std.egress_ts, MayWrite, f),
-            // A trace reads every slot, but traced programs are not optimised.
+            | Op::BrLeS { a, b, .. } => self.slots([a, b], Read),
+
+            // A trace reads every slot at a mark, but traced programs are not optimised.
             Op::Jmp { .. } | Op::Mark { .. } => {}
-            _ => self.indexed_accesses(op, f),
+            Op::Slow { ix } => self.tree_operation(&self.program.slow[ix as usize]),
+
+            // Each of these ignores the instructions of the others.
+            _ => {
+                self.parser_instruction(op);
+                self.header_instruction(op);
+                self.extern_or_table_instruction(op);
+                self.stage_transition(op);
+                self.packet_copy_instruction(op);
+            }
         }
     }
 
-    /// Accesses of instructions that refer to the program's lists of headers, selects, tables and so on.
-    fn indexed_accesses(&self, op: &Op, f: &mut dyn FnMut(Slot, Access)) {
+    fn parser_instruction(&mut self, op: &Op) {
+        let program = self.program;
+        match *op {
+            Op::Extract { h, .. } => {
+                let header = self.header_at(h);
+                self.contents(header, MayWrite);
+                self.slots([header.valid, program.error_slot], MayWrite);
+            }
+            Op::SlowExtract { ix, .. } => self.tree_extraction(&program.slow_extracts[ix as usize]),
+            Op::Lookahead { ix, .. } => {
+                self.field(program.lookaheads[usize::from(ix)].dst, MayWrite);
+                self.slot(program.error_slot, MayWrite);
+            }
+            Op::Advance { a, .. } => {
+                self.slot(a, Read);
+                self.slot(program.error_slot, MayWrite);
+            }
+
+            Op::ParseFail { a, .. } => {
+                self.slot(a, Read);
+                self.slot(program.error_slot, Write);
+            }
+            Op::State { .. } => self.slot(program.error_slot, MayWrite),
+            Op::Select { ix } => {
+                for part in &program.selects[ix as usize].parts {
+                    if let SelectFrom::Slot { slot, width } = part.from {
+                        self.slots(slot..slot + words(width), Read);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn header_instruction(&mut self, op: &Op) {
         match *op {
             Op::AddHeader { h } => {
-                let h = &self.headers[usize::from(h)];
-                f(h.valid, Read);
-                header(h, MayWrite, f);
-                h.others.iter().for_each(|v| f(*v, MayWrite));
-                f(h.valid, Write);
+                let header = self.header_at(h);
+                self.slot(header.valid, Read);
+                self.contents(header, MayWrite);
+                self.rest_of_union(header);
+                self.slot(header.valid, Write);
             }
             Op::RemoveHeader { h } => {
-                let h = &self.headers[usize::from(h)];
-                h.varbit.iter().for_each(|v| f(v.bits, Read));
-                f(h.valid, Read);
-                f(h.valid, Write);
+                let header = self.header_at(h);
+                self.slots(header.varbit.map(|varbit| varbit.bits), Read);
+                self.slot(header.valid, Read);
+                self.slot(header.valid, Write);
             }
             Op::CopyHeader { d, s } => {
-                let (d, s) = (&self.headers[usize::from(d)], &self.headers[usize::from(s)]);
-                f(s.valid, Read);
-                header(s, Read, f);
-                header(d, MayWrite, f);
-                d.others.iter().for_each(|v| f(*v, MayWrite));
-                f(d.valid, Write);
+                let destination = self.header_at(d);
+                self.whole_header_read(self.header_at(s));
+                self.contents(destination, MayWrite);
+                self.rest_of_union(destination);
+                self.slot(destination.valid, Write);
             }
-            Op::Extract { h, .. } => {
-                let h = &self.headers[usize::from(h)];
-                header(h, MayWrite, f);
-                f(h.valid, MayWrite);
-                f(self.error_slot, MayWrite);
+            _ => {}
+        }
+    }
+
+    fn extern_or_table_instruction(&mut self, op: &Op) {
+        let program = self.program;
+        match *op {
+            Op::Apply { t, .. } | Op::ApplyVia { t, .. } => self.table_lookup(&program.table_rt[usize::from(t)]),
+
+            Op::Count { index, .. } => self.slot(index, Read),
+            Op::Meter { index, d, .. } | Op::RegRead { index, d, .. } => {
+                self.slot(index, Read);
+                self.slot(d, MayWrite);
             }
-            Op::Lookahead { ix, .. } => {
-                field(self.lookaheads[usize::from(ix)].dst, MayWrite, f);
-                f(self.error_slot, MayWrite);
-            }
-            Op::Select { ix } => {
-                for p in &self.selects[ix as usize].parts {
-                    if let SelectFrom::Slot { slot, width } = p.from {
-                        (slot..slot + words(width)).for_each(|s| f(s, Read));
-                    }
-                }
-            }
+            Op::RegWrite { index, a, .. } => self.slots([index, a], Read),
+            Op::EgressClock => self.metadata(program.std.egress_ts, MayWrite),
+
             Op::Hash { ix } => {
-                let h = &self.hashes[usize::from(ix)];
-                f(h.base, Read);
-                f(h.size, Read);
-                self.calc(h.calc, f);
-                field(h.dst, Write, f);
+                let hash = &program.hashes[usize::from(ix)];
+                self.slots([hash.base, hash.size], Read);
+                self.calculation(hash.calc);
+                self.field(hash.dst, Write);
             }
             Op::VerifyChecksum { ix } => {
-                let c = &self.checksums[usize::from(ix)];
-                self.calc(c.calc, f);
-                f(c.target.slot, Read);
-                f(self.checksum_slot, MayWrite);
+                let checksum = &program.checksums[usize::from(ix)];
+                self.calculation(checksum.calc);
+                self.slot(checksum.target.slot, Read);
+                self.slot(program.checksum_slot, MayWrite);
             }
             Op::UpdateChecksum { ix } => {
-                let c = &self.checksums[usize::from(ix)];
-                self.calc(c.calc, f);
-                field(c.target, Write, f);
+                let checksum = &program.checksums[usize::from(ix)];
+                self.calculation(checksum.calc);
+                self.field(checksum.target, Write);
             }
-            Op::Apply { t, .. } | Op::ApplyVia { t, .. } => {
-                let rt = &self.table_rt[usize::from(t)];
-                rt.via.iter().filter_map(|v| v.hash).for_each(|h| self.calc(h, f));
-                rt.key.iter().for_each(|k| key_part(k, f));
-                for a in &rt.actions {
-                    (a.param_base..a.param_base + a.param_words).for_each(|s| f(s, MayWrite));
-                }
-                rt.meter.iter().for_each(|(d, _)| f(*d, MayWrite));
+            _ => {}
+        }
+    }
+
+    fn table_lookup(&mut self, table: &TableRuntime) {
+        if let Some(selector_hash) = table.via.as_ref().and_then(|indirect| indirect.hash) {
+            self.calculation(selector_hash);
+        }
+        for part in &table.key {
+            self.slots(part.valid, Read);
+            self.slot(part.slot, Read);
+            if part.width > 64 {
+                self.slot(part.slot + 1, Read);
             }
+        }
+
+        for action in &table.actions {
+            self.slots(action.param_base..action.param_base + action.param_words, MayWrite);
+        }
+        if let Some((colour, _width)) = table.meter {
+            self.slot(colour, MayWrite);
+        }
+    }
+
+    fn stage_transition(&mut self, op: &Op) {
+        let program = self.program;
+        match *op {
             Op::ToIngress => {
-                f(self.error_slot, Read);
-                f(self.checksum_slot, Read);
-                opt(self.std.parser_error, Write, f);
-                opt(self.std.checksum_error, Write, f);
-                f(self.exit_slot, Write);
+                self.slots([program.error_slot, program.checksum_slot], Read);
+                self.metadata(program.std.parser_error, Write);
+                self.metadata(program.std.checksum_error, Write);
+                self.slot(program.exit_slot, Write);
             }
             Op::ToEgress => {
+                self.metadata(program.std.egress_spec, Read);
                 // The priority selects the egress queue.
-                opt(self.std.egress_spec, Read, f);
-                opt(self.std.priority, Read, f);
-                self.std.of_egress().for_each(|d| f(d.slot, Write));
-                self.std.of_queue().for_each(|d| f(d.slot, MayWrite));
-                f(self.exit_slot, Write);
+                self.metadata(program.std.priority, Read);
+                self.metadata(program.std.of_egress(), Write);
+                self.metadata(program.std.of_queue(), MayWrite);
+                self.slot(program.exit_slot, Write);
             }
-            Op::Leave | Op::NoQueue => opt(self.std.egress_spec, Read, f),
+            Op::Leave | Op::NoQueue => self.metadata(program.std.egress_spec, Read),
             Op::End => {
-                for h in &self.deparse {
-                    f(self.headers[*h].valid, Read);
-                    header(&self.headers[*h], Read, f);
+                for header in &program.deparse {
+                    self.whole_header_read(&program.headers[*header]);
                 }
             }
-            Op::Slow { ix } => self.slow(&self.slow[ix as usize], f),
-            Op::SlowExtract { ix, .. } => {
-                let e = &self.slow_extracts[ix as usize];
-                e.length.iter().for_each(|e| self.expr(e, f));
-                let mut extracted = |h: usize| {
-                    header(&self.headers[h], MayWrite, f);
-                    f(self.headers[h].valid, MayWrite);
-                    self.headers[h].others.iter().for_each(|v| f(*v, MayWrite));
-                };
-                match e.to {
-                    ExtractTo::One(h) => extracted(h),
-                    ExtractTo::Next { stack, member } => {
-                        let stack = &self.stacks[stack];
-                        stack.elements.iter().for_each(|e| extracted(e[member]));
-                        f(stack.next.slot, Read);
-                        f(stack.next.slot, MayWrite);
-                    }
-                }
-                f(self.error_slot, MayWrite);
-            }
-            _ => self.copy_accesses(op, f),
+            _ => {}
         }
     }
 
-    /// Accesses of instructions that clone, replicate, resubmit or recirculate a packet.
-    fn copy_accesses(&self, op: &Op, f: &mut dyn FnMut(Slot, Access)) {
-        let asked = |s: Option<Slot>, f: &mut dyn FnMut(Slot, Access)| s.iter().for_each(|s| f(*s, Read));
+    /// Instructions that clone, replicate, resubmit or recirculate a packet, or send a digest of it.
+    fn packet_copy_instruction(&mut self, op: &Op) {
+        let program = self.program;
         match *op {
-            Op::CloneIngress => {
-                asked(self.requests.clone, f);
-                self.preserved(Read, f);
-            }
+            Op::CloneIngress => self.request(program.requests.clone),
+            Op::Resubmit => self.request(program.requests.resubmit),
+            Op::Recirculate => self.request(program.requests.recirculate),
             Op::Learn => {
-                asked(self.requests.learn, f);
-                for m in self.learn_lists.iter().flat_map(|l| &l.members) {
-                    if let Member::Field(x) = m {
-                        field(*x, Read, f);
-                        x.valid.iter().for_each(|v| f(*v, Read));
+                self.slots(program.requests.learn, Read);
+                for member in program.learn_lists.iter().flat_map(|list| &list.members) {
+                    if let Member::Field(field) = member {
+                        self.field(*field, Read);
+                        self.slots(field.valid, Read);
                     }
                 }
             }
-            Op::Resubmit => {
-                asked(self.requests.resubmit, f);
-                self.preserved(Read, f);
-            }
-            Op::Recirculate => {
-                asked(self.requests.recirculate, f);
-                self.preserved(Read, f);
-            }
+
             Op::Multicast { .. } => {
-                opt(self.std.mcast_grp, Read, f);
-                opt(self.std.priority, Read, f);
-                opt(self.std.egress_rid, Write, f);
-                self.egress_entry_writes(f);
+                self.metadata(program.std.mcast_grp, Read);
+                self.metadata(program.std.priority, Read);
+                self.metadata(program.std.egress_rid, Write);
+                self.copy_entering_egress();
             }
             Op::Cloned { .. } | Op::CloneEgress { .. } => {
-                asked(self.requests.clone, f);
-                self.preserved(Read, f);
-                // A copy's metadata is 0 except for preserved fields, which may be header fields, too.
-                for h in self.headers.iter().filter(|h| h.metadata) {
-                    h.fields.iter().for_each(|x| field(*x, MayWrite, f));
+                self.request(program.requests.clone);
+                // A clone's metadata is 0 except for preserved fields, which may be header fields, too.
+                for metadata in program.headers.iter().filter(|header| header.metadata) {
+                    self.slots(metadata.fields.iter().flat_map(Field::slots), MayWrite);
                 }
-                self.preserved(MayWrite, f);
-                self.egress_entry_writes(f);
+                self.preserved_fields(MayWrite);
+                self.copy_entering_egress();
             }
             _ => {}
         }
     }
 
-    /// Accesses of a tree walk, all reads before all writes.
-    fn slow(&self, slow: &Slow, f: &mut dyn FnMut(Slot, Access)) {
-        slow.exprs().into_iter().for_each(|e| self.expr(e, f));
-        match slow {
-            Slow::Assign { to, .. } => self.l_value(to, Write, f),
-            Slow::RegRead { to, .. } | Slow::Random { to, .. } => self.l_value(to, MayWrite, f),
-            Slow::Log { .. } => {}
-            Slow::Copy { to, from } => {
-                for h in self.candidates(from) {
-                    f(h.valid, Read);
-                    header(h, Read, f);
+    /// The slot through which the program has requested a copy of the packet, and the fields that the copy preserves.
+    fn request(&mut self, request_slot: Option<Slot>) {
+        self.slots(request_slot, Read);
+        self.preserved_fields(Read);
+    }
+
+    /// The fields of all field lists, because the list is chosen at run time.
+    fn preserved_fields(&mut self, access: Access) {
+        self.slots(self.program.field_lists.iter().flatten().flat_map(Field::slots), access);
+    }
+
+    fn copy_entering_egress(&mut self) {
+        let program = self.program;
+        self.metadata(program.std.of_egress(), MayWrite);
+        self.metadata(program.std.of_queue(), MayWrite);
+        self.metadata(program.std.priority, MayWrite);
+        self.slots(program.requests.slots(), MayWrite);
+        self.slot(program.exit_slot, MayWrite);
+    }
+
+    /// The inputs of a hash or checksum, and the validity of their headers.
+    fn calculation(&mut self, index: u16) {
+        for input in &self.program.calcs[usize::from(index)].inputs {
+            match input {
+                Input::Field(field) => {
+                    self.slots(field.valid, Read);
+                    self.field(*field, Read);
                 }
-                self.candidates(to).for_each(|h| header_creation_writes(h, f));
-            }
-            Slow::Add(h) => {
-                self.candidates(h).for_each(|h| f(h.valid, Read));
-                self.candidates(h).for_each(|h| header_creation_writes(h, f));
-            }
-            Slow::Remove(h) => {
-                for h in self.candidates(h) {
-                    f(h.valid, Read);
-                    h.varbit.iter().for_each(|v| f(v.bits, Read));
-                }
-                self.candidates(h).for_each(|h| f(h.valid, MayWrite));
-            }
-            Slow::CopyVarbit { to, from } => {
-                self.candidates(from).for_each(|h| varbit(h, Read, f));
-                for h in self.candidates(to) {
-                    varbit(h, MayWrite, f);
-                    f(h.origin, MayWrite);
-                }
-            }
-            Slow::Shift { stack, .. } => {
-                let stack = &self.stacks[*stack];
-                let headers = || stack.elements.iter().flat_map(|e| e.iter()).map(|h| &self.headers[*h]);
-                f(stack.next.slot, Read);
-                headers().for_each(|h| {
-                    f(h.valid, Read);
-                    header(h, Read, f);
-                });
-                headers().for_each(|h| header_creation_writes(h, f));
-                f(stack.next.slot, MayWrite);
-            }
-        }
-    }
-
-    /// All headers that `at` may select at run time.
-    fn candidates<'p>(&'p self, at: &HeaderAt) -> Box<dyn Iterator<Item = &'p Header> + 'p> {
-        match *at {
-            HeaderAt::One(h) => Box::new(std::iter::once(&self.headers[h])),
-            HeaderAt::Elem { stack, member, .. } => {
-                Box::new(self.stacks[stack].elements.iter().map(move |e| &self.headers[e[member]]))
-            }
-        }
-    }
-
-    fn l_value(&self, to: &LValue, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-        match to {
-            LValue::Field(x) => field(*x, a, f),
-            LValue::Slots { slot, words } => (*slot..slot + words).for_each(|s| f(s, a)),
-            LValue::At { header, field: n } => {
-                self.candidates(header).for_each(|h| part(h, *n, MayWrite, f));
-            }
-            LValue::Register { .. } => {}
-        }
-    }
-
-    /// Slots that the evaluation of a tree reads.
-    fn expr(&self, e: &Expr, f: &mut dyn FnMut(Slot, Access)) {
-        e.walk(&mut |e| match e {
-            Expr::Field(x) => field(*x, Read, f),
-            Expr::Param(slot, width) => (*slot..slot + words(*width)).for_each(|s| f(s, Read)),
-            Expr::Valid(s) => f(*s, Read),
-            Expr::At { header, field, .. } => self.candidates(header).for_each(|h| part(h, *field, Read, f)),
-            Expr::Varbit(h, _) => self.candidates(h).for_each(|h| varbit(h, Read, f)),
-            Expr::ValidAt(h) => self.candidates(h).for_each(|h| f(h.valid, Read)),
-            Expr::Same(a, b) => self.candidates(a).chain(self.candidates(b)).for_each(|h| {
-                f(h.valid, Read);
-                header(h, Read, f);
-            }),
-            _ => {}
-        });
-    }
-
-    /// Fields of all field lists.
-    fn preserved(&self, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-        self.field_lists.iter().flatten().for_each(|x| field(*x, a, f));
-    }
-
-    /// Slots that are written when a copy enters egress.
-    fn egress_entry_writes(&self, f: &mut dyn FnMut(Slot, Access)) {
-        self.std.of_egress().chain(self.std.of_queue()).for_each(|d| f(d.slot, MayWrite));
-        opt(self.std.priority, MayWrite, f);
-        self.requests.slots().for_each(|s| f(s, MayWrite));
-        f(self.exit_slot, MayWrite);
-    }
-
-    fn calc(&self, ix: u16, f: &mut dyn FnMut(Slot, Access)) {
-        for i in &self.calcs[usize::from(ix)].inputs {
-            match i {
-                Input::Field(i) => {
-                    i.valid.iter().for_each(|v| f(*v, Read));
-                    field(*i, Read, f);
-                }
-                Input::Varbit(v, valid) => [v.at, v.bits, *valid].into_iter().for_each(|s| f(s, Read)),
+                Input::Varbit(varbit, valid) => self.slots([varbit.at, varbit.bits, *valid], Read),
                 Input::Const { .. } => {}
             }
         }
     }
-}
 
-fn pair(s: Slot, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    f(s, a);
-    f(s + 1, a);
-}
-
-fn field(s: Field, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    s.slots().for_each(|s| f(s, a));
-}
-
-fn varbit(h: &Header, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    h.varbit.iter().for_each(|v| [v.at, v.bits].into_iter().for_each(|s| f(s, a)));
-}
-
-/// Accesses to a part of a header, by its number.
-fn part(h: &Header, n: usize, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    match h.part_by_number(n) {
-        Some(Part::Field(x)) => field(x, a, f),
-        Some(Part::Varbit(_)) => varbit(h, a, f),
-        None => {}
+    fn header_at(&self, index: u16) -> &'p Header {
+        &self.program.headers[usize::from(index)]
     }
-}
 
-/// Writes of an instruction that may set a header's validity and fields.
-fn header_creation_writes(h: &Header, f: &mut dyn FnMut(Slot, Access)) {
-    header(h, MayWrite, f);
-    f(h.valid, MayWrite);
-    h.others.iter().for_each(|v| f(*v, MayWrite));
-}
-
-fn opt(s: Option<Field>, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    if let Some(s) = s {
-        f(s.slot, a);
+    fn whole_header_read(&mut self, header: &Header) {
+        self.slot(header.valid, Read);
+        self.contents(header, Read);
     }
-}
 
-/// Accesses to a header's fields and to its origin in the frame.
-pub(crate) fn header(h: &Header, a: Access, f: &mut dyn FnMut(Slot, Access)) {
-    h.fields.iter().for_each(|x| field(*x, a, f));
-    varbit(h, a, f);
-    f(h.origin, a);
-}
+    /// All slots of a header except its validity.
+    fn contents(&mut self, header: &Header, access: Access) {
+        self.slots(header.content_slots(), access);
+    }
 
-fn key_part(k: &KeyPart, f: &mut dyn FnMut(Slot, Access)) {
-    k.valid.iter().for_each(|v| f(*v, Read));
-    f(k.slot, Read);
-    if k.width > 64 {
-        f(k.slot + 1, Read);
+    /// The validity of the other members of a header's union, which is cleared when this header becomes valid.
+    fn rest_of_union(&mut self, header: &Header) {
+        self.slots(header.others.iter().copied(), MayWrite);
+    }
+
+    /// Fields of the standard metadata, which have one slot each.
+    fn metadata(&mut self, fields: impl IntoIterator<Item = Field>, access: Access) {
+        self.slots(fields.into_iter().map(|field| field.slot), access);
+    }
+
+    fn field(&mut self, field: Field, access: Access) {
+        self.slots(field.slots(), access);
+    }
+
+    fn slots(&mut self, slots: impl IntoIterator<Item = Slot>, access: Access) {
+        slots.into_iter().for_each(|slot| self.slot(slot, access));
+    }
+
+    fn slot(&mut self, slot: Slot, access: Access) {
+        (self.visit)(slot, access);
     }
 }

@@ -1,63 +1,56 @@
-//! Known slot values at a code position, and their consequences (constant folding).
+//! Constant folding: what follows for an instruction if the values of some slots are known. The optimizer uses it at
+//! load, and the translation of hot paths later.
+//!
+//! Each function takes `known`, which returns a slot's value if the caller knows it. In an instruction, `d` is the
+//! destination slot, `a` and `b` are the slots of the operands, `k` is a constant, and `w` is the result's width.
 
-use super::layout::Slot;
-use super::ops::{Cc, Op};
-use std::collections::BTreeMap;
+use crate::layout::Slot;
+use crate::ops::{Cc, Op};
 
-/// Slots with known values, except for slots of constants.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct KnownValues(pub BTreeMap<Slot, u64>);
+/// A slot and the value that it is known to have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlotValue {
+    pub slot: Slot,
+    pub value: u64,
+}
 
 /// The predicted result of a branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BranchPrediction {
     Taken,
-    Passed,
-    Open,
+    NotTaken,
+    /// An operand is not known, or the instruction is no conditional branch.
+    Unknown,
 }
 
-fn cut(w: u8) -> u64 {
-    u64::MAX >> (64 - w)
+/// What the code after a branch knows, on each side, that the code before it did not.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ImpliedValues {
+    pub if_taken: Option<SlotValue>,
+    pub if_not_taken: Option<SlotValue>,
 }
 
-/// Constant folding: the destination and the value that an instruction writes, if `get` has its operands.
-pub(crate) fn fold(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> Option<(Slot, u64)> {
-    let two = |a: Slot, b: Slot| Some((get(a)?, get(b)?));
-    Some(match *op {
-        Op::Mov { d, a, w } => (d, get(a)? & cut(w)),
-        Op::Copy { d, a } => (d, get(a)?),
-        Op::Not { d, a, w } => (d, !get(a)? & cut(w)),
-        Op::Add { d, a, b, w } => {
-            let (a, b) = two(a, b)?;
-            (d, a.wrapping_add(b) & cut(w))
-        }
-        Op::Sub { d, a, b, w } => {
-            let (a, b) = two(a, b)?;
-            (d, a.wrapping_sub(b) & cut(w))
-        }
-        Op::And { d, a, b, w } => {
-            let (a, b) = two(a, b)?;
-            (d, a & b & cut(w))
-        }
-        Op::Or { d, a, b, w } => {
-            let (a, b) = two(a, b)?;
-            (d, (a | b) & cut(w))
-        }
-        Op::Xor { d, a, b, w } => {
-            let (a, b) = two(a, b)?;
-            (d, (a ^ b) & cut(w))
-        }
-        Op::ShlI { d, a, k, w } => (d, get(a)?.checked_shl(u32::from(k)).unwrap_or(0) & cut(w)),
-        Op::ShrI { d, a, k, w } => (d, get(a)?.checked_shr(u32::from(k)).unwrap_or(0) & cut(w)),
-        Op::Set { d, a, b, cc } => {
-            let (a, b) = two(a, b)?;
-            (d, u64::from(cc.holds(a, b)))
-        }
+/// The result of a frequent arithmetic instruction, if its operands are known.
+pub(crate) fn fold(op: &Op, known: &impl Fn(Slot) -> Option<u64>) -> Option<SlotValue> {
+    let (slot, value, width) = match *op {
+        Op::Mov { d, a, w } => (d, known(a)?, w),
+        Op::Copy { d, a } => (d, known(a)?, 64),
+        Op::Not { d, a, w } => (d, !known(a)?, w),
+        Op::Add { d, a, b, w } => (d, known(a)?.wrapping_add(known(b)?), w),
+        Op::Sub { d, a, b, w } => (d, known(a)?.wrapping_sub(known(b)?), w),
+        Op::And { d, a, b, w } => (d, known(a)? & known(b)?, w),
+        Op::Or { d, a, b, w } => (d, known(a)? | known(b)?, w),
+        Op::Xor { d, a, b, w } => (d, known(a)? ^ known(b)?, w),
+        Op::ShlI { d, a, k, w } => (d, known(a)?.checked_shl(u32::from(k)).unwrap_or(0), w),
+        Op::ShrI { d, a, k, w } => (d, known(a)?.checked_shr(u32::from(k)).unwrap_or(0), w),
+        Op::Set { d, a, b, cc } => (d, u64::from(cc.holds(known(a)?, known(b)?)), 64),
         _ => return None,
-    })
+    };
+    let mask = u64::MAX >> (64 - width);
+    Some(SlotValue { slot, value: value & mask })
 }
 
-/// The comparison of a branch, and its operands. A second operand of `None` is 0.
+/// The comparison of a conditional branch, and its left and right operands. A right operand of `None` is 0.
 pub(crate) fn condition(op: &Op) -> Option<(Cc, Slot, Option<Slot>)> {
     Some(match *op {
         Op::BrZ { a, .. } => (Cc::Eq, a, None),
@@ -73,34 +66,37 @@ pub(crate) fn condition(op: &Op) -> Option<(Cc, Slot, Option<Slot>)> {
 }
 
 /// Predicts a branch from its known operands.
-pub(crate) fn predict_branch(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> BranchPrediction {
-    let Some((cc, a, b)) = condition(op) else { return BranchPrediction::Open };
-    match (get(a), b.map_or(Some(0), get)) {
-        (Some(a), Some(b)) if cc.holds(a, b) => BranchPrediction::Taken,
-        (Some(_), Some(_)) => BranchPrediction::Passed,
-        _ => BranchPrediction::Open,
+pub(crate) fn predict_branch(op: &Op, known: &impl Fn(Slot) -> Option<u64>) -> BranchPrediction {
+    let Some((cc, left, right)) = condition(op) else { return BranchPrediction::Unknown };
+    match (known(left), right.map_or(Some(0), known)) {
+        (Some(left), Some(right)) if cc.holds(left, right) => BranchPrediction::Taken,
+        (Some(_), Some(_)) => BranchPrediction::NotTaken,
+        _ => BranchPrediction::Unknown,
     }
 }
 
-/// The slot value that follows from a branch being `taken` or not.
-pub(crate) fn implied_value(
-    op: &Op,
-    taken: bool,
-    get: &impl Fn(Slot) -> Option<u64>,
-    one_bit: bool,
-) -> Option<(Slot, u64)> {
-    let (cc, a, b) = condition(op)?;
-    let (known_a, known_b) = (get(a), b.map_or(Some(0), get));
-    let equal = match cc {
-        Cc::Eq => taken,
-        Cc::Ne => !taken,
-        _ => return None,
-    };
-    match (known_a, known_b) {
-        (None, Some(v)) if equal => Some((a, v)),
-        (Some(v), None) if equal => b.map(|b| (b, v)),
-        // A bit that is not 0 is 1, and vice versa.
-        (None, Some(v)) if one_bit && v <= 1 => Some((a, 1 - v)),
-        _ => None,
+/// The values that follow from a test for equality of which one operand is known. `left_is_one_bit` says that the left
+/// operand can only be 0 or 1.
+pub(crate) fn implied_values(op: &Op, known: &impl Fn(Slot) -> Option<u64>, left_is_one_bit: bool) -> ImpliedValues {
+    let Some((cc, left, right)) = condition(op) else { return ImpliedValues::default() };
+
+    let mut if_equal = None;
+    let mut if_different = None;
+    match (known(left), right.map_or(Some(0), known)) {
+        (None, Some(value)) => {
+            if_equal = Some(SlotValue { slot: left, value });
+            // A bit that is not 0 is 1, and vice versa.
+            if left_is_one_bit && value <= 1 {
+                if_different = Some(SlotValue { slot: left, value: 1 - value });
+            }
+        }
+        (Some(value), None) => if_equal = right.map(|slot| SlotValue { slot, value }),
+        _ => {}
+    }
+
+    match cc {
+        Cc::Eq => ImpliedValues { if_taken: if_equal, if_not_taken: if_different },
+        Cc::Ne => ImpliedValues { if_taken: if_different, if_not_taken: if_equal },
+        _ => ImpliedValues::default(),
     }
 }

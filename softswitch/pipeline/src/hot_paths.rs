@@ -6,11 +6,15 @@
 //!                    ▲                       │ a sample of these packets: dry run in the interpreter
 //!                    └── compiler thread ◀───┘ a path that was seen twice
 //! ```
+//!
+//! The general code is the machine code that runs any packet. Workers report their samples with
+//! [`Program::note_path`], and fetch new code when [`HotPaths::version`] has changed.
 
 use super::machine_code::HotCode;
 use super::ops::Op;
 use super::program::Program;
-use parking_lot::Mutex;
+use super::{folding, native};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -19,16 +23,16 @@ use std::time::Duration;
 
 /// Maximum hot paths of a program. A further one replaces the oldest, which returns if it is still hot.
 const MAX_PATHS: usize = 32;
-/// Number of paths from which a pause follows each compilation. Each translates all paths again, which would take a
-/// processor from the packets for seconds while their paths are found one by one.
+/// From this number of paths on, a pause follows each compilation. A compilation translates all paths again, so without
+/// pauses it would take a CPU from the packets for seconds while their paths are found one by one.
 const MANY_PATHS: usize = 8;
 /// The pause doubles from the first value to the second. Mixed traffic finds further paths for ever, and a compilation of
-/// the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a processor for hardly any gain.
+/// the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a CPU for hardly any gain.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum instructions of a path.
 pub(crate) const MAX_PATH_LENGTH: usize = 4096;
-/// Maximum paths that were seen once. All are forgotten then.
+/// Maximum paths that were seen once. When there are more, all are forgotten.
 const MAX_CANDIDATES: usize = 1024;
 
 /// The positions of a packet's instructions, in order.
@@ -44,6 +48,7 @@ pub(crate) struct HotPaths {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The hot paths, the oldest first.
     paths: VecDeque<Path>,
     /// Hashes of the paths that were seen once.
     candidates: HashSet<u64>,
@@ -56,6 +61,7 @@ struct State {
 }
 
 impl HotPaths {
+    /// A number that changes whenever there is new code. Reading it takes no lock.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
@@ -69,6 +75,19 @@ impl HotPaths {
 }
 
 impl State {
+    /// Notes a sample of a path that is not hot yet. The second sample makes it hot.
+    fn note_sample(&mut self, path: &[u32]) {
+        let hash = self.hasher.hash_one(path);
+        let was_seen_before = self.candidates.remove(&hash);
+        if was_seen_before {
+            self.add(path);
+        } else if self.candidates.len() < MAX_CANDIDATES {
+            self.candidates.insert(hash);
+        } else {
+            self.candidates.clear();
+        }
+    }
+
     fn add(&mut self, path: &[u32]) {
         if self.paths.len() == MAX_PATHS {
             self.paths.pop_front();
@@ -90,20 +109,25 @@ impl Program {
     /// Whether an instruction may be on a hot path. A packet that leaves the path starts again, so the instruction must
     /// have no effects, or only such that can wait until the end. A meter's cannot, because its colour decides the path.
     pub(crate) fn may_be_hot(&self, op: &Op) -> bool {
-        let is_pure = |calc: u16| !self.calcs[usize::from(calc)].algo.has_state();
+        let is_stateless = |calc: u16| !self.calcs[usize::from(calc)].algo.has_state();
         match *op {
-            Op::Apply { t, .. } => {
-                self.steps.table(t.into()).is_some() && self.tables[usize::from(t)].direct_meter.is_none()
+            Op::Apply { t: table, .. } => {
+                let is_in_flow_cache = self.steps.table(table.into()).is_some();
+                is_in_flow_cache && self.tables[usize::from(table)].direct_meter.is_none()
             }
-            Op::Hash { ix } => is_pure(self.hashes[usize::from(ix)].calc),
-            Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => is_pure(self.checksums[usize::from(ix)].calc),
+            Op::Hash { ix } => is_stateless(self.hashes[usize::from(ix)].calc),
+            Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => is_stateless(self.checksums[usize::from(ix)].calc),
+            // The positions of headers must be constants on a hot path, so their lengths must be, too.
             Op::Extract { h, .. } | Op::AddHeader { h } | Op::RemoveHeader { h } | Op::CopyHeader { d: h, .. } => {
                 self.headers[usize::from(h)].varbit.is_none()
             }
             Op::RegRead { reg, .. } | Op::RegWrite { reg, .. } => self.registers[usize::from(reg)].is_narrow(),
             Op::Jmp { .. } | Op::Select { .. } | Op::Lookahead { .. } | Op::Count { .. } | Op::Mark { .. } => true,
             Op::ToIngress | Op::ToEgress | Op::Leave | Op::End => true,
-            _ => op.is_pure() || super::folding::condition(op).is_some(),
+            _ => {
+                let is_conditional_branch = folding::condition(op).is_some();
+                op.is_pure() || is_conditional_branch
+            }
         }
     }
 
@@ -114,14 +138,8 @@ impl Program {
         if state.paths.iter().any(|known| **known == *path) {
             return false;
         }
-        let hash = state.hasher.hash_one(path);
-        if state.candidates.remove(&hash) {
-            state.add(path);
-        } else if state.candidates.len() < MAX_CANDIDATES {
-            state.candidates.insert(hash);
-        } else {
-            state.candidates.clear();
-        }
+        state.note_sample(path);
+
         if state.is_outdated && !state.is_compiling {
             // Packets must not wait for a compilation. Without a thread they stay slower.
             let program = Arc::clone(self);
@@ -134,14 +152,15 @@ impl Program {
     /// Compiles the paths until the code has all of them.
     fn compile_hot_paths(&self) {
         let mut state = self.hot_paths.state.lock();
-        while std::mem::take(&mut state.is_outdated) {
+        while state.is_outdated {
+            state.is_outdated = false;
             let paths: Vec<Path> = state.paths.iter().cloned().collect();
-            let code = parking_lot::MutexGuard::unlocked(&mut state, || super::native::hot_code(self, &paths));
+            let code = MutexGuard::unlocked(&mut state, || native::hot_code(self, &paths));
             state.code = code.map(Arc::new);
             self.hot_paths.version.fetch_add(1, Ordering::Release);
 
             let pause = state.next_pause(paths.len());
-            parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
+            MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
         }
         state.is_compiling = false;
     }

@@ -1,25 +1,30 @@
-//! The storage of headers and fields: each is a range of slots in one flat array of `u64`.
+//! The storage of headers and fields. The compiler lays them out, and the interpreter and machine code follow it.
+//!
+//! All data of a packet is in one flat array of `u64`, whose elements are called *slots*:
+//!
+//! ```text
+//!   │ valid │ origin │ field │ field … │ valid │ origin │ field … │ … │ parameters, constants, temporaries │
+//!   └─────────── one header ───────────┴───── the next header ────┘
+//! ```
 //!
 //! A field has a slot for each 64 bits, low word first. Signed fields are kept sign-extended. A varbit is stored as the
 //! position of its contents in the frame and their length, because a program can move and compare varbits but not
 //! compute them. The slots of all fields and validity bits come first. They are 0 when a packet starts.
 
+mod headers;
 mod stacks;
 
-use super::error::LoadError;
-use super::json;
-use super::numbers::MAX_WIDTH;
-use serde_json::Value;
-use stacks::StackNames;
 use std::collections::{HashMap, HashSet};
 
-pub(crate) use stacks::Stack;
+pub(crate) use self::stacks::Stack;
+use self::stacks::StackNames;
+use crate::error::LoadError;
 
 /// Index of a slot.
 pub(crate) type Slot = u16;
 
-/// Maximum length of a header with a varbit.
-const MAX_VARBIT_BYTES: u64 = 65_535;
+/// The name under which the JSON refers to a header's validity as a field.
+pub(crate) const VALIDITY_FIELD: &str = "$valid$";
 /// Maximum slots of a program, because slots are numbered in 16 bits.
 pub(crate) const MAX_SLOTS: usize = u16::MAX as usize;
 
@@ -42,17 +47,28 @@ pub(crate) struct Field {
 }
 
 impl Field {
-    /// Whether the field has at least two slots.
+    /// An unsigned value that is in no header, such as a temporary.
+    pub(crate) fn standalone(slot: Slot, width: u32) -> Self {
+        Self { slot, width, signed: false, valid: None, bit_offset: 0 }
+    }
+
+    /// Whether the field has more than 64 bits, and so two slots or more.
     pub(crate) fn needs_two_slots(&self) -> bool {
         self.width > 64
     }
+
+    /// Whether the field is unsigned and has 1 to 64 bits, so that a write is a mask and a store.
+    pub(crate) fn is_unsigned_word(&self) -> bool {
+        !self.signed && (1..=64).contains(&self.width)
+    }
+
     /// The slots, low word first.
     pub(crate) fn slots(&self) -> std::ops::Range<Slot> {
         self.slot..self.slot + words(self.width)
     }
 }
 
-/// A named value of the packet.
+/// A value of the packet with its name, for traces.
 #[derive(Debug, Clone)]
 pub(crate) struct Named {
     pub name: String,
@@ -63,8 +79,11 @@ pub(crate) struct Named {
 /// A header or metadata structure.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Header {
+    /// Index among the JSON's header types.
     pub type_id: usize,
+    /// Whether this is metadata, which is never parsed or emitted.
     pub metadata: bool,
+    /// Holds 1 while the header is valid.
     pub valid: Slot,
     /// Bytes of all fields except the varbit.
     pub bytes: u32,
@@ -96,16 +115,26 @@ pub(crate) struct Varbit {
 
 impl Header {
     /// Maximum length of the header in bytes.
-    pub(crate) fn most_bytes(&self) -> usize {
-        (self.bytes + self.varbit.map_or(0, |v| v.max_bits / 8)) as usize
+    pub(crate) fn longest_bytes(&self) -> usize {
+        (self.bytes + self.varbit.map_or(0, |varbit| varbit.max_bits / 8)) as usize
+    }
+
+    /// All slots except the validity: those of the fields, of the varbit, and the origin.
+    pub(crate) fn content_slots(&self) -> impl Iterator<Item = Slot> {
+        self.fields.iter().flat_map(Field::slots).chain(self.varbit_slots()).chain([self.origin])
+    }
+
+    /// The two slots of the varbit, if the header has one.
+    pub(crate) fn varbit_slots(&self) -> impl Iterator<Item = Slot> {
+        self.varbit.into_iter().flat_map(|varbit| [varbit.at, varbit.bits])
     }
 
     /// The part with this number. Fields of 0 bits are not counted; the varbit is.
-    pub(crate) fn part_by_number(&self, n: usize) -> Option<Part> {
+    pub(crate) fn part_by_number(&self, number: usize) -> Option<Part> {
         match self.varbit {
-            Some(v) if n == v.before => Some(Part::Varbit(v)),
-            Some(v) if n > v.before => self.fields.get(n - 1).map(|f| Part::Field(*f)),
-            _ => self.fields.get(n).map(|f| Part::Field(*f)),
+            Some(varbit) if number == varbit.before => Some(Part::Varbit(varbit)),
+            Some(varbit) if number > varbit.before => self.fields.get(number - 1).copied().map(Part::Field),
+            _ => self.fields.get(number).copied().map(Part::Field),
         }
     }
 }
@@ -121,7 +150,7 @@ pub(crate) enum Part {
 /// written patched in.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PartialHeader {
-    /// Fields that the program reads, or that share a word with a written one.
+    /// The fields that the program reads or writes. Only these are extracted.
     pub read: Box<[Window]>,
     /// Words with fields that the program writes.
     pub patches: Box<[Patch]>,
@@ -140,6 +169,7 @@ pub(crate) struct Window {
 /// Eight bytes of a header of which some bits come from fields.
 #[derive(Debug, Clone)]
 pub(crate) struct Patch {
+    /// Position of the first of the eight bytes in the header.
     pub at: u16,
     /// Mask of the bits that stay as received.
     pub keep: u64,
@@ -147,170 +177,81 @@ pub(crate) struct Patch {
     pub fields: Box<[(Slot, u64, u8)]>,
 }
 
-/// All headers of a program.
+/// All headers of a program, and the slots that are allocated so far. Only the compiler uses it.
+///
+/// The methods that can fail take `context`, the name of the JSON's object that an error is reported for.
 #[derive(Debug, Default)]
 pub(crate) struct Layout {
     pub headers: Vec<Header>,
     pub stacks: Vec<Stack>,
-    pub groups: StackNames,
     /// First slots of saturating fields.
     pub saturating: HashSet<Slot>,
     /// Number of slots used so far.
     pub slots: usize,
-    by_name: HashMap<String, usize>,
+    stack_names: StackNames,
+    headers_by_name: HashMap<String, usize>,
+    /// The index of each header, by its `id` in the JSON.
+    headers_by_id: HashMap<u64, usize>,
     /// The header of each varbit, by header and field name.
     varbits: HashMap<(String, String), usize>,
+    /// Each field, by header and field name.
     fields: HashMap<(String, String), Field>,
     /// Number of a field in its header type, by type id and name.
-    numbers: HashMap<(usize, String), usize>,
-    /// Numbers of the fields of 0 bits, by header type.
-    bitless: HashMap<usize, Vec<usize>>,
+    field_numbers: HashMap<(usize, String), usize>,
+    /// Numbers of the fields of 0 bits, by type id.
+    zero_width_fields: HashMap<usize, Vec<usize>>,
 }
 
 impl Layout {
-    /// Reads `header_types`, `headers` and `field_aliases`.
-    pub(crate) fn read(root: &Value) -> Result<Self, LoadError> {
-        let mut types = HashMap::new();
-        for (ix, t) in json::list(root, "header_types", "program")?.iter().enumerate() {
-            let name = json::text(t, "name", "header type")?;
-            types.insert(name, (ix, t));
+    /// Allocates `count` consecutive slots, and returns the first.
+    pub(crate) fn alloc(&mut self, count: usize, context: &str) -> Result<Slot, LoadError> {
+        let first = self.slots;
+        if first + count > MAX_SLOTS {
+            return Err(LoadError::unsupported(format!("a program that needs more than {MAX_SLOTS} slots"), context));
         }
-        let mut out = Self::default();
-        for h in json::list(root, "headers", "program")? {
-            let name = json::text(h, "name", "header")?;
-            let ctx = format!("header {name}");
-            let tname = json::text(h, "header_type", &ctx)?;
-            let (type_id, t) = *types.get(tname).ok_or_else(|| LoadError::unknown("header type", tname, &ctx))?;
-            out.add_header(name, type_id, t, json::flag(h, "metadata"), &ctx)?;
-            if let Some(id) = h.get("id").and_then(Value::as_u64) {
-                out.groups.header_ids.insert(id, out.headers.len() - 1);
-            }
-        }
-        out.read_groups(root)?;
-        for alias in json::list_or_empty(root, "field_aliases", "program")? {
-            let ctx = "field_aliases";
-            let [from, to] = json::as_list(alias, "alias", ctx)? else {
-                return Err(LoadError::invalid("expected [name, [header, field]]", ctx));
-            };
-            let from = json::as_text(from, "alias", ctx)?;
-            let (h, f) = json::pair(to, ctx)?;
-            let field = out.field(h, f, ctx)?;
-            let (ah, af) = from.split_once('.').ok_or_else(|| LoadError::invalid("an alias without a dot", ctx))?;
-            out.fields.insert((ah.to_owned(), af.to_owned()), field);
-        }
-        Ok(out)
+        self.slots += count;
+        Ok(first as Slot)
     }
 
-    fn add_header(
-        &mut self,
-        name: &str,
-        type_id: usize,
-        t: &Value,
-        metadata: bool,
-        ctx: &str,
-    ) -> Result<(), LoadError> {
-        let (valid, origin) = (self.alloc(1, ctx)?, self.alloc(1, ctx)?);
-        let mut fields = Vec::new();
-        let mut bits = 0u32;
-        let mut varbit = None;
-        let mut bitless = Vec::new();
-        for (number, f) in json::list(t, "fields", ctx)?.iter().enumerate() {
-            let f = json::as_list(f, "field", ctx)?;
-            let (Some(fname), Some(width)) = (f.first(), f.get(1)) else {
-                return Err(LoadError::invalid("expected a field as [name, width, signed]", ctx));
-            };
-            let fname = json::as_text(fname, "field name", ctx)?;
-            self.numbers.insert((type_id, fname.to_owned()), number);
-            if width.as_str() == Some("*") {
-                if varbit.is_some() || t.get("length_exp").is_some_and(|v| !v.is_null()) {
-                    let what = format!("{fname}: a second varbit, or a varbit with a computed length");
-                    return Err(LoadError::unsupported(what, ctx));
-                }
-                let (at, len) = (self.alloc(1, ctx)?, self.alloc(1, ctx)?);
-                let max_bytes = t.get("max_length").and_then(Value::as_u64).unwrap_or(0).min(MAX_VARBIT_BYTES) as u32;
-                varbit = Some(Varbit { at, bits: len, before: fields.len(), max_bits: 0, max_bytes });
-                self.varbits.insert((name.to_owned(), fname.to_owned()), self.headers.len());
-                continue;
-            }
-            let Some(width) = width.as_u64() else {
-                return Err(LoadError::invalid(format!("the width of {fname} is not a number"), ctx));
-            };
-            if width > u64::from(MAX_WIDTH) {
-                return Err(LoadError::unsupported(
-                    format!("field {fname} of {width} bits (at most {MAX_WIDTH})"),
-                    ctx,
-                ));
-            }
-            let width = width as u32;
-            let field = Field {
-                slot: self.alloc(usize::from(words(width).max(1)), ctx)?,
-                width,
-                signed: width > 0 && f.get(2).and_then(Value::as_bool).unwrap_or(false),
-                valid: (!metadata).then_some(valid),
-                bit_offset: bits,
-            };
-            self.fields.insert((name.to_owned(), fname.to_owned()), field);
-            if width == 0 {
-                bitless.push(number);
-                continue;
-            }
-            bits += width;
-            fields.push(field);
-            if f.get(3).and_then(Value::as_bool).unwrap_or(false) {
-                self.saturating.insert(field.slot);
-            }
-        }
-        self.bitless.insert(type_id, bitless);
-        if !metadata && !bits.is_multiple_of(8) {
-            return Err(LoadError::invalid(format!("its {bits} bits are not a whole number of bytes"), ctx));
-        }
-        let validity = Field { slot: valid, width: 1, signed: false, valid: None, bit_offset: 0 };
-        self.fields.insert((name.to_owned(), "$valid$".to_owned()), validity);
-        self.by_name.insert(name.to_owned(), self.headers.len());
-        if let Some(v) = &mut varbit {
-            let most = if v.max_bytes == 0 { MAX_VARBIT_BYTES as u32 } else { v.max_bytes };
-            v.max_bits = most.saturating_sub(bits / 8) * 8;
-        }
-        let bytes = bits / 8;
-        self.headers.push(Header { type_id, metadata, valid, bytes, fields, origin, varbit, ..Header::default() });
-        Ok(())
-    }
-
-    /// Allocates `n` consecutive slots.
-    pub(crate) fn alloc(&mut self, n: usize, ctx: &str) -> Result<Slot, LoadError> {
-        let at = self.slots;
-        if at + n > MAX_SLOTS {
-            return Err(LoadError::unsupported(format!("a program that needs more than {MAX_SLOTS} slots"), ctx));
-        }
-        self.slots += n;
-        Ok(at as Slot)
+    /// Allocates the slots of a field or parameter. One of 0 bits gets a slot, too.
+    pub(crate) fn alloc_bits(&mut self, width: u32, context: &str) -> Result<Slot, LoadError> {
+        self.alloc(usize::from(words(width).max(1)), context)
     }
 
     /// The field `header.field` (or an alias).
-    pub(crate) fn field(&self, header: &str, field: &str, ctx: &str) -> Result<Field, LoadError> {
-        self.find(header, field).ok_or_else(|| LoadError::unknown("field", format!("{header}.{field}"), ctx))
+    pub(crate) fn field(&self, header: &str, field: &str, context: &str) -> Result<Field, LoadError> {
+        self.find_field(header, field).ok_or_else(|| LoadError::unknown("field", format!("{header}.{field}"), context))
     }
 
     /// As [`field`](Self::field), for optional fields.
-    pub(crate) fn find(&self, header: &str, field: &str) -> Option<Field> {
+    pub(crate) fn find_field(&self, header: &str, field: &str) -> Option<Field> {
         self.fields.get(&(header.to_owned(), field.to_owned())).copied()
     }
 
-    /// The number of field `number` of a header type when fields of 0 bits are not counted; `None` if it has 0 bits
-    /// itself.
-    pub(crate) fn number_without_bitless(&self, type_id: usize, number: usize) -> Option<usize> {
-        let bitless = self.bitless.get(&type_id).map_or(&[][..], Vec::as_slice);
-        (!bitless.contains(&number)).then(|| number - bitless.iter().filter(|n| **n < number).count())
+    /// The number of a field in its header's type, as the JSON counts: with the varbit and the fields of 0 bits.
+    pub(crate) fn field_number(&self, header: usize, field: &str, context: &str) -> Result<usize, LoadError> {
+        let number = self.field_numbers.get(&(self.headers[header].type_id, field.to_owned()));
+        number.copied().ok_or_else(|| LoadError::unknown("field", field, context))
     }
 
-    /// Every field and validity bit with its name.
+    /// Converts a [`field_number`](Self::field_number) to the number for [`Header::part_by_number`]. `None` for a field
+    /// of 0 bits, which is no part.
+    pub(crate) fn part_number(&self, type_id: usize, field_number: usize) -> Option<usize> {
+        let zero_width = self.zero_width_fields.get(&type_id).map_or(&[][..], Vec::as_slice);
+        if zero_width.contains(&field_number) {
+            return None;
+        }
+        let skipped = zero_width.iter().filter(|number| **number < field_number).count();
+        Some(field_number - skipped)
+    }
+
+    /// Every field and validity bit with its name, in no particular order.
     pub(crate) fn names(&self) -> Vec<Named> {
-        let named = |((header, field), f): (&(String, String), &Field)| Named {
-            name: format!("{header}.{field}"),
-            slot: f.slot,
-            width: f.width,
-        };
-        self.fields.iter().map(named).collect()
+        let mut names = Vec::new();
+        for ((header_name, field_name), field) in &self.fields {
+            names.push(Named { name: format!("{header_name}.{field_name}"), slot: field.slot, width: field.width });
+        }
+        names
     }
 
     /// The index of the header with the varbit `header.field`, if that is a varbit.
@@ -319,7 +260,7 @@ impl Layout {
     }
 
     /// The index of the header `name`.
-    pub(crate) fn header(&self, name: &str, ctx: &str) -> Result<usize, LoadError> {
-        self.by_name.get(name).copied().ok_or_else(|| LoadError::unknown("header", name, ctx))
+    pub(crate) fn header(&self, name: &str, context: &str) -> Result<usize, LoadError> {
+        self.headers_by_name.get(name).copied().ok_or_else(|| LoadError::unknown("header", name, context))
     }
 }

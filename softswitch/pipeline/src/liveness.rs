@@ -1,9 +1,12 @@
-//! Liveness analysis: which slots are still read after each instruction.
+//! Liveness analysis. A slot (one of the 64-bit words that hold a packet's fields) is *live* at a position of the code
+//! if some path from there reads it before writing it.
+//!
+//! The optimizer removes instructions whose results are not live, and machine code does not initialise such slots.
 
-use super::effects::Access;
-use super::layout::Slot;
-use super::ops::Op;
-use super::program::Program;
+use crate::effects::Access;
+use crate::layout::Slot;
+use crate::ops::Op;
+use crate::program::Program;
 
 /// Maximum size of an analysis (instructions times slots), because it takes memory in proportion.
 pub(crate) const MAX_ANALYSIS: usize = 1 << 28;
@@ -11,7 +14,7 @@ pub(crate) const MAX_ANALYSIS: usize = 1 << 28;
 /// The accesses of an instruction, as [`Program::for_each_access`] reports them.
 pub(crate) type Accesses<'a> = dyn Fn(&Op, &mut dyn FnMut(Slot, Access)) + 'a;
 
-/// A set of the slots below a limit. Other slots are never in it.
+/// A set of the slots below a limit. It has one bit for each, and ignores other slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SlotSet(Box<[u64]>);
 
@@ -21,26 +24,31 @@ impl SlotSet {
         Self(vec![0; slots.div_ceil(64)].into())
     }
 
-    pub(crate) fn contains(&self, s: Slot) -> bool {
-        self.0.get(usize::from(s) / 64).is_some_and(|word| word >> (s % 64) & 1 != 0)
+    /// Whether the slot is in the set.
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
+        self.0.get(usize::from(slot) / 64).is_some_and(|word| word >> (slot % 64) & 1 != 0)
     }
 
-    pub(crate) fn insert(&mut self, s: Slot) {
-        if let Some(word) = self.0.get_mut(usize::from(s) / 64) {
-            *word |= 1 << (s % 64);
+    /// Adds a slot.
+    pub(crate) fn insert(&mut self, slot: Slot) {
+        if let Some(word) = self.0.get_mut(usize::from(slot) / 64) {
+            *word |= 1 << (slot % 64);
         }
     }
 
-    pub(crate) fn remove(&mut self, s: Slot) {
-        if let Some(word) = self.0.get_mut(usize::from(s) / 64) {
-            *word &= !(1 << (s % 64));
+    /// Removes a slot.
+    pub(crate) fn remove(&mut self, slot: Slot) {
+        if let Some(word) = self.0.get_mut(usize::from(slot) / 64) {
+            *word &= !(1 << (slot % 64));
         }
     }
 
+    /// Adds the slots of another set.
     pub(crate) fn insert_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
     }
 
+    /// Removes the slots of another set.
     pub(crate) fn remove_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
     }
@@ -56,11 +64,17 @@ impl SlotSet {
     }
 
     /// The slots in ascending order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.0.iter().enumerate().flat_map(|(n, word)| {
-            let rests = std::iter::successors(Some(*word), |rest| Some(rest & rest.wrapping_sub(1)));
-            rests.take_while(|rest| *rest != 0).map(move |rest| (n * 64) as Slot + rest.trailing_zeros() as Slot)
-        })
+    pub(crate) fn to_vec(&self) -> Vec<Slot> {
+        let mut slots = Vec::new();
+        for (index, word) in self.0.iter().enumerate() {
+            let mut remaining = *word;
+            while remaining != 0 {
+                let bit = remaining.trailing_zeros();
+                slots.push((index * 64) as Slot + bit as Slot);
+                remaining &= !(1 << bit);
+            }
+        }
+        slots
     }
 }
 
@@ -72,86 +86,92 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    pub(crate) fn of(p: &Program) -> Self {
-        Self::by(p, p.slots, &|op, f| p.for_each_access(op, f))
+    /// The liveness of all slots.
+    pub(crate) fn of(program: &Program) -> Self {
+        Self::with_accesses(program, program.slots, &|op, visit| program.for_each_access(op, visit))
     }
 
     /// Strong liveness: [dead](is_dead) instructions read nothing. So one analysis finds whole chains of them.
-    pub(crate) fn strong(p: &Program) -> Self {
-        Self::solve(p, p.slots, &|op, live| {
-            if !is_dead(p, op, live) {
-                step_back(op, live, &|op, f| p.for_each_access(op, f));
+    pub(crate) fn strong(program: &Program) -> Self {
+        Self::solve(program, program.slots, &|op, live| {
+            if !is_dead(program, op, live) {
+                step_back(op, live, &|op, visit| program.for_each_access(op, visit));
             }
         })
     }
 
     /// The liveness of the first `slots` slots, if instructions have these accesses.
-    pub(crate) fn by(p: &Program, slots: usize, accesses: &Accesses<'_>) -> Self {
-        Self::solve(p, slots, &|op, live| step_back(op, live, accesses))
+    pub(crate) fn with_accesses(program: &Program, slots: usize, accesses: &Accesses<'_>) -> Self {
+        Self::solve(program, slots, &|op, live| step_back(op, live, accesses))
     }
 
     /// The fixed point of `transfer`, which turns the live slots after an instruction into those before it.
-    fn solve(p: &Program, slots: usize, transfer: &dyn Fn(&Op, &mut SlotSet)) -> Self {
-        let mut predecessors = vec![Vec::new(); p.code.len()];
-        for pc in 0..p.code.len() {
-            p.successors(pc, &mut |t| predecessors[t as usize].push(pc));
+    fn solve(program: &Program, slots: usize, transfer: &dyn Fn(&Op, &mut SlotSet)) -> Self {
+        let mut predecessors = vec![Vec::new(); program.code.len()];
+        for pc in 0..program.code.len() {
+            program.successors(pc, &mut |successor| predecessors[successor as usize].push(pc));
         }
-        let mut live = Self { slots, before: vec![SlotSet::new(slots); p.code.len()] };
-        let mut is_outdated = vec![true; p.code.len()];
+
+        let mut live = Self { slots, before: vec![SlotSet::new(slots); program.code.len()] };
+        let mut is_outdated = vec![true; program.code.len()];
         // Code mostly goes forward, so the first pass from the end leaves few instructions for later ones.
         while is_outdated.contains(&true) {
-            for pc in (0..p.code.len()).rev() {
+            for pc in (0..program.code.len()).rev() {
                 if !is_outdated[pc] {
                     continue;
                 }
                 is_outdated[pc] = false;
-                let mut row = live.after(p, pc);
-                transfer(&p.code[pc], &mut row);
-                if live.before[pc] != row {
-                    live.before[pc] = row;
-                    predecessors[pc].iter().for_each(|earlier| is_outdated[*earlier] = true);
+
+                let mut live_slots = live.after(program, pc);
+                transfer(&program.code[pc], &mut live_slots);
+                if live.before[pc] != live_slots {
+                    live.before[pc] = live_slots;
+                    for predecessor in &predecessors[pc] {
+                        is_outdated[*predecessor] = true;
+                    }
                 }
             }
         }
         live
     }
 
+    /// The slots that are live before an instruction.
     pub(crate) fn before(&self, pc: u32) -> &SlotSet {
         &self.before[pc as usize]
     }
 
     /// The slots that are live after an instruction, in any of its successors.
-    pub(crate) fn after(&self, p: &Program, pc: usize) -> SlotSet {
-        let mut row: Option<SlotSet> = None;
-        p.successors(pc, &mut |t| match &mut row {
-            Some(row) => row.insert_all(self.before(t)),
-            None => row = Some(self.before(t).clone()),
+    pub(crate) fn after(&self, program: &Program, pc: usize) -> SlotSet {
+        let mut live_slots: Option<SlotSet> = None;
+        program.successors(pc, &mut |successor| match &mut live_slots {
+            Some(live_slots) => live_slots.insert_all(self.before(successor)),
+            None => live_slots = Some(self.before(successor).clone()),
         });
-        row.unwrap_or_else(|| SlotSet::new(self.slots))
+        live_slots.unwrap_or_else(|| SlotSet::new(self.slots))
     }
 }
 
 /// Whether an instruction only writes slots that are not live after it.
-pub(crate) fn is_dead(p: &Program, op: &Op, live_after: &SlotSet) -> bool {
+pub(crate) fn is_dead(program: &Program, op: &Op, live_after: &SlotSet) -> bool {
     if !op.is_pure() {
         return false;
     }
     let mut is_needed = false;
-    p.for_each_access(op, &mut |s, access| is_needed |= access != Access::Read && live_after.contains(s));
+    program.for_each_write(op, &mut |slot| is_needed |= live_after.contains(slot));
     !is_needed
 }
 
 /// Turns the live slots after an instruction into those before it.
 fn step_back(op: &Op, live: &mut SlotSet, accesses: &Accesses<'_>) {
     // Writes first, because an instruction reads its operands before it writes.
-    accesses(op, &mut |s, access| {
+    accesses(op, &mut |slot, access| {
         if access == Access::Write {
-            live.remove(s);
+            live.remove(slot);
         }
     });
-    accesses(op, &mut |s, access| {
+    accesses(op, &mut |slot, access| {
         if access == Access::Read {
-            live.insert(s);
+            live.insert(slot);
         }
     });
 }

@@ -1,4 +1,9 @@
-//! The machine code of a program and the memory that holds it. [`native`](super::native) generates it.
+//! The machine code of a program and the memory that holds it. [`native`](super::native) generates it, and the
+//! workers call it through the wrappers here.
+//!
+//! A packet first tries the [`HotCode`], which knows only the frequent paths. If it takes another path, the
+//! [`MachineCode`] runs it from its start. Both get the interpreter's `Machine`, the *slots* (the 64-bit words that hold
+//! the packet's fields), the received frame, and the flow's record in the flow cache.
 
 use super::hot_paths::Path;
 use cranelift_jit::JITModule;
@@ -16,8 +21,9 @@ pub(super) type Emit = unsafe extern "C" fn(*const u64, *const u8, u64, *mut u8)
 /// The machine code of one program.
 #[derive(Debug)]
 pub(crate) struct MachineCode {
+    /// Runs a packet from the parser to the end of egress.
     pub(super) run: Run,
-    /// `None` if an emitted header may have a varbit.
+    /// The deparser. `None` if an emitted header may have a varbit.
     pub(super) emit: Option<Emit>,
     /// Maximum bytes that `emit` writes.
     pub(super) header_bytes: usize,
@@ -38,6 +44,7 @@ pub(super) type RunHot = unsafe extern "C" fn(*mut c_void, *mut u64, *const u8, 
 #[derive(Debug)]
 pub(crate) struct HotCode {
     pub(super) run: RunHot,
+    /// The paths that the code was compiled for.
     pub(crate) paths: Box<[Path]>,
     /// Maximum bytes that `run` writes.
     pub(super) header_bytes: usize,
@@ -65,11 +72,11 @@ impl HotCode {
         let out = out[..self.header_bytes].as_mut_ptr();
         // SAFETY: `out` has room for all headers, and the caller guarantees the other pointers.
         let length = unsafe { (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, out) };
-        (length != MISSED).then_some(length as usize)
+        if length == MISSED { None } else { Some(length as usize) }
     }
 }
 
-/// The owner of the memory of generated code.
+/// The owner of the memory of generated code, which it frees when dropped. The mutex only makes the module `Sync`.
 pub(super) struct CodeMemory(pub Mutex<Option<JITModule>>);
 
 impl std::fmt::Debug for CodeMemory {

@@ -25,8 +25,8 @@ pub(crate) enum Mark {
     Part(String),
     /// A step within a part: an extraction, a primitive.
     Step(String),
-    /// The key of a table lookup.
+    /// The key of a table lookup, with the name and the slots of each of its fields.
     Key { table: usize, parts: Vec<Named> },
-    /// The result of a table lookup.
+    /// The result of a table lookup, with the name of the action and the slots of its arguments.
     Lookup { table: usize, hit: bool, action: Option<String>, args: Vec<Named> },
 }

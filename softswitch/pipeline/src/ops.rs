@@ -1,287 +1,139 @@
-//! The flat program: instructions over slots, and the tables that they refer to by index.
+//! The instructions of a compiled program. `compile` generates them, `exec` interprets them, and `native` translates
+//! them to machine code.
 //!
-//! Narrow instructions operate on one slot (64 bits), `W…` ones on two (128 bits). `w` is a width: the result is
-//! truncated to that many bits, as P4 fields wrap.
+//! All data of a packet is in *slots*: one array of 64-bit words with its fields, temporaries and constants. An
+//! instruction works on one slot, or, if its name begins with `W`, on a *wide* number in two consecutive slots, the low
+//! one first. Operands that do not fit an instruction are in lists of the `Program`.
+//!
+//! | field | meaning |
+//! | --- | --- |
+//! | `d` | the destination slot |
+//! | `a`, `b` | the slots of the operands |
+//! | `w` | a width in bits; the result is truncated to it, as P4 fields wrap |
+//! | `k` | a constant number of bits to shift by |
+//! | `t` | the target of a jump, as an index into the code; in `Apply` and `ApplyVia`, the table |
+//! | `h` | an index into `Program::headers` |
+//! | `ix` | an index into the list that the instruction names |
 
 mod operands;
 
-use super::layout::Slot;
-pub(crate) use operands::{
+pub(crate) use self::operands::{
     ActionTargets, ChecksumOp, HashOp, IndirectRuntime, KeyPart, Lookahead, NarrowSelect, Select, SelectFrom,
     SelectPart, TableAction, TableRuntime,
 };
+use crate::layout::Slot;
 
-/// An instruction. Jump targets are indices into the code.
+/// An instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Op {
-    Mov {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    Add {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Sub {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Mul {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    And {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Or {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Xor {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Not {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    /// A shift by 64 or more gives 0 (or the sign, for `Sar`).
-    Shl {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Shr {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    Sar {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    ShlI {
-        d: Slot,
-        a: Slot,
-        k: u8,
-        w: u8,
-    },
-    ShrI {
-        d: Slot,
-        a: Slot,
-        k: u8,
-        w: u8,
-    },
-    SarI {
-        d: Slot,
-        a: Slot,
-        k: u8,
-        w: u8,
-    },
-    /// Division by 0 gives 0 (BMv2 leaves it undefined).
-    Div {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-    },
-    Rem {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-    },
-    /// Sign-extends the low `w` bits to 64.
-    Sext {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    /// `d = a <cc> b`
-    Set {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        cc: Cc,
-    },
+    /// `d = a`
+    Mov { d: Slot, a: Slot, w: u8 },
+    /// `d = a + b`
+    Add { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a - b`
+    Sub { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a * b`
+    Mul { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a & b`
+    And { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a | b`
+    Or { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a ^ b`
+    Xor { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = !a`, bit by bit.
+    Not { d: Slot, a: Slot, w: u8 },
+    /// `d = a << b`. A shift by 64 or more gives 0.
+    Shl { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a >> b`, unsigned. A shift by 64 or more gives 0.
+    Shr { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a >> b`, signed. A shift by 64 or more leaves only the sign.
+    Sar { d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = a << k`
+    ShlI { d: Slot, a: Slot, k: u8, w: u8 },
+    /// `d = a >> k`, unsigned.
+    ShrI { d: Slot, a: Slot, k: u8, w: u8 },
+    /// `d = a >> k`, signed.
+    SarI { d: Slot, a: Slot, k: u8, w: u8 },
+    /// `d = a / b`, unsigned. Division by 0 gives 0 (BMv2 leaves it undefined).
+    Div { d: Slot, a: Slot, b: Slot },
+    /// `d = a % b`, unsigned. Division by 0 gives 0.
+    Rem { d: Slot, a: Slot, b: Slot },
+    /// Sign-extends the low `w` bits of `a` to 64.
+    Sext { d: Slot, a: Slot, w: u8 },
+    /// `d = 1` if the comparison `cc` of `a` with `b` holds, else `d = 0`.
+    Set { d: Slot, a: Slot, b: Slot, cc: Cc },
 
-    WMov {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    WBin {
-        op: WideOp,
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    /// Shift by the narrow slot `b`.
-    WShift {
-        op: WideShift,
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        w: u8,
-    },
-    WNot {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    WSext {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
-    WSet {
-        d: Slot,
-        a: Slot,
-        b: Slot,
-        cc: Cc,
-    },
-    /// Narrow to wide, unsigned and signed.
-    ZExt {
-        d: Slot,
-        a: Slot,
-    },
-    SExt {
-        d: Slot,
-        a: Slot,
-    },
-    /// Clamps a signed 128-bit value to an unsigned (`w` bits) or signed range.
-    WSat {
-        d: Slot,
-        a: Slot,
-        w: u8,
-        signed: bool,
-    },
+    /// `d = a`
+    WMov { d: Slot, a: Slot, w: u8 },
+    /// `d = a <op> b`
+    WBin { op: WideOp, d: Slot, a: Slot, b: Slot, w: u8 },
+    /// Shifts `a` by the single slot `b`.
+    WShift { op: WideShift, d: Slot, a: Slot, b: Slot, w: u8 },
+    /// `d = !a`, bit by bit.
+    WNot { d: Slot, a: Slot, w: u8 },
+    /// Sign-extends the low `w` bits of `a` to 128.
+    WSext { d: Slot, a: Slot, w: u8 },
+    /// As `Set`, with wide operands. `d` is a single slot.
+    WSet { d: Slot, a: Slot, b: Slot, cc: Cc },
+    /// Extends the unsigned single slot `a` to the wide `d`.
+    ZExt { d: Slot, a: Slot },
+    /// Extends the signed single slot `a` to the wide `d`.
+    SExt { d: Slot, a: Slot },
+    /// Clamps a signed 128-bit value to the range of an unsigned or signed number of `w` bits.
+    WSat { d: Slot, a: Slot, w: u8, signed: bool },
     /// Clamps an unsigned 128-bit value to `w` bits.
-    WSatU {
-        d: Slot,
-        a: Slot,
-        w: u8,
-    },
+    WSatU { d: Slot, a: Slot, w: u8 },
 
-    Jmp {
-        t: u32,
-    },
-    BrZ {
-        a: Slot,
-        t: u32,
-    },
-    BrNz {
-        a: Slot,
-        t: u32,
-    },
-    BrEq {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
-    BrNe {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
-    BrLtU {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
-    BrLeU {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
-    BrLtS {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
-    BrLeS {
-        a: Slot,
-        b: Slot,
-        t: u32,
-    },
+    /// Jumps to `t`.
+    Jmp { t: u32 },
+    /// Jumps if `a == 0`.
+    BrZ { a: Slot, t: u32 },
+    /// Jumps if `a != 0`.
+    BrNz { a: Slot, t: u32 },
+    /// Jumps if `a == b`.
+    BrEq { a: Slot, b: Slot, t: u32 },
+    /// Jumps if `a != b`.
+    BrNe { a: Slot, b: Slot, t: u32 },
+    /// Jumps if `a < b`, unsigned.
+    BrLtU { a: Slot, b: Slot, t: u32 },
+    /// Jumps if `a <= b`, unsigned.
+    BrLeU { a: Slot, b: Slot, t: u32 },
+    /// Jumps if `a < b`, signed.
+    BrLtS { a: Slot, b: Slot, t: u32 },
+    /// Jumps if `a <= b`, signed.
+    BrLeS { a: Slot, b: Slot, t: u32 },
 
-    AddHeader {
-        h: u16,
-    },
-    RemoveHeader {
-        h: u16,
-    },
-    CopyHeader {
-        d: u16,
-        s: u16,
-    },
-    Hash {
-        ix: u16,
-    },
-    Count {
-        counter: u16,
-        index: Slot,
-    },
-    Meter {
-        meter: u16,
-        index: Slot,
-        d: Slot,
-        w: u8,
-    },
-    RegRead {
-        reg: u16,
-        index: Slot,
-        d: Slot,
-    },
-    RegWrite {
-        reg: u16,
-        index: Slot,
-        a: Slot,
-    },
-    Truncate {
-        a: Slot,
-    },
-    Assert {
-        a: Slot,
-    },
+    /// `setValid`: makes an invalid header valid, with all fields 0.
+    AddHeader { h: u16 },
+    /// `setInvalid`
+    RemoveHeader { h: u16 },
+    /// Copies the header with the index `s`, and its validity, to the header with the index `d`.
+    CopyHeader { d: u16, s: u16 },
+    /// Computes `Program::hashes[ix]`.
+    Hash { ix: u16 },
+    /// Counts the packet in a cell of a counter array.
+    Count { counter: u16, index: Slot },
+    /// Meters the packet in a cell of a meter array, and writes its colour to `d`.
+    Meter { meter: u16, index: Slot, d: Slot, w: u8 },
+    /// `d = register[index]`, for a register of at most 64 bits.
+    RegRead { reg: u16, index: Slot, d: Slot },
+    /// `register[index] = a`, for a register of at most 64 bits.
+    RegWrite { reg: u16, index: Slot, a: Slot },
+    /// Limits the sent frame to `a` bytes.
+    Truncate { a: Slot },
+    /// Has the packet dropped after egress if `a` is 0.
+    Assert { a: Slot },
     /// Writes the egress timestamp, once per packet, at its first use.
     EgressClock,
 
-    /// A copy without truncation: the source is known to fit.
-    Copy {
-        d: Slot,
-        a: Slot,
-    },
+    /// `d = a` without truncation: the source is known to fit.
+    Copy { d: Slot, a: Slot },
 
-    /// Looks up a table and jumps to the code of the actionby the [`ActionTargets`].
-    Apply {
-        t: u16,
-        ways: u32,
-    },
-    /// `Apply` for an indirect table: the member or group of the entry is resolved in the table's profile. Its ways
+    /// Looks up the table `t`, and jumps to the code of the action: see `Program::action_targets[ways]`.
+    Apply { t: u16, ways: u32 },
+    /// `Apply` for an indirect table: the member or group of the entry is resolved in the table's profile. Its targets
     /// have one more action, a no-op for empty groups.
-    ApplyVia {
-        t: u16,
-        ways: u32,
-    },
+    ApplyVia { t: u16, ways: u32 },
     /// From the parser and checksum verification to ingress.
     ToIngress,
     /// From ingress to egress; a packet may be dropped here.
@@ -292,82 +144,59 @@ pub(crate) enum Op {
     Leave,
     /// The packet is complete.
     End,
-    /// Reports the packet's position (see `Program::marks`). Does not change the packet.
-    Mark {
-        ix: u32,
-    },
+    /// Reports that the packet has reached `Program::marks[ix]`. Does not change the packet.
+    Mark { ix: u32 },
 
-    /// Clones the received frame to the clone session in its slot. The copies are parsed again, up to `Cloned`. The
-    /// packet continues, but enters egress after them.
+    /// Clones the received frame to the clone session in its request slot (see `RequestSlots`). The copies are parsed
+    /// again, up to `Cloned`. The packet continues, but enters egress after them.
     CloneIngress,
-    /// Sends the sample of the digest in its slot to the control plane.
+    /// Sends the sample of the digest in its request slot to the control plane.
     Learn,
     /// Restarts the packet as received and ends this run of it.
     Resubmit,
     /// Continues at `t` with a copy for each replica of the multicast group. The packet itself ends.
-    Multicast {
-        t: u32,
-    },
+    Multicast { t: u32 },
     /// A copy of `CloneIngress` has been parsed: continues at `t` with a copy for each replica.
-    Cloned {
-        t: u32,
-    },
-    /// Continues at `t` with a copy for each replica of the clone session in its slot. The packet itself continues
-    /// here.
-    CloneEgress {
-        t: u32,
-    },
+    Cloned { t: u32 },
+    /// Continues at `t` with a copy for each replica of the clone session in its request slot. The packet itself
+    /// continues here.
+    CloneEgress { t: u32 },
     /// The packet that `End` produces is parsed again instead of being sent.
     Recirculate,
 
-    /// Parser instructions jump to `t` on failure.
-    Extract {
-        h: u16,
-        t: u32,
-    },
-    Lookahead {
-        ix: u16,
-        t: u32,
-    },
-    /// Skips the number of bits in the slot.
-    Advance {
-        a: Slot,
-        t: u32,
-    },
-    ParseFail {
-        a: Slot,
-        t: u32,
-    },
-    Select {
-        ix: u32,
-    },
-    /// Entry of a parser state.
-    State {
-        t: u32,
-    },
-    /// Compares the checksum `ix` with its field.
-    VerifyChecksum {
-        ix: u16,
-    },
-    UpdateChecksum {
-        ix: u16,
-    },
+    /// Extracts a header of a fixed length. On failure it sets the parser error and jumps to `t`, as the other
+    /// instructions of the parser do.
+    Extract { h: u16, t: u32 },
+    /// Reads `Program::lookaheads[ix]` without consuming it.
+    Lookahead { ix: u16, t: u32 },
+    /// Skips `a` bits.
+    Advance { a: Slot, t: u32 },
+    /// Fails with the parser error `a`.
+    ParseFail { a: Slot, t: u32 },
+    /// Jumps to the first matching case of `Program::selects[ix]`.
+    Select { ix: u32 },
+    /// Counts the entry of a parser state, and fails if the packet has passed too many.
+    State { t: u32 },
+    /// Compares `Program::checksums[ix]` with its field.
+    VerifyChecksum { ix: u16 },
+    /// Writes `Program::checksums[ix]` to its field.
+    UpdateChecksum { ix: u16 },
 
-    /// Evaluates the tree `Program::slow[ix]`.
-    Slow {
-        ix: u32,
-    },
+    /// Evaluates the expression tree `Program::slow[ix]`, for an operation that no other instruction can express.
+    Slow { ix: u32 },
     /// Extracts as described by `Program::slow_extracts[ix]`; jumps to `t` on failure.
-    SlowExtract {
-        ix: u32,
-        t: u32,
-    },
+    SlowExtract { ix: u32, t: u32 },
 }
 
 impl Op {
-    /// The jump target, if the instruction has one (those of `Apply` and `Select` are in `Program::action_targets` and
-    /// `Program::selects`).
-    pub(crate) fn target(&mut self) -> Option<&mut u32> {
+    /// The jump target, if the instruction has one. The targets of `Apply` and `Select` are not in the instruction, but
+    /// in `Program::action_targets` and `Program::selects`.
+    pub(crate) fn jump_target(mut self) -> Option<u32> {
+        self.jump_target_mut().copied()
+    }
+
+    /// As [`jump_target`](Self::jump_target), for changing it.
+    pub(crate) fn jump_target_mut(&mut self) -> Option<&mut u32> {
         match self {
             Self::Jmp { t }
             | Self::BrZ { t, .. }
@@ -428,7 +257,7 @@ impl Op {
     }
 
     /// Whether the instruction never continues with the next one.
-    pub(crate) fn ends(&self) -> bool {
+    pub(crate) fn is_terminator(&self) -> bool {
         matches!(
             self,
             Self::Jmp { .. }
@@ -445,6 +274,7 @@ impl Op {
     }
 }
 
+/// A condition code: the comparison of two numbers. `U` is unsigned, `S` is signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Cc {
     Eq,
@@ -456,6 +286,7 @@ pub(crate) enum Cc {
 }
 
 impl Cc {
+    /// Whether `a` compares with `b` in this way.
     #[inline]
     pub(crate) fn holds(self, a: u64, b: u64) -> bool {
         match self {
@@ -469,6 +300,7 @@ impl Cc {
     }
 }
 
+/// The operator of [`Op::WBin`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WideOp {
     Add,
@@ -481,6 +313,7 @@ pub(crate) enum WideOp {
     Rem,
 }
 
+/// The direction of a shift: left, right with zeros, or right with the sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WideShift {
     Shl,

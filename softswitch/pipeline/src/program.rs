@@ -1,4 +1,7 @@
-//! A compiled program: the output of the compiler.
+//! A compiled program: the output of `compile`, and the input of the interpreter and of the translation to machine code.
+//!
+//! Its core is one list of instructions from parser to deparser. They work on *slots*, the 64-bit words that hold a
+//! packet's fields, and refer to everything else by an index into one of the program's other lists.
 
 use super::calc::Calc;
 use super::entry::{ActionCall, EntrySpec};
@@ -59,7 +62,7 @@ impl StdMeta {
     }
 }
 
-/// `standard_metadata.instance_type` of packets that were not received from a port (v1model's numbers are BMv2's).
+/// The values of `standard_metadata.instance_type`, which tells how a packet came about. The numbers are BMv2's.
 pub(crate) mod instance {
     pub(crate) const NORMAL: u64 = 0;
     pub(crate) const INGRESS_CLONE: u64 = 1;
@@ -87,6 +90,7 @@ pub(crate) struct RequestSlots {
 }
 
 impl RequestSlots {
+    /// The slots that exist.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
         [self.clone, self.learn, self.resubmit, self.recirculate, self.cloned].into_iter().flatten()
     }
@@ -115,11 +119,15 @@ pub struct Program {
     pub(crate) value_sets: Vec<ValueSetInfo>,
     pub(crate) profiles: Vec<ProfileInfo>,
     pub(crate) header_types: Vec<HeaderType>,
+    /// For each table: the parts of its key, and the key's width in bits.
     pub(crate) keys: Vec<(Vec<KeyPart>, u32)>,
+    /// For each table: its default action.
     pub(crate) defaults: Vec<DefaultAction>,
+    /// For each table: the entries that the program gives it.
     pub(crate) const_entries: Vec<Vec<EntrySpec>>,
 
     pub(crate) code: Vec<Op>,
+    /// The instruction at which a received packet starts.
     pub(crate) start: u32,
     /// The instruction at which a packet restarts after `Resubmit` and `Recirculate`. Preserved fields are not 0 then.
     pub(crate) restart: u32,
@@ -133,20 +141,26 @@ pub struct Program {
     /// Headers in the order in which they are emitted.
     pub(crate) deparse: Vec<usize>,
     pub(crate) selects: Vec<Select>,
+    /// The operands of `Apply` and `ApplyVia`. The optimizer may make several for one table.
     pub(crate) action_targets: Vec<ActionTargets>,
     pub(crate) lookaheads: Vec<Lookahead>,
     pub(crate) stacks: Vec<Stack>,
+    /// Operations that are evaluated from their expression trees.
     pub(crate) slow: Vec<Slow>,
     pub(crate) slow_extracts: Vec<SlowExtract>,
+    /// The algorithms and inputs of hashes and checksums.
     pub(crate) calcs: Vec<Calc>,
     pub(crate) calc_names: Vec<String>,
     pub(crate) hashes: Vec<HashOp>,
     pub(crate) checksums: Vec<ChecksumOp>,
+    /// For each table: what a lookup needs at run time.
     pub(crate) table_rt: Vec<TableRuntime>,
+    /// The fields of v1model's standard metadata.
     pub(crate) std: StdMeta,
     pub(crate) errors: ParserErrors,
     /// Number of slots of fields and validity bits. They come first and are 0 when a packet starts.
     pub(crate) field_slots: usize,
+    /// Number of all slots, including parameters, constants and temporaries.
     pub(crate) slots: usize,
     /// 1 after the program has called `exit`.
     pub(crate) exit_slot: Slot,
@@ -160,10 +174,12 @@ pub struct Program {
     pub(crate) consts: Vec<(Slot, u64)>,
     /// The layout of lookups and hashes in the records of the flow cache.
     pub(crate) steps: Steps,
+    /// The machine code, once it exists.
     pub(crate) native: TieredCode,
     pub(crate) hot_paths: HotPaths,
     /// The target that the program was compiled for.
     pub(crate) target: Target,
+    /// The operands of `Mark`, for traces and counts of hits.
     pub(crate) marks: Vec<Mark>,
     /// Values that a trace shows when they change.
     pub(crate) names: Vec<Named>,
@@ -176,40 +192,46 @@ impl Program {
     }
 
     /// The instructions at which packets start or continue, in ascending order.
-    pub(crate) fn entries(&self) -> Vec<u32> {
-        let mut all: Vec<u32> =
-            [self.start, self.restart, self.reparse].into_iter().chain(self.copy_entries()).collect();
-        all.sort_unstable();
-        all.dedup();
-        all
+    pub(crate) fn entry_points(&self) -> Vec<u32> {
+        let mut entry_points = vec![self.start, self.restart, self.reparse];
+        entry_points.extend(self.copy_entry_points());
+        entry_points.sort_unstable();
+        entry_points.dedup();
+        entry_points
     }
 
     /// The instructions at which copies continue, with the slots of their packet. Queued packets continue after a
     /// `ToEgress`, which has no entry point: they are rare, and interpreted.
-    pub(crate) fn copy_entries(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn copy_entry_points(&self) -> impl Iterator<Item = u32> {
         self.code.iter().filter_map(|op| match op {
-            Op::Multicast { t } | Op::Cloned { t } | Op::CloneEgress { t } => Some(*t),
+            Op::Multicast { t: target } | Op::Cloned { t: target } | Op::CloneEgress { t: target } => Some(*target),
             _ => None,
         })
     }
 
     /// Maximum length of all emitted headers.
     pub(crate) fn max_header_bytes(&self) -> usize {
-        self.deparse.iter().map(|h| self.headers[*h].most_bytes()).sum()
+        self.deparse.iter().map(|header| self.headers[*header].longest_bytes()).sum()
     }
 
-    /// Slots that are 0 at `start`: all fields, except for those that the target sets.
+    /// Slots that are 0 at `start`: all fields, except for those that the switch sets.
     pub(crate) fn zero_at_start(&self) -> Vec<Slot> {
-        let set = [self.std.ingress_port, self.std.packet_length, self.std.ingress_ts];
-        (0..self.field_slots as Slot).filter(|s| !set.iter().flatten().any(|f| f.slot == *s)).collect()
+        let set_by_switch = [self.std.ingress_port, self.std.packet_length, self.std.ingress_ts];
+        let is_set = |slot: Slot| set_by_switch.iter().flatten().any(|field| field.slot == slot);
+        (0..self.field_slots as Slot).filter(|slot| !is_set(*slot)).collect()
     }
 
     /// Slots that are 0 at `restart`, where preserved fields may have any value. `None` if no packet restarts.
     pub(crate) fn zero_at_restart(&self) -> Option<Vec<Slot>> {
-        self.requests.resubmit.or(self.requests.recirculate)?;
-        let set = self.field_lists.iter().flatten().chain(&self.std.instance_type);
-        let set: HashSet<Slot> = set.flat_map(Field::slots).collect();
-        Some(self.zero_at_start().into_iter().filter(|s| !set.contains(s)).collect())
+        if self.requests.resubmit.is_none() && self.requests.recirculate.is_none() {
+            return None;
+        }
+
+        let preserved = self.field_lists.iter().flatten();
+        let may_be_set: HashSet<Slot> = preserved.chain(&self.std.instance_type).flat_map(Field::slots).collect();
+        let mut slots = self.zero_at_start();
+        slots.retain(|slot| !may_be_set.contains(slot));
+        Some(slots)
     }
 
     /// The tables, including those that p4c generates from plain statements (they have no key and cannot be changed).
@@ -217,6 +239,7 @@ impl Program {
         &self.tables
     }
 
+    /// The actions, in the order of the JSON.
     pub fn actions(&self) -> &[ActionInfo] {
         &self.actions
     }
@@ -231,6 +254,7 @@ impl Program {
         &self.meters
     }
 
+    /// The register arrays.
     pub fn registers(&self) -> &[RegisterInfo] {
         &self.registers
     }
@@ -245,6 +269,7 @@ impl Program {
         &self.profiles
     }
 
+    /// The types of the headers, without those of metadata.
     pub fn header_types(&self) -> &[HeaderType] {
         &self.header_types
     }
@@ -256,6 +281,6 @@ impl Program {
 
     /// The table of this name.
     pub fn table_by_name(&self, name: &str) -> Option<TableIx> {
-        self.tables.iter().position(|t| t.name == name).map(TableIx)
+        self.tables.iter().position(|table| table.name == name).map(TableIx)
     }
 }

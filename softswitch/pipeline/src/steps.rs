@@ -1,20 +1,29 @@
-//! Steps: the form in which the flow cache (`exec/flow_cache.rs`) records a table lookup or a hash. A flow's record is
-//! the sequence of its last packet's steps, and a word 0.
+//! The layout of the records of the flow cache (`exec/flow_cache.rs`). The compiler computes it for each program, and
+//! machine code reads records by it.
+//!
+//! The cache keeps a *record* for each flow, so that a packet can reuse the table lookups and hashes of the one before.
+//! A record has one *step* for each of these, in the order in which the last packet did them, and then a word 0. A step
+//! consists of 64-bit words:
 //!
 //! ```text
-//!   head ─────────────────────────────────────────── key ── entry's state ── result
-//!    │ 48 bits: stamp; 15 bits: action; 1 bit: hit    │      │ if it has any   │ arguments, or the hash
+//!   │ head │ key … │ entry's state │ result … │
+//!      │               │               └─ the action's arguments, or the hash
+//!      │               └─ only if a hit updates a counter, a meter or an idle timer
+//!      └─ 48 bits: stamp; 15 bits: action; 1 bit: hit
 //! ```
-//! A stamp identifies a hash, or the contents of a table: each write gives its table a stamp that no table of this
+//!
+//! A *stamp* identifies a hash, or the contents of a table: each write gives its table a stamp that no table of this
 //! process has had. So a step with the current stamp and the packet's key has the result that the lookup would have.
 
-use super::calc::{Calc, Input};
-use super::info::TableInfo;
-use super::numbers::ones;
-use super::ops::{KeyPart, TableRuntime};
-use super::program::Program;
-use super::tables::Packing;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::calc::{Calc, Input};
+use crate::info::TableInfo;
+use crate::layout::{Field, Slot};
+use crate::numbers::ones;
+use crate::ops::{KeyPart, Op, TableRuntime};
+use crate::program::Program;
+use crate::tables::Packing;
 
 /// Maximum words of a step. Tables and hashes with longer ones are not cached.
 pub(crate) const MAX_STEP_WORDS: usize = 32;
@@ -34,6 +43,7 @@ pub(crate) fn hash_stamp(calc: u16) -> u64 {
 
 /// An unused stamp for a table. At 300,000 writes per second, 48 bits last 29 years.
 pub(crate) fn new_stamp() -> u64 {
+    // The stamps of tables begin above those of all hashes.
     static NEXT: AtomicU64 = AtomicU64::new((u16::MAX as u64 + 2) * STAMP_UNIT);
     NEXT.fetch_add(STAMP_UNIT, Ordering::Relaxed)
 }
@@ -55,7 +65,7 @@ pub(crate) struct Step {
     /// All values that the result depends on, with their positions in the key.
     pub key: Vec<KeyPart>,
     pub key_words: usize,
-    /// Whether the key is the table's packed key, of one or two words.
+    /// Whether the key has the format in which the table itself is searched, and one or two words.
     pub is_packed: bool,
     pub state: EntryState,
     pub result_words: usize,
@@ -72,24 +82,30 @@ impl Step {
         self.state_at() + usize::from(self.state != EntryState::None)
     }
 
+    /// The length of the whole step.
     pub(crate) fn words(&self) -> usize {
         self.result_at() + self.result_words
     }
 
     /// The step of a table. Indirect tables have none, because they select a member for each packet.
-    fn of_table(info: &TableInfo, rt: &TableRuntime) -> Option<Self> {
-        if rt.via.is_some() || rt.actions.len() as u64 >= NO_STEP_ACTION {
+    fn of_table(info: &TableInfo, table: &TableRuntime) -> Option<Self> {
+        if table.via.is_some() || table.actions.len() as u64 >= NO_STEP_ACTION {
             return None;
         }
-        let Packing { words, packed, ranges, .. } = Packing::of(info, &rt.key);
+
+        // The table's packed key lacks the range fields, but the result depends on them, too.
+        let Packing { words, packed, ranges, .. } = Packing::of(info, &table.key);
         let is_packed = (1..=2).contains(&words) && ranges.is_empty();
         let (key, key_words) = append(packed, words * 64, ranges);
-        let state = match (info.direct_meter.is_some() || info.support_timeout, info.direct_counter) {
-            (true, _) => EntryState::Cell,
-            (false, true) => EntryState::Counter,
-            (false, false) => EntryState::None,
+
+        let state = if info.direct_meter.is_some() || info.support_timeout {
+            EntryState::Cell
+        } else if info.direct_counter {
+            EntryState::Counter
+        } else {
+            EntryState::None
         };
-        let result_words = rt.actions.iter().map(|a| usize::from(a.param_words)).max().unwrap_or(0);
+        let result_words = table.actions.iter().map(|action| usize::from(action.param_words)).max().unwrap_or(0);
         Some(Self { key, key_words, is_packed, state, result_words })
     }
 
@@ -98,27 +114,49 @@ impl Step {
         if calc.payload || calc.algo.has_state() {
             return None;
         }
-        let part = |slot, width, valid| KeyPart { slot, width, valid, pos: 0, mask: ones(width), field: 0 };
-        let mut parts: Vec<KeyPart> = Vec::new();
+
+        let mut parts = Vec::new();
         for input in &calc.inputs {
             match input {
                 Input::Const { .. } => {}
                 Input::Varbit(..) => return None,
-                Input::Field(f) => {
-                    // Validity is a part of the key, because fields of an invalid header are left out of the hash.
-                    if let Some(valid) = f.valid.filter(|valid| !parts.iter().any(|p| p.slot == *valid)) {
-                        parts.push(part(valid, 1, None));
-                    }
-                    parts.extend(f.slots().zip(0..).map(|(s, n)| part(s, (f.width - 64 * n).min(64), f.valid)));
-                }
+                Input::Field(field) => add_hashed_field(&mut parts, field),
             }
+            // Each part has at least one bit, so the step would be too long.
             if parts.len() > 64 * MAX_STEP_WORDS {
                 return None;
             }
         }
+
         let (key, key_words) = append(Vec::new(), 0, parts);
         Some(Self { key, key_words, is_packed: false, state: EntryState::None, result_words: 1 })
     }
+
+    fn is_short_enough(&self) -> bool {
+        self.words() <= MAX_STEP_WORDS
+    }
+}
+
+/// Adds an input of a hash to the key of its step, with one part for each slot.
+fn add_hashed_field(parts: &mut Vec<KeyPart>, field: &Field) {
+    // Validity is a part of the key, because fields of an invalid header are left out of the hash.
+    if let Some(validity) = field.valid
+        && !parts.iter().any(|part| part.slot == validity)
+    {
+        parts.push(unplaced_part(validity, 1, None));
+    }
+
+    let mut remaining_bits = field.width;
+    for slot in field.slots() {
+        let width = remaining_bits.min(64);
+        parts.push(unplaced_part(slot, width, field.valid));
+        remaining_bits -= width;
+    }
+}
+
+/// A part of a hash's key, which gets its position from [`append`].
+fn unplaced_part(slot: Slot, width: u32, valid: Option<Slot>) -> KeyPart {
+    KeyPart { slot, width, valid, pos: 0, mask: ones(width), field: 0 }
 }
 
 /// Appends parts to a key of `bits` bits. Returns the key and its length in words.
@@ -133,6 +171,7 @@ fn append(mut key: Vec<KeyPart>, mut bits: u32, parts: Vec<KeyPart>) -> (Vec<Key
 /// The steps of a program. It has none unless it is optimised.
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
+    /// By the index of the table.
     tables: Vec<Option<Step>>,
     /// By the index of the calculation.
     hashes: Vec<Option<Step>>,
@@ -141,33 +180,56 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
-    pub(crate) fn of(p: &Program) -> Self {
-        let fitting = |step: Option<Step>| step.filter(|step| step.words() <= MAX_STEP_WORDS);
-        let tables: Vec<_> = p.tables.iter().zip(&p.table_rt).map(|(t, rt)| fitting(Step::of_table(t, rt))).collect();
-        let mut hashes = vec![None; p.calcs.len()];
-        for calc in p.hashes.iter().map(|h| usize::from(h.calc)) {
-            hashes[calc] = fitting(Step::of_hash(&p.calcs[calc]));
+    /// Lays out the steps of a program's tables and hashes.
+    pub(crate) fn of(program: &Program) -> Self {
+        let mut tables = Vec::new();
+        for (info, table) in program.tables.iter().zip(&program.table_rt) {
+            tables.push(Step::of_table(info, table).filter(Step::is_short_enough));
         }
-        // p4c's tables for plain statements are compiled to their action, and never looked up.
-        let mut applied = vec![false; tables.len()];
-        for op in &p.code {
-            if let super::ops::Op::Apply { t, .. } = op {
-                applied[usize::from(*t)] = true;
-            }
+
+        let mut hashes = vec![None; program.calcs.len()];
+        for hash in &program.hashes {
+            let calc = usize::from(hash.calc);
+            hashes[calc] = Step::of_hash(&program.calcs[calc]).filter(Step::is_short_enough);
         }
-        let used = tables.iter().zip(applied).filter_map(|(step, applied)| applied.then_some(step));
-        let words: usize = used.chain(&hashes).flatten().map(Step::words).sum();
-        let record_words = if words == 0 { 0 } else { (words + 1).next_multiple_of(LINE_WORDS).min(MAX_RECORD_WORDS) };
+
+        let record_words = record_words(program, &tables, &hashes);
         Self { tables, hashes, record_words }
     }
 
+    /// The step of a table; `None` if its lookups are not cached.
     #[inline]
-    pub(crate) fn table(&self, t: usize) -> Option<&Step> {
-        self.tables.get(t)?.as_ref()
+    pub(crate) fn table(&self, table: usize) -> Option<&Step> {
+        self.tables.get(table)?.as_ref()
     }
 
+    /// The step of a calculation; `None` if its hashes are not cached.
     #[inline]
     pub(crate) fn hash(&self, calc: u16) -> Option<&Step> {
         self.hashes.get(usize::from(calc))?.as_ref()
     }
+}
+
+/// The length of a record with room for each step once, up to [`MAX_RECORD_WORDS`].
+fn record_words(program: &Program, tables: &[Option<Step>], hashes: &[Option<Step>]) -> usize {
+    // p4c's tables for plain statements are compiled to their action, and never looked up.
+    let mut is_looked_up = vec![false; tables.len()];
+    for op in &program.code {
+        if let Op::Apply { t: table, .. } = op {
+            is_looked_up[usize::from(*table)] = true;
+        }
+    }
+
+    let mut words: usize = hashes.iter().flatten().map(Step::words).sum();
+    for (step, is_looked_up) in tables.iter().zip(is_looked_up) {
+        if is_looked_up && let Some(step) = step {
+            words += step.words();
+        }
+    }
+
+    if words == 0 {
+        return 0;
+    }
+    let with_final_zero = words + 1;
+    with_final_zero.next_multiple_of(LINE_WORDS).min(MAX_RECORD_WORDS)
 }

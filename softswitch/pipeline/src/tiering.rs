@@ -55,17 +55,20 @@ impl Tier {
         self.reported = received;
     }
 
+    /// The machine code; `None` while the worker interprets.
     #[inline]
     pub(crate) fn code(&self) -> Option<&MachineCode> {
         self.code.as_deref()
     }
 
+    /// Whether the worker still has to [`poll`](Self::poll).
     #[inline]
     pub(crate) fn is_pending(&self) -> bool {
         self.is_pending
     }
 
-    /// Reports the worker's received packets. Returns whether the compilation has ended; the tier is final then.
+    /// Reports the total of the worker's received packets, and takes the code if there is any.
+    /// Returns whether the compilation has ended; the tier is final then.
     pub(crate) fn poll(&mut self, program: &Arc<Program>, received: u64) -> bool {
         if received > self.reported {
             program.count_interpreted(received - self.reported);

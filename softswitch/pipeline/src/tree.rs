@@ -1,43 +1,59 @@
-//! Expression trees, with the range of values that each node can take.
+//! Expression trees, with the range of values that each node can take. `compile` parses them from the JSON.
 //!
-//! BMv2 evaluates expressions in integers of any size and truncates only where the program requires it. The tree bounds
-//! each intermediate value, so the compiler can choose 64 or 128 bits and still compute the same result. Larger values,
-//! and stack elements selected by a run-time index, are evaluated from the tree itself (see `exec::tree`).
+//! BMv2 evaluates expressions in integers of any size and truncates only where the program requires it. The range bounds
+//! each intermediate value, so the compiler can choose instructions on one slot (64 bits) or two, and still compute the
+//! same result. Larger values, and stack elements selected by a run-time index, have no instructions. They stay trees,
+//! in a [`Slow`] operation, which `exec::tree` evaluates for each packet.
 
-use super::layout::{Field, Slot};
 use num_bigint::{BigInt, Sign};
 
-/// The values of an expression: `-(2^bits)..2^bits` if `neg`, else `0..2^bits`.
+use crate::layout::{Field, Slot};
+
+/// The values that an expression can have: `-(2^bits)..2^bits` if it is signed, else `0..2^bits`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ty {
-    pub neg: bool,
+pub(crate) struct ValueRange {
+    pub signed: bool,
+    /// The bits of the magnitude, without the sign.
     pub bits: u32,
 }
 
-impl Ty {
-    /// The value range of a field.
-    pub(crate) fn of(width: u32, signed: bool) -> Self {
-        if signed { Self::s(width - 1) } else { Self::u(width) }
+impl ValueRange {
+    /// The range of a `bit<width>` or an `int<width>`.
+    pub(crate) fn of_field(width: u32, signed: bool) -> Self {
+        if signed { Self::signed(width - 1) } else { Self::unsigned(width) }
     }
-    pub(crate) fn u(bits: u32) -> Self {
-        Self { neg: false, bits }
+
+    /// `0..2^bits`
+    pub(crate) fn unsigned(bits: u32) -> Self {
+        Self { signed: false, bits }
     }
-    pub(crate) fn s(bits: u32) -> Self {
-        Self { neg: true, bits }
+
+    /// `-(2^bits)..2^bits`
+    pub(crate) fn signed(bits: u32) -> Self {
+        Self { signed: true, bits }
     }
-    /// Fits one slot: as u64, or as i64.
-    pub(crate) fn narrow(self) -> bool {
-        self.bits <= if self.neg { 63 } else { 64 }
+
+    /// Whether all values fit a `u64`, or an `i64` if they are signed.
+    pub(crate) fn fits_one_slot(self) -> bool {
+        self.bits <= if self.signed { 63 } else { 64 }
     }
-    /// Fits two slots: as u128, or as i128.
+
+    /// Whether all values fit a `u128`, or an `i128` if they are signed.
     pub(crate) fn fits_two_slots(self) -> bool {
-        self.bits <= if self.neg { 127 } else { 128 }
+        self.bits <= if self.signed { 127 } else { 128 }
     }
-    pub(crate) fn join(self, o: Self) -> Self {
-        Self { neg: self.neg || o.neg, bits: self.bits.max(o.bits) }
+
+    /// The smallest range that contains both.
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self { signed: self.signed || other.signed, bits: self.bits.max(other.bits) }
+    }
+
+    fn with_more_bits(self, bits: u32) -> Self {
+        Self { bits: self.bits.saturating_add(bits), ..self }
     }
 }
 
+/// A binary operator on numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bin {
     Add,
@@ -52,6 +68,7 @@ pub(crate) enum Bin {
     Shr,
 }
 
+/// A comparison of numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rel {
     Eq,
@@ -65,72 +82,116 @@ pub(crate) enum Rel {
 /// A header, or a stack element with a run-time index.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum HeaderAt {
+    /// The header with this index in the program.
     One(usize),
-    /// An element of a stack, or a member of an element of a union stack. No header beyond the stack.
-    Elem {
-        stack: usize,
-        member: usize,
-        index: Box<Expr>,
-    },
+    /// An element of a stack, or a member of an element of a union stack. An index beyond the stack selects no header.
+    Elem { stack: usize, member: usize, index: Box<Expr> },
 }
 
-/// An expression. [`Expr::is_bool`] identifies the boolean variants.
+/// An expression: a number, or from `Bool` on a condition.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Expr {
+    /// A field of a header that is known at compile time.
     Field(Field),
-    /// Sign and magnitude.
+    /// A constant: whether it is negative, and its magnitude.
     Const(bool, u128),
     /// A constant of more than 128 bits.
     Big(BigInt),
     /// Field number `field` of a header selected at run time; 0 if there is no such header.
-    At {
-        header: HeaderAt,
-        field: usize,
-        ty: Ty,
-    },
+    At { header: HeaderAt, field: usize, range: ValueRange },
     /// The contents of a header's varbit, and its maximum length in bits.
     Varbit(HeaderAt, u32),
     /// Bits of the packet after the parsed ones. Bits beyond its end read 0.
-    Lookahead {
-        bit_offset: u32,
-        width: u32,
-    },
+    Lookahead { bit_offset: u32, width: u32 },
     /// A cell of a register, with its width. Cells beyond the register read 0.
-    Register {
-        reg: u16,
-        index: Box<Expr>,
-        width: u32,
-    },
-    /// A parameter of the action.
+    Register { reg: u16, index: Box<Expr>, width: u32 },
+    /// A parameter of the action: its first slot and its width.
     Param(Slot, u32),
+    /// `left <operator> right`
     Bin(Bin, Box<Expr>, Box<Expr>),
+    /// The bitwise complement.
     Not(Box<Expr>),
-    /// A cast to a signed number of this width.
+    /// A cast to a signed number of this width, in two's complement.
     TwoComp(Box<Expr>, u32),
     /// A clamp to an unsigned (`false`) or signed number of this width.
     Sat(Box<Expr>, u32, bool),
+    /// `condition ? first : second`, which is a condition itself if the alternatives are.
     Choose(Box<Expr>, Box<Expr>, Box<Expr>),
+    /// A condition as 0 or 1.
     FromBool(Box<Expr>),
 
+    /// `true` or `false`.
     Bool(bool),
+    /// Whether the header with this validity slot is valid.
     Valid(Slot),
+    /// Whether a header selected at run time is valid.
     ValidAt(HeaderAt),
     /// Whether two headers are both valid and have equal contents.
     Same(HeaderAt, HeaderAt),
     /// Whether the value set with this index contains the values.
     Member(usize, Vec<Expr>),
+    /// A comparison of two numbers.
     Rel(Rel, Box<Expr>, Box<Expr>),
+    /// Whether two conditions are equal (`true`), or differ (`false`).
     BoolEq(Box<Expr>, Box<Expr>, bool),
+    /// `left && right`
     AndAlso(Box<Expr>, Box<Expr>),
+    /// `left || right`
     OrElse(Box<Expr>, Box<Expr>),
+    /// `!condition`
     Negate(Box<Expr>),
+    /// `number != 0`
     NonZero(Box<Expr>),
 }
 
 impl Expr {
+    /// A non-negative constant.
+    pub(crate) const fn unsigned(value: u128) -> Self {
+        Self::Const(false, value)
+    }
+
+    /// A constant of any size.
+    pub(crate) fn integer(value: BigInt) -> Self {
+        match u128::try_from(value.magnitude()) {
+            Ok(magnitude) => Self::Const(value.sign() == Sign::Minus, magnitude),
+            Err(_) => Self::Big(value),
+        }
+    }
+
+    /// `left <operator> right`
+    pub(crate) fn binary(operator: Bin, left: Self, right: Self) -> Self {
+        Self::Bin(operator, Box::new(left), Box::new(right))
+    }
+
+    /// `left <relation> right`
+    pub(crate) fn comparison(relation: Rel, left: Self, right: Self) -> Self {
+        Self::Rel(relation, Box::new(left), Box::new(right))
+    }
+
+    /// `self && other`
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self::AndAlso(Box::new(self), Box::new(other))
+    }
+
+    /// `self || other`
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self::OrElse(Box::new(self), Box::new(other))
+    }
+
+    /// `!self`, for a condition.
+    pub(crate) fn negated(self) -> Self {
+        Self::Negate(Box::new(self))
+    }
+
+    /// The expression as a number: a condition becomes 0 or 1.
+    pub(crate) fn into_number(self) -> Self {
+        if self.is_bool() { Self::FromBool(Box::new(self)) } else { self }
+    }
+
+    /// Whether the expression is a condition, and not a number.
     pub(crate) fn is_bool(&self) -> bool {
         match self {
-            Self::Choose(_, a, _) => a.is_bool(),
+            Self::Choose(_, first, _) => first.is_bool(),
             Self::Bool(_)
             | Self::Valid(_)
             | Self::ValidAt(_)
@@ -146,130 +207,113 @@ impl Expr {
         }
     }
 
-    /// The range of values of a number.
-    pub(crate) fn ty(&self) -> Ty {
+    /// The range of values. That of a condition is 0 and 1.
+    pub(crate) fn range(&self) -> ValueRange {
         match self {
-            Self::Field(f) => Ty::of(f.width, f.signed),
-            Self::Param(_, w) => Ty::u(*w),
-            Self::Const(false, m) => Ty::u(128 - m.leading_zeros()),
-            // -(2^k) fits k bits
-            Self::Const(true, m) => Ty::s(128 - (m - 1).leading_zeros()),
-            Self::Big(v) if v.sign() == Sign::Minus => Ty::s((v + 1u32).bits() as u32),
-            Self::Big(v) => Ty::u(v.bits() as u32),
-            Self::At { ty, .. } => *ty,
-            Self::Varbit(_, bits) => Ty::u(*bits),
-            Self::Lookahead { width, .. } | Self::Register { width, .. } => Ty::u(*width),
-            Self::Bin(op, a, b) => bin_ty(*op, a, b),
-            Self::Not(a) => Ty::s(a.ty().bits),
-            Self::TwoComp(_, w) | Self::Sat(_, w, true) => Ty::s(w - 1),
-            Self::Sat(_, w, false) => Ty::u(*w),
-            Self::Choose(_, a, b) => a.ty().join(b.ty()),
-            _ => Ty::u(1),
+            Self::Field(field) => ValueRange::of_field(field.width, field.signed),
+            Self::At { range, .. } => *range,
+            Self::Param(_, width) | Self::Varbit(_, width) => ValueRange::unsigned(*width),
+            Self::Lookahead { width, .. } | Self::Register { width, .. } => ValueRange::unsigned(*width),
+
+            Self::Const(false, magnitude) => ValueRange::unsigned(128 - magnitude.leading_zeros()),
+            // -(2^k) still fits k bits, so 1 is taken from the magnitude of a negative constant.
+            Self::Const(true, magnitude) => ValueRange::signed(128 - (magnitude - 1).leading_zeros()),
+            Self::Big(value) if value.sign() == Sign::Minus => ValueRange::signed((value + 1u32).bits() as u32),
+            Self::Big(value) => ValueRange::unsigned(value.bits() as u32),
+
+            Self::Bin(operator, left, right) => binary_range(*operator, left, right),
+            Self::Not(operand) => ValueRange::signed(operand.range().bits),
+            Self::TwoComp(_, width) => ValueRange::of_field(*width, true),
+            Self::Sat(_, width, signed) => ValueRange::of_field(*width, *signed),
+            Self::Choose(_, first, second) => first.range().union(second.range()),
+            _ => ValueRange::unsigned(1),
         }
     }
 
     /// The value of a non-negative constant.
     pub(crate) fn constant(&self) -> Option<u128> {
         match self {
-            Self::Const(false, m) => Some(*m),
+            Self::Const(false, magnitude) => Some(*magnitude),
             _ => None,
         }
     }
+
+    /// `n`, if the expression is the constant `2^n - 1`, which masks the low `n` bits.
+    pub(crate) fn low_mask_width(&self) -> Option<u32> {
+        let mask = self.constant()?;
+        let has_other_ones = 128 - mask.leading_zeros() != mask.trailing_ones();
+        if has_other_ones { None } else { Some(mask.trailing_ones()) }
+    }
 }
 
-fn bin_ty(op: Bin, a: &Expr, b: &Expr) -> Ty {
-    let (x, y) = (a.ty(), b.ty());
-    let j = x.join(y);
-    match op {
-        Bin::Add => Ty { neg: j.neg, bits: j.bits.saturating_add(1) },
-        Bin::Sub => Ty::s(j.bits.saturating_add(1)),
-        Bin::Mul => Ty { neg: j.neg, bits: x.bits.saturating_add(y.bits).saturating_add(u32::from(x.neg && y.neg)) },
-        Bin::Div => x,
-        Bin::Rem => Ty { neg: x.neg, bits: j.bits.min(x.bits) },
-        Bin::And => match (x.neg, y.neg) {
-            (false, false) => Ty::u(x.bits.min(y.bits)),
-            (false, true) => Ty::u(x.bits),
-            (true, false) => Ty::u(y.bits),
-            (true, true) => j,
-        },
-        Bin::Or | Bin::Xor => j,
-        Bin::Shl => {
-            let most = b
-                .constant()
-                .map_or_else(|| 1u32.checked_shl(y.bits).unwrap_or(u32::MAX), |k| k.try_into().unwrap_or(u32::MAX));
-            Ty { neg: x.neg, bits: x.bits.saturating_add(most) }
+/// The range of `left <operator> right`.
+fn binary_range(operator: Bin, left: &Expr, right: &Expr) -> ValueRange {
+    let constant_shift = right.constant().map(|bits| u32::try_from(bits).unwrap_or(u32::MAX));
+    let left = left.range();
+    let right = right.range();
+    let both = left.union(right);
+
+    match operator {
+        Bin::Add => both.with_more_bits(1),
+        Bin::Sub => ValueRange::signed(both.bits).with_more_bits(1),
+        Bin::Mul => {
+            let product = ValueRange { signed: both.signed, bits: left.bits.saturating_add(right.bits) };
+            // The product of the two lowest values is 2^bits, which is just beyond the range.
+            if left.signed && right.signed { product.with_more_bits(1) } else { product }
         }
-        Bin::Shr => match b.constant() {
-            Some(k) => Ty { neg: x.neg, bits: x.bits.saturating_sub(k.try_into().unwrap_or(u32::MAX)) },
-            None => x,
+        Bin::Div | Bin::Rem => left,
+
+        // An unsigned operand clears all bits above its own.
+        Bin::And => match (left.signed, right.signed) {
+            (false, false) => ValueRange::unsigned(left.bits.min(right.bits)),
+            (false, true) => left,
+            (true, false) => right,
+            (true, true) => both,
         },
+        Bin::Or | Bin::Xor => both,
+
+        Bin::Shl => {
+            let longest_shift = 1u32.checked_shl(right.bits).unwrap_or(u32::MAX);
+            left.with_more_bits(constant_shift.unwrap_or(longest_shift))
+        }
+        Bin::Shr => ValueRange { bits: left.bits.saturating_sub(constant_shift.unwrap_or(0)), ..left },
     }
 }
 
 /// The destination of an assignment.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum LValue {
+    /// A field of a header that is known at compile time.
     Field(Field),
     /// Field number `field` of a header selected at run time. The value is discarded if there is no such header.
-    At {
-        header: HeaderAt,
-        field: usize,
-    },
+    At { header: HeaderAt, field: usize },
     /// The low words, in two's complement, into consecutive slots.
-    Slots {
-        slot: Slot,
-        words: u16,
-    },
+    Slots { slot: Slot, words: u16 },
     /// A cell of a register. A value for a cell beyond the register is discarded.
-    Register {
-        reg: u16,
-        index: Expr,
-    },
+    Register { reg: u16, index: Expr },
 }
 
 /// An operation evaluated from a tree at run time: see `exec::tree`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Slow {
-    Assign {
-        to: LValue,
-        value: Expr,
-    },
+    /// `to = value`
+    Assign { to: LValue, value: Expr },
     /// Reads a register of any width into a field. The field keeps its value if the cell does not exist.
-    RegRead {
-        to: LValue,
-        reg: u16,
-        index: Expr,
-        width: u32,
-    },
+    RegRead { to: LValue, reg: u16, index: Expr, width: u32 },
     /// Copies a header with its validity.
-    Copy {
-        to: HeaderAt,
-        from: HeaderAt,
-    },
+    Copy { to: HeaderAt, from: HeaderAt },
     /// Makes a header valid, with all fields 0, unless it is valid already.
     Add(HeaderAt),
+    /// Makes a header invalid.
     Remove(HeaderAt),
-    CopyVarbit {
-        to: HeaderAt,
-        from: HeaderAt,
-    },
+    /// Copies the varbit of one header into that of another.
+    CopyVarbit { to: HeaderAt, from: HeaderAt },
     /// A random number from `low` to `high`, both included; no write if the range is empty.
-    Random {
-        to: LValue,
-        low: Expr,
-        high: Expr,
-    },
+    Random { to: LValue, low: Expr, high: Expr },
     /// A log message: text, argument, text, argument, …, text.
-    Log {
-        texts: Vec<String>,
-        args: Vec<Expr>,
-    },
+    Log { texts: Vec<String>, args: Vec<Expr> },
     /// Shifts the elements of a stack towards its end (`push`) or its start.
-    Shift {
-        stack: usize,
-        by: Expr,
-        push: bool,
-    },
+    Shift { stack: usize, by: Expr, push: bool },
 }
 
 /// An extraction into the next element of a stack, or into a header with a varbit.
@@ -280,65 +324,53 @@ pub(crate) struct SlowExtract {
     pub length: Option<Expr>,
 }
 
+/// The header that a [`SlowExtract`] fills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExtractTo {
+    /// The header with this index in the program.
     One(usize),
+    /// The next element of a stack. `member` is 0, unless the elements are unions.
     Next { stack: usize, member: usize },
 }
 
 impl Expr {
-    /// The child expressions of this node, including those in header indices.
-    fn parts(&self) -> Vec<&Expr> {
-        let mut parts: Vec<&Expr> = Vec::new();
+    /// The child expressions of this node, including the indices of its headers.
+    fn children(&self) -> Vec<&Expr> {
         match self {
-            Self::Bin(_, a, b)
-            | Self::Rel(_, a, b)
-            | Self::BoolEq(a, b, _)
-            | Self::AndAlso(a, b)
-            | Self::OrElse(a, b) => {
-                parts.extend([&**a, b]);
-            }
-            Self::Choose(c, a, b) => parts.extend([&**c, a, b]),
-            Self::Member(_, key) => parts.extend(key),
-            Self::Not(a)
-            | Self::TwoComp(a, _)
-            | Self::Sat(a, _, _)
-            | Self::FromBool(a)
-            | Self::Negate(a)
-            | Self::NonZero(a)
-            | Self::Register { index: a, .. } => parts.push(a),
+            Self::Bin(_, left, right)
+            | Self::Rel(_, left, right)
+            | Self::BoolEq(left, right, _)
+            | Self::AndAlso(left, right)
+            | Self::OrElse(left, right) => vec![left, right],
+            Self::Choose(condition, first, second) => vec![condition, first, second],
+            Self::Member(_, key) => key.iter().collect(),
+            Self::Not(operand)
+            | Self::TwoComp(operand, _)
+            | Self::Sat(operand, _, _)
+            | Self::FromBool(operand)
+            | Self::Negate(operand)
+            | Self::NonZero(operand)
+            | Self::Register { index: operand, .. } => vec![operand],
+
+            Self::At { header, .. } | Self::Varbit(header, _) | Self::ValidAt(header) => Vec::from_iter(header.index()),
+            Self::Same(left, right) => left.index().into_iter().chain(right.index()).collect(),
+
             Self::Field(_)
             | Self::Const(..)
             | Self::Big(_)
             | Self::Param(..)
             | Self::Bool(_)
             | Self::Valid(_)
-            | Self::Lookahead { .. }
-            | Self::At { .. }
-            | Self::Varbit(..)
-            | Self::ValidAt(_)
-            | Self::Same(..) => {}
+            | Self::Lookahead { .. } => Vec::new(),
         }
-        parts.extend(self.headers().filter_map(HeaderAt::index));
-        parts
     }
 
-    /// The headers that this node itself refers to.
-    pub(crate) fn headers(&self) -> impl Iterator<Item = &HeaderAt> {
-        let (a, b) = match self {
-            Self::At { header, .. } | Self::Varbit(header, _) | Self::ValidAt(header) => (Some(header), None),
-            Self::Same(a, b) => (Some(a), Some(b)),
-            _ => (None, None),
-        };
-        a.into_iter().chain(b)
-    }
-
-    /// Calls `f` with this node and all its descendants.
-    pub(crate) fn walk<'e>(&'e self, f: &mut dyn FnMut(&'e Expr)) {
-        let mut todo = vec![self];
-        while let Some(e) = todo.pop() {
-            f(e);
-            todo.extend(e.parts());
+    /// Calls `visit` with this node and all its descendants.
+    pub(crate) fn walk<'e>(&'e self, visit: &mut dyn FnMut(&'e Expr)) {
+        let mut pending = vec![self];
+        while let Some(node) = pending.pop() {
+            visit(node);
+            pending.extend(node.children());
         }
     }
 }
@@ -359,20 +391,20 @@ impl Slow {
             Self::Assign { to, value } => to.index().into_iter().chain([value]).collect(),
             Self::RegRead { to, index, .. } => to.index().into_iter().chain([index]).collect(),
             Self::Copy { to, from } | Self::CopyVarbit { to, from } => {
-                [to, from].into_iter().filter_map(|h| h.index()).collect()
+                to.index().into_iter().chain(from.index()).collect()
             }
-            Self::Add(h) | Self::Remove(h) => h.index().into_iter().collect(),
+            Self::Add(header) | Self::Remove(header) => header.index().into_iter().collect(),
             Self::Random { to, low, high } => to.index().into_iter().chain([low, high]).collect(),
             Self::Log { args, .. } => args.iter().collect(),
             Self::Shift { by, .. } => vec![by],
         }
     }
 
-    /// Whether the expression reads a field in this slot.
+    /// Whether the operation reads the field that begins at this slot.
     pub(crate) fn reads(&self, slot: Slot) -> bool {
         let mut found = false;
-        for e in self.exprs() {
-            e.walk(&mut |e| found |= matches!(e, Expr::Field(f) if f.slot == slot));
+        for expression in self.exprs() {
+            expression.walk(&mut |node| found |= matches!(node, Expr::Field(field) if field.slot == slot));
         }
         found
     }

@@ -1,135 +1,200 @@
-//! The code builder: instructions, labels, constants and temporaries.
+//! The code builder, into which the whole compiler emits instructions. It provides labels for jumps, and slots (64-bit
+//! words) for constants and intermediate values. A *wide* value has two consecutive slots.
+//!
+//! While code is emitted, the target of a jump is the number of a [`Label`]. [`Builder::resolve_jumps`] replaces the
+//! labels by positions at the end, and removes needless jumps.
 
-use super::super::error::LoadError;
-use super::super::layout::{Layout, Slot};
-use super::super::ops::Op;
-use super::super::tree::Slow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+
+use crate::error::LoadError;
+use crate::layout::{Layout, Slot};
+use crate::ops::Op;
+use crate::tree::Slow;
 
 /// Maximum instructions of a compiled program.
 const MAX_CODE: usize = 1 << 24;
+/// Maximum length of a chain of jumps that is followed, because empty parser states can jump in a circle.
+const MAX_JUMP_CHAIN: usize = 64;
 
 /// A code position that may not be known yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Label(pub u32);
+pub(super) struct Label(pub u32);
 
-/// A code builder. Jump targets are labels until [`finish`](Self::finish).
-pub(crate) struct Builder {
+/// The code so far, and its slots.
+pub(super) struct Builder {
     pub layout: Layout,
     pub code: Vec<Op>,
-    /// Trees that instructions refer to.
+    /// The operations that `Op::Slow` refers to.
     pub slow: Vec<Slow>,
-    labels: Vec<Option<u32>>,
-    consts: HashMap<u64, Slot>,
-    wide_consts: HashMap<u128, Slot>,
-    free: Vec<Slot>,
-    free_wide: Vec<Slot>,
-    used: Vec<Slot>,
-    used_wide: Vec<Slot>,
-    /// Position after the last placed label. Earlier instructions must not be patched.
-    barrier: usize,
-    /// For each slot, whether it is a temporary; see [`retarget`](Self::retarget).
-    is_temp: Vec<bool>,
     /// Name of the object being compiled, for errors.
-    pub ctx: String,
+    pub context: String,
     /// Slot of `egress_global_timestamp` while egress code is generated.
-    pub egress_ts: Option<Slot>,
+    pub egress_timestamp: Option<Slot>,
+    /// The position of each label, once it is placed.
+    labels: Vec<Option<u32>>,
+    /// The position of the label that was placed last.
+    last_label_position: usize,
+    constants: HashMap<u64, Slot>,
+    wide_constants: HashMap<u128, Slot>,
+    temps: TempPool,
+    wide_temps: TempPool,
+    /// The first slot of each temporary.
+    temp_slots: HashSet<Slot>,
+}
+
+/// The temporaries of one size. They hold the intermediate values of one statement, and the next one reuses them.
+#[derive(Default)]
+struct TempPool {
+    free: Vec<Slot>,
+    used: Vec<Slot>,
+}
+
+impl TempPool {
+    fn take(&mut self, layout: &mut Layout, slots: usize, context: &str) -> Result<Slot, LoadError> {
+        let slot = match self.free.pop() {
+            Some(slot) => slot,
+            None => layout.alloc(slots, context)?,
+        };
+        self.used.push(slot);
+        Ok(slot)
+    }
+
+    fn release_all(&mut self) {
+        self.free.append(&mut self.used);
+    }
 }
 
 impl Builder {
-    pub(crate) fn new(layout: Layout) -> Self {
+    /// A builder without code, which allocates its slots after those of `layout`.
+    pub(super) fn new(layout: Layout) -> Self {
         Self {
             layout,
             code: Vec::new(),
             slow: Vec::new(),
+            context: "program".to_owned(),
+            egress_timestamp: None,
             labels: Vec::new(),
-            consts: HashMap::new(),
-            wide_consts: HashMap::new(),
-            free: Vec::new(),
-            free_wide: Vec::new(),
-            used: Vec::new(),
-            used_wide: Vec::new(),
-            barrier: 0,
-            is_temp: Vec::new(),
-            ctx: "program".to_owned(),
-            egress_ts: None,
+            last_label_position: 0,
+            constants: HashMap::new(),
+            wide_constants: HashMap::new(),
+            temps: TempPool::default(),
+            wide_temps: TempPool::default(),
+            temp_slots: HashSet::new(),
         }
     }
 
-    pub(crate) fn emit(&mut self, op: Op) {
+    /// Appends an instruction.
+    pub(super) fn emit(&mut self, op: Op) {
         self.code.push(op);
     }
 
-    pub(crate) fn label(&mut self) -> Label {
+    /// A new label, to be [placed](Self::place) later.
+    pub(super) fn label(&mut self) -> Label {
         self.labels.push(None);
         Label((self.labels.len() - 1) as u32)
     }
 
     /// Binds the label to the next instruction.
-    pub(crate) fn place(&mut self, l: Label) {
-        self.labels[l.0 as usize] = Some(self.code.len() as u32);
-        self.barrier = self.code.len();
+    pub(super) fn place(&mut self, label: Label) {
+        self.labels[label.0 as usize] = Some(self.code.len() as u32);
+        self.last_label_position = self.code.len();
+    }
+
+    /// A new label for the next instruction.
+    pub(super) fn label_here(&mut self) -> Label {
+        let label = self.label();
+        self.place(label);
+        label
+    }
+
+    /// Emits a jump.
+    pub(super) fn jump(&mut self, target: Label) {
+        self.emit(Op::Jmp { t: target.0 });
+    }
+
+    /// Emits a jump that is taken if the slot is 0.
+    pub(super) fn jump_if_zero(&mut self, slot: Slot, target: Label) {
+        self.emit(Op::BrZ { a: slot, t: target.0 });
+    }
+
+    /// Emits a jump that is taken unless the slot is 0.
+    pub(super) fn jump_if_not_zero(&mut self, slot: Slot, target: Label) {
+        self.emit(Op::BrNz { a: slot, t: target.0 });
+    }
+
+    /// Emits `slot = value`.
+    pub(super) fn gen_set(&mut self, slot: Slot, value: u64) -> Result<(), LoadError> {
+        let constant = self.constant(value)?;
+        self.emit(Op::Mov { d: slot, a: constant, w: 64 });
+        Ok(())
+    }
+
+    /// As [`gen_set`](Self::gen_set), in a way that tells the optimizer that the slot has one bit.
+    pub(super) fn gen_set_bit(&mut self, slot: Slot, bit: bool) -> Result<(), LoadError> {
+        let constant = self.constant(bit.into())?;
+        self.emit(Op::Mov { d: slot, a: constant, w: 1 });
+        Ok(())
     }
 
     /// The slot of a constant.
-    pub(crate) fn constant(&mut self, v: u64) -> Result<Slot, LoadError> {
-        if let Some(s) = self.consts.get(&v) {
-            return Ok(*s);
+    pub(super) fn constant(&mut self, value: u64) -> Result<Slot, LoadError> {
+        if let Some(slot) = self.constants.get(&value) {
+            return Ok(*slot);
         }
-        let s = self.layout.alloc(1, &self.ctx)?;
-        self.consts.insert(v, s);
-        Ok(s)
+        let slot = self.layout.alloc(1, &self.context)?;
+        self.constants.insert(value, slot);
+        Ok(slot)
     }
 
-    pub(crate) fn wide_constant(&mut self, v: u128) -> Result<Slot, LoadError> {
-        if let Some(s) = self.wide_consts.get(&v) {
-            return Ok(*s);
+    /// The first of the two slots of a constant.
+    pub(super) fn wide_constant(&mut self, value: u128) -> Result<Slot, LoadError> {
+        if let Some(slot) = self.wide_constants.get(&value) {
+            return Ok(*slot);
         }
-        let s = self.layout.alloc(2, &self.ctx)?;
-        self.wide_consts.insert(v, s);
-        Ok(s)
+        let slot = self.layout.alloc(2, &self.context)?;
+        self.wide_constants.insert(value, slot);
+        Ok(slot)
     }
 
-    /// Allocates a slot for an intermediate value, until [`release`](Self::release).
-    pub(crate) fn temp(&mut self) -> Result<Slot, LoadError> {
-        let s = match self.free.pop() {
-            Some(s) => s,
-            None => self.layout.alloc(1, &self.ctx)?,
-        };
-        self.mark_temp(s);
-        self.used.push(s);
-        Ok(s)
-    }
-
-    pub(crate) fn wide_temp(&mut self) -> Result<Slot, LoadError> {
-        let s = match self.free_wide.pop() {
-            Some(s) => s,
-            None => self.layout.alloc(2, &self.ctx)?,
-        };
-        self.mark_temp(s);
-        self.used_wide.push(s);
-        Ok(s)
-    }
-
-    fn mark_temp(&mut self, s: Slot) {
-        if self.is_temp.len() <= usize::from(s) {
-            self.is_temp.resize(usize::from(s) + 1, false);
+    /// All slots of constants with their values, in no particular order.
+    pub(super) fn constant_slots(&self) -> Vec<(Slot, u64)> {
+        let mut slots: Vec<(Slot, u64)> = self.constants.iter().map(|(value, slot)| (*slot, *value)).collect();
+        for (value, slot) in &self.wide_constants {
+            slots.push((*slot, *value as u64));
+            slots.push((*slot + 1, (*value >> 64) as u64));
         }
-        self.is_temp[usize::from(s)] = true;
+        slots
     }
 
-    /// Frees all temporaries.
-    pub(crate) fn release(&mut self) {
-        self.free.append(&mut self.used);
-        self.free_wide.append(&mut self.used_wide);
+    /// A slot for an intermediate value, until [`release_temps`](Self::release_temps).
+    pub(super) fn temp(&mut self) -> Result<Slot, LoadError> {
+        let slot = self.temps.take(&mut self.layout, 1, &self.context)?;
+        self.temp_slots.insert(slot);
+        Ok(slot)
     }
 
-    /// Makes the last instruction write `to`, truncated to `width` bits, instead of the temporary `from`. False if this
-    /// is not possible.
-    pub(crate) fn retarget(&mut self, from: Slot, to: Slot, width: u32) -> bool {
-        if self.barrier == self.code.len() || !self.is_temp.get(usize::from(from)).copied().unwrap_or(false) {
+    /// As [`temp`](Self::temp), with two slots.
+    pub(super) fn wide_temp(&mut self) -> Result<Slot, LoadError> {
+        let slot = self.wide_temps.take(&mut self.layout, 2, &self.context)?;
+        self.temp_slots.insert(slot);
+        Ok(slot)
+    }
+
+    /// Frees all temporaries, at the end of a statement.
+    pub(super) fn release_temps(&mut self) {
+        self.temps.release_all();
+        self.wide_temps.release_all();
+    }
+
+    /// Saves a move: if the last instruction has computed the temporary `temp`, makes it write `destination` instead,
+    /// truncated to `width` bits. Returns false if that is not possible.
+    pub(super) fn redirect_last_result(&mut self, temp: Slot, destination: Slot, width: u32) -> bool {
+        // After a label, the value may also come from another instruction than the last one.
+        let follows_label = self.last_label_position == self.code.len();
+        if follows_label || !self.temp_slots.contains(&temp) {
             return false;
         }
+
         let Some(last) = self.code.last_mut() else { return false };
         match last {
             Op::Mov { d, w, .. }
@@ -146,103 +211,92 @@ impl Builder {
             | Op::ShlI { d, w, .. }
             | Op::ShrI { d, w, .. }
             | Op::SarI { d, w, .. }
-                if *d == from && width <= 64 =>
+                if *d == temp && width <= 64 =>
             {
-                *d = to;
-                *w = (u32::from(*w)).min(width) as u8;
+                *d = destination;
+                *w = (*w).min(width as u8);
                 true
             }
-            Op::Set { d, .. } if *d == from => {
-                *d = to;
+            Op::Set { d, .. } if *d == temp => {
+                *d = destination;
                 true
             }
             _ => false,
         }
     }
 
-    /// Resolves labels. Returns the code and the slots that hold constants.
-    pub(crate) fn finish(&mut self) -> Result<Vec<(Slot, u64)>, LoadError> {
+    /// Replaces the labels in instructions by positions, after all code was emitted.
+    pub(super) fn resolve_jumps(&mut self) -> Result<(), LoadError> {
         if self.code.len() > MAX_CODE {
             return Err(LoadError::unsupported(format!("a program of more than {MAX_CODE} instructions"), "program"));
         }
-        for op in &mut self.code {
-            if let Some(t) = op.target() {
-                *t = resolve(&self.labels, Label(*t))?;
-            }
+        for target in self.code.iter_mut().filter_map(Op::jump_target_mut) {
+            *target = label_position(&self.labels, Label(*target))?;
         }
-        self.shorten();
-        let mut consts: Vec<(Slot, u64)> = self.consts.iter().map(|(v, s)| (*s, *v)).collect();
-        for (v, s) in &self.wide_consts {
-            consts.push((*s, *v as u64));
-            consts.push((*s + 1, (*v >> 64) as u64));
-        }
-        Ok(consts)
+        self.thread_jumps();
+        self.remove_jumps_to_next();
+        Ok(())
     }
 
-    /// Replaces jumps to jumps by jumps to the final target, and removes jumps to the next instruction.
-    fn shorten(&mut self) {
-        let code = &self.code;
-        let follow = |mut t: u32| {
-            // The bound ends parser loops. All other jumps go forward or to a block that ends.
-            for _ in 0..64 {
-                match code.get(t as usize) {
-                    Some(Op::Jmp { t: on }) => t = *on,
-                    _ => break,
-                }
-            }
-            t
-        };
-        let threaded: Vec<Op> = code
-            .iter()
-            .map(|op| {
-                let mut op = *op;
-                if let Some(t) = op.target() {
-                    *t = follow(*t);
-                }
-                op
-            })
-            .collect();
-        for l in self.labels.iter_mut().flatten() {
-            *l = follow(*l);
-        }
-        // For each position, the first remaining instruction from there on.
-        let mut kept: Vec<u32> = vec![threaded.len() as u32; threaded.len() + 1];
-        for (at, op) in threaded.iter().enumerate().rev() {
-            let next = kept[at + 1];
-            let idle = matches!(op, Op::Jmp { t } if *t as usize > at && kept[*t as usize] == next);
-            kept[at] = if idle { next } else { at as u32 };
-        }
-        let mut moved = vec![0u32; threaded.len() + 1];
-        let mut count = 0;
-        for at in 0..threaded.len() {
-            moved[at] = count;
-            count += u32::from(kept[at] == at as u32);
-        }
-        moved[threaded.len()] = count;
-        let place = |t: u32| moved[kept[t as usize] as usize];
-        self.code = threaded
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| kept[*at] == *at as u32)
-            .map(|(_, op)| {
-                let mut op = *op;
-                if let Some(t) = op.target() {
-                    *t = place(*t);
-                }
-                op
-            })
-            .collect();
-        for l in self.labels.iter_mut().flatten() {
-            *l = place(*l);
-        }
+    /// The position of a label, after [`resolve_jumps`](Self::resolve_jumps).
+    pub(super) fn position(&self, label: Label) -> Result<u32, LoadError> {
+        label_position(&self.labels, label)
     }
 
-    /// The position of a label, after all code was emitted.
-    pub(crate) fn at(&self, l: Label) -> Result<u32, LoadError> {
-        resolve(&self.labels, l)
+    /// Replaces jumps to jumps by jumps to the final target.
+    fn thread_jumps(&mut self) {
+        let original = self.code.clone();
+        self.map_positions(|position| final_target(&original, position));
+    }
+
+    /// Removes each jump that skips nothing, or only other removed jumps.
+    fn remove_jumps_to_next(&mut self) {
+        let end = self.code.len();
+
+        // For each position, the first instruction from there on that is kept. It is found from the end.
+        let mut next_kept = vec![end; end + 1];
+        for (position, op) in self.code.iter().enumerate().rev() {
+            let following = next_kept[position + 1];
+            let is_needless = match *op {
+                Op::Jmp { t: target } => target as usize > position && next_kept[target as usize] == following,
+                _ => false,
+            };
+            next_kept[position] = if is_needless { following } else { position };
+        }
+
+        // A removed jump has the new position of the instruction after it.
+        let mut new_positions = Vec::with_capacity(end + 1);
+        let mut kept = Vec::new();
+        for (position, op) in self.code.iter().enumerate() {
+            new_positions.push(kept.len() as u32);
+            if next_kept[position] == position {
+                kept.push(*op);
+            }
+        }
+        new_positions.push(kept.len() as u32);
+
+        self.code = kept;
+        self.map_positions(|position| new_positions[position as usize]);
+    }
+
+    /// Changes the target of every jump, and the position of every label.
+    fn map_positions(&mut self, new_position: impl Fn(u32) -> u32) {
+        let targets = self.code.iter_mut().filter_map(Op::jump_target_mut);
+        for position in targets.chain(self.labels.iter_mut().flatten()) {
+            *position = new_position(*position);
+        }
     }
 }
 
-fn resolve(labels: &[Option<u32>], l: Label) -> Result<u32, LoadError> {
-    labels.get(l.0 as usize).copied().flatten().ok_or_else(|| LoadError::invalid("a jump to nowhere", "program"))
+fn label_position(labels: &[Option<u32>], label: Label) -> Result<u32, LoadError> {
+    labels.get(label.0 as usize).copied().flatten().ok_or_else(|| LoadError::invalid("a jump to nowhere", "program"))
+}
+
+/// The end of the chain of unconditional jumps that begins at `position`.
+fn final_target(code: &[Op], mut position: u32) -> u32 {
+    for _ in 0..MAX_JUMP_CHAIN {
+        let Some(Op::Jmp { t: target }) = code.get(position as usize) else { break };
+        position = *target;
+    }
+    position
 }

@@ -1,117 +1,172 @@
-//! `calculations` and `checksums` of the JSON.
+//! The `calculations` and `checksums` of the JSON.
+//!
+//! A *calculation* is a hash algorithm with its list of inputs. The `hash` primitive refers to one by its name, and so
+//! does a *checksum*, which adds the field that the result is compared with after the parser, or written to before the
+//! deparser.
 
-use super::super::calc::{Calc, Input};
-use super::super::error::LoadError;
-use super::super::hashes::Algo;
-use super::super::json;
-use super::super::layout::Part;
-use super::super::numbers::MAX_WIDTH;
-use super::super::ops::{ChecksumOp, Op};
-use super::Compiler;
-use super::expr::parse_bool;
 use num_bigint::Sign;
 use serde_json::Value;
 
+use super::Compiler;
+use crate::calc::{Calc, Input};
+use crate::error::LoadError;
+use crate::hashes::Algo;
+use crate::json;
+use crate::layout::Part;
+use crate::numbers::MAX_WIDTH;
+use crate::ops::{ChecksumOp, Op};
+
+/// The two places where v1model computes checksums.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChecksumStage {
+    /// After the parser.
+    Verify,
+    /// Before the deparser.
+    Update,
+}
+
 impl Compiler<'_> {
+    /// Reads all calculations.
     pub(super) fn read_calculations(&mut self) -> Result<(), LoadError> {
-        for c in json::list_or_empty(self.root, "calculations", "program")? {
-            let name = json::text(c, "name", "calculation")?;
-            let ctx = format!("calculation {name}");
-            let algo = json::text(c, "algo", &ctx)?;
-            let algo =
-                Algo::by_name(algo).ok_or_else(|| LoadError::unsupported(format!("the algorithm {algo}"), &ctx))?;
-            let (mut inputs, mut payload) = (Vec::new(), false);
-            for i in json::list(c, "input", &ctx)? {
-                match json::text(i, "type", &ctx)? {
-                    "field" => {
-                        let (h, f) = json::pair(json::get(i, "value", &ctx)?, &ctx)?;
-                        match self.b.layout.varbit(h, f) {
-                            Some(h) => {
-                                let h = &self.b.layout.headers[h];
-                                inputs.extend(h.varbit.map(|v| Input::Varbit(v, h.valid)));
-                            }
-                            None => {
-                                let field = self.b.layout.field(h, f, &ctx)?;
-                                inputs.extend((field.width > 0).then_some(Input::Field(field)));
-                            }
-                        }
-                    }
-                    "hexstr" => {
-                        let width = json::number(i, "bitwidth", &ctx)?;
-                        let value = json::big(json::get(i, "value", &ctx)?, &ctx)?;
-                        if width > u64::from(MAX_WIDTH) || value.sign() == Sign::Minus || value.bits() > width {
-                            return Err(LoadError::invalid(format!("a constant that does not fit {width} bits"), &ctx));
-                        }
-                        // The first word has the bits that do not fill a whole one.
-                        let mut left = width as u32;
-                        while left > 0 {
-                            let width = (left - 1) % 64 + 1;
-                            left -= width;
-                            let word = (&value >> left) % (1u128 << 64) % (1u128 << width);
-                            inputs.push(Input::Const { value: u128::try_from(word).unwrap_or(0), width });
-                        }
-                    }
-                    "header" => {
-                        let h = self.b.layout.header(json::text(i, "value", &ctx)?, &ctx)?;
-                        let h = &self.b.layout.headers[h];
-                        for part in (0..).map_while(|n| h.part_by_number(n)) {
-                            inputs.push(match part {
-                                Part::Field(f) => Input::Field(f),
-                                Part::Varbit(v) => Input::Varbit(v, h.valid),
-                            });
-                        }
-                    }
-                    "payload" => payload = true,
-                    other => return Err(LoadError::unsupported(format!("an input of type {other}"), &ctx)),
-                }
-            }
-            self.calc_names.insert(name.to_owned(), self.out.calcs.len());
-            self.out.calc_names.push(name.to_owned());
-            self.out.calcs.push(Calc::new(algo, inputs, payload));
+        for calculation in json::list_or_empty(self.root, "calculations", "program")? {
+            self.read_calculation(calculation)?;
         }
         Ok(())
     }
 
-    pub(super) fn calculation(&self, name: &str, ctx: &str) -> Result<u16, LoadError> {
-        let ix = self.calc_names.get(name).ok_or_else(|| LoadError::unknown("calculation", name, ctx))?;
-        u16::try_from(*ix).map_err(|_| LoadError::unsupported("more than 65535 calculations", ctx))
+    fn read_calculation(&mut self, calculation: &Value) -> Result<(), LoadError> {
+        let name = json::text(calculation, "name", "calculation")?;
+        let context = format!("calculation {name}");
+        let algorithm = read_algorithm(calculation, &context)?;
+
+        let mut inputs = Vec::new();
+        let mut has_payload = false;
+        for input in json::list(calculation, "input", &context)? {
+            match json::text(input, "type", &context)? {
+                "field" => inputs.extend(self.field_input(input, &context)?),
+                "hexstr" => inputs.extend(constant_inputs(input, &context)?),
+                "header" => inputs.extend(self.header_inputs(input, &context)?),
+                "payload" => has_payload = true,
+                other => return Err(LoadError::unsupported(format!("an input of type {other}"), &context)),
+            }
+        }
+
+        self.calc_names.insert(name.to_owned(), self.program.calcs.len());
+        self.program.calc_names.push(name.to_owned());
+        self.program.calcs.push(Calc::new(algorithm, inputs, has_payload));
+        Ok(())
     }
 
-    /// Generates the verification (`verify`) or the update of all checksums, in the order of the JSON.
-    pub(super) fn gen_checksums(&mut self, verify: bool) -> Result<(), LoadError> {
-        for c in json::list_or_empty(self.root, "checksums", "program")? {
-            let name = json::text(c, "name", "checksum")?;
-            self.b.ctx = format!("checksum {name}");
-            let ctx = self.b.ctx.clone();
-            if json::text(c, "type", &ctx)? != "generic" {
-                return Err(LoadError::unsupported("a checksum of a type other than generic", &ctx));
+    /// The input for a field or varbit; `None` for a field of 0 bits.
+    fn field_input(&self, input: &Value, context: &str) -> Result<Option<Input>, LoadError> {
+        let layout = &self.builder.layout;
+        let (header_name, field_name) = json::pair(json::get(input, "value", context)?, context)?;
+        if let Some(header) = layout.varbit(header_name, field_name) {
+            let header = &layout.headers[header];
+            return Ok(header.varbit.map(|varbit| Input::Varbit(varbit, header.valid)));
+        }
+
+        let field = layout.field(header_name, field_name, context)?;
+        Ok(if field.width == 0 { None } else { Some(Input::Field(field)) })
+    }
+
+    /// The inputs for all fields of a header.
+    fn header_inputs(&self, input: &Value, context: &str) -> Result<Vec<Input>, LoadError> {
+        let layout = &self.builder.layout;
+        let header = &layout.headers[layout.header(json::text(input, "value", context)?, context)?];
+
+        let mut inputs = Vec::new();
+        while let Some(part) = header.part_by_number(inputs.len()) {
+            inputs.push(match part {
+                Part::Field(field) => Input::Field(field),
+                Part::Varbit(varbit) => Input::Varbit(varbit, header.valid),
+            });
+        }
+        Ok(inputs)
+    }
+
+    /// The index of the calculation `name`.
+    pub(super) fn calculation(&self, name: &str, context: &str) -> Result<u16, LoadError> {
+        let index = self.calc_names.get(name).ok_or_else(|| LoadError::unknown("calculation", name, context))?;
+        u16::try_from(*index).map_err(|_| LoadError::unsupported("more than 65535 calculations", context))
+    }
+
+    /// Generates the verification or the update of all checksums, in the order of the JSON.
+    pub(super) fn gen_checksums(&mut self, stage: ChecksumStage) -> Result<(), LoadError> {
+        let flag = match stage {
+            ChecksumStage::Verify => "verify",
+            ChecksumStage::Update => "update",
+        };
+
+        for checksum in json::list_or_empty(self.root, "checksums", "program")? {
+            let context = format!("checksum {}", json::text(checksum, "name", "checksum")?);
+            self.builder.context.clone_from(&context);
+            if json::text(checksum, "type", &context)? != "generic" {
+                return Err(LoadError::unsupported("a checksum of a type other than generic", &context));
             }
-            // A JSON without these flags, of older versions, verifies and updates every checksum.
-            let wanted = c.get(if verify { "verify" } else { "update" }).and_then(Value::as_bool).unwrap_or(true);
-            if !wanted {
-                continue;
+            // A JSON of an older version has no such flags, and verifies and updates every checksum.
+            if checksum.get(flag).and_then(Value::as_bool).unwrap_or(true) {
+                self.gen_checksum(checksum, stage, &context)?;
             }
-            let (h, f) = json::pair(json::get(c, "target", &ctx)?, &ctx)?;
-            let target = self.b.layout.field(h, f, &ctx)?;
-            if target.width == 0 {
-                return Err(LoadError::unsupported("a checksum of no bits", &ctx));
-            }
-            let calc = self.calculation(json::text(c, "calculation", &ctx)?, &ctx)?;
-            let skip = self.b.label();
-            if verify && let Some(a) = target.valid {
-                self.b.emit(Op::BrZ { a, t: skip.0 });
-            }
-            if let Some(cond) = c.get("if_cond").filter(|v| !v.is_null()) {
-                let cond = parse_bool(cond, &self.scope(&[], &ctx))?;
-                self.b.gen_branch(&cond, skip, false)?;
-                self.b.release();
-            }
-            let ix = u16::try_from(self.out.checksums.len())
-                .map_err(|_| LoadError::unsupported("more than 65535 checksums", &ctx))?;
-            self.out.checksums.push(ChecksumOp { calc, target });
-            self.b.emit(if verify { Op::VerifyChecksum { ix } } else { Op::UpdateChecksum { ix } });
-            self.b.place(skip);
         }
         Ok(())
     }
+
+    fn gen_checksum(&mut self, checksum: &Value, stage: ChecksumStage, context: &str) -> Result<(), LoadError> {
+        let (header_name, field_name) = json::pair(json::get(checksum, "target", context)?, context)?;
+        let target = self.builder.layout.field(header_name, field_name, context)?;
+        if target.width == 0 {
+            return Err(LoadError::unsupported("a checksum of no bits", context));
+        }
+        let calc = self.calculation(json::text(checksum, "calculation", context)?, context)?;
+
+        // The checksum of an invalid header is not verified. The program may add a condition of its own.
+        let skip = self.builder.label();
+        if stage == ChecksumStage::Verify
+            && let Some(validity) = target.valid
+        {
+            self.builder.jump_if_zero(validity, skip);
+        }
+        if let Some(condition) = json::optional(checksum, "if_cond") {
+            let condition = self.scope(&[], context).parse_condition(condition)?;
+            self.builder.gen_jump_unless(&condition, skip)?;
+            self.builder.release_temps();
+        }
+
+        let ix = self.short_index(self.program.checksums.len(), "checksums")?;
+        self.program.checksums.push(ChecksumOp { calc, target });
+        self.builder.emit(match stage {
+            ChecksumStage::Verify => Op::VerifyChecksum { ix },
+            ChecksumStage::Update => Op::UpdateChecksum { ix },
+        });
+        self.builder.place(skip);
+        Ok(())
+    }
+}
+
+/// The `algo` of a calculation or of an action selector.
+pub(super) fn read_algorithm(object: &Value, context: &str) -> Result<Algo, LoadError> {
+    let name = json::text(object, "algo", context)?;
+    Algo::by_name(name).ok_or_else(|| LoadError::unsupported(format!("the algorithm {name}"), context))
+}
+
+/// A constant as inputs of at most 64 bits, the most significant first.
+fn constant_inputs(input: &Value, context: &str) -> Result<Vec<Input>, LoadError> {
+    let width = json::number(input, "bitwidth", context)?;
+    let value = json::as_integer(json::get(input, "value", context)?, context)?;
+    let fits = value.sign() != Sign::Minus && value.bits() <= width;
+    if width > u64::from(MAX_WIDTH) || !fits {
+        return Err(LoadError::invalid(format!("a constant that does not fit {width} bits"), context));
+    }
+
+    let mut inputs = Vec::new();
+    let mut bits_below = width as u32;
+    while bits_below > 0 {
+        // The first piece has the bits that do not fill a whole word.
+        let piece_width = (bits_below - 1) % 64 + 1;
+        bits_below -= piece_width;
+        let piece = (&value >> bits_below) % (1u128 << piece_width);
+        inputs.push(Input::Const { value: u128::try_from(piece).unwrap_or(0), width: piece_width });
+    }
+    Ok(inputs)
 }

@@ -1,61 +1,77 @@
-//! The verifier: checks slots and jumps once at load, so that the interpreter needs no checks per packet.
+//! The verifier, which is the compiler's last step. It checks slots (the indices of a packet's 64-bit words) and jumps
+//! once at load, so that the interpreter and machine code need no bounds checks for each packet.
 
-use super::super::effects::{Access, header};
-use super::super::error::LoadError;
-use super::super::ops::Op;
-use super::super::program::Program;
+use crate::error::LoadError;
+use crate::layout::{Header, Slot};
+use crate::ops::Op;
+use crate::program::Program;
 
 /// Verifies that every slot of an instruction exists, that every jump target is an instruction, and that the code
 /// cannot run past its end. A failure is a bug in the compiler.
-pub(super) fn check(p: &Program) -> Result<(), LoadError> {
-    let mut slots_exist = true;
-    let mut slot = |s: u16, _: Access| slots_exist &= usize::from(s) < p.slots;
-    for op in &p.code {
-        p.for_each_access(op, &mut slot);
-    }
-    for h in &p.headers {
-        header(h, Access::Read, &mut slot);
-        slot(h.valid, Access::Read);
-        for w in h.partial.iter().flat_map(|w| &w.read) {
-            slot(w.slot, Access::Read);
-        }
-        for (s, _, _) in h.partial.iter().flat_map(|w| &w.patches).flat_map(|p| &p.fields) {
-            slot(*s, Access::Read);
-        }
-    }
-    let std = &p.std;
-    let set = [std.ingress_port, std.packet_length, std.ingress_ts, std.egress_ts, std.instance_type, std.egress_rid];
-    for f in set
-        .into_iter()
-        .flatten()
-        .chain(std.of_egress())
-        .chain(std.of_queue())
-        .chain(p.field_lists.iter().flatten().copied())
-    {
-        slot(f.slot, Access::Read);
-        f.slots().for_each(|s| slot(s, Access::Read));
-    }
-    p.requests.slots().for_each(|s| slot(s, Access::Read));
-    p.consts.iter().for_each(|(s, _)| slot(*s, Access::Write));
-
-    let lands = |t: u32| (t as usize) < p.code.len();
-    let jumps = p.code.iter().all(|op| {
-        let mut op = *op;
-        op.target().is_none_or(|t| lands(*t))
-    });
-    let selects = p.selects.iter().all(|s| {
-        let narrow = s.narrow.iter().flat_map(|n| n.cases.iter().map(|(_, _, t)| *t));
-        lands(s.default) && s.cases.iter().all(|(_, _, t)| lands(*t)) && narrow.into_iter().all(lands)
-    });
-    let tables = p
-        .action_targets
-        .iter()
-        .all(|w| lands(w.none) && w.actions.iter().all(|(hit, miss)| lands(*hit) && lands(*miss)));
-    let starts = [p.start, p.restart, p.reparse].into_iter().all(lands);
-    let closed = p.code.last().is_some_and(Op::ends) && starts;
-    if slots_exist && jumps && selects && tables && closed && p.field_slots <= p.slots {
+pub(super) fn check(program: &Program) -> Result<(), LoadError> {
+    let ends_with_terminator = program.code.last().is_some_and(Op::is_terminator);
+    if all_slots_exist(program) && all_targets_exist(program) && ends_with_terminator {
         Ok(())
     } else {
         Err(LoadError::invalid("the compiler has generated invalid code; please report this", "program"))
     }
+}
+
+fn all_slots_exist(program: &Program) -> bool {
+    let mut all_exist = program.field_slots <= program.slots;
+    let mut check_slot = |slot: Slot| all_exist &= usize::from(slot) < program.slots;
+
+    for op in &program.code {
+        program.for_each_access(op, &mut |slot, _| check_slot(slot));
+    }
+    for header in &program.headers {
+        for_each_header_slot(header, &mut check_slot);
+    }
+
+    // The switch also uses these slots outside of any instruction.
+    let std = &program.std;
+    let metadata =
+        [std.ingress_port, std.packet_length, std.ingress_ts, std.egress_ts, std.instance_type, std.egress_rid];
+    let metadata = metadata.into_iter().flatten().chain(std.of_egress()).chain(std.of_queue());
+    let preserved = program.field_lists.iter().flatten().copied();
+    for field in metadata.chain(preserved) {
+        // A field of 0 bits has a slot, which `slots` does not list.
+        check_slot(field.slot);
+        field.slots().for_each(&mut check_slot);
+    }
+    program.requests.slots().for_each(&mut check_slot);
+    for (slot, _value) in &program.consts {
+        check_slot(*slot);
+    }
+
+    all_exist
+}
+
+fn for_each_header_slot(header: &Header, visit: &mut dyn FnMut(Slot)) {
+    visit(header.valid);
+    header.content_slots().for_each(&mut *visit);
+
+    let Some(partial) = &header.partial else { return };
+    for window in &partial.read {
+        visit(window.slot);
+    }
+    for (slot, _mask, _shift) in partial.patches.iter().flat_map(|patch| &patch.fields) {
+        visit(*slot);
+    }
+}
+
+fn all_targets_exist(program: &Program) -> bool {
+    let mut targets = vec![program.start, program.restart, program.reparse];
+    targets.extend(program.code.iter().filter_map(|op| op.jump_target()));
+    for select in &program.selects {
+        targets.extend(select.targets());
+        if let Some(narrow) = &select.narrow {
+            targets.extend(narrow.cases.iter().map(|(_value, _mask, target)| target));
+        }
+    }
+    for table in &program.action_targets {
+        targets.extend(table.targets());
+    }
+
+    targets.into_iter().all(|target| (target as usize) < program.code.len())
 }

@@ -1,243 +1,304 @@
-//! Code generation for pipelines: a block for each table and conditional, in the order of the packet's path.
+//! Code generation for the ingress and egress pipelines.
+//!
+//! In the JSON, a pipeline is a graph without cycles. Its *nodes* are tables, conditionals and calls of actions, and each
+//! names its successors; `null` is the end of the pipeline. Each reachable node becomes one block of code. Every table
+//! has its own copy of each of its actions, which continues directly with the next node:
+//!
+//! ```text
+//!   Apply ─┬─▶ action 1 ─▶ the node after action 1
+//!          ├─▶ action 2 ─▶ the node after action 2
+//!          └─ no action ─▶ the node after a miss
+//! ```
 
-use super::super::error::LoadError;
-use super::super::json;
-use super::super::layout::words;
-use super::super::marks::Marking;
-use super::super::numbers::pieces;
-use super::super::ops::Op;
-use super::Compiler;
-use super::builder::Label;
-use super::expr::parse_bool;
-use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-struct Nodes<'a> {
-    kinds: HashMap<&'a str, (Node<'a>, Label)>,
+use serde_json::Value;
+
+use super::Compiler;
+use super::builder::Label;
+use crate::entry::ActionCall;
+use crate::error::LoadError;
+use crate::json;
+use crate::layout::words;
+use crate::marks::Marking;
+use crate::numbers::pieces;
+use crate::ops::Op;
+
+/// The lists of a pipeline that contain nodes.
+const NODE_LISTS: [(&str, NodeKind); 3] =
+    [("tables", NodeKind::Table), ("conditionals", NodeKind::Conditional), ("action_calls", NodeKind::ActionCall)];
+
+#[derive(Clone, Copy)]
+enum NodeKind {
+    Table,
+    Conditional,
+    ActionCall,
 }
 
 #[derive(Clone, Copy)]
-enum Node<'a> {
-    Table(&'a Value),
-    Conditional(&'a Value),
-    ActionCall(&'a Value),
+struct Node<'a> {
+    kind: NodeKind,
+    json: &'a Value,
+    /// The start of its code.
+    label: Label,
 }
 
-impl<'a> Nodes<'a> {
-    fn find(&self, v: Option<&Value>, end: Label, ctx: &str) -> Result<Label, LoadError> {
-        match v {
-            None | Some(Value::Null) => Ok(end),
-            Some(v) => {
-                let name = json::as_text(v, "next node", ctx)?;
-                self.kinds
-                    .get(name)
-                    .map(|(_, l)| *l)
-                    .ok_or_else(|| LoadError::unknown("table or conditional", name, ctx))
+/// The nodes of a pipeline.
+struct Graph<'a> {
+    nodes: HashMap<&'a str, Node<'a>>,
+    end: Label,
+}
+
+/// The code that follows the lookup of a table.
+pub(super) struct TableLabels {
+    /// For each of the table's actions.
+    pub actions: Vec<ActionLabels>,
+    /// After a miss in a table without a default action.
+    pub no_action: Label,
+}
+
+/// The code of an action. There are two copies if it continues differently after a hit and after a miss.
+pub(super) struct ActionLabels {
+    pub on_hit: Label,
+    pub on_miss: Label,
+}
+
+impl Graph<'_> {
+    /// The code of the node that `name` refers to; the end of the pipeline if it is absent or null.
+    fn label(&self, name: Option<&Value>, context: &str) -> Result<Label, LoadError> {
+        let Some(name) = name.filter(|name| !name.is_null()) else { return Ok(self.end) };
+        let name = json::as_text(name, "next node", context)?;
+        let node = self.nodes.get(name).ok_or_else(|| LoadError::unknown("table or conditional", name, context))?;
+        Ok(node.label)
+    }
+}
+
+impl<'a> Node<'a> {
+    /// The names of the nodes that may follow. The last one is generated first, which saves the jump to it.
+    fn successors(&self) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        match self.kind {
+            NodeKind::Table => {
+                names.extend(next_tables(self.json));
+                names.extend(json::optional_text(self.json, "base_default_next"));
             }
+            NodeKind::Conditional => {
+                names.extend(json::optional_text(self.json, "false_next"));
+                names.extend(json::optional_text(self.json, "true_next"));
+            }
+            NodeKind::ActionCall => names.extend(json::optional_text(self.json, "next_node")),
         }
+        names
     }
 }
 
 impl<'a> Compiler<'a> {
+    /// The pipeline with this name, if the program has it.
     pub(super) fn pipeline(&self, name: &str) -> Result<Option<&'a Value>, LoadError> {
-        let all = json::list(self.root, "pipelines", "program")?;
-        Ok(all.iter().find(|p| p.get("name").and_then(Value::as_str) == Some(name)))
+        Ok(json::find_named(json::list(self.root, "pipelines", "program")?, name))
     }
 
     /// Generates the pipeline with this name. If there is none, packets pass.
     pub(super) fn gen_pipeline(&mut self, name: &str) -> Result<(), LoadError> {
         let Some(pipeline) = self.pipeline(name)? else {
-            self.b.emit(Op::Jmp { t: self.end.0 });
+            self.builder.jump(self.stage_end);
             return Ok(());
         };
-        let ctx = format!("pipeline {name}");
-        let mut nodes = Nodes { kinds: HashMap::new() };
-        type Make<'v> = fn(&'v Value) -> Node<'v>;
-        let lists: [(&str, Make<'a>); 3] =
-            [("tables", Node::Table), ("conditionals", Node::Conditional), ("action_calls", Node::ActionCall)];
-        for (list, make) in lists {
-            for v in json::list_or_empty(pipeline, list, &ctx)? {
-                let label = self.b.label();
-                if nodes.kinds.insert(json::text(v, "name", &ctx)?, (make(v), label)).is_some() {
-                    return Err(LoadError::invalid(
-                        format!("two nodes are named {}", json::text(v, "name", &ctx)?),
-                        &ctx,
-                    ));
-                }
-            }
-        }
-        check_acyclic(pipeline, &ctx)?;
-        let init = pipeline.get("init_table");
-        let start = nodes.find(init, self.end, &ctx)?;
-        self.b.emit(Op::Jmp { t: start.0 });
-        let mut todo: Vec<String> = init.and_then(Value::as_str).map(str::to_owned).into_iter().collect();
-        let mut done = HashSet::new();
-        while let Some(name) = todo.pop() {
-            let Some((node, label)) = nodes.kinds.get(name.as_str()).copied() else { continue };
-            if !done.insert(name.clone()) {
+        let context = format!("pipeline {name}");
+        let graph = self.read_graph(pipeline, &context)?;
+        reject_cycles(&graph, &context)?;
+
+        self.builder.jump(graph.label(pipeline.get("init_table"), &context)?);
+        let mut pending = Vec::from_iter(json::optional_text(pipeline, "init_table"));
+        let mut generated = HashSet::new();
+        while let Some(name) = pending.pop() {
+            let Some(node) = graph.nodes.get(name) else { continue };
+            if !generated.insert(name) {
                 continue;
             }
-            self.b.place(label);
-            let nexts = match node {
-                Node::Table(t) => self.gen_table(&name, t, &nodes)?,
-                Node::Conditional(c) => self.gen_conditional(&name, c, &nodes)?,
-                Node::ActionCall(a) => self.gen_call(&name, a, &nodes)?,
-            };
-            // The last successor is generated next, so that the jump to it is a jump to the next instruction.
-            todo.extend(nexts.into_iter().flatten());
+
+            self.builder.place(node.label);
+            match node.kind {
+                NodeKind::Table => self.gen_table(name, node.json, &graph)?,
+                NodeKind::Conditional => self.gen_conditional(name, node.json, &graph)?,
+                NodeKind::ActionCall => self.gen_action_call(name, node.json, &graph)?,
+            }
+            pending.extend(node.successors());
         }
         Ok(())
     }
 
-    fn gen_conditional(&mut self, name: &str, c: &Value, nodes: &Nodes<'_>) -> Result<Vec<Option<String>>, LoadError> {
-        self.b.ctx = format!("conditional {name}");
-        let ctx = self.b.ctx.clone();
-        let cond = parse_bool(json::get(c, "expression", &ctx)?, &self.scope(&[], &ctx))?;
-        let yes = nodes.find(c.get("true_next"), self.end, &ctx)?;
-        let no = nodes.find(c.get("false_next"), self.end, &ctx)?;
-        let (yes, no) = self.mark_branch(name, c, yes, no);
-        self.b.gen_branch(&cond, no, false)?;
-        self.b.release();
-        self.b.emit(Op::Jmp { t: yes.0 });
-        Ok(vec![string(c.get("false_next")), string(c.get("true_next"))])
-    }
-
-    fn gen_call(&mut self, name: &str, a: &Value, nodes: &Nodes<'_>) -> Result<Vec<Option<String>>, LoadError> {
-        let ctx = format!("action call {name}");
-        let action = self.action_by_id(json::number(a, "action_id", &ctx)?, &ctx)?;
-        if !self.actions[action].params.is_empty() {
-            return Err(LoadError::invalid("an action that needs arguments", &ctx));
-        }
-        let next = nodes.find(a.get("next_node"), self.end, &ctx)?;
-        self.gen_body(action)?;
-        self.b.emit(Op::Jmp { t: next.0 });
-        Ok(vec![string(a.get("next_node"))])
-    }
-
-    fn gen_table(&mut self, name: &str, t: &'a Value, nodes: &Nodes<'_>) -> Result<Vec<Option<String>>, LoadError> {
-        let ctx = format!("table {name}");
-        let ix = *self.table_names.get(name).ok_or_else(|| LoadError::unknown("table", name, &ctx))?;
-        let next = json::get(t, "next_tables", &ctx)?;
-        let by_action = |action: &str, hit: bool| -> Option<&Value> {
-            let key = if hit { "__HIT__" } else { "__MISS__" };
-            next.get(key).or_else(|| next.get(action))
-        };
-        let none = next.get("__MISS__").or_else(|| t.get("base_default_next"));
-        let mut nexts: Vec<Option<String>> = Vec::new();
-        if let Some(n) = next.as_object() {
-            nexts.extend(n.values().map(|v| string(Some(v))));
-        }
-        nexts.push(string(t.get("base_default_next")));
-
-        if let Some((action, args)) = self.inline_action(ix) {
-            // p4c wraps statements between tables into tables without a key. They need no lookup.
-            let name = self.out.actions[action].name.clone();
-            let target = nodes.find(by_action(&name, false), self.end, &ctx)?;
-            self.mark_part(|| format!("statement {name}"));
-            let params = self.actions[action].params.clone();
-            let mut args = args.into_iter();
-            for (slot, width) in params {
-                let mut below = width;
-                for (width, value) in pieces(width).zip(&mut args) {
-                    below -= width;
-                    let d = slot + words(below);
-                    if width > 64 {
-                        let a = self.b.wide_constant(value)?;
-                        self.b.emit(Op::WMov { d, a, w: 128 });
-                    } else {
-                        let a = self.b.constant(value as u64)?;
-                        self.b.emit(Op::Mov { d, a, w: 64 });
-                    }
+    fn read_graph(&mut self, pipeline: &'a Value, context: &str) -> Result<Graph<'a>, LoadError> {
+        let mut nodes = HashMap::new();
+        for (list, kind) in NODE_LISTS {
+            for node in json::list_or_empty(pipeline, list, context)? {
+                let name = json::text(node, "name", context)?;
+                if nodes.insert(name, Node { kind, json: node, label: self.builder.label() }).is_some() {
+                    return Err(LoadError::invalid(format!("two nodes are named {name}"), context));
                 }
             }
-            self.gen_body(action)?;
-            self.b.emit(Op::Jmp { t: target.0 });
-            return Ok(nexts);
         }
-
-        let none = nodes.find(none, self.end, &ctx)?;
-        let indirect = self.out.tables[ix].profile.is_some();
-        self.mark_key(ix);
-        {
-            let t = self.index(ix, "tables")?;
-            let ways = u32::from(t);
-            self.b.emit(if indirect { Op::ApplyVia { t, ways } } else { Op::Apply { t, ways } });
-        }
-        let actions: Vec<usize> = self.out.tables[ix].actions.iter().map(|a| a.0).collect();
-        let mut ways = Vec::new();
-        for action in actions {
-            // Every table has its own copy of an action's code, which continues directly with the next node.
-            let name = self.out.actions[action].name.clone();
-            let hit = nodes.find(by_action(&name, true), self.end, &ctx)?;
-            let miss = nodes.find(by_action(&name, false), self.end, &ctx)?;
-            let after_hit = self.gen_copy(ix, true, action, hit)?;
-            // A program with marks needs separate code for hits and misses.
-            let same = miss == hit && self.out.target.marking == Marking::None;
-            ways.push((after_hit, if same { after_hit } else { self.gen_copy(ix, false, action, miss)? }));
-        }
-        let none = self.gen_marked_miss(ix, none)?;
-        if indirect {
-            let hit = next.get("__HIT__").or_else(|| t.get("base_default_next"));
-            ways.push((nodes.find(hit, self.end, &ctx)?, none));
-        }
-        self.table_ways[ix] = Some((ways, none));
-        Ok(nexts)
+        Ok(Graph { nodes, end: self.stage_end })
     }
 
-    /// Generates a copy of an action that continues at `next`.
-    fn gen_copy(&mut self, table: usize, hit: bool, action: usize, next: Label) -> Result<Label, LoadError> {
-        let label = self.b.label();
-        self.b.place(label);
-        self.mark_lookup_result(table, hit, Some(action));
-        self.gen_body(action)?;
-        self.b.emit(Op::Jmp { t: next.0 });
-        Ok(label)
+    fn gen_conditional(&mut self, name: &str, conditional: &Value, graph: &Graph<'_>) -> Result<(), LoadError> {
+        let context = format!("conditional {name}");
+        self.builder.context.clone_from(&context);
+        let condition = self.scope(&[], &context).parse_condition(json::get(conditional, "expression", &context)?)?;
+        let if_true = graph.label(conditional.get("true_next"), &context)?;
+        let if_false = graph.label(conditional.get("false_next"), &context)?;
+
+        let (if_true, if_false) = self.mark_branch(name, conditional, if_true, if_false);
+        self.builder.gen_jump_unless(&condition, if_false)?;
+        self.builder.release_temps();
+        self.builder.jump(if_true);
+        Ok(())
+    }
+
+    fn gen_action_call(&mut self, name: &str, call: &Value, graph: &Graph<'_>) -> Result<(), LoadError> {
+        let context = format!("action call {name}");
+        let action = self.action_by_id(json::number(call, "action_id", &context)?, &context)?;
+        if !self.actions[action].params.is_empty() {
+            return Err(LoadError::invalid("an action that needs arguments", &context));
+        }
+        let next = graph.label(call.get("next_node"), &context)?;
+
+        self.gen_action_body(action)?;
+        self.builder.jump(next);
+        Ok(())
+    }
+
+    /// Generates a table. Its `next_tables` names the next node either for each action, or for `__HIT__` and `__MISS__`.
+    fn gen_table(&mut self, name: &str, table: &Value, graph: &Graph<'_>) -> Result<(), LoadError> {
+        let context = format!("table {name}");
+        let index = *self.table_names.get(name).ok_or_else(|| LoadError::unknown("table", name, &context))?;
+        let next_tables = json::get(table, "next_tables", &context)?;
+        let next_node =
+            |outcome: &str, fallback: Option<&Value>| graph.label(next_tables.get(outcome).or(fallback), &context);
+
+        // p4c wraps statements between tables into tables without a key. They need no lookup.
+        if let Some(call) = self.constant_action(index) {
+            let next = next_node("__MISS__", next_tables.get(&self.program.actions[call.action.0].name))?;
+            return self.gen_constant_action(&call, next);
+        }
+
+        let after_no_action = next_node("__MISS__", table.get("base_default_next"))?;
+        let is_indirect = self.program.tables[index].profile.is_some();
+        self.gen_lookup(index, is_indirect)?;
+
+        let mut actions = Vec::new();
+        for action in self.program.tables[index].actions.clone() {
+            let next_by_action = next_tables.get(&self.program.actions[action.0].name);
+            let after_hit = next_node("__HIT__", next_by_action)?;
+            let after_miss = next_node("__MISS__", next_by_action)?;
+
+            let on_hit = self.gen_action_copy(index, true, action.0, after_hit)?;
+            // Marks tell hits from misses, so a program with marks always needs both copies.
+            let can_share = after_miss == after_hit && self.program.target.marking == Marking::None;
+            let on_miss = if can_share { on_hit } else { self.gen_action_copy(index, false, action.0, after_miss)? };
+            actions.push(ActionLabels { on_hit, on_miss });
+        }
+
+        let no_action = self.gen_marked_miss(index, after_no_action);
+        if is_indirect {
+            // An indirect table has one more action: the no-op for an entry with an empty group.
+            let on_hit = next_node("__HIT__", table.get("base_default_next"))?;
+            actions.push(ActionLabels { on_hit, on_miss: no_action });
+        }
+        self.table_labels.insert(index, TableLabels { actions, no_action });
+        Ok(())
+    }
+
+    fn gen_lookup(&mut self, table: usize, is_indirect: bool) -> Result<(), LoadError> {
+        self.mark_key(table);
+        let table = self.short_index(table, "tables")?;
+        // Until the optimizer copies lookups, a table's action targets have the index of the table.
+        let ways = u32::from(table);
+        self.builder.emit(if is_indirect { Op::ApplyVia { t: table, ways } } else { Op::Apply { t: table, ways } });
+        Ok(())
+    }
+
+    /// Generates a copy of a table's action that continues at `next`. Returns its start.
+    fn gen_action_copy(&mut self, table: usize, is_hit: bool, action: usize, next: Label) -> Result<Label, LoadError> {
+        let start = self.builder.label_here();
+        self.mark_lookup_result(table, is_hit, action);
+        self.gen_action_body(action)?;
+        self.builder.jump(next);
+        Ok(start)
+    }
+
+    /// Generates an action with constant arguments that continues at `next`.
+    fn gen_constant_action(&mut self, call: &ActionCall, next: Label) -> Result<(), LoadError> {
+        let action = call.action.0;
+        let name = self.program.actions[action].name.clone();
+        self.mark_part(|| format!("statement {name}"));
+
+        // An argument consists of pieces of at most 128 bits, the most significant first.
+        let mut args = call.args.iter().copied();
+        for param in self.actions[action].params.clone() {
+            let mut bits_below = param.width;
+            for (width, value) in pieces(param.width).zip(&mut args) {
+                bits_below -= width;
+                let slot = param.slot + words(bits_below);
+                if width > 64 {
+                    let constant = self.builder.wide_constant(value)?;
+                    self.builder.emit(Op::WMov { d: slot, a: constant, w: 128 });
+                } else {
+                    self.builder.gen_set(slot, value as u64)?;
+                }
+            }
+        }
+
+        self.gen_action_body(action)?;
+        self.builder.jump(next);
+        Ok(())
     }
 }
 
-fn string(v: Option<&Value>) -> Option<String> {
-    v.and_then(Value::as_str).map(str::to_owned)
+/// The names of the nodes in a table's `next_tables`.
+fn next_tables(table: &Value) -> impl Iterator<Item = &str> {
+    let by_outcome = table.get("next_tables").and_then(Value::as_object);
+    by_outcome.into_iter().flat_map(|by_outcome| by_outcome.values()).filter_map(Value::as_str)
 }
 
 /// Rejects cyclic pipelines, in which a packet could run forever.
-fn check_acyclic(pipeline: &Value, ctx: &str) -> Result<(), LoadError> {
-    let mut edges: HashMap<&str, Vec<&str>> = HashMap::new();
-    for list in ["tables", "conditionals", "action_calls"] {
-        for v in json::list_or_empty(pipeline, list, ctx)? {
-            let mut to: Vec<&str> = Vec::new();
-            for key in ["true_next", "false_next", "base_default_next", "next_node"] {
-                to.extend(v.get(key).and_then(Value::as_str));
-            }
-            if let Some(n) = v.get("next_tables").and_then(Value::as_object) {
-                to.extend(n.values().filter_map(Value::as_str));
-            }
-            edges.insert(json::text(v, "name", ctx)?, to);
+fn reject_cycles(graph: &Graph<'_>, context: &str) -> Result<(), LoadError> {
+    let mut edges = HashMap::new();
+    for (name, node) in &graph.nodes {
+        let mut successors: Vec<&str> = next_tables(node.json).collect();
+        for key in ["true_next", "false_next", "base_default_next", "next_node"] {
+            successors.extend(json::optional_text(node.json, key));
         }
+        edges.insert(*name, successors);
     }
-    if acyclic(&edges) { Ok(()) } else { Err(LoadError::invalid("a loop of tables and conditionals", ctx)) }
+
+    if has_cycle(&edges) {
+        return Err(LoadError::invalid("a loop of tables and conditionals", context));
+    }
+    Ok(())
 }
 
-/// Whether the graph has no cycle. Edges to unknown nodes are ignored.
-pub(super) fn acyclic(edges: &HashMap<&str, Vec<&str>>) -> bool {
-    // Topological sort: remove nodes without predecessors until none is left.
-    let mut incoming: HashMap<&str, usize> = edges.keys().map(|n| (*n, 0)).collect();
-    for to in edges.values().flatten() {
-        if let Some(n) = incoming.get_mut(to) {
-            *n += 1;
+/// Whether a graph, given as the successors of each node, has a cycle. Edges to unknown nodes are ignored.
+pub(super) fn has_cycle(edges: &HashMap<&str, Vec<&str>>) -> bool {
+    let mut predecessors: HashMap<&str, usize> = edges.keys().map(|node| (*node, 0)).collect();
+    for successor in edges.values().flatten() {
+        if let Some(count) = predecessors.get_mut(successor) {
+            *count += 1;
         }
     }
-    let mut free: Vec<&str> = incoming.iter().filter(|(_, n)| **n == 0).map(|(k, _)| *k).collect();
+
+    // A topological sort removes nodes without predecessors. The nodes of a cycle are never removed.
+    let mut removable: Vec<&str> = edges.keys().copied().filter(|node| predecessors[node] == 0).collect();
     let mut removed = 0;
-    while let Some(n) = free.pop() {
+    while let Some(node) = removable.pop() {
         removed += 1;
-        for to in edges.get(n).into_iter().flatten() {
-            if let Some(left) = incoming.get_mut(to) {
-                *left -= 1;
-                if *left == 0 {
-                    free.push(to);
-                }
+        for successor in &edges[node] {
+            let Some(count) = predecessors.get_mut(successor) else { continue };
+            *count -= 1;
+            if *count == 0 {
+                removable.push(successor);
             }
         }
     }
-    removed == edges.len()
+    removed < edges.len()
 }

@@ -1,153 +1,227 @@
-//! Code generation for conditions: as jumps, or as 0 and 1.
+//! Code generation for conditions: as jumps, or as the number 0 or 1.
+//!
+//! A condition that decides a branch is never computed as a whole. Each comparison in it jumps by itself, so `and` and
+//! `or` short-circuit. Numbers are in one slot (64 bits) or, if they are *wide*, in two. Wide numbers have no branch
+//! instructions, so their comparison is first computed as 0 or 1.
 
-use super::super::error::LoadError;
-use super::super::layout::Slot;
-use super::super::ops::{Cc, Op};
-use super::super::tree::{Expr, LValue, Rel, Slow, Ty};
 use super::builder::{Builder, Label};
-use super::genexpr::{Need, Val};
+use super::genexpr::{Format, Need, Operand};
+use crate::error::LoadError;
+use crate::layout::Slot;
+use crate::ops::{Cc, Op};
+use crate::tree::{Expr, Rel, ValueRange};
+
+/// A comparison whose operands have been generated.
+#[derive(Clone, Copy)]
+struct Comparison {
+    cc: Cc,
+    left: Slot,
+    right: Slot,
+    is_wide: bool,
+}
+
+impl Comparison {
+    /// The comparison that holds when this one does not. For example, `!(a < b)` is `b <= a`.
+    fn negated(self) -> Self {
+        let swapped = Self { left: self.right, right: self.left, ..self };
+        match self.cc {
+            Cc::Eq => Self { cc: Cc::Ne, ..self },
+            Cc::Ne => Self { cc: Cc::Eq, ..self },
+            Cc::LtU => Self { cc: Cc::LeU, ..swapped },
+            Cc::LeU => Self { cc: Cc::LtU, ..swapped },
+            Cc::LtS => Self { cc: Cc::LeS, ..swapped },
+            Cc::LeS => Self { cc: Cc::LtS, ..swapped },
+        }
+    }
+
+    /// The instruction that jumps to `target` if a comparison of single slots holds.
+    fn branch(self, target: Label) -> Op {
+        let Self { left: a, right: b, .. } = self;
+        let Label(t) = target;
+        match self.cc {
+            Cc::Eq => Op::BrEq { a, b, t },
+            Cc::Ne => Op::BrNe { a, b, t },
+            Cc::LtU => Op::BrLtU { a, b, t },
+            Cc::LeU => Op::BrLeU { a, b, t },
+            Cc::LtS => Op::BrLtS { a, b, t },
+            Cc::LeS => Op::BrLeS { a, b, t },
+        }
+    }
+}
 
 impl Builder {
     /// Generates a condition as 0 or 1.
-    pub(super) fn gen_bool(&mut self, e: &Expr) -> Result<Val, LoadError> {
-        let one_bit = |slot| Val { slot, wide: false, exact: Some(Ty::u(1)) };
-        match e {
-            Expr::Bool(b) => Ok(one_bit(self.constant(u64::from(*b))?)),
-            Expr::Valid(s) => Ok(one_bit(*s)),
-            _ if is_evaluated_from_tree(e) => {
-                let d = self.temp()?;
-                self.gen_slow(Slow::Assign { to: LValue::Slots { slot: d, words: 1 }, value: e.clone() })?;
-                Ok(one_bit(d))
+    pub(super) fn gen_bool(&mut self, condition: &Expr) -> Result<Operand, LoadError> {
+        let format = Format::exact(ValueRange::unsigned(1));
+        let slot = match condition {
+            Expr::Bool(value) => self.constant(u64::from(*value))?,
+            Expr::Valid(validity) => *validity,
+            _ if is_evaluated_from_tree(condition) => self.gen_from_tree(condition, format)?.slot,
+            Expr::Rel(relation, left, right) => {
+                let comparison = self.gen_comparison(*relation, left, right)?;
+                self.gen_comparison_result(comparison)?
             }
-            Expr::Rel(rel, a, b) => {
-                let (cc, a, b, wide) = self.gen_operands(*rel, a, b)?;
-                let d = self.temp()?;
-                self.emit(if wide { Op::WSet { d, a, b, cc } } else { Op::Set { d, a, b, cc } });
-                Ok(one_bit(d))
-            }
-            _ => {
-                let d = self.temp()?;
-                let (no, done) = (self.label(), self.label());
-                self.gen_branch(e, no, false)?;
-                let (one, zero) = (self.constant(1)?, self.constant(0)?);
-                self.emit(Op::Mov { d, a: one, w: 64 });
-                self.emit(Op::Jmp { t: done.0 });
-                self.place(no);
-                self.emit(Op::Mov { d, a: zero, w: 64 });
-                self.place(done);
-                Ok(one_bit(d))
-            }
-        }
+            _ => self.gen_bool_by_jumps(condition)?,
+        };
+        Ok(Operand { slot, format })
     }
 
-    /// Generates both operands of a comparison, and returns the comparison to apply.
-    fn gen_operands(&mut self, rel: Rel, a: &Expr, b: &Expr) -> Result<(Cc, Slot, Slot, bool), LoadError> {
-        let t = a.ty().join(b.ty());
-        self.check(t)?;
-        let wide = !t.narrow();
-        let (x, y) = (self.gen_value(a, Need::Exact)?, self.gen_value(b, Need::Exact)?);
-        let (x, y) = (self.fit(x, wide)?, self.fit(y, wide)?);
-        let (lt, le) = if t.neg { (Cc::LtS, Cc::LeS) } else { (Cc::LtU, Cc::LeU) };
-        Ok(match rel {
-            Rel::Eq => (Cc::Eq, x, y, wide),
-            Rel::Ne => (Cc::Ne, x, y, wide),
-            Rel::Lt => (lt, x, y, wide),
-            Rel::Le => (le, x, y, wide),
-            Rel::Gt => (lt, y, x, wide),
-            Rel::Ge => (le, y, x, wide),
+    fn gen_bool_by_jumps(&mut self, condition: &Expr) -> Result<Slot, LoadError> {
+        let result = self.temp()?;
+        let if_false = self.label();
+        let done = self.label();
+
+        self.gen_jump_unless(condition, if_false)?;
+        self.gen_set(result, 1)?;
+        self.jump(done);
+
+        self.place(if_false);
+        self.gen_set(result, 0)?;
+        self.place(done);
+        Ok(result)
+    }
+
+    /// Generates both operands of a comparison, in the same number of slots.
+    fn gen_comparison(&mut self, relation: Rel, left: &Expr, right: &Expr) -> Result<Comparison, LoadError> {
+        let range = left.range().union(right.range());
+        let is_wide = self.exact_format(range)?.is_wide;
+        let left = self.gen_value(left, Need::Exact)?;
+        let right = self.gen_value(right, Need::Exact)?;
+        let left = self.extend_if(is_wide, left)?;
+        let right = self.extend_if(is_wide, right)?;
+
+        // There are no instructions for `>` and `>=`, so their operands are swapped.
+        let less = if range.signed { Cc::LtS } else { Cc::LtU };
+        let less_or_equal = if range.signed { Cc::LeS } else { Cc::LeU };
+        Ok(match relation {
+            Rel::Eq => Comparison { cc: Cc::Eq, left, right, is_wide },
+            Rel::Ne => Comparison { cc: Cc::Ne, left, right, is_wide },
+            Rel::Lt => Comparison { cc: less, left, right, is_wide },
+            Rel::Le => Comparison { cc: less_or_equal, left, right, is_wide },
+            Rel::Gt => Comparison { cc: less, left: right, right: left, is_wide },
+            Rel::Ge => Comparison { cc: less_or_equal, left: right, right: left, is_wide },
         })
     }
 
-    /// Generates a jump to `to` that is taken if the condition is `when`.
-    pub(crate) fn gen_branch(&mut self, e: &Expr, to: Label, when: bool) -> Result<(), LoadError> {
-        let t = to.0;
-        match e {
-            Expr::Bool(b) => {
-                if *b == when {
-                    self.emit(Op::Jmp { t });
-                }
-            }
-            Expr::Negate(a) => self.gen_branch(a, to, !when)?,
-            Expr::AndAlso(a, b) | Expr::OrElse(a, b) => {
-                // Short circuit: `and` jumps on the first false operand, `or` on the first true one.
-                let eager = matches!(e, Expr::OrElse(..));
-                if when == eager {
-                    self.gen_branch(a, to, when)?;
-                    self.gen_branch(b, to, when)?;
-                } else {
-                    let skip = self.label();
-                    self.gen_branch(a, skip, !when)?;
-                    self.gen_branch(b, to, when)?;
-                    self.place(skip);
-                }
-            }
-            _ if is_evaluated_from_tree(e) => {
-                let a = self.gen_bool(e)?.slot;
-                self.emit(if when { Op::BrNz { a, t } } else { Op::BrZ { a, t } });
-            }
-            Expr::Valid(a) => self.emit(if when { Op::BrNz { a: *a, t } } else { Op::BrZ { a: *a, t } }),
-            Expr::NonZero(n) => {
-                if n.ty().narrow() {
-                    let a = self.gen_value(n, Need::Exact)?.slot;
-                    self.emit(if when { Op::BrNz { a, t } } else { Op::BrZ { a, t } });
-                } else {
-                    let rel = Expr::Rel(Rel::Ne, n.clone(), Box::new(Expr::Const(false, 0)));
-                    self.gen_branch(&rel, to, when)?;
-                }
-            }
-            Expr::Rel(rel, a, b) => {
-                let (cc, x, y, wide) = self.gen_operands(*rel, a, b)?;
-                if wide {
-                    let d = self.temp()?;
-                    self.emit(Op::WSet { d, a: x, b: y, cc });
-                    self.emit(if when { Op::BrNz { a: d, t } } else { Op::BrZ { a: d, t } });
-                } else {
-                    self.emit(branch(cc, x, y, t, when));
-                }
-            }
-            Expr::BoolEq(a, b, equal) => {
-                let (x, y) = (self.gen_bool(a)?, self.gen_bool(b)?);
-                let cc = if *equal { Cc::Eq } else { Cc::Ne };
-                self.emit(branch(cc, x.slot, y.slot, t, when));
-            }
-            Expr::Choose(c, a, b) => {
-                let (other, done) = (self.label(), self.label());
-                self.gen_branch(c, other, false)?;
-                self.gen_branch(a, to, when)?;
-                self.emit(Op::Jmp { t: done.0 });
-                self.place(other);
-                self.gen_branch(b, to, when)?;
+    /// Generates a comparison as 0 or 1, and returns the slot of that.
+    fn gen_comparison_result(&mut self, comparison: Comparison) -> Result<Slot, LoadError> {
+        let Comparison { cc, left: a, right: b, is_wide } = comparison;
+        let result = self.temp()?;
+        self.emit(if is_wide { Op::WSet { d: result, a, b, cc } } else { Op::Set { d: result, a, b, cc } });
+        Ok(result)
+    }
+
+    /// Generates a jump that is taken if the condition holds.
+    pub(super) fn gen_jump_if(&mut self, condition: &Expr, target: Label) -> Result<(), LoadError> {
+        self.gen_branch(condition, target, true)
+    }
+
+    /// Generates a jump that is taken if the condition does not hold.
+    pub(super) fn gen_jump_unless(&mut self, condition: &Expr, target: Label) -> Result<(), LoadError> {
+        self.gen_branch(condition, target, false)
+    }
+
+    /// Generates a jump that is taken if the condition has the value `taken_if`.
+    fn gen_branch(&mut self, condition: &Expr, target: Label, taken_if: bool) -> Result<(), LoadError> {
+        match condition {
+            Expr::Bool(value) if *value == taken_if => self.jump(target),
+            Expr::Bool(_) => {}
+            Expr::Valid(validity) => self.branch_on_slot(*validity, target, taken_if),
+
+            Expr::Negate(operand) => self.gen_branch(operand, target, !taken_if)?,
+            Expr::AndAlso(left, right) => self.gen_short_circuit(left, right, false, target, taken_if)?,
+            Expr::OrElse(left, right) => self.gen_short_circuit(left, right, true, target, taken_if)?,
+            Expr::Choose(choice, first, second) => {
+                let otherwise = self.label();
+                let done = self.label();
+                self.gen_jump_unless(choice, otherwise)?;
+                self.gen_branch(first, target, taken_if)?;
+                self.jump(done);
+                self.place(otherwise);
+                self.gen_branch(second, target, taken_if)?;
                 self.place(done);
             }
-            number => {
-                let v = self.gen_value(number, Need::Exact)?;
-                self.emit(if when { Op::BrNz { a: v.slot, t } } else { Op::BrZ { a: v.slot, t } });
+
+            _ if is_evaluated_from_tree(condition) => {
+                let result = self.gen_bool(condition)?;
+                self.branch_on_slot(result.slot, target, taken_if);
             }
+            Expr::Rel(relation, left, right) => {
+                let comparison = self.gen_comparison(*relation, left, right)?;
+                self.branch_on_comparison(comparison, target, taken_if)?;
+            }
+            Expr::BoolEq(left, right, wants_equal) => {
+                let left = self.gen_bool(left)?.slot;
+                let right = self.gen_bool(right)?.slot;
+                let cc = if *wants_equal { Cc::Eq } else { Cc::Ne };
+                self.branch_on_comparison(Comparison { cc, left, right, is_wide: false }, target, taken_if)?;
+            }
+
+            Expr::NonZero(number) if !number.range().fits_one_slot() => {
+                let is_not_zero = Expr::comparison(Rel::Ne, number.as_ref().clone(), Expr::unsigned(0));
+                self.gen_branch(&is_not_zero, target, taken_if)?;
+            }
+            Expr::NonZero(number) => self.gen_branch_on_number(number, target, taken_if)?,
+            number => self.gen_branch_on_number(number, target, taken_if)?,
         }
         Ok(())
     }
-}
 
-/// Whether a condition is evaluated from its tree, because no instruction compares that many bits.
-fn is_evaluated_from_tree(e: &Expr) -> bool {
-    match e {
-        Expr::ValidAt(_) | Expr::Same(..) | Expr::Member(..) => true,
-        Expr::Rel(_, a, b) => !a.ty().join(b.ty()).fits_two_slots(),
-        _ => false,
+    /// Generates the jump for `left && right` or `left || right`. If `left` has the value `deciding` (false for `&&`,
+    /// true for `||`), so has the whole condition, and `right` is not evaluated.
+    fn gen_short_circuit(
+        &mut self,
+        left: &Expr,
+        right: &Expr,
+        deciding: bool,
+        target: Label,
+        taken_if: bool,
+    ) -> Result<(), LoadError> {
+        if deciding == taken_if {
+            self.gen_branch(left, target, deciding)?;
+            return self.gen_branch(right, target, taken_if);
+        }
+
+        let not_taken = self.label();
+        self.gen_branch(left, not_taken, deciding)?;
+        self.gen_branch(right, target, taken_if)?;
+        self.place(not_taken);
+        Ok(())
+    }
+
+    fn gen_branch_on_number(&mut self, number: &Expr, target: Label, taken_if: bool) -> Result<(), LoadError> {
+        let value = self.gen_value(number, Need::Exact)?;
+        self.branch_on_slot(value.slot, target, taken_if);
+        Ok(())
+    }
+
+    fn branch_on_comparison(&mut self, comparison: Comparison, target: Label, taken_if: bool) -> Result<(), LoadError> {
+        if comparison.is_wide {
+            let holds = self.gen_comparison_result(comparison)?;
+            self.branch_on_slot(holds, target, taken_if);
+        } else if taken_if {
+            self.emit(comparison.branch(target));
+        } else {
+            self.emit(comparison.negated().branch(target));
+        }
+        Ok(())
+    }
+
+    /// Emits a jump on a slot, which counts as true unless it is 0.
+    fn branch_on_slot(&mut self, slot: Slot, target: Label, taken_if: bool) {
+        if taken_if {
+            self.jump_if_not_zero(slot, target);
+        } else {
+            self.jump_if_zero(slot, target);
+        }
     }
 }
 
-fn branch(cc: Cc, a: Slot, b: Slot, t: u32, when: bool) -> Op {
-    match (cc, when) {
-        (Cc::Eq, true) | (Cc::Ne, false) => Op::BrEq { a, b, t },
-        (Cc::Ne, true) | (Cc::Eq, false) => Op::BrNe { a, b, t },
-        (Cc::LtU, true) => Op::BrLtU { a, b, t },
-        (Cc::LeU, true) => Op::BrLeU { a, b, t },
-        (Cc::LtS, true) => Op::BrLtS { a, b, t },
-        (Cc::LeS, true) => Op::BrLeS { a, b, t },
-        (Cc::LtU, false) => Op::BrLeU { a: b, b: a, t },
-        (Cc::LeU, false) => Op::BrLtU { a: b, b: a, t },
-        (Cc::LtS, false) => Op::BrLeS { a: b, b: a, t },
-        (Cc::LeS, false) => Op::BrLtS { a: b, b: a, t },
+/// Whether a condition has no instructions, so that the interpreter evaluates its tree at run time.
+fn is_evaluated_from_tree(condition: &Expr) -> bool {
+    match condition {
+        Expr::ValidAt(_) | Expr::Same(..) | Expr::Member(..) => true,
+        Expr::Rel(_, left, right) => !left.range().union(right.range()).fits_two_slots(),
+        _ => false,
     }
 }

@@ -1,440 +1,307 @@
-//! Code generation for numeric expressions.
+//! Code generation for numeric expressions and for assignments. `operators` has the binary operators.
 //!
-//! A value is generated either *exactly* (completely, in 64 or 128 bits as its type requires) or only in its *low n
-//! bits*, where the consumer truncates it anyway. In that case sums and products may wrap, and everything stays in one
-//! word. Values that exceed 128 bits, or depend on run-time indices, are evaluated from their tree at run time
-//! ([`Op::Slow`]).
+//! BMv2 computes in integers of any size, but instructions have one slot (64 bits) or, if they are *wide*, two. So the
+//! consumer of a value states its [`Need`]:
+//! - the *exact* value, in as many slots as the range of the expression requires; or
+//! - only its *low bits*, where the consumer truncates it anyway. Sums and products may then wrap, and mostly stay in one
+//!   slot.
+//!
+//! Values that exceed 128 bits, or depend on run-time indices, are evaluated from their tree at run time ([`Op::Slow`]).
+//! In an instruction, `d` is the destination, `a` the operand, and `w` the width that the result is truncated to.
 
-use super::super::error::LoadError;
-use super::super::layout::{Field, Slot};
-use super::super::ops::{Cc, Op, WideOp, WideShift};
-use super::super::tree::{Bin, Expr, LValue, Slow, Ty};
 use super::builder::Builder;
+use crate::error::LoadError;
+use crate::layout::{Field, Slot};
+use crate::ops::Op;
+use crate::tree::{Bin, Expr, LValue, Slow, ValueRange};
 
 /// The part of a value that its consumer needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(super) enum Need {
     Exact,
-    /// The low bits (1..=128). Higher bits are arbitrary.
+    /// This many low bits (1..=128). Higher bits are arbitrary.
     Low(u32),
 }
 
-/// The location of a generated value.
+/// How a value is held in slots.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Val {
+pub(super) struct Format {
+    /// Whether it has two slots.
+    pub is_wide: bool,
+    /// The range of an exact value; `None` if only the needed low bits are right.
+    pub exact: Option<ValueRange>,
+}
+
+impl Format {
+    /// The format of an exact value, in as few slots as its range allows.
+    pub(super) fn exact(range: ValueRange) -> Self {
+        Self { is_wide: !range.fits_one_slot(), exact: Some(range) }
+    }
+
+    fn low_bits(bits: u32) -> Self {
+        Self { is_wide: bits > 64, exact: None }
+    }
+}
+
+/// The place where generated code leaves a value.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Operand {
+    /// The slot with the low 64 bits.
     pub slot: Slot,
-    pub wide: bool,
-    /// The type of an exact value; `None` if only the requested low bits are valid.
-    pub exact: Option<Ty>,
+    pub format: Format,
 }
 
 impl Builder {
-    /// A number for an index or a size. It is truncated to 64 bits, as in BMv2.
-    pub(crate) fn gen_u64(&mut self, e: &Expr) -> Result<Slot, LoadError> {
-        let v = self.gen_value(e, Need::Low(64))?;
-        Ok(v.slot)
+    /// Generates an index or a size, and returns its slot. It is truncated to 64 bits, as in BMv2.
+    pub(super) fn gen_u64(&mut self, expr: &Expr) -> Result<Slot, LoadError> {
+        Ok(self.gen_value(expr, Need::Low(64))?.slot)
     }
 
-    /// Generates `field = e`, truncated to the field's width.
-    pub(crate) fn gen_assign(&mut self, dst: Field, e: &Expr) -> Result<(), LoadError> {
-        if dst.width == 0 {
+    /// Generates `field = expr`. The value is truncated to the field's width, or clamped if the field is saturating.
+    pub(super) fn gen_assign(&mut self, field: Field, expr: &Expr) -> Result<(), LoadError> {
+        if field.width == 0 {
             return Ok(());
         }
-        if self.layout.saturating.contains(&dst.slot)
-            && !matches!(e, Expr::Sat(_, w, s) if (*w, *s) == (dst.width, dst.signed))
-        {
-            return self.gen_assign(dst, &Expr::Sat(Box::new(e.clone()), dst.width, dst.signed));
+
+        let is_clamped =
+            matches!(expr, Expr::Sat(_, width, signed) if *width == field.width && *signed == field.signed);
+        if self.layout.saturating.contains(&field.slot) && !is_clamped {
+            return self.gen_assign(field, &Expr::Sat(Box::new(expr.clone()), field.width, field.signed));
         }
-        if dst.width > 128 {
-            return self.gen_slow(Slow::Assign { to: LValue::Field(dst), value: e.clone() });
+        if field.width > 128 {
+            return self.gen_slow(Slow::Assign { to: LValue::Field(field), value: expr.clone() });
         }
-        let v = self.gen_value(e, Need::Low(dst.width))?;
-        self.store(dst, v)
+
+        let value = self.gen_value(expr, Need::Low(field.width))?;
+        self.store(field, value)
     }
 
-    fn store(&mut self, dst: Field, v: Val) -> Result<(), LoadError> {
-        let w = dst.width as u8;
-        let d = dst.slot;
-        if dst.needs_two_slots() {
-            let v = self.widen(v)?;
-            let a = v.slot;
-            self.emit(if dst.signed { Op::WSext { d, a, w } } else { Op::WMov { d, a, w } });
-            return Ok(());
-        }
-        let a = v.slot;
-        if dst.signed {
+    /// Moves a value into a field of at most 128 bits. A signed field is kept sign-extended.
+    fn store(&mut self, field: Field, value: Operand) -> Result<(), LoadError> {
+        let d = field.slot;
+        let a = self.extend_if(field.needs_two_slots(), value)?;
+        let w = field.width as u8;
+
+        if field.needs_two_slots() {
+            self.emit(if field.signed { Op::WSext { d, a, w } } else { Op::WMov { d, a, w } });
+        } else if field.signed {
             self.emit(Op::Sext { d, a, w });
-        } else if v.wide || !self.retarget(a, d, dst.width) {
-            self.emit(Op::Mov { d, a, w });
+        } else {
+            let is_stored = !value.format.is_wide && self.redirect_last_result(value.slot, field.slot, field.width);
+            if !is_stored {
+                self.emit(Op::Mov { d, a, w });
+            }
         }
         Ok(())
     }
 
-    /// The value in two slots. Bits above the requested ones stay arbitrary.
-    fn widen(&mut self, v: Val) -> Result<Val, LoadError> {
-        if v.wide {
-            return Ok(v);
+    /// The slot of a value for an instruction. If the instruction is wide and the value is not, it is extended to two
+    /// slots. The opposite needs no code, because the first slot of a wide value has its low bits.
+    pub(super) fn extend_if(&mut self, is_wide: bool, value: Operand) -> Result<Slot, LoadError> {
+        if !is_wide || value.format.is_wide {
+            return Ok(value.slot);
         }
         let d = self.wide_temp()?;
-        let a = v.slot;
-        self.emit(if v.exact.is_some_and(|t| t.neg) { Op::SExt { d, a } } else { Op::ZExt { d, a } });
-        Ok(Val { slot: d, wide: true, exact: v.exact })
+        let is_signed = value.format.exact.is_some_and(|range| range.signed);
+        self.emit(if is_signed { Op::SExt { d, a: value.slot } } else { Op::ZExt { d, a: value.slot } });
+        Ok(d)
     }
 
-    /// An exact value in one slot or two.
-    pub(super) fn fit(&mut self, v: Val, wide: bool) -> Result<Slot, LoadError> {
-        // The low slot of a wide value is also its narrow form, if its type is narrow.
-        if wide { Ok(self.widen(v)?.slot) } else { Ok(v.slot) }
+    /// A temporary for a result of this format.
+    pub(super) fn temp_for(&mut self, format: Format) -> Result<Operand, LoadError> {
+        let slot = if format.is_wide { self.wide_temp()? } else { self.temp()? };
+        Ok(Operand { slot, format })
+    }
+
+    /// The format in which an expression with this range satisfies a need.
+    pub(super) fn format_for(&self, range: ValueRange, need: Need) -> Result<Format, LoadError> {
+        match need {
+            Need::Low(bits) => Ok(Format::low_bits(bits)),
+            Need::Exact => self.exact_format(range),
+        }
+    }
+
+    /// As [`Format::exact`], with an error for a range that no instruction can hold.
+    pub(super) fn exact_format(&self, range: ValueRange) -> Result<Format, LoadError> {
+        if !range.fits_two_slots() {
+            let feature = format!("an intermediate value of {} bits (at most 128)", range.bits);
+            return Err(LoadError::unsupported(feature, &self.context));
+        }
+        Ok(Format::exact(range))
     }
 
     /// Generates an instruction that evaluates a tree at run time.
-    pub(crate) fn gen_slow(&mut self, slow: Slow) -> Result<(), LoadError> {
-        let clock = self.egress_ts;
-        if clock.is_some_and(|ts| slow.reads(ts)) {
+    pub(super) fn gen_slow(&mut self, operation: Slow) -> Result<(), LoadError> {
+        // The egress timestamp is taken only when the program reads it.
+        if self.egress_timestamp.is_some_and(|slot| operation.reads(slot)) {
             self.emit(Op::EgressClock);
         }
-        let ix =
-            u32::try_from(self.slow.len()).map_err(|_| LoadError::unsupported("a program of this size", &self.ctx))?;
-        self.slow.push(slow);
+        let Ok(ix) = u32::try_from(self.slow.len()) else {
+            return Err(LoadError::unsupported("a program of this size", &self.context));
+        };
+        self.slow.push(operation);
         self.emit(Op::Slow { ix });
         Ok(())
     }
 
-    /// The value of a tree evaluated at run time, in one slot or two.
-    fn gen_tree(&mut self, e: &Expr, ty: Ty, need: Need) -> Result<Val, LoadError> {
-        let wide = match need {
-            Need::Low(n) => n > 64,
-            Need::Exact if !ty.fits_two_slots() => return Err(self.too_wide(ty)),
-            Need::Exact => !ty.narrow(),
-        };
-        let slot = if wide { self.wide_temp()? } else { self.temp()? };
-        let to = LValue::Slots { slot, words: if wide { 2 } else { 1 } };
-        self.gen_slow(Slow::Assign { to, value: e.clone() })?;
-        Ok(Val { slot, wide, exact: (need == Need::Exact).then_some(ty) })
+    /// Generates the evaluation of a tree at run time, into a temporary.
+    pub(super) fn gen_from_tree(&mut self, expr: &Expr, format: Format) -> Result<Operand, LoadError> {
+        let result = self.temp_for(format)?;
+        let to = LValue::Slots { slot: result.slot, words: if format.is_wide { 2 } else { 1 } };
+        self.gen_slow(Slow::Assign { to, value: expr.clone() })?;
+        Ok(result)
     }
 
-    fn too_wide(&self, t: Ty) -> LoadError {
-        LoadError::unsupported(format!("an intermediate value of {} bits (at most 128)", t.bits), &self.ctx)
-    }
+    /// Generates the computation of a number. A condition counts as 0 or 1.
+    pub(super) fn gen_value(&mut self, expr: &Expr, mut need: Need) -> Result<Operand, LoadError> {
+        let range = expr.range();
 
-    /// Generates the computation of `e`.
-    pub(crate) fn gen_value(&mut self, e: &Expr, need: Need) -> Result<Val, LoadError> {
-        let ty = e.ty();
-        // If more bits are needed than the value has, the exact value is needed.
-        let need = match need {
-            Need::Low(n) if !ty.neg && ty.bits <= n && ty.fits_two_slots() => Need::Exact,
-            n => n,
-        };
-        if is_evaluated_from_tree(e, ty, need) {
-            return self.gen_tree(e, ty, need);
+        // If the needed bits are all that the value has, it is exact.
+        if let Need::Low(bits) = need {
+            let needs_all_bits = !range.signed && range.bits <= bits;
+            if needs_all_bits && range.fits_two_slots() {
+                need = Need::Exact;
+            }
         }
-        match e {
-            Expr::Field(f) => {
-                if self.egress_ts == Some(f.slot) {
+        if is_evaluated_from_tree(expr, range, need) {
+            return self.gen_from_tree(expr, self.format_for(range, need)?);
+        }
+
+        match expr {
+            Expr::Field(field) => {
+                if self.egress_timestamp == Some(field.slot) {
                     self.emit(Op::EgressClock);
                 }
-                Ok(leaf(f.slot, f.needs_two_slots(), ty, need))
+                Ok(stored_operand(field.slot, field.width, range, need))
             }
-            Expr::Param(s, w) => Ok(leaf(*s, *w > 64, ty, need)),
-            Expr::Const(neg, mag) => self.gen_const(*neg, *mag, ty, need),
-            Expr::Bin(op, a, b) => self.gen_bin(*op, a, b, ty, need),
-            Expr::Not(a) => match need {
-                Need::Low(n) => {
-                    let a = self.gen_value(a, need)?;
-                    self.unary(a, n > 64, None, |d, a| Op::Not { d, a, w: 64 }, |d, a| Op::WNot { d, a, w: 128 })
-                }
-                Need::Exact => {
-                    self.check(ty)?;
-                    let a = self.gen_value(a, Need::Exact)?;
-                    self.unary(
-                        a,
-                        !ty.narrow(),
-                        Some(ty),
-                        |d, a| Op::Not { d, a, w: 64 },
-                        |d, a| Op::WNot { d, a, w: 128 },
-                    )
-                }
-            },
-            Expr::TwoComp(a, w) => {
-                let v = self.gen_value(a, Need::Low(*w))?;
-                let width = *w as u8;
-                self.unary(
-                    v,
-                    *w > 64,
-                    Some(ty),
-                    |d, a| Op::Sext { d, a, w: width },
-                    |d, a| Op::WSext { d, a, w: width },
-                )
+            Expr::Param(slot, width) => Ok(stored_operand(*slot, *width, range, need)),
+            Expr::Const(is_negative, magnitude) => {
+                let twos_complement = if *is_negative { magnitude.wrapping_neg() } else { *magnitude };
+                self.gen_constant(twos_complement, self.format_for(range, need)?)
             }
-            Expr::Sat(a, w, signed) => {
-                let from = a.ty();
-                self.check(from)?;
-                let v = self.gen_value(a, Need::Exact)?;
-                let (v, d) = (self.widen(v)?, self.wide_temp()?);
-                let (a, w, signed) = (v.slot, *w as u8, *signed);
-                if from.neg || from.bits <= 127 {
-                    self.emit(Op::WSat { d, a, w, signed });
-                } else {
-                    self.emit(Op::WSatU { d, a, w: if signed { w - 1 } else { w } });
-                }
-                Ok(Val { slot: d, wide: !ty.narrow(), exact: Some(ty) })
-            }
-            Expr::Choose(c, a, b) => self.gen_choose(c, a, b, ty, need),
-            Expr::FromBool(b) => self.gen_bool(b),
-            _ => self.gen_bool(e),
+            Expr::Bin(operator, left, right) => self.gen_binary(*operator, left, right, range, need),
+            Expr::Not(operand) => self.gen_complement(operand, range, need),
+            Expr::TwoComp(operand, width) => self.gen_signed_cast(operand, *width, range),
+            Expr::Sat(operand, width, signed) => self.gen_saturating_cast(operand, *width as u8, *signed, range),
+            Expr::Choose(condition, first, second) => self.gen_choice(condition, first, second, range, need),
+            Expr::FromBool(condition) => self.gen_bool(condition),
+            condition => self.gen_bool(condition),
         }
     }
 
-    pub(super) fn check(&self, ty: Ty) -> Result<(), LoadError> {
-        if ty.fits_two_slots() { Ok(()) } else { Err(self.too_wide(ty)) }
+    /// The slots of a constant.
+    pub(super) fn gen_constant(&mut self, value: u128, format: Format) -> Result<Operand, LoadError> {
+        let slot = if format.is_wide { self.wide_constant(value)? } else { self.constant(value as u64)? };
+        Ok(Operand { slot, format })
     }
 
-    fn unary(
+    /// Generates `~operand`.
+    fn gen_complement(&mut self, operand: &Expr, range: ValueRange, need: Need) -> Result<Operand, LoadError> {
+        let format = self.format_for(range, need)?;
+        let operand = self.gen_value(operand, need)?;
+        let a = self.extend_if(format.is_wide, operand)?;
+
+        let result = self.temp_for(format)?;
+        let d = result.slot;
+        self.emit(if format.is_wide { Op::WNot { d, a, w: 128 } } else { Op::Not { d, a, w: 64 } });
+        Ok(result)
+    }
+
+    /// Generates `(int<width>) operand`: the low bits, sign-extended.
+    fn gen_signed_cast(&mut self, operand: &Expr, width: u32, range: ValueRange) -> Result<Operand, LoadError> {
+        let format = Format::exact(range);
+        let operand = self.gen_value(operand, Need::Low(width))?;
+        let a = self.extend_if(format.is_wide, operand)?;
+
+        let result = self.temp_for(format)?;
+        let d = result.slot;
+        let w = width as u8;
+        self.emit(if format.is_wide { Op::WSext { d, a, w } } else { Op::Sext { d, a, w } });
+        Ok(result)
+    }
+
+    /// Generates a clamp to the values of a number of `width` bits. It exists only as a wide instruction.
+    fn gen_saturating_cast(
         &mut self,
-        v: Val,
-        wide: bool,
-        exact: Option<Ty>,
-        narrow_op: impl Fn(Slot, Slot) -> Op,
-        wide_op: impl Fn(Slot, Slot) -> Op,
-    ) -> Result<Val, LoadError> {
-        if wide {
-            let a = self.widen(v)?.slot;
-            let d = self.wide_temp()?;
-            self.emit(wide_op(d, a));
-            return Ok(Val { slot: d, wide, exact });
-        }
-        let d = self.temp()?;
-        self.emit(narrow_op(d, v.slot));
-        Ok(Val { slot: d, wide, exact })
-    }
+        operand: &Expr,
+        width: u8,
+        signed: bool,
+        range: ValueRange,
+    ) -> Result<Operand, LoadError> {
+        let operand_range = operand.range();
+        self.exact_format(operand_range)?;
+        let operand = self.gen_value(operand, Need::Exact)?;
+        let a = self.extend_if(true, operand)?;
 
-    fn gen_const(&mut self, neg: bool, mag: u128, ty: Ty, need: Need) -> Result<Val, LoadError> {
-        let bits = if neg { mag.wrapping_neg() } else { mag };
-        let wide = match need {
-            Need::Exact => {
-                self.check(ty)?;
-                !ty.narrow()
-            }
-            Need::Low(n) => n > 64,
-        };
-        let exact = (need == Need::Exact).then_some(ty);
-        let slot = if wide { self.wide_constant(bits)? } else { self.constant(bits as u64)? };
-        Ok(Val { slot, wide, exact })
-    }
-
-    fn gen_bin(&mut self, op: Bin, a: &Expr, b: &Expr, ty: Ty, need: Need) -> Result<Val, LoadError> {
-        match op {
-            Bin::Shl | Bin::Shr => self.gen_shift(op, a, b, ty, need),
-            Bin::Div | Bin::Rem => {
-                let wide = !a.ty().join(b.ty()).narrow();
-                self.check(a.ty().join(b.ty()))?;
-                let (x, y) = (self.gen_value(a, Need::Exact)?, self.gen_value(b, Need::Exact)?);
-                let (x, y) = (self.fit(x, wide)?, self.fit(y, wide)?);
-                self.binary(op, x, y, wide, Some(ty))
-            }
-            Bin::And if !ty.neg && (need == Need::Exact || ty.bits <= low_bits(need)) => {
-                // One operand bounds the result, so only the bits below that bound of the other operand are needed.
-                self.check(ty)?;
-                let (x, y) = (a.ty(), b.ty());
-                let (tight_expr, loose) = if !x.neg && (y.neg || x.bits <= y.bits) { (a, b) } else { (b, a) };
-                let n = ty.bits.max(1);
-                let tight = self.gen_value(tight_expr, Need::Exact)?;
-                let mask = tight_mask(tight_expr);
-                let loose = self.gen_value(loose, Need::Low(n))?;
-                let wide = !ty.narrow();
-                if !wide && !loose.wide && mask == Some(n) && self.retarget(loose.slot, loose.slot, n) {
-                    // The instruction that computes the operand also truncates it.
-                    return Ok(Val { slot: loose.slot, wide, exact: Some(ty) });
-                }
-                let (x, y) = (self.fit(tight, wide)?, self.fit(loose, wide)?);
-                self.binary(op, x, y, wide, Some(ty))
-            }
-            _ => {
-                let wide = match need {
-                    Need::Low(n) => n > 64,
-                    Need::Exact => {
-                        self.check(ty)?;
-                        !ty.narrow()
-                    }
-                };
-                let x = self.gen_value(a, need)?;
-                let y = self.gen_value(b, need)?;
-                let (x, y) = (self.fit(x, wide)?, self.fit(y, wide)?);
-                let exact = (need == Need::Exact).then_some(ty);
-                self.binary(op, x, y, wide, exact)
-            }
-        }
-    }
-
-    fn binary(&mut self, op: Bin, a: Slot, b: Slot, wide: bool, exact: Option<Ty>) -> Result<Val, LoadError> {
-        if wide {
-            let d = self.wide_temp()?;
-            let op = match op {
-                Bin::Add => WideOp::Add,
-                Bin::Sub => WideOp::Sub,
-                Bin::Mul => WideOp::Mul,
-                Bin::And => WideOp::And,
-                Bin::Or => WideOp::Or,
-                Bin::Xor => WideOp::Xor,
-                Bin::Div => WideOp::Div,
-                _ => WideOp::Rem,
-            };
-            self.emit(Op::WBin { op, d, a, b, w: 128 });
-            // A result of a narrow type is in the low slot.
-            let wide = exact.is_none_or(|t| !t.narrow());
-            return Ok(Val { slot: d, wide, exact });
-        }
-        let d = self.temp()?;
-        let w = 64;
-        self.emit(match op {
-            Bin::Add => Op::Add { d, a, b, w },
-            Bin::Sub => Op::Sub { d, a, b, w },
-            Bin::Mul => Op::Mul { d, a, b, w },
-            Bin::And => Op::And { d, a, b, w },
-            Bin::Or => Op::Or { d, a, b, w },
-            Bin::Xor => Op::Xor { d, a, b, w },
-            Bin::Div => Op::Div { d, a, b },
-            _ => Op::Rem { d, a, b },
-        });
-        Ok(Val { slot: d, wide, exact })
-    }
-
-    fn gen_shift(&mut self, op: Bin, a: &Expr, b: &Expr, ty: Ty, need: Need) -> Result<Val, LoadError> {
-        let by = b.constant();
-        if op == Bin::Shl {
-            let wide = match need {
-                Need::Low(n) => n > 64,
-                Need::Exact => {
-                    self.check(ty)?;
-                    !ty.narrow()
-                }
-            };
-            if let (Some(k), n) = (by, low_bits(need))
-                && k >= u128::from(n)
-            {
-                return self.gen_const(false, 0, Ty::u(0), need);
-            }
-            let x = self.gen_value(a, need)?;
-            let x = self.fit(x, wide)?;
-            let exact = (need == Need::Exact).then_some(ty);
-            return self.shift(WideShift::Shl, x, by, b, wide, exact);
-        }
-        // A right shift uses the upper bits, so the exact operand is needed.
-        let from = a.ty();
-        self.check(from)?;
-        let wide = !from.narrow();
-        let x = self.gen_value(a, Need::Exact)?;
-        let x = self.fit(x, wide)?;
-        let kind = if from.neg { WideShift::Sar } else { WideShift::Shr };
-        let v = self.shift(kind, x, by, b, wide, Some(ty))?;
-        Ok(Val { wide: !ty.narrow() && v.wide, ..v })
-    }
-
-    fn shift(
-        &mut self,
-        kind: WideShift,
-        a: Slot,
-        by: Option<u128>,
-        amount: &Expr,
-        wide: bool,
-        exact: Option<Ty>,
-    ) -> Result<Val, LoadError> {
-        if !wide && let Some(k) = by {
-            let d = self.temp()?;
-            let w = 64;
-            let k = k.min(64) as u8;
-            self.emit(match kind {
-                WideShift::Shl => Op::ShlI { d, a, k, w },
-                WideShift::Shr => Op::ShrI { d, a, k, w },
-                WideShift::Sar => Op::SarI { d, a, k, w },
-            });
-            return Ok(Val { slot: d, wide, exact });
-        }
-        self.check(amount.ty())?;
-        let amount = self.gen_value(amount, Need::Exact)?;
-        let b = if amount.wide {
-            // Any limit from 128 on works, because operands have at most 128 bits.
-            let limit = self.wide_constant(1 << 20)?;
-            let (flag, big, small) = (self.temp()?, self.temp()?, self.temp()?);
-            self.emit(Op::WSet { d: flag, a: amount.slot, b: limit, cc: Cc::LtU });
-            let one = self.constant(1)?;
-            // flag - 1 is all ones if the amount was too large, else 0.
-            self.emit(Op::Sub { d: big, a: flag, b: one, w: 64 });
-            self.emit(Op::Or { d: small, a: amount.slot, b: big, w: 64 });
-            small
+        let d = self.wide_temp()?;
+        let fits_i128 = operand_range.signed || operand_range.bits <= 127;
+        if fits_i128 {
+            self.emit(Op::WSat { d, a, w: width, signed });
         } else {
-            amount.slot
-        };
-        if wide {
-            let d = self.wide_temp()?;
-            self.emit(Op::WShift { op: kind, d, a, b, w: 128 });
-            return Ok(Val { slot: d, wide, exact });
+            // The operand is never negative, so only the upper limit matters, which has no sign bit.
+            self.emit(Op::WSatU { d, a, w: if signed { width - 1 } else { width } });
         }
-        let (d, w) = (self.temp()?, 64);
-        self.emit(match kind {
-            WideShift::Shl => Op::Shl { d, a, b, w },
-            WideShift::Shr => Op::Shr { d, a, b, w },
-            WideShift::Sar => Op::Sar { d, a, b, w },
-        });
-        Ok(Val { slot: d, wide, exact })
+        Ok(Operand { slot: d, format: Format::exact(range) })
     }
 
-    fn gen_choose(&mut self, c: &Expr, a: &Expr, b: &Expr, ty: Ty, need: Need) -> Result<Val, LoadError> {
-        let wide = match need {
-            Need::Low(n) => n > 64,
-            Need::Exact => {
-                self.check(ty)?;
-                !ty.narrow()
-            }
-        };
-        let d = if wide { self.wide_temp()? } else { self.temp()? };
-        let (other, done) = (self.label(), self.label());
-        self.gen_branch(c, other, false)?;
-        for (e, first) in [(a, true), (b, false)] {
-            let v = self.gen_value(e, need)?;
-            let a = self.fit(v, wide)?;
-            self.emit(if wide { Op::WMov { d, a, w: 128 } } else { Op::Mov { d, a, w: 64 } });
-            if first {
-                self.emit(Op::Jmp { t: done.0 });
-                self.place(other);
-            }
-        }
+    /// Generates `condition ? first : second`.
+    fn gen_choice(
+        &mut self,
+        condition: &Expr,
+        first: &Expr,
+        second: &Expr,
+        range: ValueRange,
+        need: Need,
+    ) -> Result<Operand, LoadError> {
+        let result = self.temp_for(self.format_for(range, need)?)?;
+        let otherwise = self.label();
+        let done = self.label();
+
+        self.gen_jump_unless(condition, otherwise)?;
+        self.gen_into(result, first, need)?;
+        self.jump(done);
+
+        self.place(otherwise);
+        self.gen_into(result, second, need)?;
         self.place(done);
-        Ok(Val { slot: d, wide, exact: (need == Need::Exact).then_some(ty) })
+        Ok(result)
+    }
+
+    fn gen_into(&mut self, result: Operand, expr: &Expr, need: Need) -> Result<(), LoadError> {
+        let value = self.gen_value(expr, need)?;
+        let d = result.slot;
+        let a = self.extend_if(result.format.is_wide, value)?;
+        self.emit(if result.format.is_wide { Op::WMov { d, a, w: 128 } } else { Op::Mov { d, a, w: 64 } });
+        Ok(())
     }
 }
 
 /// Whether a number is evaluated from its tree at run time. If not, the needed bits of all operands fit 128 bits.
-fn is_evaluated_from_tree(e: &Expr, ty: Ty, need: Need) -> bool {
-    let exact = need == Need::Exact && !ty.fits_two_slots();
-    match e {
+fn is_evaluated_from_tree(expr: &Expr, range: ValueRange, need: Need) -> bool {
+    let is_result_too_wide = need == Need::Exact && !range.fits_two_slots();
+    match expr {
         Expr::At { .. } | Expr::Varbit(..) | Expr::Lookahead { .. } | Expr::Register { .. } | Expr::Big(_) => true,
-        Expr::TwoComp(_, w) => *w > 128,
-        Expr::Sat(a, w, _) => *w > 128 || !a.ty().fits_two_slots(),
-        Expr::Bin(Bin::Div | Bin::Rem, a, b) => a.ty().neg || b.ty().neg || !a.ty().join(b.ty()).fits_two_slots(),
-        Expr::Bin(Bin::Shl, _, b) => exact || b.ty().neg || !b.ty().fits_two_slots(),
-        Expr::Bin(Bin::Shr, a, b) => !a.ty().fits_two_slots() || b.ty().neg || !b.ty().fits_two_slots(),
-        Expr::Field(_) | Expr::Param(..) | Expr::Const(..) | Expr::Bin(..) | Expr::Not(_) | Expr::Choose(..) => exact,
+        Expr::TwoComp(_, width) => *width > 128,
+        Expr::Sat(operand, width, _) => *width > 128 || !operand.range().fits_two_slots(),
+        Expr::Bin(Bin::Div | Bin::Rem, left, right) => !fits_u128(left) || !fits_u128(right),
+        Expr::Bin(Bin::Shl, _, amount) => is_result_too_wide || !fits_u128(amount),
+        Expr::Bin(Bin::Shr, value, amount) => !value.range().fits_two_slots() || !fits_u128(amount),
+        Expr::Field(_) | Expr::Param(..) | Expr::Const(..) | Expr::Bin(..) | Expr::Not(_) | Expr::Choose(..) => {
+            is_result_too_wide
+        }
         _ => false,
     }
 }
 
-/// The number of low ones, if the constant has no other ones.
-fn tight_mask(e: &Expr) -> Option<u32> {
-    e.constant().filter(|m| 128 - m.leading_zeros() == m.trailing_ones()).map(u128::trailing_ones)
+fn fits_u128(expr: &Expr) -> bool {
+    let range = expr.range();
+    !range.signed && range.fits_two_slots()
 }
 
-fn low_bits(need: Need) -> u32 {
-    match need {
-        Need::Exact => u32::MAX,
-        Need::Low(n) => n,
-    }
-}
-
-fn leaf(slot: Slot, wide: bool, ty: Ty, need: Need) -> Val {
-    // The low slot of a wide leaf suffices for at most 64 bits.
-    match need {
-        Need::Low(n) if n <= 64 => Val { slot, wide: false, exact: (!wide).then_some(ty) },
-        _ => Val { slot, wide, exact: ty.fits_two_slots().then_some(ty) },
-    }
+/// A field or parameter as an operand. It needs no code, because it is in slots already.
+fn stored_operand(slot: Slot, width: u32, range: ValueRange, need: Need) -> Operand {
+    let needs_first_slot_only = matches!(need, Need::Low(bits) if bits <= 64);
+    let is_wide = width > 64 && !needs_first_slot_only;
+    let is_complete = if needs_first_slot_only { width <= 64 } else { range.fits_two_slots() };
+    Operand { slot, format: Format { is_wide, exact: if is_complete { Some(range) } else { None } } }
 }

@@ -1,157 +1,182 @@
-//! Generation of marks, for traces and hit counts (see [`Marking`]).
+//! Generation of *marks*: instructions that do not change the packet, but report how far it has come.
+//!
+//! The rest of the compiler calls these methods everywhere, and they generate only what the target's [`Marking`] asks
+//! for. `Marking::Tables` marks the results of lookups, so that hits and misses can be counted. `Marking::Steps` also
+//! marks each statement, with its source text, for a trace.
 
-use super::super::error::LoadError;
-use super::super::layout::Named;
-use super::super::marks::{Mark, Marking};
-use super::super::ops::Op;
-use super::Compiler;
-use super::builder::Label;
 use serde_json::Value;
 
+use super::Compiler;
+use super::builder::Label;
+use crate::json;
+use crate::layout::Named;
+use crate::marks::{Mark, Marking};
+use crate::ops::Op;
+
 /// Maximum length of a step's text, because a source statement can span many lines.
-const MAX_TEXT: usize = 200;
+const MAX_TEXT_BYTES: usize = 200;
 
 impl Compiler<'_> {
-    pub(super) fn mark(&mut self, mark: Mark) {
-        // No overflow: there are fewer marks than instructions, and their number is limited.
-        let ix = self.out.marks.len() as u32;
-        self.out.marks.push(mark);
-        self.b.emit(Op::Mark { ix });
+    fn is_traced(&self) -> bool {
+        self.program.target.marking == Marking::Steps
     }
 
-    /// Marks the start of a part, if steps are traced.
+    fn marks_lookups(&self) -> bool {
+        self.program.target.marking != Marking::None
+    }
+
+    fn emit_mark(&mut self, mark: Mark) {
+        // This cannot overflow: there are fewer marks than instructions, and their number is limited.
+        let ix = self.program.marks.len() as u32;
+        self.program.marks.push(mark);
+        self.builder.emit(Op::Mark { ix });
+    }
+
+    /// Marks the start of a part of the program, such as a parser state, for a trace.
     pub(super) fn mark_part(&mut self, text: impl FnOnce() -> String) {
-        if self.out.target.marking == Marking::Steps {
-            self.mark(Mark::Part(text()));
+        if self.is_traced() {
+            self.emit_mark(Mark::Part(text()));
         }
     }
 
-    /// Marks a parser operation or a primitive, if steps are traced.
+    /// Marks a parser operation or a primitive, for a trace.
     pub(super) fn mark_step(&mut self, step: &Value) {
-        if self.out.target.marking == Marking::Steps {
-            self.mark(Mark::Step(text_of(step)));
+        if self.is_traced() {
+            self.emit_mark(Mark::Step(step_text(step)));
         }
     }
 
-    /// Marks both branches of a conditional. Returns the labels of the marks, which replace `yes` and `no`.
-    pub(super) fn mark_branch(&mut self, name: &str, conditional: &Value, yes: Label, no: Label) -> (Label, Label) {
-        if self.out.target.marking != Marking::Steps {
-            return (yes, no);
+    /// Marks both branches of a conditional, for a trace. Returns the labels that replace `if_true` and `if_false`.
+    pub(super) fn mark_branch(
+        &mut self,
+        name: &str,
+        conditional: &Value,
+        if_true: Label,
+        if_false: Label,
+    ) -> (Label, Label) {
+        if !self.is_traced() {
+            return (if_true, if_false);
         }
-        // The marks are emitted first, and skipped by a jump.
-        let start = self.b.label();
-        self.b.emit(Op::Jmp { t: start.0 });
-        let text = source(conditional).unwrap_or_else(|| name.to_owned());
-        let mut way = |what: &str, to: Label| {
-            let label = self.b.label();
-            self.b.place(label);
-            self.mark(Mark::Part(format!("if {text}: {what}")));
-            self.b.emit(Op::Jmp { t: to.0 });
-            label
-        };
-        let ways = (way("true", yes), way("false", no));
-        self.b.place(start);
-        ways
+        let text = source_text(conditional).unwrap_or_else(|| name.to_owned());
+
+        // The marks are emitted before the condition, and skipped by a jump.
+        let condition = self.builder.label();
+        self.builder.jump(condition);
+        let marked_true = self.gen_marked_jump(Mark::Part(format!("if {text}: true")), if_true);
+        let marked_false = self.gen_marked_jump(Mark::Part(format!("if {text}: false")), if_false);
+        self.builder.place(condition);
+        (marked_true, marked_false)
     }
 
-    /// Marks the key of a table lookup.
+    /// Generates a mark that continues at `next`, and returns its label.
+    fn gen_marked_jump(&mut self, mark: Mark, next: Label) -> Label {
+        let label = self.builder.label_here();
+        self.emit_mark(mark);
+        self.builder.jump(next);
+        label
+    }
+
+    /// Marks the key of a table lookup, for a trace.
     pub(super) fn mark_key(&mut self, table: usize) {
-        if self.out.target.marking != Marking::Steps {
+        if !self.is_traced() {
             return;
         }
-        let info = &self.out.tables[table];
-        let named = |(at, field): (usize, &super::super::info::KeyField)| {
-            // The last piece of a field has its first slot.
-            let slot = self.out.keys[table].0.iter().rfind(|p| usize::from(p.field) == at)?.slot;
-            Some(Named { name: field.name.clone(), slot, width: field.width })
-        };
-        let parts = info.key.iter().enumerate().filter_map(named).collect();
-        self.mark(Mark::Key { table, parts });
+
+        let (key_parts, _bits) = &self.program.keys[table];
+        let mut fields = Vec::new();
+        for (index, field) in self.program.tables[table].key.iter().enumerate() {
+            // A wide field has several parts. The last has the low bits, which are in the field's first slot.
+            if let Some(part) = key_parts.iter().rfind(|part| usize::from(part.field) == index) {
+                fields.push(Named { name: field.name.clone(), slot: part.slot, width: field.width });
+            }
+        }
+        self.emit_mark(Mark::Key { table, parts: fields });
     }
 
-    /// Marks the result of a table lookup: `action` is the action's index in the program.
-    pub(super) fn mark_lookup_result(&mut self, table: usize, hit: bool, action: Option<usize>) {
-        if self.out.target.marking == Marking::None {
+    /// Marks the result of a table lookup, at the start of the action with this index in the program.
+    pub(super) fn mark_lookup_result(&mut self, table: usize, hit: bool, action: usize) {
+        if !self.marks_lookups() {
             return;
         }
+
+        let info = &self.program.actions[action];
         let mut args = Vec::new();
-        if let Some(action) = action {
-            let params = self.out.actions[action].params.iter().zip(&self.actions[action].params);
-            args.extend(params.map(|(p, (slot, width))| Named { name: p.name.clone(), slot: *slot, width: *width }));
+        for (param_info, param) in info.params.iter().zip(&self.actions[action].params) {
+            args.push(Named { name: param_info.name.clone(), slot: param.slot, width: param.width });
         }
-        let action = action.map(|a| self.out.actions[a].name.clone());
-        self.mark(Mark::Lookup { table, hit, action, args });
+        self.emit_mark(Mark::Lookup { table, hit, action: Some(info.name.clone()), args });
+    }
+
+    /// Marks a miss without an action that continues at `next`. Returns the label that replaces `next`.
+    pub(super) fn gen_marked_miss(&mut self, table: usize, next: Label) -> Label {
+        if !self.marks_lookups() {
+            return next;
+        }
+        self.gen_marked_jump(Mark::Lookup { table, hit: false, action: None, args: Vec::new() }, next)
     }
 
     /// Collects the values that a trace shows when they change.
     pub(super) fn name_slots(&mut self) {
-        if self.out.target.marking != Marking::Steps {
+        if !self.is_traced() {
             return;
         }
-        let mut names = self.b.layout.names();
-        let own = |name: &str, slot| Named { name: name.to_owned(), slot, width: 64 };
-        names.push(own("parser error", self.out.error_slot));
-        names.push(own("checksum error", self.out.checksum_slot));
-        names.sort_by(|a, b| (a.slot, &a.name).cmp(&(b.slot, &b.name)));
-        names.dedup_by_key(|n| n.slot);
-        self.out.names = names;
-    }
 
-    /// Generates a mark for a miss without an action that continues at `next`.
-    pub(super) fn gen_marked_miss(&mut self, table: usize, next: Label) -> Result<Label, LoadError> {
-        if self.out.target.marking == Marking::None {
-            return Ok(next);
-        }
-        let label = self.b.label();
-        self.b.place(label);
-        self.mark_lookup_result(table, false, None);
-        self.b.emit(Op::Jmp { t: next.0 });
-        Ok(label)
+        let mut names = self.builder.layout.names();
+        names.push(Named { name: "parser error".to_owned(), slot: self.program.error_slot, width: 64 });
+        names.push(Named { name: "checksum error".to_owned(), slot: self.program.checksum_slot, width: 64 });
+
+        // A field with aliases keeps the name that sorts first.
+        names.sort_by(|a, b| (a.slot, &a.name).cmp(&(b.slot, &b.name)));
+        names.dedup_by_key(|named| named.slot);
+        self.program.names = names;
     }
 }
 
-/// The source statement of a JSON object.
-fn source(v: &Value) -> Option<String> {
-    let info = v.get("source_info")?;
-    let fragment = info.get("source_fragment").and_then(Value::as_str)?.trim();
-    let line = info.get("line").and_then(Value::as_u64);
-    let mut text: String = fragment.split_whitespace().collect::<Vec<_>>().join(" ");
-    shorten(&mut text);
-    Some(line.map_or(text.clone(), |line| format!("{text}  (line {line})")))
+/// The P4 statement that a JSON object was compiled from, on one line, and its line number.
+fn source_text(object: &Value) -> Option<String> {
+    let source_info = object.get("source_info")?;
+    let words: Vec<&str> = json::optional_text(source_info, "source_fragment")?.split_whitespace().collect();
+    let text = shortened(words.join(" "));
+    match json::optional_number(source_info, "line") {
+        Some(line) => Some(format!("{text}  (line {line})")),
+        None => Some(text),
+    }
 }
 
 /// The source of a step, or its operation and parameters if the JSON has no source.
-fn text_of(step: &Value) -> String {
-    if let Some(text) = source(step) {
+fn step_text(step: &Value) -> String {
+    if let Some(text) = source_text(step) {
         return text;
     }
-    let op = step.get("op").and_then(Value::as_str).unwrap_or("?");
+
+    let name = json::optional_text(step, "op").unwrap_or("?");
     let params = step.get("parameters").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    if let ("primitive", [call]) = (op, params) {
-        return text_of(call);
+    // The parser wraps a primitive into an operation of this name.
+    if let ("primitive", [call]) = (name, params) {
+        return step_text(call);
     }
-    let mut text = format!("{op}({})", params.iter().map(operand).collect::<Vec<_>>().join(", "));
-    shorten(&mut text);
-    text
+    let operands: Vec<String> = params.iter().map(operand_text).collect();
+    shortened(format!("{name}({})", operands.join(", ")))
 }
 
-fn shorten(text: &mut String) {
-    if text.len() > MAX_TEXT {
-        let end = (0..=MAX_TEXT).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);
+fn shortened(mut text: String) -> String {
+    if text.len() > MAX_TEXT_BYTES {
+        let end = (0..=MAX_TEXT_BYTES).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
         text.truncate(end);
         text.push('…');
     }
+    text
 }
 
-/// A short form of an operand.
-fn operand(v: &Value) -> String {
-    let inner = v.get("value").unwrap_or(v);
-    match inner {
-        Value::String(s) => s.clone(),
+/// A short form of an operand, such as `ipv4.ttl`.
+fn operand_text(operand: &Value) -> String {
+    let value = operand.get("value").unwrap_or(operand);
+    match value {
+        Value::String(text) => text.clone(),
         Value::Array(path) if path.iter().all(Value::is_string) => {
             path.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(".")
         }
-        Value::Object(o) if o.contains_key("value") => operand(inner),
+        Value::Object(wrapper) if wrapper.contains_key("value") => operand_text(value),
         other => other.to_string(),
     }
 }

@@ -1,20 +1,29 @@
 //! The compiler: from BMv2 JSON to a [`Program`].
 //!
 //! ```text
-//!   layout (headers → slots) → calculations, actions, tables, arrays → parser, checks, ingress, egress, updates → code
+//!   layout: each field gets slots (64-bit words)
+//!     ─▶ read_…: calculations, actions, tables, counters, meters, registers
+//!     ─▶ gen_…:  parser, checksum verification, ingress, egress, checksum update, deparser, as one list of instructions
+//!     ─▶ optimize ─▶ check ─▶ machine code
 //! ```
+//!
+//! The modules add methods to [`Compiler`], each for its part of the JSON. Those for expressions add them to
+//! [`Builder`]. Throughout, `context` is the name of the JSON's object that an error is reported for.
 
 mod actions;
+mod arrays;
 mod builder;
 mod calcs;
 mod check;
 mod control;
 mod copies;
+mod entries;
 mod expr;
 mod genbool;
 mod genexpr;
 mod headers;
 mod marks;
+mod operators;
 mod optimize;
 mod parser;
 mod partial_headers;
@@ -25,52 +34,57 @@ mod select;
 mod tables;
 mod types;
 
-use super::error::LoadError;
-use super::layout::{Field, Layout, Slot};
-use super::marks::Marking;
-use super::numbers::ones;
-use super::ops::{ActionTargets, NarrowSelect, Op, Select, SelectFrom, TableAction, TableRuntime};
-use super::program::{Program, StdMeta};
-use super::target::Target;
-use super::tiering::TieredCode;
-use super::tree::{LValue, Slow};
-use actions::ActionSrc;
-use builder::{Builder, Label};
-use expr::Scope;
-use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use serde_json::Value;
+
+use self::actions::Action;
+use self::arrays::{Register, shared_registers};
+use self::builder::{Builder, Label};
+use self::calcs::ChecksumStage;
+use self::control::TableLabels;
+use self::expr::{Param, Scope};
+use crate::error::LoadError;
+use crate::layout::{Field, Layout, Slot};
+use crate::marks::Marking;
+use crate::ops::{ActionTargets, Op, TableAction, TableRuntime};
+use crate::program::{Program, StdMeta};
+use crate::steps::Steps;
+use crate::target::Target;
+use crate::tiering::TieredCode;
+use crate::{json, native};
+
 const MAX_JSON_BYTES: usize = 64 << 20;
 
-/// The targets of a table: the code (after a hit, after a miss) of each action, and of a miss without an action.
-type TableTargets = (Vec<(Label, Label)>, Label);
-
+/// The state of one compilation. A map named `…_names` or `…_ids` gives an object's index in its list of the program.
 struct Compiler<'a> {
+    /// The whole JSON.
     root: &'a Value,
-    b: Builder,
-    out: Program,
-    actions: Vec<ActionSrc<'a>>,
+    builder: Builder,
+    /// The result so far.
+    program: Program,
+    actions: Vec<Action<'a>>,
     action_ids: HashMap<u32, usize>,
     calc_names: HashMap<String, usize>,
     counter_names: HashMap<String, usize>,
     meter_names: HashMap<String, usize>,
-    register_names: HashMap<String, (u16, u32)>,
+    registers: HashMap<String, Register>,
     field_list_ids: HashMap<u64, usize>,
     learn_list_ids: HashMap<u64, usize>,
     table_names: HashMap<String, usize>,
-    vset_names: HashMap<String, usize>,
+    value_set_names: HashMap<String, usize>,
     /// Value sets with member widths that are known from a `select`.
     sets_with_widths: HashSet<usize>,
     profile_names: HashMap<String, usize>,
     /// The hash calculation of each profile with a selector.
     profile_hashes: Vec<Option<u16>>,
+    /// The slot and width of the field for the colour, for each table with a direct meter.
     meter_targets: HashMap<usize, (Slot, u8)>,
-    table_ways: Vec<Option<TableTargets>>,
-    /// The end of the current block: parser, then ingress, then egress.
-    end: Label,
-    /// 1 after the program has called `exit`.
-    exit_slot: Slot,
+    /// The code after a lookup, for each table that is looked up.
+    table_labels: HashMap<usize, TableLabels>,
+    /// The end of the stage that is being generated: parser, then ingress, then egress.
+    stage_end: Label,
 }
 
 impl Program {
@@ -99,7 +113,7 @@ impl Program {
     }
 
     /// As [`compile_for`](Self::compile_for), but leaves out the machine code, which takes most of the time. Workers
-    /// interpret the program at first. After [`COMPILE_AFTER_PACKETS`](super::COMPILE_AFTER_PACKETS) a thread generates
+    /// interpret the program at first. After [`COMPILE_AFTER_PACKETS`](crate::COMPILE_AFTER_PACKETS) a thread generates
     /// the machine code, and they change to it. The results of packets are the same.
     ///
     /// # Errors
@@ -116,261 +130,272 @@ enum Mode {
     Plain,
     /// Optimised, and interpreted until it has machine code.
     Tiered,
+    /// Optimised, and translated to machine code at once.
     MachineCode,
 }
 
 fn compile(json: &[u8], mode: Mode, target: Target) -> Result<Arc<Program>, LoadError> {
     // A trace shows each statement, so none may be optimised away.
     let mode = if target.marking == Marking::Steps { Mode::Plain } else { mode };
-    let optimize = mode != Mode::Plain;
     if json.len() > MAX_JSON_BYTES {
         return Err(LoadError::Json(format!("{} bytes; at most {MAX_JSON_BYTES} are read", json.len())));
     }
-    let root: Value = serde_json::from_slice(json).map_err(|e| LoadError::Json(e.to_string()))?;
-    let mut layout = Layout::read(&root)?;
-    let error_slot = layout.alloc(1, "program")?;
-    let checksum_slot = layout.alloc(1, "program")?;
-    let loop_slot = layout.alloc(1, "program")?;
-    let asked = copies::allocate_request_slots(&root, &mut || layout.alloc(1, "program"))?;
-    let field_slots = layout.slots;
-    let mut b = Builder::new(layout);
-    let end = b.label();
-    let exit_slot = b.layout.alloc(1, "program")?;
-    let mut c = Compiler {
-        root: &root,
-        b,
-        out: Program {
-            target,
-            field_slots,
-            exit_slot,
-            error_slot,
-            checksum_slot,
-            loop_slot,
-            requests: asked,
-            header_types: types::header_types(&root)?,
-            ..Program::default()
-        },
-        actions: Vec::new(),
-        action_ids: HashMap::new(),
-        calc_names: HashMap::new(),
-        counter_names: HashMap::new(),
-        meter_names: HashMap::new(),
-        register_names: HashMap::new(),
-        field_list_ids: HashMap::new(),
-        learn_list_ids: HashMap::new(),
-        table_names: HashMap::new(),
-        vset_names: HashMap::new(),
-        sets_with_widths: HashSet::new(),
-        profile_names: HashMap::new(),
-        profile_hashes: Vec::new(),
-        meter_targets: HashMap::new(),
-        table_ways: Vec::new(),
-        end,
-        exit_slot,
-    };
-    c.read_std_meta()?;
-    c.read_errors()?;
-    c.read_value_sets()?;
-    c.read_calculations()?;
-    c.read_lists()?;
-    c.read_actions()?;
-    c.read_tables()?;
-    c.generate()?;
-    let mut out = c.out;
-    if optimize {
-        optimize::optimize(&mut out);
-        partial_headers::plan_partial_headers(&mut out);
+    let root: Value = serde_json::from_slice(json).map_err(|error| LoadError::Json(error.to_string()))?;
+
+    let mut compiler = Compiler::new(&root, target)?;
+    compiler.read_declarations()?;
+    let start = compiler.gen_stages()?;
+    let mut program = compiler.finish(start)?;
+
+    if mode != Mode::Plain {
+        optimize::optimize(&mut program);
+        partial_headers::plan_partial_headers(&mut program);
     }
-    check::check(&out)?;
-    if optimize {
-        out.steps = super::steps::Steps::of(&out);
+    check::check(&program)?;
+    if mode != Mode::Plain {
+        program.steps = Steps::of(&program);
     }
-    out.native = match mode {
+
+    program.native = match mode {
         Mode::Plain => TieredCode::finished(None),
         Mode::Tiered => TieredCode::default(),
-        Mode::MachineCode => TieredCode::finished(super::native::machine_code(&out)),
+        Mode::MachineCode => TieredCode::finished(native::machine_code(&program)),
     };
-    Ok(Arc::new(out))
+    Ok(Arc::new(program))
 }
 
-impl Compiler<'_> {
-    /// The names that are valid in an expression of this object.
-    fn scope<'s>(&'s self, params: &'s [(Slot, u32)], ctx: &'s str) -> Scope<'s> {
-        Scope { layout: &self.b.layout, params, registers: &self.register_names, ctx }
+impl<'a> Compiler<'a> {
+    /// Lays out the headers, and the slots that the switch itself uses.
+    fn new(root: &'a Value, target: Target) -> Result<Self, LoadError> {
+        let mut layout = Layout::read(root)?;
+        let mut program = Program { target, ..Program::default() };
+
+        // These slots count as fields, so that they are 0 when a packet starts.
+        program.error_slot = layout.alloc(1, "program")?;
+        program.checksum_slot = layout.alloc(1, "program")?;
+        program.loop_slot = layout.alloc(1, "program")?;
+        program.requests = copies::allocate_request_slots(root, &mut || layout.alloc(1, "program"))?;
+        program.field_slots = layout.slots;
+
+        program.exit_slot = layout.alloc(1, "program")?;
+        program.header_types = types::header_types(root)?;
+
+        let mut builder = Builder::new(layout);
+        Ok(Self {
+            root,
+            stage_end: builder.label(),
+            builder,
+            program,
+            actions: Vec::new(),
+            action_ids: HashMap::new(),
+            calc_names: HashMap::new(),
+            counter_names: HashMap::new(),
+            meter_names: HashMap::new(),
+            registers: HashMap::new(),
+            field_list_ids: HashMap::new(),
+            learn_list_ids: HashMap::new(),
+            table_names: HashMap::new(),
+            value_set_names: HashMap::new(),
+            sets_with_widths: HashSet::new(),
+            profile_names: HashMap::new(),
+            profile_hashes: Vec::new(),
+            meter_targets: HashMap::new(),
+            table_labels: HashMap::new(),
+        })
     }
 
-    fn read_std_meta(&mut self) -> Result<(), LoadError> {
-        let l = &self.b.layout;
-        let need = |f: &str| -> Result<Field, LoadError> {
-            let field = l.field("standard_metadata", f, "program (is it for v1model?)")?;
-            // The machine reads and writes these fields as words.
-            let other = || LoadError::unsupported(format!("a {f} of other than 1 to 64 bits"), "standard_metadata");
-            if field.needs_two_slots() || field.width == 0 { Err(other()) } else { Ok(field) }
-        };
-        let narrow = |f: Option<Field>| f.filter(|f| !f.needs_two_slots() && f.width > 0);
-        let std = |f: &str| narrow(l.find("standard_metadata", f));
-        let intrinsic = |f: &str| narrow(l.find("intrinsic_metadata", f));
-        let queueing = |f: &str| narrow(l.find("queueing_metadata", f));
-        let queue = ["enq_timestamp", "enq_qdepth", "deq_timedelta", "deq_qdepth"].map(queueing);
-        // BMv2 sets all of them or none.
-        let [enq_timestamp, enq_qdepth, deq_timedelta, deq_qdepth] =
-            if queue.iter().all(Option::is_some) { queue } else { [None; 4] };
-        self.out.std = StdMeta {
-            ingress_port: Some(need("ingress_port")?),
-            egress_spec: Some(need("egress_spec")?),
-            egress_port: Some(need("egress_port")?),
-            packet_length: std("packet_length"),
-            parser_error: std("parser_error"),
-            checksum_error: std("checksum_error"),
-            ingress_ts: intrinsic("ingress_global_timestamp"),
-            egress_ts: intrinsic("egress_global_timestamp"),
-            mcast_grp: intrinsic("mcast_grp"),
-            egress_rid: intrinsic("egress_rid"),
-            instance_type: std("instance_type"),
-            priority: intrinsic("priority"),
-            qid: queueing("qid"),
-            enq_timestamp,
-            enq_qdepth,
-            deq_timedelta,
-            deq_qdepth,
-        };
-        Ok(())
+    /// Reads everything that the code refers to by name or id.
+    fn read_declarations(&mut self) -> Result<(), LoadError> {
+        self.program.std = standard_metadata(&self.builder.layout)?;
+        self.read_errors()?;
+        self.read_value_sets()?;
+        self.read_calculations()?;
+        self.read_lists()?;
+        self.read_actions()?;
+        self.read_tables()?;
+        self.read_arrays()
     }
 
-    fn generate(&mut self) -> Result<(), LoadError> {
-        let [start, parsed, routed, egress, leaving, cloned] = std::array::from_fn(|_| self.b.label());
-        self.b.place(start);
-        self.end = parsed;
+    /// Generates the code of all stages of v1model, in the order in which a packet passes them. Returns its start.
+    fn gen_stages(&mut self) -> Result<Label, LoadError> {
+        let start = self.builder.label_here();
+        let egress = self.builder.label();
+        let parsed_clone = self.builder.label();
+
+        self.stage_end = self.builder.label();
         self.gen_parser()?;
-        self.b.place(parsed);
+        self.builder.place(self.stage_end);
+
         self.mark_part(|| "parser done; checksums are verified".to_owned());
-        self.gen_after_parser(cloned);
-        self.gen_checksums(true)?;
-        self.b.emit(Op::ToIngress);
-        self.end = routed;
-        self.mark_part(|| "ingress".to_owned());
-        self.gen_pipeline("ingress")?;
-        self.b.place(routed);
+        self.gen_after_parser(parsed_clone);
+        self.gen_checksums(ChecksumStage::Verify)?;
+        self.builder.emit(Op::ToIngress);
+
+        self.gen_control("ingress")?;
         self.gen_after_ingress(egress)?;
-        self.b.place(egress);
-        self.b.egress_ts = self.out.std.egress_ts.map(|f| f.slot);
-        self.end = leaving;
-        self.mark_part(|| "egress".to_owned());
-        self.gen_pipeline("egress")?;
-        self.b.place(leaving);
+
+        self.builder.place(egress);
+        self.builder.egress_timestamp = self.program.std.egress_ts.map(|field| field.slot);
+        self.gen_control("egress")?;
         self.gen_after_egress(egress)?;
-        self.b.emit(Op::Leave);
+        self.builder.emit(Op::Leave);
+
         self.mark_part(|| "checksums are updated".to_owned());
-        self.gen_checksums(false)?;
+        self.gen_checksums(ChecksumStage::Update)?;
+
         self.mark_part(|| "deparser".to_owned());
         self.gen_deparser()?;
-        self.gen_end(egress, cloned)?;
-        self.out.consts = self.b.finish()?;
-        self.resolve()?;
-        self.name_slots();
-        self.out.start = self.b.at(start)?;
-        (self.out.restart, self.out.reparse) = (self.out.start, self.out.start);
-        self.out.code = std::mem::take(&mut self.b.code);
-        self.out.slots = self.b.layout.slots;
-        self.out.headers = std::mem::take(&mut self.b.layout.headers);
-        self.out.stacks = std::mem::take(&mut self.b.layout.stacks);
-        self.out.slow = std::mem::take(&mut self.b.slow);
-        self.out.shared_registers = shared_registers(&self.out);
+        self.gen_end(egress, parsed_clone)?;
+        Ok(start)
+    }
+
+    /// Generates ingress or egress.
+    fn gen_control(&mut self, name: &str) -> Result<(), LoadError> {
+        self.stage_end = self.builder.label();
+        self.mark_part(|| name.to_owned());
+        self.gen_pipeline(name)?;
+        self.builder.place(self.stage_end);
         Ok(())
     }
 
     /// Generates the deparser's primitives, and reads the order of the headers.
     fn gen_deparser(&mut self) -> Result<(), LoadError> {
-        use super::json;
-        let all = json::list(self.root, "deparsers", "program")?;
-        let d = all.iter().find(|d| d.get("name").and_then(Value::as_str) == Some("deparser"));
-        let d = d.ok_or_else(|| LoadError::unknown("deparser", "deparser", "program"))?;
-        for p in json::list_or_empty(d, "primitives", "deparser")? {
-            self.gen_primitive(p, &[], "deparser")?;
-            self.b.release();
+        let deparsers = json::list(self.root, "deparsers", "program")?;
+        let Some(deparser) = json::find_named(deparsers, "deparser") else {
+            return Err(LoadError::unknown("deparser", "deparser", "program"));
+        };
+
+        for primitive in json::list_or_empty(deparser, "primitives", "deparser")? {
+            self.gen_primitive(primitive, &[], "deparser")?;
+            self.builder.release_temps();
         }
-        for h in json::list(d, "order", "deparser")? {
-            let h = self.b.layout.header(json::as_text(h, "header", "deparser")?, "deparser")?;
-            self.out.deparse.push(h);
+
+        for name in json::list(deparser, "order", "deparser")? {
+            let name = json::as_text(name, "header", "deparser")?;
+            self.program.deparse.push(self.builder.layout.header(name, "deparser")?);
         }
         Ok(())
     }
 
-    /// Resolves the labels in selects and tables.
-    fn resolve(&mut self) -> Result<(), LoadError> {
-        for s in &mut self.out.selects {
-            s.default = self.b.at(Label(s.default))?;
-            for (_, _, t) in &mut s.cases {
-                *t = self.b.at(Label(*t))?;
+    /// Replaces all labels by positions, and moves the code into the program.
+    fn finish(mut self, start: Label) -> Result<Program, LoadError> {
+        self.builder.resolve_jumps()?;
+        for select in &mut self.program.selects {
+            for target in select.targets_mut() {
+                *target = self.builder.position(Label(*target))?;
             }
-            s.narrow = narrow(s);
+            select.derive_narrow();
         }
-        for (ix, ways) in self.table_ways.iter().enumerate() {
-            let (key, _) = self.out.keys[ix].clone();
-            let info = &self.out.tables[ix];
-            let actions = info.actions.iter().map(|a| {
-                let src = &self.actions[a.0];
-                TableAction { param_base: src.base, param_words: src.words }
-            });
-            let meter = self.meter_targets.get(&ix).copied();
-            let mut actions: Vec<TableAction> = actions.collect();
-            let via = self.indirect_runtime(info, actions.len());
-            if via.is_some() {
-                actions.push(TableAction { param_base: 0, param_words: 0 });
-            }
-            let rt = TableRuntime { key, actions, meter, via };
-            // A table that is not in any pipeline has no targets.
-            let mut to = ActionTargets { actions: vec![(0, 0); rt.actions.len()].into_boxed_slice(), none: 0 };
-            if let Some((ways, none)) = ways {
-                for (to, (hit, miss)) in to.actions.iter_mut().zip(ways) {
-                    *to = (self.b.at(*hit)?, self.b.at(*miss)?);
-                }
-                to.none = self.b.at(*none)?;
-            }
-            self.out.action_targets.push(to);
-            self.out.table_rt.push(rt);
+        for index in 0..self.program.tables.len() {
+            let table = self.table_runtime(index);
+            let targets = self.action_targets(index, table.actions.len())?;
+            self.program.table_rt.push(table);
+            self.program.action_targets.push(targets);
         }
-        Ok(())
+        self.name_slots();
+
+        // Only the optimizer gives restarted and cloned packets code of their own.
+        let Self { builder, mut program, .. } = self;
+        program.start = builder.position(start)?;
+        program.restart = program.start;
+        program.reparse = program.start;
+
+        program.consts = builder.constant_slots();
+        program.code = builder.code;
+        program.slow = builder.slow;
+        program.slots = builder.layout.slots;
+        program.headers = builder.layout.headers;
+        program.stacks = builder.layout.stacks;
+        program.shared_registers = shared_registers(&program);
+        Ok(program)
+    }
+
+    fn table_runtime(&self, table: usize) -> TableRuntime {
+        let info = &self.program.tables[table];
+        let mut actions = Vec::new();
+        for action in &info.actions {
+            let action = &self.actions[action.0];
+            actions.push(TableAction { param_base: action.param_base, param_words: action.param_words });
+        }
+
+        let via = self.indirect_runtime(info);
+        if via.is_some() {
+            // This is the no-op for empty groups.
+            actions.push(TableAction { param_base: 0, param_words: 0 });
+        }
+
+        let (key, _bits) = self.program.keys[table].clone();
+        TableRuntime { key, actions, meter: self.meter_targets.get(&table).copied(), via }
+    }
+
+    /// The positions of the code after a lookup. They are all 0 for a table that is never looked up.
+    fn action_targets(&self, table: usize, action_count: usize) -> Result<ActionTargets, LoadError> {
+        let mut targets = ActionTargets { actions: vec![(0, 0); action_count].into(), none: 0 };
+        if let Some(labels) = self.table_labels.get(&table) {
+            for (target, action) in targets.actions.iter_mut().zip(&labels.actions) {
+                *target = (self.builder.position(action.on_hit)?, self.builder.position(action.on_miss)?);
+            }
+            targets.none = self.builder.position(labels.no_action)?;
+        }
+        Ok(targets)
+    }
+
+    /// The names that are valid in an expression of an action with these parameters, or of another object without any.
+    fn scope<'s>(&'s self, params: &'s [Param], context: &'s str) -> Scope<'s> {
+        Scope { layout: &self.builder.layout, params, registers: &self.registers, context }
+    }
+
+    /// Converts an index into a list of `objects` to the 16 bits that an instruction has for it.
+    fn short_index(&self, index: usize, objects: &str) -> Result<u16, LoadError> {
+        u16::try_from(index)
+            .map_err(|_| LoadError::unsupported(format!("more than 65535 {objects}"), &self.builder.context))
     }
 }
 
-/// The compact form for keys of at most 64 bits.
-fn narrow(s: &Select) -> Option<NarrowSelect> {
-    let mut left: u32 = s.parts.iter().map(|p| p.bits).sum();
-    if left > 64 {
-        return None;
+/// Finds the fields of v1model's metadata. The switch reads and writes each as one slot, so an optional field with
+/// another width than 1 to 64 bits counts as absent.
+fn standard_metadata(layout: &Layout) -> Result<StdMeta, LoadError> {
+    let find = |header: &str, name: &str| layout.find_field(header, name).filter(fits_one_slot);
+    let standard = |name: &str| find("standard_metadata", name);
+    let intrinsic = |name: &str| find("intrinsic_metadata", name);
+    let queueing = |name: &str| find("queueing_metadata", name);
+
+    // BMv2 sets all of these or none.
+    let mut queue_fields = ["enq_timestamp", "enq_qdepth", "deq_timedelta", "deq_qdepth"].map(queueing);
+    if queue_fields.contains(&None) {
+        queue_fields = [None; 4];
     }
-    let mut parts = Vec::new();
-    for p in &s.parts {
-        left -= p.bits;
-        match p.from {
-            SelectFrom::Slot { slot, width } => parts.push((slot, ones(width) as u64, left as u8)),
-            SelectFrom::Lookahead { .. } => return None,
-        }
-    }
-    // A case with a 1 beyond the key's width never matches.
-    let cases = s.cases.iter().filter(|(value, _, _)| value >> 64 == 0);
-    let cases = cases.map(|(value, mask, t)| (*value as u64, *mask as u64, *t)).collect();
-    Some(NarrowSelect { parts: parts.into_boxed_slice(), cases })
+    let [enq_timestamp, enq_qdepth, deq_timedelta, deq_qdepth] = queue_fields;
+
+    Ok(StdMeta {
+        ingress_port: Some(required_metadata(layout, "ingress_port")?),
+        egress_spec: Some(required_metadata(layout, "egress_spec")?),
+        egress_port: Some(required_metadata(layout, "egress_port")?),
+        packet_length: standard("packet_length"),
+        parser_error: standard("parser_error"),
+        checksum_error: standard("checksum_error"),
+        ingress_ts: intrinsic("ingress_global_timestamp"),
+        egress_ts: intrinsic("egress_global_timestamp"),
+        mcast_grp: intrinsic("mcast_grp"),
+        egress_rid: intrinsic("egress_rid"),
+        instance_type: standard("instance_type"),
+        priority: intrinsic("priority"),
+        qid: queueing("qid"),
+        enq_timestamp,
+        enq_qdepth,
+        deq_timedelta,
+        deq_qdepth,
+    })
 }
 
-/// For each register, whether packets both read and write it.
-fn shared_registers(p: &Program) -> Box<[bool]> {
-    let mut touched = vec![[false; 2]; p.registers.len()];
-    let mut touch = |reg: u16, write: bool| touched[usize::from(reg)][usize::from(write)] = true;
-    for op in &p.code {
-        match op {
-            Op::RegRead { reg, .. } => touch(*reg, false),
-            Op::RegWrite { reg, .. } => touch(*reg, true),
-            _ => {}
-        }
+fn required_metadata(layout: &Layout, name: &str) -> Result<Field, LoadError> {
+    let field = layout.field("standard_metadata", name, "program (is it for v1model?)")?;
+    if !fits_one_slot(&field) {
+        return Err(LoadError::unsupported(format!("a {name} of other than 1 to 64 bits"), "standard_metadata"));
     }
-    for slow in &p.slow {
-        match slow {
-            Slow::RegRead { reg, .. } => touch(*reg, false),
-            Slow::Assign { to: LValue::Register { reg, .. }, .. } => touch(*reg, true),
-            _ => {}
-        }
-    }
-    touched.into_iter().map(|t| t == [true; 2]).collect()
+    Ok(field)
+}
+
+fn fits_one_slot(field: &Field) -> bool {
+    (1..=64).contains(&field.width)
 }

@@ -1,17 +1,24 @@
-//! Code generation for the parser: each state is a block that ends in a `select`.
+//! Code generation for the parser, and the reading of its errors and value sets.
+//!
+//! Each state becomes one block: its operations, and then its transition, which `select` generates. An instruction that
+//! fails sets the parser error and jumps to the end of the parser (`stage_end`), as in v1model, where ingress runs even
+//! after an error.
 
-use super::super::error::LoadError;
-use super::super::info::ValueSetInfo;
-use super::super::json;
-use super::super::numbers::MAX_WIDTH;
-use super::super::ops::{Lookahead, Op};
-use super::super::program::ParserErrors;
-use super::super::tree::{Expr, ExtractTo, SlowExtract};
+use std::collections::HashMap;
+
+use serde_json::Value;
+
 use super::Compiler;
 use super::builder::Label;
-use super::expr::{lookahead, parse_bool, parse_number};
-use serde_json::{Value, json};
-use std::collections::HashMap;
+use super::control::has_cycle;
+use super::expr::parse_lookahead;
+use crate::error::LoadError;
+use crate::info::ValueSetInfo;
+use crate::json;
+use crate::numbers::MAX_WIDTH;
+use crate::ops::{Lookahead, Op};
+use crate::program::ParserErrors;
+use crate::tree::{Expr, ExtractTo, SlowExtract};
 
 /// The errors of core.p4, in the order in which BMv2 numbers those that the program does not.
 const CORE_ERRORS: [&str; 7] = [
@@ -25,170 +32,224 @@ const CORE_ERRORS: [&str; 7] = [
 ];
 /// Maximum capacity of a value set, even if the program gives a larger size: members are searched linearly.
 const MAX_MEMBERS: u64 = 4096;
+/// Maximum bytes that the operation `shift` skips.
+const MAX_SHIFT_BYTES: u64 = 65_535;
+
+/// The start of the code of each parser state.
+pub(super) struct StateLabels<'a> {
+    by_name: HashMap<&'a str, Label>,
+    accept: Label,
+}
+
+impl StateLabels<'_> {
+    /// The code of the state that `name` refers to; the end of the parser if it is null.
+    pub(super) fn find(&self, name: &Value, context: &str) -> Result<Label, LoadError> {
+        if name.is_null() {
+            return Ok(self.accept);
+        }
+        let name = name.as_str().ok_or_else(|| LoadError::invalid("a state's name that is not a string", context))?;
+        self.by_name.get(name).copied().ok_or_else(|| LoadError::unknown("parser state", name, context))
+    }
+}
 
 impl Compiler<'_> {
     /// Generates the parser named "parser" (the one that simple_switch runs).
     pub(super) fn gen_parser(&mut self) -> Result<(), LoadError> {
         let parsers = json::list(self.root, "parsers", "program")?;
-        let parser = parsers
-            .iter()
-            .find(|p| p.get("name").and_then(Value::as_str) == Some("parser"))
-            .ok_or_else(|| LoadError::unknown("parser", "parser", "program"))?;
+        let Some(parser) = json::find_named(parsers, "parser") else {
+            return Err(LoadError::unknown("parser", "parser", "program"));
+        };
         let states = json::list(parser, "parse_states", "parser")?;
-        let done = self.end;
-        let mut labels = HashMap::new();
-        for s in states {
-            labels.insert(json::text(s, "name", "parser state")?, self.b.label());
+
+        let mut labels = StateLabels { by_name: HashMap::new(), accept: self.stage_end };
+        for state in states {
+            labels.by_name.insert(json::text(state, "name", "parser state")?, self.builder.label());
         }
-        let find = |name: &Value, ctx: &str| -> Result<Label, LoadError> {
-            match name.as_str() {
-                None if name.is_null() => Ok(done),
-                None => Err(LoadError::invalid("a state's name that is not a string", ctx)),
-                Some(n) => labels.get(n).copied().ok_or_else(|| LoadError::unknown("parser state", n, ctx)),
-            }
-        };
-        let loops = can_loop(states)?;
-        let init = find(json::get(parser, "init_state", "parser")?, "parser")?;
-        self.b.emit(Op::Jmp { t: init.0 });
-        for s in states {
-            let name = json::text(s, "name", "parser state")?;
-            self.b.ctx = format!("parser state {name}");
-            let ctx = self.b.ctx.clone();
-            self.b.place(find(json::get(s, "name", &ctx)?, &ctx)?);
-            if loops {
-                self.b.emit(Op::State { t: done.0 });
-            }
-            self.mark_part(|| format!("parser state {name}"));
-            for op in json::list(s, "parser_ops", &ctx)? {
-                self.mark_step(op);
-                self.gen_parser_op(op, &ctx)?;
-                self.b.release();
-            }
-            self.gen_transition(s, &find, &ctx)?;
+        let has_loop = has_loop(states)?;
+
+        self.builder.jump(labels.find(json::get(parser, "init_state", "parser")?, "parser")?);
+        for state in states {
+            self.gen_state(state, &labels, has_loop)?;
         }
         Ok(())
     }
 
-    fn gen_parser_op(&mut self, op: &Value, ctx: &str) -> Result<(), LoadError> {
-        let name = json::text(op, "op", ctx)?;
-        let params = json::list(op, "parameters", ctx)?;
-        match (name, params) {
-            ("extract", [p]) => self.gen_extract(p, None, ctx)?,
-            ("extract_VL", [p, length]) => self.gen_extract(p, Some(length), ctx)?,
-            ("set", [dst, src]) => {
-                let (h, f) = json::pair(json::get(dst, "value", ctx)?, ctx)?;
-                if self.b.layout.varbit(h, f).is_some() {
-                    return self.gen_primitive(&json!({"op": "assign_VL", "parameters": [dst, src]}), &[], ctx);
-                }
-                let dst = self.b.layout.field(h, f, ctx)?;
-                if json::text(src, "type", ctx)? == "lookahead" && dst.width > 0 {
-                    let (bit_offset, width) = lookahead(json::get(src, "value", ctx)?, ctx)?;
-                    let ix = self.index(self.out.lookaheads.len(), "lookaheads")?;
-                    self.out.lookaheads.push(Lookahead { bit_offset, width, dst });
-                    self.b.emit(Op::Lookahead { ix, t: self.end.0 });
-                } else {
-                    let e = parse_number(src, &self.scope(&[], ctx))?;
-                    self.b.gen_assign(dst, &e)?;
-                }
-            }
-            ("verify", [cond, error]) => {
-                let ok = self.b.label();
-                let cond = parse_bool(cond, &self.scope(&[], ctx))?;
-                let error = match error.as_u64() {
-                    // Older versions have the number itself.
-                    Some(n) => Expr::Const(false, u128::from(n)),
-                    None => parse_number(error, &self.scope(&[], ctx))?,
-                };
-                self.b.gen_branch(&cond, ok, true)?;
-                let a = self.b.gen_u64(&error)?;
-                self.b.emit(Op::ParseFail { a, t: self.end.0 });
-                self.b.place(ok);
-            }
-            ("shift", [p]) => {
-                let bytes = p.get("value").unwrap_or(p).as_u64().filter(|n| *n <= 65535);
-                let bytes = bytes.ok_or_else(|| LoadError::invalid("a shift that is not 0 to 65535 bytes", ctx))?;
-                let a = self.b.constant(bytes * 8)?;
-                self.b.emit(Op::Advance { a, t: self.end.0 });
-            }
-            ("advance", [p]) => {
-                let e = parse_number(p, &self.scope(&[], ctx))?;
-                let a = self.b.gen_u64(&e)?;
-                self.b.emit(Op::Advance { a, t: self.end.0 });
-            }
-            ("primitive", [call]) => self.gen_primitive(call, &[], ctx)?,
-            (other, _) => {
-                return Err(LoadError::unsupported(
-                    format!("the parser operation {other} with {} parameters", params.len()),
-                    ctx,
-                ));
-            }
+    fn gen_state(&mut self, state: &Value, labels: &StateLabels<'_>, parser_has_loop: bool) -> Result<(), LoadError> {
+        let context = format!("parser state {}", json::text(state, "name", "parser state")?);
+        self.builder.context.clone_from(&context);
+        self.builder.place(labels.find(json::get(state, "name", &context)?, &context)?);
+
+        // In a parser with a loop, the states are counted, so that every packet ends.
+        if parser_has_loop {
+            self.builder.emit(Op::State { t: self.stage_end.0 });
         }
+        self.mark_part(|| context.clone());
+
+        for operation in json::list(state, "parser_ops", &context)? {
+            self.mark_step(operation);
+            self.gen_parser_op(operation, &context)?;
+            self.builder.release_temps();
+        }
+        self.gen_transition(state, labels, &context)
+    }
+
+    fn gen_parser_op(&mut self, operation: &Value, context: &str) -> Result<(), LoadError> {
+        let name = json::text(operation, "op", context)?;
+        let args = json::list(operation, "parameters", context)?;
+        match (name, args) {
+            ("extract", [header]) => self.gen_extract(header, None, context),
+            ("extract_VL", [header, varbit_length]) => self.gen_extract(header, Some(varbit_length), context),
+            ("set", [destination, source]) => self.gen_parser_assignment(destination, source, context),
+            ("verify", [condition, error]) => self.gen_verify(condition, error, context),
+            ("shift", [bytes]) => self.gen_skip_bytes(bytes, context),
+            ("advance", [bits]) => self.gen_advance(bits, context),
+            ("primitive", [call]) => self.gen_primitive(call, &[], context),
+            _ => Err(LoadError::unsupported(
+                format!("the parser operation {name} with {} parameters", args.len()),
+                context,
+            )),
+        }
+    }
+
+    fn gen_parser_assignment(&mut self, destination: &Value, source: &Value, context: &str) -> Result<(), LoadError> {
+        let (header_name, field_name) = json::pair(json::get(destination, "value", context)?, context)?;
+        if self.builder.layout.varbit(header_name, field_name).is_some() {
+            return self.gen_assign_varbit(destination, source, &[], context);
+        }
+        let field = self.builder.layout.field(header_name, field_name, context)?;
+
+        // A lookahead that is the whole source has its own instruction, which fails if the frame is too short.
+        if json::text(source, "type", context)? == "lookahead" && field.width > 0 {
+            let (bit_offset, width) = parse_lookahead(json::get(source, "value", context)?, context)?;
+            let ix = self.short_index(self.program.lookaheads.len(), "lookaheads")?;
+            self.program.lookaheads.push(Lookahead { bit_offset, width, dst: field });
+            self.builder.emit(Op::Lookahead { ix, t: self.stage_end.0 });
+            return Ok(());
+        }
+
+        let value = self.scope(&[], context).parse_number(source)?;
+        self.builder.gen_assign(field, &value)
+    }
+
+    fn gen_verify(&mut self, condition: &Value, error: &Value, context: &str) -> Result<(), LoadError> {
+        let scope = self.scope(&[], context);
+        let condition = scope.parse_condition(condition)?;
+        let error = match error.as_u64() {
+            // Older versions have the number itself.
+            Some(number) => Expr::unsigned(number.into()),
+            None => scope.parse_number(error)?,
+        };
+
+        let passed = self.builder.label();
+        self.builder.gen_jump_if(&condition, passed)?;
+        let error = self.builder.gen_u64(&error)?;
+        self.builder.emit(Op::ParseFail { a: error, t: self.stage_end.0 });
+        self.builder.place(passed);
         Ok(())
     }
 
-    fn gen_extract(&mut self, p: &Value, length: Option<&Value>, ctx: &str) -> Result<(), LoadError> {
-        let value = json::get(p, "value", ctx)?;
-        let (to, h) = match json::text(p, "type", ctx)? {
-            "regular" => {
-                let h = self.b.layout.header(json::as_text(value, "value", ctx)?, ctx)?;
-                (ExtractTo::One(h), h)
-            }
-            "stack" => {
-                let stack = self.b.layout.header_stack(json::as_text(value, "value", ctx)?, ctx)?;
-                (ExtractTo::Next { stack, member: 0 }, self.b.layout.stacks[stack].elements[0][0])
-            }
-            "union_stack" => {
-                let (name, member) = json::pair(value, ctx)?;
-                let stack = self.b.layout.union_stack(name, ctx)?;
-                let member = self.b.layout.union_member(name, member, ctx)?;
-                let first = self.b.layout.stacks[stack].elements[0].get(member).copied();
-                let first = first.ok_or_else(|| LoadError::unknown("member of the union", member, ctx))?;
-                (ExtractTo::Next { stack, member }, first)
-            }
-            other => return Err(LoadError::unsupported(format!("extract of a {other}"), ctx)),
+    /// Generates `shift`, which skips a constant number of bytes.
+    fn gen_skip_bytes(&mut self, bytes: &Value, context: &str) -> Result<(), LoadError> {
+        let bytes = bytes.get("value").unwrap_or(bytes);
+        let Some(bytes) = bytes.as_u64().filter(|bytes| *bytes <= MAX_SHIFT_BYTES) else {
+            return Err(LoadError::invalid("a shift that is not 0 to 65535 bytes", context));
         };
-        let header = &self.b.layout.headers[h];
+        let bits = self.builder.constant(bytes * 8)?;
+        self.builder.emit(Op::Advance { a: bits, t: self.stage_end.0 });
+        Ok(())
+    }
+
+    /// Generates `advance`, which skips a computed number of bits.
+    fn gen_advance(&mut self, bits: &Value, context: &str) -> Result<(), LoadError> {
+        let bits = self.scope(&[], context).parse_number(bits)?;
+        let bits = self.builder.gen_u64(&bits)?;
+        self.builder.emit(Op::Advance { a: bits, t: self.stage_end.0 });
+        Ok(())
+    }
+
+    fn gen_extract(
+        &mut self,
+        destination: &Value,
+        varbit_length: Option<&Value>,
+        context: &str,
+    ) -> Result<(), LoadError> {
+        let layout = &self.builder.layout;
+        let to = self.extraction_destination(destination, context)?;
+        let header = match to {
+            ExtractTo::One(header) => &layout.headers[header],
+            ExtractTo::Next { stack, member } => &layout.headers[layout.first_header(stack, member, context)?],
+        };
         if header.metadata {
-            return Err(LoadError::invalid("extract of metadata", ctx));
+            return Err(LoadError::invalid("extract of metadata", context));
         }
-        if header.varbit.is_some() != length.is_some() {
+        if header.varbit.is_some() != varbit_length.is_some() {
             return Err(LoadError::invalid(
                 "a length for a header without a varbit, or a varbit without a length",
-                ctx,
+                context,
             ));
         }
-        if let (ExtractTo::One(h), None) = (to, length) {
-            self.b.emit(Op::Extract { h: h as u16, t: self.end.0 });
-            return self.gen_invalidate_other_members(h);
+
+        if let (ExtractTo::One(header), None) = (to, varbit_length) {
+            return self.gen_fixed_extract(header);
         }
-        let length = length.map(|l| parse_number(l, &self.scope(&[], ctx))).transpose()?;
-        let ix = u32::from(self.index(self.out.slow_extracts.len(), "extractions")?);
-        self.out.slow_extracts.push(SlowExtract { to, length });
-        self.b.emit(Op::SlowExtract { ix, t: self.end.0 });
+
+        // The interpreter chooses the element of a stack, and computes the length of a varbit.
+        let length = varbit_length.map(|length| self.scope(&[], context).parse_number(length)).transpose()?;
+        let ix = self.short_index(self.program.slow_extracts.len(), "extractions")?;
+        self.program.slow_extracts.push(SlowExtract { to, length });
+        self.builder.emit(Op::SlowExtract { ix: ix.into(), t: self.stage_end.0 });
         Ok(())
     }
 
-    /// Parser errors have the program's numbers. Those that it does not list get the next numbers, as in BMv2.
+    fn extraction_destination(&self, destination: &Value, context: &str) -> Result<ExtractTo, LoadError> {
+        let layout = &self.builder.layout;
+        let name = json::get(destination, "value", context)?;
+        match json::text(destination, "type", context)? {
+            "regular" => Ok(ExtractTo::One(layout.header(json::as_text(name, "value", context)?, context)?)),
+            "stack" => {
+                let stack = layout.header_stack(json::as_text(name, "value", context)?, context)?;
+                Ok(ExtractTo::Next { stack, member: 0 })
+            }
+            "union_stack" => {
+                let (stack_name, member_name) = json::pair(name, context)?;
+                let stack = layout.union_stack(stack_name, context)?;
+                let member = layout.union_member(stack_name, member_name, context)?;
+                Ok(ExtractTo::Next { stack, member })
+            }
+            other => Err(LoadError::unsupported(format!("extract of a {other}"), context)),
+        }
+    }
+
+    /// Generates the extraction of one header of a fixed length. The other members of its union become invalid.
+    fn gen_fixed_extract(&mut self, header: usize) -> Result<(), LoadError> {
+        self.builder.emit(Op::Extract { h: header as u16, t: self.stage_end.0 });
+        for other_validity in self.builder.layout.headers[header].others.clone() {
+            self.builder.gen_set_bit(other_validity, false)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the numbers of the parser errors. Those that the program does not list get the next numbers, as in BMv2.
     pub(super) fn read_errors(&mut self) -> Result<(), LoadError> {
         let mut numbers = HashMap::new();
-        for e in json::list_or_empty(self.root, "errors", "program")? {
-            match json::as_list(e, "error", "errors")? {
-                [name, n] => {
-                    let n = n.as_u64().ok_or_else(|| LoadError::invalid("an error without a number", "errors"))?;
-                    numbers.insert(json::as_text(name, "error", "errors")?, n);
-                }
-                _ => return Err(LoadError::invalid("expected [name, number]", "errors")),
+        for error in json::list_or_empty(self.root, "errors", "program")? {
+            let [name, number] = json::as_list(error, "error", "errors")? else {
+                return Err(LoadError::invalid("expected [name, number]", "errors"));
+            };
+            let number = number.as_u64().ok_or_else(|| LoadError::invalid("an error without a number", "errors"))?;
+            numbers.insert(json::as_text(name, "error", "errors")?, number);
+        }
+
+        let mut next = numbers.values().max().map_or(0, |highest| highest.saturating_add(1));
+        for name in CORE_ERRORS {
+            if !numbers.contains_key(name) {
+                next = next.saturating_add(1);
+                numbers.insert(name, next - 1);
             }
         }
-        let mut next = numbers.values().max().map_or(0, |n| n.saturating_add(1));
-        for name in CORE_ERRORS {
-            numbers.entry(name).or_insert_with(|| {
-                next = next.saturating_add(1);
-                next - 1
-            });
-        }
+
         let number = |name: &str| numbers.get(name).copied().unwrap_or(0);
-        self.out.errors = ParserErrors {
+        self.program.errors = ParserErrors {
             packet_too_short: number("PacketTooShort"),
             stack_out_of_bounds: number("StackOutOfBounds"),
             header_too_short: number("HeaderTooShort"),
@@ -198,35 +259,32 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// The program's value sets. The widths of their members are known only from the `select` that uses them.
+    /// Reads the value sets. The JSON gives only the total width of a member. The widths of its parts are known later,
+    /// from the `select` that uses the set.
     pub(super) fn read_value_sets(&mut self) -> Result<(), LoadError> {
-        for v in json::list_or_empty(self.root, "parse_vsets", "program")? {
-            let name = json::text(v, "name", "value set")?;
-            let ctx = format!("value set {name}");
-            let width = json::number(v, "compressed_bitwidth", &ctx)?;
+        for value_set in json::list_or_empty(self.root, "parse_vsets", "program")? {
+            let name = json::text(value_set, "name", "value set")?;
+            let context = format!("value set {name}");
+            let width = json::number(value_set, "compressed_bitwidth", &context)?;
             if width == 0 || width > u64::from(MAX_WIDTH) {
-                return Err(LoadError::unsupported(format!("members of {width} bits"), &ctx));
+                return Err(LoadError::unsupported(format!("members of {width} bits"), &context));
             }
-            let max_size = v.get("max_size").and_then(Value::as_u64).unwrap_or(0).clamp(1, MAX_MEMBERS) as usize;
-            self.vset_names.insert(name.to_owned(), self.out.value_sets.len());
-            let widths = vec![width as u32];
-            self.out.value_sets.push(ValueSetInfo { name: name.to_owned(), widths, max_size });
+            let max_size = json::optional_number(value_set, "max_size").unwrap_or(0).clamp(1, MAX_MEMBERS) as usize;
+
+            self.value_set_names.insert(name.to_owned(), self.program.value_sets.len());
+            self.program.value_sets.push(ValueSetInfo { name: name.to_owned(), widths: vec![width as u32], max_size });
         }
         Ok(())
     }
-
-    pub(super) fn index(&self, n: usize, what: &str) -> Result<u16, LoadError> {
-        u16::try_from(n).map_err(|_| LoadError::unsupported(format!("more than 65535 {what}"), &self.b.ctx))
-    }
 }
 
-/// Whether a packet can reach a state twice. If so, its states are counted.
-fn can_loop(states: &[Value]) -> Result<bool, LoadError> {
+/// Whether a packet can reach a state twice.
+fn has_loop(states: &[Value]) -> Result<bool, LoadError> {
     let mut edges = HashMap::new();
-    for s in states {
-        let to =
-            json::list(s, "transitions", "parser")?.iter().filter_map(|t| t.get("next_state").and_then(Value::as_str));
-        edges.insert(json::text(s, "name", "parser state")?, to.collect());
+    for state in states {
+        let transitions = json::list(state, "transitions", "parser")?;
+        let successors = transitions.iter().filter_map(|transition| json::optional_text(transition, "next_state"));
+        edges.insert(json::text(state, "name", "parser state")?, successors.collect());
     }
-    Ok(!super::control::acyclic(&edges))
+    Ok(has_cycle(&edges))
 }

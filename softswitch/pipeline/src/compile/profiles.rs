@@ -1,24 +1,29 @@
-//! Action profiles and selectors of the JSON, and the tables that use them.
+//! Action profiles and selectors of the JSON, for `tables`.
+//!
+//! The entries of an *indirect* table have no action of their own. They refer to a member of an action profile, which
+//! several tables may share. In a profile with a *selector* they may also refer to a group of members, of which a hash
+//! chooses one for each packet.
 
-use super::super::calc::{Calc, Input};
-use super::super::error::LoadError;
-use super::super::hashes::Algo;
-use super::super::info::{ActionIx, ProfileInfo, ProfileIx, TableInfo};
-use super::super::json;
-use super::super::ops::IndirectRuntime;
-use super::Compiler;
 use serde_json::Value;
 
+use super::Compiler;
+use super::calcs::read_algorithm;
+use crate::calc::{Calc, Input};
+use crate::error::LoadError;
+use crate::info::{ActionIx, ProfileInfo, ProfileIx, TableInfo};
+use crate::json;
+use crate::ops::IndirectRuntime;
+
+/// Maximum actions of an indirect table.
 const MAX_ACTIONS: usize = 4096;
 
 impl Compiler<'_> {
-    /// An element of `action_profiles`.
-    pub(super) fn read_profile(&mut self, a: &Value) -> Result<(), LoadError> {
-        let name = json::text(a, "name", "action profile")?;
-        let ctx = format!("action profile {name}");
-        let selector = a.get("selector").filter(|s| !s.is_null());
-        let size = a.get("max_size").and_then(Value::as_u64).unwrap_or(0);
-        self.add_profile(name, size, selector, &ctx)?;
+    /// Reads an element of `action_profiles`.
+    pub(super) fn read_profile(&mut self, profile: &Value) -> Result<(), LoadError> {
+        let name = json::text(profile, "name", "action profile")?;
+        let context = format!("action profile {name}");
+        let size = json::optional_number(profile, "max_size").unwrap_or(0);
+        self.add_profile(name, size, json::optional(profile, "selector"), &context)?;
         Ok(())
     }
 
@@ -27,103 +32,111 @@ impl Compiler<'_> {
         name: &str,
         size: u64,
         selector: Option<&Value>,
-        ctx: &str,
+        context: &str,
     ) -> Result<ProfileIx, LoadError> {
-        let hash = selector.map(|s| self.read_selector(s, ctx)).transpose()?;
-        let ix = self.out.profiles.len();
-        if self.profile_names.insert(name.to_owned(), ix).is_some() {
-            return Err(LoadError::invalid("a second action profile of this name", ctx));
+        let hash = selector.map(|selector| self.read_selector(selector, context)).transpose()?;
+        let index = self.program.profiles.len();
+        if self.profile_names.insert(name.to_owned(), index).is_some() {
+            return Err(LoadError::invalid("a second action profile of this name", context));
         }
-        let (name, selector) = (name.to_owned(), hash.is_some());
-        self.out.profiles.push(ProfileInfo { name, size, selector, actions: Vec::new() });
+
+        let info = ProfileInfo { name: name.to_owned(), size, selector: hash.is_some(), actions: Vec::new() };
+        self.program.profiles.push(info);
         self.profile_hashes.push(hash);
-        Ok(ProfileIx(ix))
+        Ok(ProfileIx(index))
     }
 
-    /// The hash of a selector. BMv2 allows only fields as inputs.
-    fn read_selector(&mut self, s: &Value, ctx: &str) -> Result<u16, LoadError> {
-        let algo = json::text(s, "algo", ctx)?;
-        let algo = Algo::by_name(algo).ok_or_else(|| LoadError::unsupported(format!("the algorithm {algo}"), ctx))?;
+    /// Adds the hash of a selector to the calculations, and returns its index. BMv2 allows only fields as inputs.
+    fn read_selector(&mut self, selector: &Value, context: &str) -> Result<u16, LoadError> {
+        let algorithm = read_algorithm(selector, context)?;
+
         let mut inputs = Vec::new();
-        for i in json::list(s, "input", ctx)? {
-            match json::text(i, "type", ctx)? {
-                "field" => {
-                    let (h, f) = json::pair(json::get(i, "value", ctx)?, ctx)?;
-                    inputs.push(Input::Field(self.b.layout.field(h, f, ctx)?));
-                }
-                other => return Err(LoadError::unsupported(format!("a selector over an input of type {other}"), ctx)),
+        for input in json::list(selector, "input", context)? {
+            let kind = json::text(input, "type", context)?;
+            if kind != "field" {
+                return Err(LoadError::unsupported(format!("a selector over an input of type {kind}"), context));
             }
+            let (header, field) = json::pair(json::get(input, "value", context)?, context)?;
+            inputs.push(Input::Field(self.builder.layout.field(header, field, context)?));
         }
-        let ix = self.index(self.out.calcs.len(), "calculations")?;
-        self.out.calcs.push(Calc::new(algo, inputs, false));
-        Ok(ix)
+
+        let index = self.short_index(self.program.calcs.len(), "calculations")?;
+        self.program.calcs.push(Calc::new(algorithm, inputs, false));
+        Ok(index)
     }
 
-    /// The profile that implements a table; `None` for a direct table.
-    pub(super) fn implementation(&mut self, t: &Value, ctx: &str) -> Result<Option<ProfileIx>, LoadError> {
-        let selects = match t.get("type").and_then(Value::as_str).unwrap_or("simple") {
+    /// The profile of an indirect table; `None` for any other table.
+    pub(super) fn read_table_profile(&mut self, table: &Value, context: &str) -> Result<Option<ProfileIx>, LoadError> {
+        let needs_selector = match json::optional_text(table, "type").unwrap_or("simple") {
             "simple" => return Ok(None),
             "indirect" => false,
             "indirect_ws" => true,
-            kind => return Err(LoadError::unsupported(format!("a table of type {kind}"), ctx)),
+            kind => return Err(LoadError::unsupported(format!("a table of type {kind}"), context)),
         };
-        let profile = match t.get("action_profile") {
-            Some(name) => {
-                let name = json::as_text(name, "action_profile", ctx)?;
-                let found = self.profile_names.get(name);
-                ProfileIx(*found.ok_or_else(|| LoadError::unknown("action profile", name, ctx))?)
-            }
+
+        let profile = if let Some(name) = table.get("action_profile") {
+            let name = json::as_text(name, "action_profile", context)?;
+            let index =
+                self.profile_names.get(name).ok_or_else(|| LoadError::unknown("action profile", name, context))?;
+            ProfileIx(*index)
+        } else {
             // Older versions of the format define the profile inside its table.
-            None => {
-                let name = json::text(t, "act_prof_name", ctx)?;
-                let selector = if selects { Some(json::get(t, "selector", ctx)?) } else { None };
-                self.add_profile(name, 0, selector, ctx)?
-            }
+            let name = json::text(table, "act_prof_name", context)?;
+            let selector = if needs_selector { Some(json::get(table, "selector", context)?) } else { None };
+            self.add_profile(name, 0, selector, context)?
         };
-        if selects && !self.out.profiles[profile.0].selector {
-            return Err(LoadError::invalid("a table of type indirect_ws with a profile that has no selector", ctx));
+
+        if needs_selector && !self.program.profiles[profile.0].selector {
+            return Err(LoadError::invalid("a table of type indirect_ws with a profile that has no selector", context));
         }
         Ok(Some(profile))
     }
 
-    /// Adds the actions of a table to its profile.
-    pub(super) fn add_table_actions(
+    /// Adds the actions of an indirect table to its profile.
+    pub(super) fn add_actions_to_profile(
         &mut self,
         profile: ProfileIx,
         table: &TableInfo,
-        has_entries: bool,
-        ctx: &str,
+        context: &str,
     ) -> Result<(), LoadError> {
-        if has_entries {
+        if table.is_const {
             // BMv2 rejects them, too, because they could not refer to any member.
-            return Err(LoadError::unsupported("constant entries in a table with an action profile", ctx));
+            return Err(LoadError::unsupported("constant entries in a table with an action profile", context));
         }
         if table.actions.len() > MAX_ACTIONS {
-            return Err(LoadError::unsupported(format!("more than {MAX_ACTIONS} actions"), ctx));
+            return Err(LoadError::unsupported(format!("more than {MAX_ACTIONS} actions"), context));
         }
-        for a in &table.actions {
-            let of = |a: ActionIx| &self.out.actions[a.0];
-            let known = &self.out.profiles[profile.0].actions;
-            // p4c makes a copy of an action for each table. In the profile they are one.
-            match known.iter().find(|k| of(**k).name == of(*a).name) {
-                None => self.out.profiles[profile.0].actions.push(*a),
-                Some(k) if of(*k).params == of(*a).params => {}
-                Some(_) => {
-                    return Err(LoadError::invalid("an action that differs between the tables of its profile", ctx));
-                }
+
+        // p4c makes a copy of an action for each table. In the profile, the copies are one action.
+        for &action in &table.actions {
+            let known = &self.program.profiles[profile.0].actions;
+            let Some(position) = self.position_by_name(known, action) else {
+                self.program.profiles[profile.0].actions.push(action);
+                continue;
+            };
+            if self.program.actions[known[position].0].params != self.program.actions[action.0].params {
+                return Err(LoadError::invalid("an action that differs between the tables of its profile", context));
             }
         }
         Ok(())
     }
 
-    /// The run-time data of an indirect table with `actions` actions.
-    pub(super) fn indirect_runtime(&self, table: &TableInfo, actions: usize) -> Option<IndirectRuntime> {
+    /// What the lookup of an indirect table needs at run time; `None` for any other table.
+    pub(super) fn indirect_runtime(&self, table: &TableInfo) -> Option<IndirectRuntime> {
         let ProfileIx(profile) = table.profile?;
-        // `add_table_actions` has verified that both fit.
-        let empty = actions as u16;
-        let name = |a: &ActionIx| &self.out.actions[a.0].name;
-        let place = |a: &ActionIx| table.actions.iter().position(|t| name(t) == name(a)).map_or(empty, |i| i as u16);
-        let local = self.out.profiles[profile].actions.iter().map(place).collect();
-        Some(IndirectRuntime { profile, hash: self.profile_hashes[profile], local, empty })
+
+        // The no-op for empty groups follows the table's own actions. The casts are safe because of `MAX_ACTIONS`.
+        let no_op = table.actions.len() as u16;
+        let mut in_table = Vec::new();
+        for &action in &self.program.profiles[profile].actions {
+            in_table.push(self.position_by_name(&table.actions, action).map_or(no_op, |position| position as u16));
+        }
+        Some(IndirectRuntime { profile, hash: self.profile_hashes[profile], local: in_table.into(), empty: no_op })
+    }
+
+    /// The position of the first of `actions` that has the same name as `wanted`.
+    fn position_by_name(&self, actions: &[ActionIx], wanted: ActionIx) -> Option<usize> {
+        let name = &self.program.actions[wanted.0].name;
+        actions.iter().position(|action| self.program.actions[action.0].name == *name)
     }
 }

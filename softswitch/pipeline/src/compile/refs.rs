@@ -1,216 +1,258 @@
-//! Operands of the JSON that refer to headers, unions or stacks.
+//! The operands of the JSON that refer to whole headers, unions or stacks, for `expr` and for the primitives on headers.
+//!
+//! Such an operand is a name, as in `{"type": "header", "value": "ipv4"}`, or an operation that selects an element of a
+//! stack or a member of a union. The result is a [`HeaderAt`]: one header if it is known at compile time, and otherwise
+//! a stack with the expression for the index. `depth` counts the enclosing expressions, which are limited.
 
-use super::super::error::LoadError;
-use super::super::json;
-use super::super::layout::Part;
-use super::super::tree::{Bin, Expr, HeaderAt, Rel, Ty};
-use super::expr::{Scope, number, parse_at};
 use serde_json::Value;
 
-/// Maximum fields of a header that are compared one by one. A larger header is compared at run time from its tree.
-const MAX_COMPARED: usize = 64;
+use super::expr::Scope;
+use crate::error::LoadError;
+use crate::json;
+use crate::layout::{Header, Part, VALIDITY_FIELD};
+use crate::tree::{Bin, Expr, HeaderAt, Rel, ValueRange};
+
+/// Maximum fields of a header that are compared one by one. The interpreter compares a larger header in a loop.
+const MAX_COMPARED_FIELDS: usize = 64;
 /// The only value of a field or parameter of type `bit<0>`.
-pub(super) const BITLESS: Expr = Expr::Const(false, 0);
+pub(super) const ZERO_WIDTH_VALUE: Expr = Expr::unsigned(0);
 
-/// The operand without the expressions that wrap it.
-fn unwrap(mut v: &Value) -> &Value {
-    while v.get("type").and_then(Value::as_str) == Some("expression") {
-        match v.get("value") {
-            Some(inner) => v = inner,
-            None => break,
-        }
-    }
-    v
-}
-
-fn op(v: &Value) -> Option<&str> {
-    v.get("op").and_then(Value::as_str)
-}
-
-fn kind(v: &Value) -> Option<&str> {
-    v.get("type").and_then(Value::as_str)
-}
-
-/// A header by its name, as an element of a stack, or as a member of a union.
-pub(super) fn header(v: &Value, scope: &Scope<'_>, depth: usize) -> Result<HeaderAt, LoadError> {
-    let (v, ctx) = (unwrap(v), scope.ctx);
-    match (op(v), kind(v)) {
-        (Some("dereference_header_stack" | "dereference_stack"), _) => {
-            let stack = stack(json::get(v, "left", ctx)?, scope)?;
-            element(stack, 0, json::get(v, "right", ctx)?, scope, depth)
-        }
-        (Some("access_union_header"), _) => {
-            let members = union_members(json::get(v, "left", ctx)?, scope, depth)?;
-            let n = plain_index(json::get(v, "right", ctx)?, ctx)?;
-            members.into_iter().nth(n).ok_or_else(|| LoadError::unknown("member of the union", n, ctx))
-        }
-        // The whole element, under its name in the language.
-        (_, Some("stack_field")) => match json::pair(json::get(v, "value", ctx)?, ctx)? {
-            (name, "last") => Ok(last(scope.layout.header_stack(name, ctx)?, 0, scope)),
-            (name, field) => Err(LoadError::invalid(format!("the field {name}.{field} where a header is needed"), ctx)),
-        },
-        (_, Some("header")) => Ok(HeaderAt::One(scope.layout.header(json::text(v, "value", ctx)?, ctx)?)),
-        _ => Err(LoadError::unsupported(format!("{v} where a header is needed"), ctx)),
-    }
-}
-
-/// The members of a union, by its name or as an element of a stack.
-pub(super) fn union_members(v: &Value, scope: &Scope<'_>, depth: usize) -> Result<Vec<HeaderAt>, LoadError> {
-    let (v, ctx) = (unwrap(v), scope.ctx);
-    match (op(v), kind(v)) {
-        (Some("dereference_union_stack"), _) => {
-            let stack = stack(json::get(v, "left", ctx)?, scope)?;
-            let index = json::get(v, "right", ctx)?;
-            let members = 0..scope.layout.stacks[stack].elements[0].len();
-            members.map(|m| element(stack, m, index, scope, depth)).collect()
-        }
-        (_, Some("header_union")) => {
-            let members = scope.layout.header_union(json::text(v, "value", ctx)?, ctx)?;
-            Ok(members.iter().map(|h| HeaderAt::One(*h)).collect())
-        }
-        _ => Err(LoadError::unsupported(format!("{v} where a header union is needed"), ctx)),
-    }
-}
-
-/// The index of a stack of headers or unions.
-pub(super) fn stack(v: &Value, scope: &Scope<'_>) -> Result<usize, LoadError> {
-    let (v, ctx) = (unwrap(v), scope.ctx);
-    let name = || json::text(v, "value", ctx);
-    match kind(v) {
-        Some("header_stack") => scope.layout.header_stack(name()?, ctx),
-        Some("header_union_stack") => scope.layout.union_stack(name()?, ctx),
-        _ => Err(LoadError::unsupported(format!("{v} where a stack is needed"), ctx)),
-    }
-}
-
-fn element(stack: usize, member: usize, index: &Value, scope: &Scope<'_>, depth: usize) -> Result<HeaderAt, LoadError> {
-    let index = number(parse_at(index, scope, depth + 1)?);
-    let elements = &scope.layout.stacks[stack].elements;
-    let known = index.constant().and_then(|n| usize::try_from(n).ok()).and_then(|n| elements.get(n));
-    Ok(match known.and_then(|e| e.get(member)) {
-        Some(h) => HeaderAt::One(*h),
-        None => HeaderAt::Elem { stack, member, index: Box::new(index) },
-    })
-}
-
-/// The last extracted element of a stack.
-pub(super) fn last(stack: usize, member: usize, scope: &Scope<'_>) -> HeaderAt {
-    let next = Expr::Field(scope.layout.stacks[stack].next);
-    let index = Box::new(Expr::Bin(Bin::Sub, Box::new(next), Box::new(Expr::Const(false, 1))));
-    HeaderAt::Elem { stack, member, index }
-}
-
-/// Any header of the type that `at` refers to.
-fn example(at: &HeaderAt, scope: &Scope<'_>) -> usize {
-    match at {
-        HeaderAt::One(h) => *h,
-        HeaderAt::Elem { stack, member, .. } => scope.layout.stacks[*stack].elements[0][*member],
-    }
-}
-
-/// A header's field by its number in the type. The number after the last field is the validity.
-pub(super) fn field_of(at: HeaderAt, n: usize, scope: &Scope<'_>) -> Result<Expr, LoadError> {
-    let h = &scope.layout.headers[example(&at, scope)];
-    let Some(n) = scope.layout.number_without_bitless(h.type_id, n) else { return Ok(BITLESS) };
-    let count = h.fields.len() + usize::from(h.varbit.is_some());
-    match (h.part_by_number(n), &at) {
-        (Some(Part::Field(f)), HeaderAt::One(_)) => Ok(Expr::Field(f)),
-        (Some(Part::Field(f)), _) => Ok(Expr::At { header: at, field: n, ty: Ty::of(f.width, f.signed) }),
-        (Some(Part::Varbit(_)), _) => Ok(varbit(at, scope)),
-        (None, _) if n == count => Ok(Expr::FromBool(Box::new(valid(at, scope)))),
-        (None, _) => Err(LoadError::unknown("field number", n, scope.ctx)),
-    }
-}
-
-pub(super) fn named_field(at: HeaderAt, name: &str, scope: &Scope<'_>) -> Result<Expr, LoadError> {
-    if name == "$valid$" {
-        return Ok(Expr::FromBool(Box::new(valid(at, scope))));
-    }
-    let n = scope.layout.field_number(example(&at, scope), name, scope.ctx)?;
-    field_of(at, n, scope)
-}
-
-/// The contents of a header's varbit.
-pub(super) fn varbit(at: HeaderAt, scope: &Scope<'_>) -> Expr {
-    let max = scope.layout.headers[example(&at, scope)].varbit.map_or(0, |v| v.max_bits);
-    Expr::Varbit(at, max)
-}
-
-pub(super) fn valid(at: HeaderAt, scope: &Scope<'_>) -> Expr {
-    match at {
-        HeaderAt::One(h) => Expr::Valid(scope.layout.headers[h].valid),
-        elem => Expr::ValidAt(elem),
-    }
-}
-
-/// The disjunction of the conditions.
-pub(super) fn any(all: impl Iterator<Item = Expr>) -> Expr {
-    all.reduce(|a, b| Expr::OrElse(Box::new(a), Box::new(b))).unwrap_or(Expr::Bool(false))
-}
-
-fn both(a: Expr, b: Expr) -> Expr {
-    Expr::AndAlso(Box::new(a), Box::new(b))
-}
-
-/// A comparison of headers, unions or stacks; `None` for other operands.
-pub(super) fn same(v: &Value, scope: &Scope<'_>, depth: usize) -> Result<Option<Expr>, LoadError> {
-    let ctx = scope.ctx;
-    let (left, right) = (json::get(v, "left", ctx)?, json::get(v, "right", ctx)?);
-    let inner = unwrap(left);
-    Ok(match (op(inner), kind(inner)) {
-        (Some("dereference_header_stack" | "dereference_stack" | "access_union_header"), _) | (_, Some("header")) => {
-            Some(same_headers(header(left, scope, depth)?, header(right, scope, depth)?, scope)?)
-        }
-        (Some("dereference_union_stack"), _) | (_, Some("header_union")) => {
-            let (a, b) = (union_members(left, scope, depth)?, union_members(right, scope, depth)?);
-            if a.len() != b.len() {
-                return Err(LoadError::invalid("a comparison of unions of different types", ctx));
-            }
-            let members: Result<Vec<_>, _> = a.into_iter().zip(b).map(|(a, b)| same_headers(a, b, scope)).collect();
-            Some(any(members?.into_iter()))
-        }
-        (_, Some("header_stack" | "header_union_stack")) => {
-            let [a, b] = [stack(left, scope)?, stack(right, scope)?].map(|s| &scope.layout.stacks[s].elements);
-            if a.len() != b.len() {
-                return Err(LoadError::invalid("a comparison of stacks of different sizes", ctx));
-            }
-            let mut all = Expr::Bool(true);
-            for (a, b) in a.iter().zip(b).flat_map(|(a, b)| a.iter().zip(b.iter())) {
-                let (a, b) = (HeaderAt::One(*a), HeaderAt::One(*b));
-                // Missing elements are equal, too.
-                let no = |h: &HeaderAt| Expr::Negate(Box::new(valid(h.clone(), scope)));
-                let neither = both(no(&a), no(&b));
-                all = both(all, any([neither, same_headers(a, b, scope)?].into_iter()));
-            }
-            Some(all)
-        }
-        _ => None,
-    })
-}
-
-/// Compares headers as BMv2 does: they are equal if both are valid and have equal fields.
-fn same_headers(a: HeaderAt, b: HeaderAt, scope: &Scope<'_>) -> Result<Expr, LoadError> {
-    let [x, y] = [&a, &b].map(|h| &scope.layout.headers[example(h, scope)]);
-    if x.type_id != y.type_id {
-        return Err(LoadError::invalid("a comparison of headers of different types", scope.ctx));
-    }
-    if let (HeaderAt::One(_), HeaderAt::One(_), None) = (&a, &b, x.varbit)
-        && x.fields.len() <= MAX_COMPARED
+/// The operand without the `{"type": "expression", "value": …}` around it.
+fn unwrapped(mut operand: &Value) -> &Value {
+    while operand_type(operand) == Some("expression")
+        && let Some(inner) = operand.get("value")
     {
-        let mut all = both(Expr::Valid(x.valid), Expr::Valid(y.valid));
-        for (f, g) in x.fields.iter().zip(&y.fields) {
-            all = both(all, Expr::Rel(Rel::Eq, Box::new(Expr::Field(*f)), Box::new(Expr::Field(*g))));
-        }
-        return Ok(all);
+        operand = inner;
     }
-    Ok(Expr::Same(a, b))
+    operand
 }
 
-/// A number, written as such or as a constant.
-pub(super) fn plain_index(v: &Value, ctx: &str) -> Result<usize, LoadError> {
-    let n = match v.as_u64() {
-        Some(n) => Some(u128::from(n)),
-        None => v.get("value").map(|n| json::unsigned(n, ctx)).transpose()?,
+fn operator(operand: &Value) -> Option<&str> {
+    json::optional_text(operand, "op")
+}
+
+fn operand_type(operand: &Value) -> Option<&str> {
+    json::optional_text(operand, "type")
+}
+
+impl Scope<'_> {
+    /// Parses a header: by its name, as an element of a stack, or as a member of a union.
+    pub(super) fn header(&self, operand: &Value, depth: usize) -> Result<HeaderAt, LoadError> {
+        let context = self.context;
+        let operand = unwrapped(operand);
+        match (operator(operand), operand_type(operand)) {
+            (Some("dereference_header_stack" | "dereference_stack"), _) => {
+                let stack = self.stack(json::get(operand, "left", context)?)?;
+                self.element(stack, 0, json::get(operand, "right", context)?, depth)
+            }
+            (Some("access_union_header"), _) => {
+                let members = self.union_members(json::get(operand, "left", context)?, depth)?;
+                let index = plain_index(json::get(operand, "right", context)?, context)?;
+                members.into_iter().nth(index).ok_or_else(|| LoadError::unknown("member of the union", index, context))
+            }
+            // P4's `stack.last` is written like a field with the name "last".
+            (_, Some("stack_field")) => match json::pair(json::get(operand, "value", context)?, context)? {
+                (name, "last") => Ok(self.last_element(self.layout.header_stack(name, context)?, 0)),
+                (name, field) => {
+                    Err(LoadError::invalid(format!("the field {name}.{field} where a header is needed"), context))
+                }
+            },
+            (_, Some("header")) => {
+                Ok(HeaderAt::One(self.layout.header(json::text(operand, "value", context)?, context)?))
+            }
+            _ => Err(LoadError::unsupported(format!("{operand} where a header is needed"), context)),
+        }
+    }
+
+    /// Parses a union, by its name or as an element of a stack. Returns its members.
+    pub(super) fn union_members(&self, operand: &Value, depth: usize) -> Result<Vec<HeaderAt>, LoadError> {
+        let context = self.context;
+        let operand = unwrapped(operand);
+        match (operator(operand), operand_type(operand)) {
+            (Some("dereference_union_stack"), _) => {
+                let stack = self.stack(json::get(operand, "left", context)?)?;
+                let index = json::get(operand, "right", context)?;
+                let member_count = self.layout.stacks[stack].elements[0].len();
+                (0..member_count).map(|member| self.element(stack, member, index, depth)).collect()
+            }
+            (_, Some("header_union")) => {
+                let members = self.layout.header_union(json::text(operand, "value", context)?, context)?;
+                Ok(members.iter().copied().map(HeaderAt::One).collect())
+            }
+            _ => Err(LoadError::unsupported(format!("{operand} where a header union is needed"), context)),
+        }
+    }
+
+    /// Parses a stack of headers or unions. Returns its index.
+    pub(super) fn stack(&self, operand: &Value) -> Result<usize, LoadError> {
+        let context = self.context;
+        let operand = unwrapped(operand);
+        match operand_type(operand) {
+            Some("header_stack") => self.layout.header_stack(json::text(operand, "value", context)?, context),
+            Some("header_union_stack") => self.layout.union_stack(json::text(operand, "value", context)?, context),
+            _ => Err(LoadError::unsupported(format!("{operand} where a stack is needed"), context)),
+        }
+    }
+
+    /// `stack[index].member`. In a stack of headers, `member` is 0.
+    fn element(&self, stack: usize, member: usize, index: &Value, depth: usize) -> Result<HeaderAt, LoadError> {
+        let index = self.parse_nested(index, depth + 1)?.into_number();
+        if let Some(position) = index.constant().and_then(|index| usize::try_from(index).ok())
+            && let Some(element) = self.layout.stacks[stack].elements.get(position)
+            && let Some(header) = element.get(member)
+        {
+            return Ok(HeaderAt::One(*header));
+        }
+        Ok(HeaderAt::Elem { stack, member, index: Box::new(index) })
+    }
+
+    /// The element of a stack that was extracted last.
+    pub(super) fn last_element(&self, stack: usize, member: usize) -> HeaderAt {
+        let next = Expr::Field(self.layout.stacks[stack].next);
+        let index = Expr::binary(Bin::Sub, next, Expr::unsigned(1));
+        HeaderAt::Elem { stack, member, index: Box::new(index) }
+    }
+
+    /// A header of the same type as all those that `at` may select.
+    pub(super) fn representative(&self, at: &HeaderAt) -> &Header {
+        &self.layout.headers[self.representative_index(at)]
+    }
+
+    fn representative_index(&self, at: &HeaderAt) -> usize {
+        match at {
+            HeaderAt::One(header) => *header,
+            HeaderAt::Elem { stack, member, .. } => self.layout.stacks[*stack].elements[0][*member],
+        }
+    }
+
+    /// A header's field by its number in the type. The number after the last field is the validity.
+    pub(super) fn field_by_number(&self, at: HeaderAt, number: usize) -> Result<Expr, LoadError> {
+        let header = self.representative(&at);
+        let Some(part_number) = self.layout.part_number(header.type_id, number) else { return Ok(ZERO_WIDTH_VALUE) };
+        let part_count = header.fields.len() + header.varbit.iter().count();
+
+        match header.part_by_number(part_number) {
+            Some(Part::Field(field)) if matches!(at, HeaderAt::One(_)) => Ok(Expr::Field(field)),
+            Some(Part::Field(field)) => {
+                Ok(Expr::At { header: at, field: part_number, range: ValueRange::of_field(field.width, field.signed) })
+            }
+            Some(Part::Varbit(_)) => Ok(self.varbit(at)),
+            None if part_number == part_count => Ok(self.validity(at).into_number()),
+            None => Err(LoadError::unknown("field number", part_number, self.context)),
+        }
+    }
+
+    /// A header's field by its name.
+    pub(super) fn field_by_name(&self, at: HeaderAt, name: &str) -> Result<Expr, LoadError> {
+        if name == VALIDITY_FIELD {
+            return Ok(self.validity(at).into_number());
+        }
+        let number = self.layout.field_number(self.representative_index(&at), name, self.context)?;
+        self.field_by_number(at, number)
+    }
+
+    /// The contents of a header's varbit.
+    pub(super) fn varbit(&self, at: HeaderAt) -> Expr {
+        let max_bits = self.representative(&at).varbit.map_or(0, |varbit| varbit.max_bits);
+        Expr::Varbit(at, max_bits)
+    }
+
+    /// The condition that a header is valid.
+    pub(super) fn validity(&self, at: HeaderAt) -> Expr {
+        match at {
+            HeaderAt::One(header) => Expr::Valid(self.layout.headers[header].valid),
+            element => Expr::ValidAt(element),
+        }
+    }
+
+    /// The condition `left == right` for headers, unions or stacks; `None` for other operands.
+    pub(super) fn equal_aggregates(
+        &self,
+        left: &Value,
+        right: &Value,
+        depth: usize,
+    ) -> Result<Option<Expr>, LoadError> {
+        let inner = unwrapped(left);
+        let equal = match (operator(inner), operand_type(inner)) {
+            (Some("dereference_header_stack" | "dereference_stack" | "access_union_header"), _)
+            | (_, Some("header")) => self.equal_headers(self.header(left, depth)?, self.header(right, depth)?)?,
+            (Some("dereference_union_stack"), _) | (_, Some("header_union")) => {
+                self.equal_unions(self.union_members(left, depth)?, self.union_members(right, depth)?)?
+            }
+            (_, Some("header_stack" | "header_union_stack")) => {
+                self.equal_stacks(self.stack(left)?, self.stack(right)?)?
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(equal))
+    }
+
+    /// Headers are equal, as in BMv2, if both are valid and have equal fields.
+    fn equal_headers(&self, left_at: HeaderAt, right_at: HeaderAt) -> Result<Expr, LoadError> {
+        let left = self.representative(&left_at);
+        let right = self.representative(&right_at);
+        if left.type_id != right.type_id {
+            return Err(LoadError::invalid("a comparison of headers of different types", self.context));
+        }
+
+        let are_known = matches!((&left_at, &right_at), (HeaderAt::One(_), HeaderAt::One(_)));
+        let has_few_fixed_fields = left.varbit.is_none() && left.fields.len() <= MAX_COMPARED_FIELDS;
+        if !are_known || !has_few_fixed_fields {
+            return Ok(Expr::Same(left_at, right_at));
+        }
+
+        let mut equal = Expr::Valid(left.valid).and(Expr::Valid(right.valid));
+        for (left_field, right_field) in left.fields.iter().zip(&right.fields) {
+            equal = equal.and(Expr::comparison(Rel::Eq, Expr::Field(*left_field), Expr::Field(*right_field)));
+        }
+        Ok(equal)
+    }
+
+    /// Unions are equal if one of their members is, because at most one is valid.
+    fn equal_unions(&self, left: Vec<HeaderAt>, right: Vec<HeaderAt>) -> Result<Expr, LoadError> {
+        if left.len() != right.len() {
+            return Err(LoadError::invalid("a comparison of unions of different types", self.context));
+        }
+        let mut equal_members = Vec::new();
+        for (left_member, right_member) in left.into_iter().zip(right) {
+            equal_members.push(self.equal_headers(left_member, right_member)?);
+        }
+        Ok(any_of(equal_members))
+    }
+
+    /// Stacks are equal if the headers at each position are equal, or both invalid.
+    fn equal_stacks(&self, left: usize, right: usize) -> Result<Expr, LoadError> {
+        let left = &self.layout.stacks[left].elements;
+        let right = &self.layout.stacks[right].elements;
+        if left.len() != right.len() {
+            return Err(LoadError::invalid("a comparison of stacks of different sizes", self.context));
+        }
+
+        let is_invalid = |header: usize| self.validity(HeaderAt::One(header)).negated();
+        let mut equal = Expr::Bool(true);
+        for (left_element, right_element) in left.iter().zip(right) {
+            for (&left_header, &right_header) in left_element.iter().zip(right_element) {
+                let both_invalid = is_invalid(left_header).and(is_invalid(right_header));
+                let both_equal = self.equal_headers(HeaderAt::One(left_header), HeaderAt::One(right_header))?;
+                equal = equal.and(both_invalid.or(both_equal));
+            }
+        }
+        Ok(equal)
+    }
+}
+
+/// The condition that at least one of the conditions holds.
+pub(super) fn any_of(conditions: impl IntoIterator<Item = Expr>) -> Expr {
+    conditions.into_iter().reduce(Expr::or).unwrap_or(Expr::Bool(false))
+}
+
+/// Parses the index of a field or member, which is written as a JSON number or as a constant operand.
+pub(super) fn plain_index(operand: &Value, context: &str) -> Result<usize, LoadError> {
+    let number = match (operand.as_u64(), operand.get("value")) {
+        (Some(number), _) => Some(u128::from(number)),
+        (None, Some(constant)) => Some(json::as_u128(constant, context)?),
+        (None, None) => None,
     };
-    n.and_then(|n| usize::try_from(n).ok()).ok_or_else(|| LoadError::invalid(format!("{v} is not an index"), ctx))
+    let index = number.and_then(|number| usize::try_from(number).ok());
+    index.ok_or_else(|| LoadError::invalid(format!("{operand} is not an index"), context))
 }

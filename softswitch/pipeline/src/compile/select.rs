@@ -1,199 +1,256 @@
-//! Transitions of a parser state: `transition_key` and `transitions`.
+//! Code generation for the transition at the end of a parser state: P4's `select`.
+//!
+//! The *key* (`transition_key` in the JSON) is a list of fields and lookaheads. BMv2 pads each to whole bytes and joins
+//! them, the first being the most significant. The values and masks of the *cases* (`transitions`) have that format. The
+//! first case that matches wins.
+//!
+//! A key of at most 128 bits becomes one `Select` instruction. A wider key, or one that is compared with a value set,
+//! becomes a chain of conditions.
 
-use super::super::error::LoadError;
-use super::super::json;
-use super::super::layout::{Field, words};
-use super::super::ops::{Op, Select, SelectFrom, SelectPart};
-use super::super::tree::{Bin, Expr, Rel};
-use super::Compiler;
-use super::builder::Label;
-use super::expr::parse_number;
-use super::genexpr::Need;
-use num_bigint::{BigInt, BigUint};
+use num_bigint::BigUint;
 use serde_json::Value;
 
-/// A case of a select, in order.
-enum Case {
-    /// A value under a mask.
-    Value(BigUint, Option<BigUint>, Label),
-    /// Any member of a value set.
-    Set(usize, Label),
+use super::Compiler;
+use super::builder::Label;
+use super::genexpr::Need;
+use super::parser::StateLabels;
+use crate::error::LoadError;
+use crate::json;
+use crate::layout::Field;
+use crate::ops::{Op, Select, SelectFrom, SelectPart};
+use crate::tree::{Bin, Expr, Rel};
+
+/// A case of a select.
+struct Case {
+    pattern: Pattern,
+    next_state: Label,
 }
 
-/// A part of the key and its width.
-struct Part {
-    from: Expr,
+enum Pattern {
+    /// A value, of which only the bits of the mask count.
+    Value { value: BigUint, mask: Option<BigUint> },
+    /// Any member of the value set with this index.
+    ValueSet(usize),
+}
+
+/// A part of the key.
+struct KeyPart {
+    source: Expr,
     width: u32,
 }
 
-impl Part {
-    /// The width in whole bytes, because BMv2 pads each part.
-    fn padded(&self) -> u32 {
-        self.width.div_ceil(8) * 8
+impl KeyPart {
+    /// The bits that the part takes in the key.
+    fn padded_width(&self) -> u32 {
+        self.width.next_multiple_of(8)
     }
 }
 
+fn key_width(key: &[KeyPart]) -> u32 {
+    key.iter().map(KeyPart::padded_width).sum()
+}
+
 impl Compiler<'_> {
+    /// Generates the jump from a parser state to the next one.
     pub(super) fn gen_transition(
         &mut self,
-        s: &Value,
-        find: &impl Fn(&Value, &str) -> Result<Label, LoadError>,
-        ctx: &str,
+        state: &Value,
+        states: &StateLabels<'_>,
+        context: &str,
     ) -> Result<(), LoadError> {
-        let mut parts = Vec::new();
-        for k in json::list_or_empty(s, "transition_key", ctx)? {
-            let from = parse_number(k, &self.scope(&[], ctx))?;
-            let width = match &from {
-                Expr::Field(f) => f.width,
-                Expr::At { ty, .. } => ty.bits + u32::from(ty.neg),
-                Expr::Lookahead { width, .. } => *width,
-                _ => return Err(LoadError::unsupported(format!("a select on {k}"), ctx)),
-            };
-            parts.push(Part { from, width });
-        }
-        let (mut cases, mut default) = (Vec::new(), self.end);
-        for t in json::list(s, "transitions", ctx)? {
-            let next = find(json::get(t, "next_state", ctx)?, ctx)?;
-            let mask = t.get("mask").filter(|m| !m.is_null());
-            let number = |v: &Value| -> Result<BigUint, LoadError> {
-                json::big(v, ctx)?.try_into().map_err(|_| LoadError::invalid("a negative value of a transition", ctx))
-            };
-            match t.get("type").and_then(Value::as_str).unwrap_or("hexstr") {
-                "default" => default = next,
-                // Older versions write the default as a special value.
-                "hexstr" if json::get(t, "value", ctx)?.as_str() == Some("default") => default = next,
-                "hexstr" => {
-                    let value = number(json::get(t, "value", ctx)?)?;
-                    cases.push(Case::Value(value, mask.map(number).transpose()?, next));
-                }
-                "parse_vset" => {
-                    let name = json::text(t, "value", ctx)?;
-                    let set = *self.vset_names.get(name).ok_or_else(|| LoadError::unknown("value set", name, ctx))?;
-                    if mask.is_some() {
-                        return Err(LoadError::unsupported(format!("a mask over the value set {name}"), ctx));
-                    }
-                    self.set_member_widths(set, &parts, ctx)?;
-                    cases.push(Case::Set(set, next));
-                }
-                other => return Err(LoadError::unsupported(format!("a transition of type {other}"), ctx)),
+        let key = self.read_select_key(state, context)?;
+
+        let mut cases = Vec::new();
+        let mut default = self.stage_end;
+        for transition in json::list(state, "transitions", context)? {
+            let next_state = states.find(json::get(transition, "next_state", context)?, context)?;
+            match self.read_pattern(transition, &key, context)? {
+                Some(pattern) => cases.push(Case { pattern, next_state }),
+                None => default = next_state,
             }
         }
-        if parts.is_empty() {
+
+        if key.is_empty() {
             // A state without a key takes its default, even if it has cases.
-            self.b.emit(Op::Jmp { t: default.0 });
+            self.builder.jump(default);
             return Ok(());
         }
-        let bits: u32 = parts.iter().map(Part::padded).sum();
-        if bits <= 128 && cases.iter().all(|c| matches!(c, Case::Value(..))) {
-            self.gen_select(&parts, cases, default)
+
+        let has_value_set = cases.iter().any(|case| matches!(case.pattern, Pattern::ValueSet(_)));
+        if key_width(&key) > 128 || has_value_set {
+            self.gen_chain_of_conditions(key, cases, default)?;
         } else {
-            self.gen_chain(parts, cases, default)
+            self.gen_select_instruction(&key, cases, default)?;
         }
+        self.builder.release_temps();
+        Ok(())
     }
 
-    /// Generates a select as one instruction, which compares the whole key.
-    fn gen_select(&mut self, parts: &[Part], cases: Vec<Case>, default: Label) -> Result<(), LoadError> {
-        let mut select = Select { parts: Vec::new(), cases: Vec::new(), default: default.0, narrow: None };
-        for p in parts {
-            let from = match &p.from {
-                Expr::Field(f) => SelectFrom::Slot { slot: f.slot, width: p.width },
-                Expr::Lookahead { bit_offset, width } => {
-                    SelectFrom::Lookahead { bit_offset: *bit_offset, width: *width }
-                }
-                _ => SelectFrom::Slot { slot: self.copy_to_temporaries(p)?.slot, width: p.width },
+    fn read_select_key(&self, state: &Value, context: &str) -> Result<Vec<KeyPart>, LoadError> {
+        let mut key = Vec::new();
+        for operand in json::list_or_empty(state, "transition_key", context)? {
+            let source = self.scope(&[], context).parse_number(operand)?;
+            let width = match &source {
+                Expr::Field(field) => field.width,
+                Expr::At { range, .. } => range.bits + u32::from(range.signed),
+                Expr::Lookahead { width, .. } => *width,
+                _ => return Err(LoadError::unsupported(format!("a select on {operand}"), context)),
             };
-            select.parts.push(SelectPart { from, bits: p.padded() });
+            key.push(KeyPart { source, width });
         }
-        for c in cases {
-            if let Case::Value(value, mask, to) = c {
-                // A case with a 1 beyond the key's width never matches.
-                let Ok(value) = u128::try_from(value) else { continue };
-                let mask = mask.map_or(u128::MAX, |m| u128::try_from(m).unwrap_or(u128::MAX));
-                select.cases.push((value & mask, mask, to.0));
-            }
-        }
-        let ix = u32::from(self.index(self.out.selects.len(), "selects")?);
-        self.out.selects.push(select);
-        self.b.emit(Op::Select { ix });
-        self.b.release();
-        Ok(())
+        Ok(key)
     }
 
-    /// Copies the part's value into temporary slots.
-    fn copy_to_temporaries(&mut self, p: &Part) -> Result<Field, LoadError> {
-        let v = self.b.gen_value(&p.from, Need::Low(p.width))?;
-        Ok(Field { slot: v.slot, width: p.width, signed: false, valid: None, bit_offset: 0 })
-    }
-
-    /// Generates a select as a chain of comparisons.
-    fn gen_chain(&mut self, mut parts: Vec<Part>, cases: Vec<Case>, default: Label) -> Result<(), LoadError> {
-        for p in &mut parts {
-            if words(p.width) <= 2 && !matches!(p.from, Expr::Field(_)) {
-                p.from = Expr::Field(self.copy_to_temporaries(p)?);
+    /// The pattern of a transition; `None` for the default.
+    fn read_pattern(
+        &mut self,
+        transition: &Value,
+        key: &[KeyPart],
+        context: &str,
+    ) -> Result<Option<Pattern>, LoadError> {
+        let mask = json::optional(transition, "mask");
+        match json::optional_text(transition, "type").unwrap_or("hexstr") {
+            "default" => Ok(None),
+            // Older versions write the default as a special value.
+            "hexstr" if json::optional_text(transition, "value") == Some("default") => Ok(None),
+            "hexstr" => {
+                let value = read_unsigned(json::get(transition, "value", context)?, context)?;
+                let mask = mask.map(|mask| read_unsigned(mask, context)).transpose()?;
+                Ok(Some(Pattern::Value { value, mask }))
             }
-        }
-        for c in cases {
-            match c {
-                Case::Value(value, mask, to) => {
-                    if let Some(cond) = matches(&parts, &value, mask.as_ref()) {
-                        self.b.gen_branch(&cond, to, true)?;
-                    }
+            "parse_vset" => {
+                let name = json::text(transition, "value", context)?;
+                let set =
+                    *self.value_set_names.get(name).ok_or_else(|| LoadError::unknown("value set", name, context))?;
+                if mask.is_some() {
+                    return Err(LoadError::unsupported(format!("a mask over the value set {name}"), context));
                 }
-                Case::Set(set, to) => {
-                    let parts = parts.iter().map(|p| p.from.clone()).collect();
-                    self.b.gen_branch(&Expr::Member(set, parts), to, true)?;
-                }
+                self.set_member_widths(set, key, context)?;
+                Ok(Some(Pattern::ValueSet(set)))
             }
+            other => Err(LoadError::unsupported(format!("a transition of type {other}"), context)),
         }
-        self.b.emit(Op::Jmp { t: default.0 });
-        self.b.release();
-        Ok(())
     }
 
     /// Sets the widths of a value set's members from the key that it is compared with.
-    fn set_member_widths(&mut self, set: usize, parts: &[Part], ctx: &str) -> Result<(), LoadError> {
-        let widths: Vec<u32> = parts.iter().map(|p| p.width).collect();
-        let info = &mut self.out.value_sets[set];
+    fn set_member_widths(&mut self, set: usize, key: &[KeyPart], context: &str) -> Result<(), LoadError> {
+        let widths: Vec<u32> = key.iter().map(|part| part.width).collect();
+        let info = &mut self.program.value_sets[set];
         if self.sets_with_widths.contains(&set) && info.widths != widths {
-            return Err(LoadError::unsupported(format!("the value set {} over keys that differ", info.name), ctx));
+            return Err(LoadError::unsupported(format!("the value set {} over keys that differ", info.name), context));
         }
         if widths.iter().sum::<u32>() != info.widths.iter().sum::<u32>() {
-            return Err(LoadError::invalid(format!("the value set {} over a key of another width", info.name), ctx));
+            return Err(LoadError::invalid(
+                format!("the value set {} over a key of another width", info.name),
+                context,
+            ));
         }
+
         info.widths = widths;
         self.sets_with_widths.insert(set);
         Ok(())
     }
+
+    /// Generates one instruction, which compares the whole key.
+    fn gen_select_instruction(&mut self, key: &[KeyPart], cases: Vec<Case>, default: Label) -> Result<(), LoadError> {
+        let mut select = Select { parts: Vec::new(), cases: Vec::new(), default: default.0, narrow: None };
+        for part in key {
+            let from = match part.source {
+                Expr::Field(field) => SelectFrom::Slot { slot: field.slot, width: part.width },
+                Expr::Lookahead { bit_offset, width } => SelectFrom::Lookahead { bit_offset, width },
+                _ => SelectFrom::Slot { slot: self.gen_into_temporary(part)?.slot, width: part.width },
+            };
+            select.parts.push(SelectPart { from, bits: part.padded_width() });
+        }
+
+        for case in cases {
+            let Pattern::Value { value, mask } = case.pattern else { continue };
+            // A case with a 1 beyond the key's width never matches.
+            let Ok(value) = u128::try_from(value) else { continue };
+            let mask = mask.and_then(|mask| u128::try_from(mask).ok()).unwrap_or(u128::MAX);
+            select.cases.push((value & mask, mask, case.next_state.0));
+        }
+
+        let ix = self.short_index(self.program.selects.len(), "selects")?;
+        self.program.selects.push(select);
+        self.builder.emit(Op::Select { ix: ix.into() });
+        Ok(())
+    }
+
+    /// Generates a conditional jump for each case.
+    fn gen_chain_of_conditions(
+        &mut self,
+        mut key: Vec<KeyPart>,
+        cases: Vec<Case>,
+        default: Label,
+    ) -> Result<(), LoadError> {
+        // A part that fits a temporary is computed once, and not for each case.
+        for part in &mut key {
+            if part.width <= 128 && !matches!(part.source, Expr::Field(_)) {
+                part.source = Expr::Field(self.gen_into_temporary(part)?);
+            }
+        }
+
+        for case in cases {
+            let condition = match case.pattern {
+                Pattern::Value { value, mask } => match_condition(&key, &value, mask.as_ref()),
+                Pattern::ValueSet(set) => Some(Expr::Member(set, key.iter().map(|part| part.source.clone()).collect())),
+            };
+            if let Some(condition) = condition {
+                self.builder.gen_jump_if(&condition, case.next_state)?;
+            }
+        }
+        self.builder.jump(default);
+        Ok(())
+    }
+
+    fn gen_into_temporary(&mut self, part: &KeyPart) -> Result<Field, LoadError> {
+        let value = self.builder.gen_value(&part.source, Need::Low(part.width))?;
+        Ok(Field::standalone(value.slot, part.width))
+    }
+}
+
+fn read_unsigned(number: &Value, context: &str) -> Result<BigUint, LoadError> {
+    let number = json::as_integer(number, context)?;
+    BigUint::try_from(number).map_err(|_| LoadError::invalid("a negative value of a transition", context))
 }
 
 /// The condition that the key has this value under the mask; `None` if it cannot match.
-fn matches(parts: &[Part], value: &BigUint, mask: Option<&BigUint>) -> Option<Expr> {
-    let mut left: u32 = parts.iter().map(Part::padded).sum();
-    if value.bits() > u64::from(left) {
+fn match_condition(key: &[KeyPart], value: &BigUint, mask: Option<&BigUint>) -> Option<Expr> {
+    let mut bits_below = key_width(key);
+    if value.bits() > u64::from(bits_below) {
         return None;
     }
-    let mut all = Expr::Bool(true);
-    for p in parts {
-        left -= p.padded();
-        let ones = (BigUint::from(1u8) << p.padded()) - 1u8;
-        let mask = mask.map_or_else(|| ones.clone(), |m| (m >> left) & &ones);
-        let value = (value >> left) & &mask;
-        if value.bits() > u64::from(p.width) {
+
+    let mut condition = Expr::Bool(true);
+    for part in key {
+        bits_below -= part.padded_width();
+        let mut part_mask = low_ones(part.padded_width());
+        if let Some(mask) = mask {
+            part_mask &= mask >> bits_below;
+        }
+        let part_value = (value >> bits_below) & &part_mask;
+
+        // The padding of the key is 0.
+        if part_value.bits() > u64::from(part.width) {
             return None;
         }
-        let whole = (BigUint::from(1u8) << p.width) - 1u8;
-        let mask = mask & &whole;
-        if mask == BigUint::ZERO {
+        let all_bits = low_ones(part.width);
+        part_mask &= &all_bits;
+        if part_mask == BigUint::ZERO {
             continue;
         }
-        // A signed field is compared by its bits.
-        let key = if mask == whole && !p.from.ty().neg {
-            p.from.clone()
-        } else {
-            Expr::Bin(Bin::And, Box::new(p.from.clone()), Box::new(super::expr::constant(BigInt::from(mask))))
-        };
-        let value = super::expr::constant(BigInt::from(value));
-        all = Expr::AndAlso(Box::new(all), Box::new(Expr::Rel(Rel::Eq, Box::new(key), Box::new(value))));
+
+        // A signed field is compared by its bits, so it is always masked.
+        let mut masked = part.source.clone();
+        if part_mask != all_bits || part.source.range().signed {
+            masked = Expr::binary(Bin::And, masked, Expr::integer(part_mask.into()));
+        }
+        condition = condition.and(Expr::comparison(Rel::Eq, masked, Expr::integer(part_value.into())));
     }
-    Some(all)
+    Some(condition)
+}
+
+fn low_ones(bits: u32) -> BigUint {
+    (BigUint::from(1u8) << bits) - 1u8
 }

@@ -1,23 +1,36 @@
-//! The header types of the JSON, for the control plane.
+//! The header types of the JSON, as `Program::header_types` describes them to the control plane.
 
-use super::super::error::LoadError;
-use super::super::info::HeaderType;
-use super::super::json;
-use serde_json::Value;
 use std::collections::HashSet;
 
-/// Reads those `header_types` that are not metadata. The layout has validated them.
+use serde_json::Value;
+
+use crate::error::LoadError;
+use crate::info::HeaderType;
+use crate::json;
+
+/// Reads those `header_types` that a header other than metadata has. The layout has validated them.
 pub(super) fn header_types(root: &Value) -> Result<Vec<HeaderType>, LoadError> {
-    let headers = json::list(root, "headers", "program")?.iter().filter(|h| !json::flag(h, "metadata"));
-    let of_headers: HashSet<&str> = headers.filter_map(|h| h.get("header_type")?.as_str()).collect();
-    let field = |f: &Value| Some((f.get(0)?.as_str()?.to_owned(), u32::try_from(f.get(1)?.as_u64()?).ok()?));
+    let mut used_names = HashSet::new();
+    for header in json::list(root, "headers", "program")? {
+        if !json::flag(header, "metadata") {
+            used_names.extend(json::optional_text(header, "header_type"));
+        }
+    }
+
     let mut types = Vec::new();
-    for t in json::list(root, "header_types", "program")? {
-        let name = json::text(t, "name", "header type")?;
-        if of_headers.contains(name) {
-            let fields = json::list(t, "fields", name)?.iter().filter_map(field).collect();
+    for header_type in json::list(root, "header_types", "program")? {
+        let name = json::text(header_type, "name", "header type")?;
+        if used_names.contains(name) {
+            let fields = json::list(header_type, "fields", name)?.iter().filter_map(name_and_width).collect();
             types.push(HeaderType { name: name.to_owned(), fields });
         }
     }
     Ok(types)
+}
+
+/// Reads a field that is declared as `[name, width, …]`. `None` for a varbit, whose width is "*".
+fn name_and_width(field: &Value) -> Option<(String, u32)> {
+    let name = field.get(0)?.as_str()?;
+    let width = field.get(1)?.as_u64()?;
+    Some((name.to_owned(), u32::try_from(width).ok()?))
 }

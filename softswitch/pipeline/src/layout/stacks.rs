@@ -1,13 +1,17 @@
-//! Header stacks and header unions: groups of headers, each with its own slots and name.
+//! Header stacks and header unions: groups of headers, each with its own slots and name. The compiler reads them from
+//! the JSON after the headers, and looks them up by name.
 //!
 //! A stack is a list of elements, with a slot for the index of the next element to extract. An element of a header
-//! stack has one member; an element of a union stack has the union's members.
+//! stack has one member; an element of a union stack has the union's members. Headers are referred to by their index in
+//! `Layout::headers`. `context` is the name of the JSON's object that an error is reported for.
 
-use super::super::error::LoadError;
-use super::super::json;
-use super::{Field, Layout};
-use serde_json::Value;
 use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::{Field, Layout};
+use crate::error::LoadError;
+use crate::json;
 
 /// Maximum elements of a stack.
 const MAX_ELEMENTS: usize = 512;
@@ -21,115 +25,152 @@ pub(crate) struct Stack {
     pub next: Field,
 }
 
-/// Names and indices of stacks and unions, used during compilation.
+/// Stacks and unions by their names in the JSON.
 #[derive(Debug, Default)]
-pub(crate) struct StackNames {
-    pub(super) header_ids: HashMap<u64, usize>,
-    stacks: HashMap<String, usize>,
+pub(super) struct StackNames {
+    /// The index of each stack of headers.
+    header_stacks: HashMap<String, usize>,
+    /// The index of each stack of unions.
     union_stacks: HashMap<String, usize>,
+    /// The headers of each union.
     unions: HashMap<String, Box<[usize]>>,
-    /// Names of the members of a union type.
-    members: HashMap<String, Vec<String>>,
+    /// The names of the members of each union type.
+    union_type_members: HashMap<String, Vec<String>>,
     /// The union type of each union stack.
-    union_types: HashMap<String, String>,
+    union_stack_types: HashMap<String, String>,
 }
 
 impl Layout {
     /// Reads `header_stacks`, `header_union_types`, `header_unions` and `header_union_stacks`.
-    pub(super) fn read_groups(&mut self, root: &Value) -> Result<(), LoadError> {
-        for s in json::list_or_empty(root, "header_stacks", "program")? {
-            let name = json::text(s, "name", "header stack")?;
-            let ctx = format!("header stack {name}");
-            let headers = self.members_by_id(s, &ctx)?;
-            let elements = headers.iter().map(|h| Box::from([*h])).collect();
-            let ix = self.add_stack(elements, &ctx)?;
-            self.groups.stacks.insert(name.to_owned(), ix);
+    pub(super) fn read_stacks_and_unions(&mut self, root: &Value) -> Result<(), LoadError> {
+        for stack in json::list_or_empty(root, "header_stacks", "program")? {
+            self.read_header_stack(stack)?;
         }
-        for t in json::list_or_empty(root, "header_union_types", "program")? {
-            let name = json::text(t, "name", "header union type")?;
-            let ctx = format!("header union type {name}");
-            let mut members = Vec::new();
-            for m in json::list(t, "headers", &ctx)? {
-                members.push(json::pair(m, &ctx)?.0.to_owned());
-            }
-            self.groups.members.insert(name.to_owned(), members);
+        for union_type in json::list_or_empty(root, "header_union_types", "program")? {
+            self.read_union_type(union_type)?;
         }
-        let mut by_id = HashMap::new();
-        for u in json::list_or_empty(root, "header_unions", "program")? {
-            let name = json::text(u, "name", "header union")?;
-            let ctx = format!("header union {name}");
-            let members = self.members_by_id(u, &ctx)?;
-            for h in &members {
-                let others = members.iter().filter(|o| *o != h).map(|o| self.headers[*o].valid).collect();
-                self.headers[*h].others = others;
-            }
-            let members = members.into_boxed_slice();
-            by_id.insert(json::number(u, "id", &ctx)?, members.clone());
-            self.groups.unions.insert(name.to_owned(), members);
+
+        let mut unions_by_id = HashMap::new();
+        for union in json::list_or_empty(root, "header_unions", "program")? {
+            let name = json::text(union, "name", "header union")?;
+            let context = format!("header union {name}");
+            let members = self.read_header_ids(union, &context)?;
+            self.link_union_members(&members);
+            unions_by_id.insert(json::number(union, "id", &context)?, members.clone());
+            self.stack_names.unions.insert(name.to_owned(), members);
         }
-        for s in json::list_or_empty(root, "header_union_stacks", "program")? {
-            let name = json::text(s, "name", "header union stack")?;
-            let ctx = format!("header union stack {name}");
-            let mut elements = Vec::new();
-            for id in json::list(s, "header_union_ids", &ctx)? {
-                let union = id.as_u64().and_then(|n| by_id.get(&n));
-                elements.push(union.cloned().ok_or_else(|| LoadError::unknown("header union", id, &ctx))?);
-            }
-            let ix = self.add_stack(elements, &ctx)?;
-            self.groups.union_stacks.insert(name.to_owned(), ix);
-            self.groups.union_types.insert(name.to_owned(), json::text(s, "union_type", &ctx)?.to_owned());
+
+        for stack in json::list_or_empty(root, "header_union_stacks", "program")? {
+            self.read_union_stack(stack, &unions_by_id)?;
         }
         Ok(())
     }
 
-    fn members_by_id(&self, v: &Value, ctx: &str) -> Result<Vec<usize>, LoadError> {
-        let ids = json::list(v, "header_ids", ctx)?.iter();
-        ids.map(|id| {
-            let h = id.as_u64().and_then(|n| self.groups.header_ids.get(&n));
-            h.copied().ok_or_else(|| LoadError::unknown("header", id, ctx))
-        })
-        .collect()
+    fn read_header_stack(&mut self, stack: &Value) -> Result<(), LoadError> {
+        let name = json::text(stack, "name", "header stack")?;
+        let context = format!("header stack {name}");
+        let headers = self.read_header_ids(stack, &context)?;
+        let elements = headers.iter().map(|header| Box::from([*header])).collect();
+        let index = self.add_stack(elements, &context)?;
+        self.stack_names.header_stacks.insert(name.to_owned(), index);
+        Ok(())
     }
 
-    fn add_stack(&mut self, elements: Vec<Box<[usize]>>, ctx: &str) -> Result<usize, LoadError> {
-        let alike = elements.windows(2).all(|w| {
-            let type_ids = |e: &[usize]| e.iter().map(|h| self.headers[*h].type_id).collect::<Vec<_>>();
-            type_ids(&w[0]) == type_ids(&w[1])
-        });
-        if elements.is_empty() || elements.len() > MAX_ELEMENTS || !alike {
-            let what = format!("its elements are not 1 to {MAX_ELEMENTS} of one type");
-            return Err(LoadError::invalid(what, ctx));
+    fn read_union_type(&mut self, union_type: &Value) -> Result<(), LoadError> {
+        let name = json::text(union_type, "name", "header union type")?;
+        let context = format!("header union type {name}");
+        let mut members = Vec::new();
+        for member in json::list(union_type, "headers", &context)? {
+            let (member_name, _header_type) = json::pair(member, &context)?;
+            members.push(member_name.to_owned());
         }
-        let next = Field { slot: self.alloc(1, ctx)?, width: 32, signed: false, valid: None, bit_offset: 0 };
+        self.stack_names.union_type_members.insert(name.to_owned(), members);
+        Ok(())
+    }
+
+    /// Tells each member of a union the validity slots of the others, because at most one member may be valid.
+    fn link_union_members(&mut self, members: &[usize]) {
+        for member in members {
+            let others = members.iter().filter(|other| *other != member);
+            self.headers[*member].others = others.map(|other| self.headers[*other].valid).collect();
+        }
+    }
+
+    fn read_union_stack(&mut self, stack: &Value, unions_by_id: &HashMap<u64, Box<[usize]>>) -> Result<(), LoadError> {
+        let name = json::text(stack, "name", "header union stack")?;
+        let context = format!("header union stack {name}");
+        let mut elements = Vec::new();
+        for id in json::list(stack, "header_union_ids", &context)? {
+            let Some(members) = id.as_u64().and_then(|id| unions_by_id.get(&id)) else {
+                return Err(LoadError::unknown("header union", id, &context));
+            };
+            elements.push(members.clone());
+        }
+
+        let index = self.add_stack(elements, &context)?;
+        let union_type = json::text(stack, "union_type", &context)?;
+        self.stack_names.union_stacks.insert(name.to_owned(), index);
+        self.stack_names.union_stack_types.insert(name.to_owned(), union_type.to_owned());
+        Ok(())
+    }
+
+    /// The headers that the `header_ids` of a stack or union refer to.
+    fn read_header_ids(&self, group: &Value, context: &str) -> Result<Box<[usize]>, LoadError> {
+        let mut headers = Vec::new();
+        for id in json::list(group, "header_ids", context)? {
+            let Some(header) = id.as_u64().and_then(|id| self.headers_by_id.get(&id)) else {
+                return Err(LoadError::unknown("header", id, context));
+            };
+            headers.push(*header);
+        }
+        Ok(headers.into())
+    }
+
+    /// Adds a stack, and returns its index.
+    fn add_stack(&mut self, elements: Vec<Box<[usize]>>, context: &str) -> Result<usize, LoadError> {
+        let have_one_type = elements.windows(2).all(|pair| self.type_ids(&pair[0]) == self.type_ids(&pair[1]));
+        if !(1..=MAX_ELEMENTS).contains(&elements.len()) || !have_one_type {
+            return Err(LoadError::invalid(format!("its elements are not 1 to {MAX_ELEMENTS} of one type"), context));
+        }
+
+        let next = Field::standalone(self.alloc(1, context)?, 32);
         self.stacks.push(Stack { elements, next });
         Ok(self.stacks.len() - 1)
     }
 
+    fn type_ids(&self, headers: &[usize]) -> Vec<usize> {
+        headers.iter().map(|header| self.headers[*header].type_id).collect()
+    }
+
     /// The index of the header stack `name`.
-    pub(crate) fn header_stack(&self, name: &str, ctx: &str) -> Result<usize, LoadError> {
-        self.groups.stacks.get(name).copied().ok_or_else(|| LoadError::unknown("header stack", name, ctx))
+    pub(crate) fn header_stack(&self, name: &str, context: &str) -> Result<usize, LoadError> {
+        let index = self.stack_names.header_stacks.get(name);
+        index.copied().ok_or_else(|| LoadError::unknown("header stack", name, context))
     }
 
     /// The index of the union stack `name`.
-    pub(crate) fn union_stack(&self, name: &str, ctx: &str) -> Result<usize, LoadError> {
-        self.groups.union_stacks.get(name).copied().ok_or_else(|| LoadError::unknown("header union stack", name, ctx))
+    pub(crate) fn union_stack(&self, name: &str, context: &str) -> Result<usize, LoadError> {
+        let index = self.stack_names.union_stacks.get(name);
+        index.copied().ok_or_else(|| LoadError::unknown("header union stack", name, context))
     }
 
-    /// The headers of a union.
-    pub(crate) fn header_union(&self, name: &str, ctx: &str) -> Result<&[usize], LoadError> {
-        self.groups.unions.get(name).map(|u| &**u).ok_or_else(|| LoadError::unknown("header union", name, ctx))
+    /// The headers of the union `name`.
+    pub(crate) fn header_union(&self, name: &str, context: &str) -> Result<&[usize], LoadError> {
+        let members = self.stack_names.unions.get(name);
+        members.map(Box::as_ref).ok_or_else(|| LoadError::unknown("header union", name, context))
     }
 
-    /// The index of a member in a union stack's elements.
-    pub(crate) fn union_member(&self, stack: &str, member: &str, ctx: &str) -> Result<usize, LoadError> {
-        let members = self.groups.union_types.get(stack).and_then(|t| self.groups.members.get(t));
-        let found = members.and_then(|m| m.iter().position(|n| n == member));
-        found.ok_or_else(|| LoadError::unknown("member of the union", member, ctx))
+    /// The index of a member in the elements of a union stack.
+    pub(crate) fn union_member(&self, stack: &str, member: &str, context: &str) -> Result<usize, LoadError> {
+        let union_type = self.stack_names.union_stack_types.get(stack);
+        let names = union_type.and_then(|union_type| self.stack_names.union_type_members.get(union_type));
+        let index = names.and_then(|names| names.iter().position(|name| name == member));
+        index.ok_or_else(|| LoadError::unknown("member of the union", member, context))
     }
 
-    /// The number of a field in its header type, counting the varbit.
-    pub(crate) fn field_number(&self, header: usize, field: &str, ctx: &str) -> Result<usize, LoadError> {
-        let found = self.numbers.get(&(self.headers[header].type_id, field.to_owned())).copied();
-        found.ok_or_else(|| LoadError::unknown("field", field, ctx))
+    /// The header of a member in a stack's first element. It has the type of that member in all elements.
+    pub(crate) fn first_header(&self, stack: usize, member: usize, context: &str) -> Result<usize, LoadError> {
+        let header = self.stacks[stack].elements[0].get(member);
+        header.copied().ok_or_else(|| LoadError::unknown("member of the union", member, context))
     }
 }

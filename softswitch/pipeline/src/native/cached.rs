@@ -1,91 +1,136 @@
-//! Translation of the steps in a flow's record; see [`steps`](super::super::steps).
+//! The check of the flow cache, which `table` and `externs` generate in place of a table lookup or a hash.
+//!
+//! The cache has a *record* for each flow, with a [*step*](crate::steps) for each lookup and hash of the flow's last
+//! packet. The generated code moves a *cursor* from step to step.
+//!
+//! ```text
+//!   cursor ─▶ │ head: stamp + outcome │ key words │ entry's state │ result │ next step …
+//! ```
+//!
+//! The *stamp* identifies the hash, or the current contents of the table. If the step has that stamp and the packet's
+//! key, its result is still right. Otherwise Rust code does the work and records a new step.
 
-use super::super::ops::KeyPart;
-use super::super::steps::{STAMP_UNIT, Step};
-use super::calls::Call;
-use super::fields;
-use super::flow::{Gen, own_memory};
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
 
-impl Gen<'_, '_> {
-    /// Compares the step at the cursor with a stamp and with the packet's key, calls `record` with `index` if they
-    /// differ, and advances the cursor. Returns the address of the step, and its action and hit.
-    pub(super) fn cached(&mut self, step: &Step, stamp: Value, record: Call<u64>, index: u16) -> (Value, Value) {
-        let key = self.pack(&step.key, step.key_words);
-        let (missed, done) = (self.cold(), self.b.create_block());
-        let [address, action] = [(); 2].map(|()| self.b.append_block_param(done, types::I64));
-        let cursor = self.b.use_var(self.cursor);
-        let head = self.word(cursor, 0);
-        let found = self.b.ins().isub(head, stamp);
-        let is_stale = self.b.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, found, STAMP_UNIT as i64);
-        self.leave_if(is_stale, missed);
-        for (n, own) in key.iter().enumerate() {
-            let recorded = self.word(cursor, 1 + n);
-            let differs = self.b.ins().icmp(IntCC::NotEqual, *own, recorded);
-            self.leave_if(differs, missed);
-        }
-        self.b.ins().jump(done, &[cursor.into(), found.into()]);
+use super::calls::Call;
+use super::fields;
+use super::generator::Generator;
+use super::module::aligned_access;
+use crate::layout::Slot;
+use crate::ops::KeyPart;
+use crate::steps::{STAMP_UNIT, Step};
 
-        self.b.switch_to_block(missed);
+/// A step that is up to date for the packet.
+pub(super) struct CurrentStep {
+    pub address: Value,
+    /// The head without the stamp: twice the index of the table's action, plus 1 for a hit.
+    pub outcome: Value,
+}
+
+/// At most 64 bits of a key, which come from one slot.
+struct KeyPiece {
+    slot: Slot,
+    mask: u64,
+    /// The position of the lowest bit in the key.
+    position: u32,
+}
+
+impl Generator<'_, '_> {
+    /// Generates the check of the step at the cursor, and advances the cursor. If the step is out of date, the code
+    /// calls `record` with `index`, which is that of the table or of the hash's calculation.
+    pub(super) fn cached_step(&mut self, step: &Step, stamp: Value, record: Call<u64>, index: u16) -> CurrentStep {
+        let key = self.pack_key(&step.key, step.key_words);
+        let cache_miss = self.cold_block();
+        let done = self.builder.create_block();
+        let address = self.builder.append_block_param(done, types::I64);
+        let outcome = self.builder.append_block_param(done, types::I64);
+
+        // Stamps are multiples of `STAMP_UNIT`, and outcomes are below it. So one subtraction both checks the stamp
+        // and leaves the outcome.
+        let cursor = self.builder.use_var(self.cursor);
+        let head = self.load_word(cursor, 0);
+        let cached_outcome = self.builder.ins().isub(head, stamp);
+        let is_stale =
+            self.builder.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, cached_outcome, STAMP_UNIT as i64);
+        self.branch_to_block(is_stale, cache_miss);
+
+        for (word_index, packet_word) in key.iter().enumerate() {
+            let cached_word = self.load_word(cursor, 1 + word_index);
+            let differs = self.builder.ins().icmp(IntCC::NotEqual, *packet_word, cached_word);
+            self.branch_to_block(differs, cache_miss);
+        }
+        self.builder.ins().jump(done, &[cursor.into(), cached_outcome.into()]);
+
+        self.builder.switch_to_block(cache_miss);
+        self.hand_over_key(step, &key);
+        let new_step = self.call(record, index.into(), cursor);
+        let new_head = self.load_word(new_step, 0);
+        let new_outcome = self.builder.ins().band_imm_u(new_head, STAMP_UNIT as i64 - 1);
+        self.builder.ins().jump(done, &[new_step.into(), new_outcome.into()]);
+
+        self.builder.switch_to_block(done);
+        self.forget_values_after_call();
+        let next_step = self.builder.ins().iadd_imm_u(address, 8 * step.words() as i64);
+        self.builder.def_var(self.cursor, next_step);
+        CurrentStep { address, outcome }
+    }
+
+    /// Stores the packet's key where the Rust code that records a step reads it.
+    fn hand_over_key(&mut self, step: &Step, key: &[Value]) {
+        // A table is searched with the step's key if that is in the table's own format. Otherwise the slots are read.
         if !step.is_packed {
             self.store_operands();
         }
-        let cache = self.machine(types::I64, fields::CACHE);
-        for (own, at) in key.iter().zip((fields::CACHE_KEY..).step_by(8)) {
-            self.b.ins().store(own_memory(), *own, cache, at);
+        let cache = self.load_machine(types::I64, fields::CACHE);
+        for (word, offset) in key.iter().zip((fields::CACHE_KEY..).step_by(8)) {
+            self.builder.ins().store(aligned_access(), *word, cache, offset);
         }
-        let recorded = self.call(record, index.into(), cursor);
-        let head = self.word(recorded, 0);
-        let found = self.b.ins().band_imm_u(head, STAMP_UNIT as i64 - 1);
-        self.b.ins().jump(done, &[recorded.into(), found.into()]);
-
-        self.b.switch_to_block(done);
-        self.after_call();
-        let next = self.b.ins().iadd_imm_u(address, 8 * step.words() as i64);
-        self.b.def_var(self.cursor, next);
-        (address, action)
     }
 
-    /// Loads a word of an array.
-    pub(super) fn word(&mut self, array: Value, n: usize) -> Value {
-        self.b.ins().load(types::I64, own_memory(), array, 8 * n as i32)
-    }
-
-    /// Generates the words of the packet's key.
-    fn pack(&mut self, parts: &[KeyPart], words: usize) -> Vec<Value> {
-        let mut words = vec![self.number(0); words];
+    /// Generates the words of the packet's key, the low one first.
+    fn pack_key(&mut self, parts: &[KeyPart], word_count: usize) -> Vec<Value> {
+        let mut words = vec![self.constant(0); word_count];
         for part in parts {
-            let mut pieces = vec![(part.slot, part.mask as u64, part.pos)];
+            // A field of an invalid header reads 0. That needs no code if the header is known to be valid.
+            let validity = match part.valid {
+                Some(slot) if self.constant_in(slot) != Some(1) => Some(self.read_slot(slot)),
+                _ => None,
+            };
+
+            let low = KeyPiece { slot: part.slot, mask: part.mask as u64, position: part.pos };
+            self.pack_piece(&mut words, &low, validity);
             if part.width > 64 {
-                pieces.push((part.slot + 1, (part.mask >> 64) as u64, part.pos + 64));
-            }
-            let valid = part.valid.filter(|v| self.constant_in(*v) != Some(1)).map(|v| self.get(v));
-            for (slot, mask, pos) in pieces {
-                let mut v = self.get(slot);
-                if mask != u64::MAX {
-                    v = self.b.ins().band_imm_u(v, mask as i64);
-                }
-                if let Some(valid) = valid {
-                    let zero = self.number(0);
-                    v = self.b.ins().select(valid, v, zero);
-                }
-                let (word, up) = ((pos / 64) as usize, (pos % 64) as u8);
-                let low = self.shift_left(v, up);
-                self.or_into(&mut words, word, low);
-                // Bits that are shifted out at the top belong to the next word.
-                if mask.leading_zeros() < u32::from(up) {
-                    let high = self.shift_right(v, 64 - up);
-                    self.or_into(&mut words, word + 1, high);
-                }
+                let high = KeyPiece { slot: part.slot + 1, mask: (part.mask >> 64) as u64, position: part.pos + 64 };
+                self.pack_piece(&mut words, &high, validity);
             }
         }
         words
     }
 
-    fn or_into(&mut self, words: &mut [Value], at: usize, v: Value) {
-        if let Some(word) = words.get_mut(at) {
-            *word = self.b.ins().bor(*word, v);
+    fn pack_piece(&mut self, words: &mut [Value], piece: &KeyPiece, validity: Option<Value>) {
+        let value = self.read_slot(piece.slot);
+        let mut value = self.mask(value, piece.mask);
+        if let Some(is_valid) = validity {
+            let zero = self.constant(0);
+            value = self.builder.ins().select(is_valid, value, zero);
+        }
+
+        let index = (piece.position / 64) as usize;
+        let shift = (piece.position % 64) as u8;
+        let low_bits = self.shift_left(value, shift);
+        self.or_into(words, index, low_bits);
+
+        // Bits that are shifted out at the top belong to the next word.
+        if piece.mask.leading_zeros() < u32::from(shift) {
+            let high_bits = self.shift_right(value, 64 - shift);
+            self.or_into(words, index + 1, high_bits);
+        }
+    }
+
+    fn or_into(&mut self, words: &mut [Value], index: usize, bits: Value) {
+        if let Some(word) = words.get_mut(index) {
+            *word = self.builder.ins().bor(*word, bits);
         }
     }
 }

@@ -1,65 +1,76 @@
-//! Functions that machine code calls. All have the same parameters.
+//! The Rust functions that machine code calls for work that has no translation. Each passes the call on to the
+//! interpreter's [`Machine`].
+//!
+//! All have the parameters of [`Call`], so that the generator needs only one way to call them. A function that has no
+//! use for the last parameter ignores it, and one without a result returns 0.
 
-use super::super::exec::interpreter::Machine;
-use super::super::tables::{LookupResult, NO_ACTION};
 use std::sync::atomic::AtomicU64;
+
+use crate::exec::interpreter::Machine;
+use crate::tables::{LookupResult, NO_ACTION};
 
 /// `function(machine, index of an instruction or object, argument)`. The machine is the one that `MachineCode::run`
 /// got, which does not use it during the call.
 pub(super) type Call<R> = extern "C" fn(&mut Machine<'_, '_>, u64, u64) -> R;
 
-/// The result of a lookup.
+/// The result of a table lookup, which is returned in two registers.
 #[repr(C)]
-pub(super) struct Hit {
+pub(super) struct Found {
+    /// The arguments of the action.
     args: *const AtomicU64,
     /// Twice the index of the table's action, plus 1 for a hit.
-    action: u64,
+    outcome: u64,
 }
 
-/// Runs the instruction at `pc` and returns the next one, or `STOP`.
-pub(super) extern "C" fn step(m: &mut Machine<'_, '_>, pc: u64, _: u64) -> u64 {
-    m.interpret::<true>(pc as u32).into()
+/// Runs the instruction at `pc`. Returns the position of the next one, or `STOP`.
+pub(super) extern "C" fn interpret_one(machine: &mut Machine<'_, '_>, pc: u64, _: u64) -> u64 {
+    machine.interpret::<true>(pc as u32).into()
 }
 
-/// Looks up a table that has no step in the flow cache.
-pub(super) extern "C" fn find(m: &mut Machine<'_, '_>, t: u64, _: u64) -> Hit {
-    let LookupResult { hit, action, args, .. } = m.find_via(t as usize);
+/// Looks up a table whose results the flow cache does not record.
+pub(super) extern "C" fn find(machine: &mut Machine<'_, '_>, table: u64, _: u64) -> Found {
+    let LookupResult { hit, action, args, .. } = machine.find_via(table as usize);
+
     // Machine code reads all parameter words of the action, so they must exist.
-    let needs = m.p.table_rt[t as usize].actions.get(action as usize).map_or(0, |a| usize::from(a.param_words));
-    let action = if args.len() < needs { NO_ACTION } else { action };
-    Hit { args: args.as_ptr(), action: action << 1 | u64::from(hit) }
+    let actions = &machine.p.table_rt[table as usize].actions;
+    let needed_words = actions.get(action as usize).map_or(0, |action| usize::from(action.param_words));
+    let action = if args.len() < needed_words { NO_ACTION } else { action };
+
+    Found { args: args.as_ptr(), outcome: action << 1 | u64::from(hit) }
 }
 
-/// Records the lookup in table `t` that has missed in the flow cache. Returns the address of its step.
-pub(super) extern "C" fn record_lookup(m: &mut Machine<'_, '_>, t: u64, cursor: u64) -> u64 {
-    address(m.record_lookup(t as usize, cursor as usize), cursor)
+/// Looks up a table after a miss in the flow cache, and records the result as a [step](crate::steps) of the flow.
+/// `cursor` is the address of the outdated step. Returns the address of the new one.
+pub(super) extern "C" fn record_lookup(machine: &mut Machine<'_, '_>, table: u64, cursor: u64) -> u64 {
+    step_address(machine.record_lookup(table as usize, cursor as usize), cursor)
 }
 
-/// As [`record_lookup`], for a hash.
-pub(super) extern "C" fn record_hash(m: &mut Machine<'_, '_>, calc: u64, cursor: u64) -> u64 {
-    address(m.record_hash(calc as u16, cursor as usize), cursor)
+/// As [`record_lookup`], for the hash of a calculation.
+pub(super) extern "C" fn record_hash(machine: &mut Machine<'_, '_>, calculation: u64, cursor: u64) -> u64 {
+    step_address(machine.record_hash(calculation as u16, cursor as usize), cursor)
 }
 
-/// The address of a step. There always is one, because no calls are generated for other tables and hashes.
+/// The address of a recorded step. `step` is never `None`, because calls are generated only for tables and hashes that
+/// have steps.
 #[inline]
-fn address(step: Option<&mut [u64]>, cursor: u64) -> u64 {
+fn step_address(step: Option<&mut [u64]>, cursor: u64) -> u64 {
     step.map_or(cursor, |step| step.as_mut_ptr().expose_provenance() as u64)
 }
 
-/// Updates the state of the entry of table `t` with this cell.
-pub(super) extern "C" fn count_hit(m: &mut Machine<'_, '_>, t: u64, cell: u64) -> u64 {
-    m.count_hit(t as usize, cell as u32);
+/// Updates the direct counter, direct meter and idle timer of the table entry whose state is in `cell`.
+pub(super) extern "C" fn count_hit(machine: &mut Machine<'_, '_>, table: u64, cell: u64) -> u64 {
+    machine.count_hit(table as usize, cell as u32);
     0
 }
 
 /// Counts the packet in a cell of an indexed counter.
-pub(super) extern "C" fn count(m: &mut Machine<'_, '_>, counter: u64, index: u64) -> u64 {
-    m.count(counter as u16, index);
+pub(super) extern "C" fn count(machine: &mut Machine<'_, '_>, counter: u64, index: u64) -> u64 {
+    machine.count(counter as u16, index);
     0
 }
 
-/// Locks the shared registers, of which `reg` is one.
-pub(super) extern "C" fn lock_registers(m: &mut Machine<'_, '_>, reg: u64, _: u64) -> u64 {
-    m.lock_shared_registers(reg as u16);
+/// Takes the one lock of all registers that packets both read and write. `register` is one of them.
+pub(super) extern "C" fn lock_registers(machine: &mut Machine<'_, '_>, register: u64, _: u64) -> u64 {
+    machine.lock_shared_registers(register as u16);
     0
 }

@@ -1,161 +1,234 @@
-//! Translation of Internet checksums over fields.
+//! Translation of Internet checksums (RFC 1071) over header fields, for [`Generator::translate`].
+//!
+//! [`InternetChecksum`] has prepared the sum as a list of *terms*: each is a field, or up to 32 bits of one, shifted to
+//! its position in a 16-bit word. A *plain* term is a whole field, which needs no mask. The generated code adds the
+//! terms in 64 bits and then folds the carries.
+//!
+//! The prepared sum is right only while all its headers are valid, because the fields of an invalid header are left
+//! out, and the following ones move. The interpreter computes all other checksums.
 
-use super::super::calc::{Input, InternetChecksum};
-use super::super::layout::Field;
-use super::super::ops::Op;
-use super::flow::{Gen, NONE};
-use super::header::Run;
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Type, Value, types};
 
-impl Gen<'_, '_> {
-    /// Translates a checksum that covers fields only, without a payload, and returns true. `None` for any other
-    /// instruction.
-    pub(super) fn checksum(&mut self, op: &Op) -> Option<bool> {
-        let (ix, verify) = match *op {
-            Op::VerifyChecksum { ix } => (ix, true),
-            Op::UpdateChecksum { ix } => (ix, false),
-            _ => return None,
+use super::generator::Generator;
+use super::module::NO_ARGS;
+use crate::calc::{Input, InternetChecksum};
+use crate::layout::{Field, Slot};
+use crate::ops::Op;
+
+/// Maximum bits of a term, so that the sum of all terms does not overflow.
+const MAX_TERM_BITS: u32 = 32;
+
+/// What an instruction does with the checksum that it has computed.
+#[derive(Clone, Copy)]
+enum Purpose {
+    /// Compares it with the checksum field.
+    Verify,
+    /// Writes it to the checksum field.
+    Update,
+}
+
+/// A value that is added to the sum after a shift to the left.
+struct Term {
+    value: Value,
+    shift: u8,
+}
+
+impl Generator<'_, '_> {
+    /// Translates an Internet checksum that covers no payload. Returns false for any other instruction.
+    pub(super) fn try_checksum(&mut self, op: &Op) -> bool {
+        let (index, purpose) = match *op {
+            Op::VerifyChecksum { ix } => (ix, Purpose::Verify),
+            Op::UpdateChecksum { ix } => (ix, Purpose::Update),
+            _ => return false,
         };
-        let p = self.p;
-        let c = &p.checksums[usize::from(ix)];
-        let calc = &p.calcs[usize::from(c.calc)];
-        // The analysis of a train is kept for its path, so the path must decide which inputs are left out.
-        let has_computed_validity = |input: &Input| matches!(input, Input::Field(Field { valid: Some(valid), .. }) if self.constant_in(*valid).is_none());
-        if self.tree.is_some() && calc.inputs.iter().any(has_computed_validity) {
-            self.miss_train();
+        let checksum = &self.program.checksums[usize::from(index)];
+        let calculation = &self.program.calcs[usize::from(checksum.calc)];
+
+        // A train is a run of TCP segments that take one hot path together. Its analysis is kept for that path, so the
+        // path alone must decide which inputs are left out.
+        if self.is_hot() && calculation.inputs.iter().any(|input| self.has_unknown_validity(input)) {
+            self.leave_hot_paths_if_train();
         }
-        let fast = calc.fast().filter(|_| !calc.payload && !c.target.needs_two_slots() && !c.target.signed)?;
-        if self.tree.is_some() {
-            return self.hot_checksum(&calc.inputs, c.target, verify);
+
+        let Some(prepared) = calculation.fast() else { return false };
+        let field = checksum.target;
+        if calculation.payload || field.needs_two_slots() || field.signed {
+            return false;
         }
-        let (slow, done) = (self.cold(), self.b.create_block());
-        // Read before any branch, because a value that is used after both branches must be computed before them.
-        let valid: Vec<Value> = fast.valid().iter().map(|v| self.get(*v)).collect();
-        for v in valid {
-            let on = self.b.create_block();
-            self.b.ins().brif(v, on, NONE, slow, NONE);
-            self.b.switch_to_block(on);
+
+        if self.is_hot() {
+            return self.try_hot_checksum(&calculation.inputs, field, purpose);
         }
-        let known = self.known.clone();
-        let sum = self.sum(fast);
-        if verify {
-            let kept = self.get(c.target.slot);
-            let (wrong, one) = (self.cold(), self.number(1));
-            let same = self.b.ins().icmp(IntCC::Equal, sum, kept);
-            self.b.ins().brif(same, done, NONE, wrong, NONE);
-            self.b.switch_to_block(wrong);
-            self.set(p.checksum_slot, one);
-        } else {
-            let v = self.cut(sum, c.target.width as u8);
-            self.set(c.target.slot, v);
-        }
-        self.b.ins().jump(done, NONE);
-        self.b.switch_to_block(slow);
-        self.call_step();
-        self.b.ins().jump(done, NONE);
-        self.b.switch_to_block(done);
-        self.known = known;
-        self.after_call();
-        self.forget(op);
-        Some(true)
+        self.general_checksum(op, prepared, field, purpose);
+        true
     }
 
-    /// Translates a checksum on a hot path, if the path decides which headers are valid. A wrong one leaves the path.
-    fn hot_checksum(&mut self, inputs: &[Input], target: Field, verify: bool) -> Option<bool> {
-        let is_included = |input: &Input| match input {
-            Input::Field(Field { valid: Some(valid), .. }) => self.constant_in(*valid) != Some(0),
-            _ => true,
-        };
-        let fast = &InternetChecksum::new(&Vec::from_iter(inputs.iter().copied().filter(is_included)))?;
-        if fast.valid().iter().any(|valid| self.constant_in(*valid) != Some(1)) {
-            return None;
-        }
-        let sum = self.sum(fast);
-        if verify {
-            let received = self.get(target.slot);
-            let is_wrong = self.b.ins().icmp(IntCC::NotEqual, sum, received);
-            self.miss_if(is_wrong);
-        } else {
-            let sum = self.cut(sum, target.width as u8);
-            self.set(target.slot, sum);
-        }
-        Some(true)
+    fn has_unknown_validity(&self, input: &Input) -> bool {
+        validity_slot(input).is_some_and(|slot| self.constant_in(slot).is_none())
     }
 
-    /// The values of the plain terms, with their left shifts. Adjacent fields with their extracted values are read from
-    /// the frame together, up to 32 bits.
-    fn plain_terms(&mut self, fast: &InternetChecksum) -> Vec<(Value, u8)> {
+    fn is_known_invalid(&self, input: &Input) -> bool {
+        validity_slot(input).is_some_and(|slot| self.constant_in(slot) == Some(0))
+    }
+
+    /// Translates a checksum in the general code, which checks the validity of the headers at run time.
+    fn general_checksum(&mut self, op: &Op, prepared: &InternetChecksum, field: Field, purpose: Purpose) {
+        let interpreted = self.cold_block();
+        let done = self.builder.create_block();
+
+        // All are read before the first branch, because code after `done` may use the values.
+        let validities: Vec<Value> = prepared.valid().iter().map(|slot| self.read_slot(*slot)).collect();
+        for is_valid in validities {
+            let valid = self.builder.create_block();
+            self.builder.ins().brif(is_valid, valid, NO_ARGS, interpreted, NO_ARGS);
+            self.builder.switch_to_block(valid);
+        }
+        let known_on_both_sides = self.known.clone();
+
+        let computed = self.compute_checksum(prepared);
+        match purpose {
+            Purpose::Verify => {
+                let received = self.read_slot(field.slot);
+                let wrong = self.cold_block();
+                let one = self.constant(1);
+                let is_right = self.builder.ins().icmp(IntCC::Equal, computed, received);
+                self.builder.ins().brif(is_right, done, NO_ARGS, wrong, NO_ARGS);
+                self.builder.switch_to_block(wrong);
+                self.write_slot(self.program.checksum_slot, one);
+            }
+            Purpose::Update => self.write_checksum(field, computed),
+        }
+        self.builder.ins().jump(done, NO_ARGS);
+
+        self.builder.switch_to_block(interpreted);
+        self.call_interpreter();
+        self.builder.ins().jump(done, NO_ARGS);
+
+        self.builder.switch_to_block(done);
+        self.known = known_on_both_sides;
+        self.forget_values_after_call();
+        self.forget_results(op);
+    }
+
+    /// Translates a checksum on a hot path, where the sum is prepared anew for the headers that are valid there.
+    /// Returns false if the path does not decide their validity. A packet with a wrong checksum leaves the path.
+    fn try_hot_checksum(&mut self, inputs: &[Input], field: Field, purpose: Purpose) -> bool {
+        let included: Vec<Input> = inputs.iter().copied().filter(|input| !self.is_known_invalid(input)).collect();
+        let Some(prepared) = InternetChecksum::new(&included) else { return false };
+        if prepared.valid().iter().any(|slot| self.constant_in(*slot) != Some(1)) {
+            return false;
+        }
+
+        let computed = self.compute_checksum(&prepared);
+        match purpose {
+            Purpose::Verify => {
+                let received = self.read_slot(field.slot);
+                let is_wrong = self.builder.ins().icmp(IntCC::NotEqual, computed, received);
+                self.leave_hot_paths_if(is_wrong);
+            }
+            Purpose::Update => self.write_checksum(field, computed),
+        }
+        true
+    }
+
+    fn write_checksum(&mut self, field: Field, checksum: Value) {
+        let checksum = self.truncate(checksum, field.width as u8);
+        self.write_slot(field.slot, checksum);
+    }
+
+    /// The complement of the one's complement sum of all 16-bit words.
+    fn compute_checksum(&mut self, prepared: &InternetChecksum) -> Value {
+        let mut sum = None;
+        for &(slot, right_shift, mask, left_shift) in prepared.terms() {
+            let value = self.read_slot(slot);
+            let value = self.shift_right(value, right_shift);
+            let value = self.builder.ins().band_imm_u(value, i64::from(mask));
+            sum = Some(self.add_term(sum, &Term { value, shift: left_shift }));
+        }
+        for term in self.plain_terms(prepared) {
+            sum = Some(self.add_term(sum, &term));
+        }
+
+        // The sum of the constant inputs may use all 64 bits, so this addition can overflow.
+        let constant = self.constant(prepared.constant());
+        let sum = match sum {
+            Some(sum) => self.add_with_end_around_carry(sum, constant),
+            None => constant,
+        };
+
+        let sum = self.fold_halves(sum, types::I32);
+        let sum = self.fold_halves(sum, types::I16);
+        let complement = self.builder.ins().bnot(sum);
+        self.builder.ins().uextend(types::I64, complement)
+    }
+
+    /// The plain terms. On a hot path, adjacent fields that the program has not changed become one term, which is read
+    /// from the frame.
+    fn plain_terms(&mut self, prepared: &InternetChecksum) -> Vec<Term> {
         let mut terms = Vec::new();
-        let mut rest = fast.plain().iter().peekable();
-        while let Some(&(slot, mut up)) = rest.next() {
-            let Some((bit, first)) = self.position_in_frame(slot) else {
-                terms.push((self.get(slot), up));
+        let mut fields = prepared.plain().iter().peekable();
+        while let Some(&(slot, mut shift)) = fields.next() {
+            let Some(first) = self.position_in_frame(slot) else {
+                terms.push(Term { value: self.read_slot(slot), shift });
                 continue;
             };
-            let mut width = first;
-            while let Some(&&(next, next_up)) = rest.peek()
-                && let Some((next_bit, more)) = self.position_in_frame(next)
-                && next_bit == bit + width
-                && width + more <= 32
-                && (u32::from(next_up) + more) % 16 == u32::from(up)
-            {
-                (width, up) = (width + more, next_up);
-                rest.next();
+
+            let mut merged = first;
+            while let Some(&&(next_slot, next_shift)) = fields.peek() {
+                let Some(next) = self.position_in_frame(next_slot) else { break };
+                let is_adjacent_in_frame = next.start == merged.end();
+                let is_adjacent_in_sum = (u32::from(next_shift) + next.width) % 16 == u32::from(shift);
+                let fits = merged.width + next.width <= MAX_TERM_BITS;
+                if !(is_adjacent_in_frame && is_adjacent_in_sum && fits) {
+                    break;
+                }
+                merged.width += next.width;
+                shift = next_shift;
+                fields.next();
             }
-            // The frame has at least the bytes up to the last of these fields.
-            let end = (bit + width).div_ceil(8);
-            terms.push((
-                if width == first { self.get(slot) } else { self.run(self.frame, end, Run { bit, width }) },
-                up,
-            ));
+
+            let value = if merged.width == first.width {
+                self.read_slot(slot)
+            } else {
+                // The frame has at least the bytes up to the last of these fields.
+                self.load_bits(self.frame, merged.end().div_ceil(8), merged)
+            };
+            terms.push(Term { value, shift });
         }
         terms
     }
 
-    /// The complement of the sum of 16-bit words, folded.
-    fn sum(&mut self, fast: &InternetChecksum) -> Value {
-        let mut sum: Option<Value> = None;
-        let mut add = |g: &mut Self, v: Value| {
-            sum = Some(match sum {
-                Some(s) => g.b.ins().iadd(s, v),
-                None => v,
-            });
-        };
-        for (slot, down, mask, up) in fast.terms() {
-            let v = self.get(*slot);
-            let v = self.shift_right(v, *down);
-            let v = self.b.ins().band_imm_u(v, i64::from(*mask));
-            let v = self.shift_left(v, *up);
-            add(self, v);
+    /// Adds a term to the sum so far, which is `None` before the first term.
+    fn add_term(&mut self, sum: Option<Value>, term: &Term) -> Value {
+        let shifted = self.shift_left(term.value, term.shift);
+        match sum {
+            Some(sum) => self.builder.ins().iadd(sum, shifted),
+            None => shifted,
         }
-        for (v, up) in self.plain_terms(fast) {
-            let v = self.shift_left(v, up);
-            add(self, v);
-        }
-        // The constant may use all 64 bits.
-        let constant = self.number(fast.constant());
-        let sum = match sum {
-            Some(s) => {
-                let all = self.b.ins().iadd(s, constant);
-                let carry = self.b.ins().icmp(IntCC::UnsignedLessThan, all, constant);
-                let carry = self.b.ins().uextend(types::I64, carry);
-                self.b.ins().iadd(all, carry)
-            }
-            None => constant,
-        };
-        let s = self.fold_halves(sum, types::I32);
-        let s = self.fold_halves(s, types::I16);
-        let s = self.b.ins().bnot(s);
-        self.b.ins().uextend(types::I64, s)
+    }
+
+    fn add_with_end_around_carry(&mut self, left: Value, right: Value) -> Value {
+        let sum = self.builder.ins().iadd(left, right);
+        let has_wrapped = self.builder.ins().icmp(IntCC::UnsignedLessThan, sum, right);
+        let carry = self.builder.ins().uextend(types::I64, has_wrapped);
+        self.builder.ins().iadd(sum, carry)
     }
 
     /// The one's complement sum of both halves of a value: the upper half of its sum with itself rotated, which gets
     /// the carry of the lower half.
-    fn fold_halves(&mut self, v: Value, half: Type) -> Value {
-        let rotated = self.b.ins().rotl_imm_u(v, i64::from(half.bits()));
-        let sum = self.b.ins().iadd(v, rotated);
-        let upper = self.b.ins().ushr_imm_u(sum, i64::from(half.bits()));
-        self.b.ins().ireduce(half, upper)
+    fn fold_halves(&mut self, value: Value, half: Type) -> Value {
+        let rotated = self.builder.ins().rotl_imm_u(value, i64::from(half.bits()));
+        let sum = self.builder.ins().iadd(value, rotated);
+        let upper = self.builder.ins().ushr_imm_u(sum, i64::from(half.bits()));
+        self.builder.ins().ireduce(half, upper)
+    }
+}
+
+/// The validity slot of the header that an input is a field of. `None` for metadata and for other kinds of input.
+fn validity_slot(input: &Input) -> Option<Slot> {
+    match input {
+        Input::Field(field) => field.valid,
+        _ => None,
     }
 }

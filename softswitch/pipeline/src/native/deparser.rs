@@ -1,186 +1,234 @@
-//! Translation of the deparser.
+//! Translation of the deparser to a function of its own, which writes the valid headers one after the other.
+//!
+//! Most headers leave almost as they came. So an extracted header with a [`PartialHeader`] is copied from the received
+//! frame, and only the 8-byte words with fields that the program may have written are *patched*. Any other header is
+//! assembled from the slots of all its fields by a [`FieldWriter`], which hot paths use, too.
 
-use super::super::layout::{Field, Header, Slot};
-use super::super::program::Program;
-use super::flow::{NONE, bytes, own_memory};
-use super::module::define_function;
 use cranelift_codegen::ir::{AbiParam, InstBuilder, Type, Value, types};
 use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext};
 use cranelift_jit::JITModule;
 use cranelift_module::{FuncId, Linkage, Module, ModuleError};
 
-/// Translates the deparser. The function returns the number of bytes written.
-pub(super) fn emit(p: &Program, module: &mut JITModule) -> Result<FuncId, ModuleError> {
+use super::module::{NO_ARGS, aligned_access, define_function, unaligned_access};
+use super::values::slot_offset;
+use crate::layout::{Field, Header, PartialHeader, Patch, Slot};
+use crate::program::Program;
+
+/// Defines an [`Emit`](crate::machine_code::Emit) function, which returns the number of bytes that it has written.
+pub(super) fn define_deparser(program: &Program, module: &mut JITModule) -> Result<FuncId, ModuleError> {
     let mut context = module.make_context();
     let pointer = module.target_config().pointer_type();
-    for t in [pointer, pointer, types::I64, pointer] {
-        context.func.signature.params.push(AbiParam::new(t));
+    for parameter in [pointer, pointer, types::I64, pointer] {
+        context.func.signature.params.push(AbiParam::new(parameter));
     }
     context.func.signature.returns.push(AbiParam::new(types::I64));
     let id = module.declare_function("emit", Linkage::Local, &context.func.signature)?;
+
     let mut scratch = FunctionBuilderContext::new();
-    let mut b = FunctionBuilder::new(&mut context.func, &mut scratch);
-    let start = b.create_block();
-    b.append_block_params_for_function_params(start);
-    b.switch_to_block(start);
-    let params = b.block_params(start);
-    let (slots, frame, out) = (params[0], params[1], params[3]);
-    let mut e = Emitter { b, slots, frame, out };
-    let mut at = e.b.ins().iconst(types::I64, 0);
-    for h in &p.deparse {
-        at = e.one(&p.headers[*h], at);
+    let mut builder = FunctionBuilder::new(&mut context.func, &mut scratch);
+    let start = builder.create_block();
+    builder.append_block_params_for_function_params(start);
+    builder.switch_to_block(start);
+    let [slots, frame, _frame_len, out] = std::array::from_fn(|index| builder.block_params(start)[index]);
+    let mut deparser = Deparser { builder, slots, frame, out };
+
+    let mut written = deparser.builder.ins().iconst(types::I64, 0);
+    for header in &program.deparse {
+        written = deparser.emit_if_valid(&program.headers[*header], written);
     }
-    e.b.ins().return_(&[at]);
-    e.b.seal_all_blocks();
-    e.b.finalize(module.target_config());
+    deparser.builder.ins().return_(&[written]);
+
+    deparser.builder.seal_all_blocks();
+    deparser.builder.finalize(module.target_config());
     define_function(module, id, context)?;
     Ok(id)
 }
 
-struct Emitter<'f> {
-    b: FunctionBuilder<'f>,
+/// The function being generated, with the addresses that it gets as parameters.
+struct Deparser<'f> {
+    builder: FunctionBuilder<'f>,
     slots: Value,
     frame: Value,
     out: Value,
 }
 
-impl Emitter<'_> {
-    /// Emits a header at an offset of the output. Returns the offset after it.
-    fn one(&mut self, h: &Header, at: Value) -> Value {
-        let (valid, next) = (self.b.create_block(), self.b.create_block());
-        let after = self.b.append_block_param(next, types::I64);
-        let is = self.slot(h.valid);
-        self.b.ins().brif(is, valid, NONE, next, &[at.into()]);
-        self.b.switch_to_block(valid);
-        let to = self.b.ins().iadd(self.out, at);
-        let end = self.b.ins().iadd_imm_u(at, i64::from(h.bytes));
-        if let Some(wire) = &h.partial {
-            let (came, made) = (self.b.create_block(), self.b.create_block());
-            let origin = self.slot(h.origin);
-            self.b.ins().brif(origin, came, NONE, made, NONE);
-            self.b.switch_to_block(came);
-            // An origin is the header's position plus 1, and was within the frame when it was written.
-            let from = self.b.ins().iadd(self.frame, origin);
+impl Deparser<'_> {
+    /// Emits a header at an offset of the output, if it is valid. Returns the offset of the next header.
+    fn emit_if_valid(&mut self, header: &Header, offset: Value) -> Value {
+        let valid = self.builder.create_block();
+        let done = self.builder.create_block();
+        let next_offset = self.builder.append_block_param(done, types::I64);
+        let is_valid = self.load_slot(header.valid);
+        self.builder.ins().brif(is_valid, valid, NO_ARGS, done, &[offset.into()]);
+
+        self.builder.switch_to_block(valid);
+        let destination = self.builder.ins().iadd(self.out, offset);
+        let end = self.builder.ins().iadd_imm_u(offset, i64::from(header.bytes));
+
+        if let Some(partial) = &header.partial {
+            // The origin is the header's position in the frame plus 1, or 0 if the program has created the header.
+            let extracted = self.builder.create_block();
+            let created = self.builder.create_block();
+            let origin = self.load_slot(header.origin);
+            self.builder.ins().brif(origin, extracted, NO_ARGS, created, NO_ARGS);
+
+            // The parser has checked that the header lies within the frame.
+            self.builder.switch_to_block(extracted);
+            let source_plus_one = self.builder.ins().iadd(self.frame, origin);
+            self.copy_and_patch(partial, header.bytes, source_plus_one, destination);
+            self.builder.ins().jump(done, &[end.into()]);
+
+            self.builder.switch_to_block(created);
+        }
+        self.emit_from_fields(header, destination);
+        self.builder.ins().jump(done, &[end.into()]);
+
+        self.builder.switch_to_block(done);
+        next_offset
+    }
+
+    /// Emits an extracted header of at least eight bytes.
+    fn copy_and_patch(&mut self, partial: &PartialHeader, bytes: u32, source_plus_one: Value, destination: Value) {
+        // The header is copied in words. The last word may overlap the one before it.
+        for offset in (0..bytes).step_by(8) {
+            let offset = offset.min(bytes - 8);
+            if !is_replaced_by_patch(&partial.patches, offset) {
+                let word = self.load_unaligned(source_plus_one, offset as i32 - 1);
+                self.builder.ins().store(unaligned_access(), word, destination, offset as i32);
+            }
+        }
+
+        for (index, patch) in partial.patches.iter().enumerate() {
+            let offset = i32::from(patch.at);
             // A patch that overlaps the previous one must be applied to its result.
-            let alone = |n: usize| n == 0 || wire.patches[n - 1].at + 8 <= wire.patches[n].at;
-            let whole: Vec<u32> =
-                (0..wire.patches.len()).filter(|n| alone(*n)).map(|n| u32::from(wire.patches[n].at)).collect();
-            self.copy(from, to, h.bytes, &whole);
-            for (n, p) in wire.patches.iter().enumerate() {
-                let word = if alone(n) {
-                    self.b.ins().load(types::I64, bytes(), from, i32::from(p.at) - 1)
-                } else {
-                    self.b.ins().load(types::I64, bytes(), to, i32::from(p.at))
-                };
-                let word = self.b.ins().bswap(word);
-                let mut word = self.b.ins().band_imm_u(word, p.keep as i64);
-                for (slot, mask, shift) in &p.fields {
-                    let v = self.slot(*slot);
-                    let v = if *mask == u64::MAX { v } else { self.b.ins().band_imm_u(v, *mask as i64) };
-                    let v = self.b.ins().ishl_imm_u(v, i64::from(*shift));
-                    word = self.b.ins().bor(word, v);
-                }
-                store(&mut self.b, types::I64, word, to, i32::from(p.at));
+            let old_word = if overlaps_previous(&partial.patches, index) {
+                self.load_unaligned(destination, offset)
+            } else {
+                self.load_unaligned(source_plus_one, offset - 1)
+            };
+            let new_word = self.apply_patch(patch, old_word);
+            store_big_endian(&mut self.builder, types::I64, new_word, destination, offset);
+        }
+    }
+
+    /// The number that a big-endian word has after the patch's fields are written into it.
+    fn apply_patch(&mut self, patch: &Patch, big_endian: Value) -> Value {
+        let word = self.builder.ins().bswap(big_endian);
+        let mut word = self.builder.ins().band_imm_u(word, patch.keep as i64);
+        for &(slot, mask, shift) in &patch.fields {
+            let mut field = self.load_slot(slot);
+            if mask != u64::MAX {
+                field = self.builder.ins().band_imm_u(field, mask as i64);
             }
-            self.b.ins().jump(next, &[end.into()]);
-            self.b.switch_to_block(made);
+            let field = self.builder.ins().ishl_imm_u(field, i64::from(shift));
+            word = self.builder.ins().bor(word, field);
         }
-        self.fields(h, to);
-        self.b.ins().jump(next, &[end.into()]);
-        self.b.switch_to_block(next);
-        after
+        word
     }
 
-    fn slot(&mut self, s: u16) -> Value {
-        self.b.ins().load(types::I64, own_memory(), self.slots, i32::from(s) * 8)
+    fn emit_from_fields(&mut self, header: &Header, destination: Value) {
+        let mut writer = FieldWriter::new(destination, 0);
+        for (slot, width) in header.fields.iter().flat_map(FieldWriter::pieces) {
+            let value = self.load_slot(slot);
+            writer.put(&mut self.builder, value, width);
+        }
+        writer.finish(&mut self.builder);
     }
 
-    /// Copies a header of at least eight bytes, except for the eight-byte words at `patched`, which are written anyway.
-    /// `from` is one byte after the header's start.
-    fn copy(&mut self, from: Value, to: Value, len: u32, patched: &[u32]) {
-        let mut at = 0;
-        while at < len {
-            let place = at.min(len - 8);
-            at = place + 8;
-            if patched.contains(&place) {
-                continue;
-            }
-            let v = self.b.ins().load(types::I64, bytes(), from, place as i32 - 1);
-            self.b.ins().store(bytes(), v, to, place as i32);
-        }
+    fn load_slot(&mut self, slot: Slot) -> Value {
+        self.builder.ins().load(types::I64, aligned_access(), self.slots, slot_offset(slot))
     }
 
-    /// Emits a header from the slots of all its fields.
-    fn fields(&mut self, h: &Header, to: Value) {
-        let mut writer = FieldWriter::new(to, 0);
-        for (slot, width) in h.fields.iter().flat_map(FieldWriter::pieces) {
-            let v = self.slot(slot);
-            writer.put(&mut self.b, v, width);
-        }
-        writer.finish(&mut self.b);
+    fn load_unaligned(&mut self, address: Value, offset: i32) -> Value {
+        self.builder.ins().load(types::I64, unaligned_access(), address, offset)
     }
 }
 
-/// Stores the low bytes of a value, big-endian.
-fn store(b: &mut FunctionBuilder<'_>, t: Type, v: Value, to: Value, at: i32) {
-    let v = if t == types::I64 { v } else { b.ins().ireduce(t, v) };
-    let v = if t == types::I8 { v } else { b.ins().bswap(v) };
-    b.ins().store(bytes(), v, to, at);
+fn overlaps_previous(patches: &[Patch], index: usize) -> bool {
+    index > 0 && patches[index].at < patches[index - 1].at + 8
 }
 
-/// Writes consecutive fields, collected into 64-bit words.
+/// Whether a patch reads the word at this offset from the frame and writes it, so that it need not be copied.
+fn is_replaced_by_patch(patches: &[Patch], offset: u32) -> bool {
+    (0..patches.len()).any(|index| u32::from(patches[index].at) == offset && !overlaps_previous(patches, index))
+}
+
+/// Stores the low bytes of a 64-bit value as a big-endian integer.
+fn store_big_endian(builder: &mut FunctionBuilder<'_>, integer: Type, mut value: Value, address: Value, offset: i32) {
+    if integer != types::I64 {
+        value = builder.ins().ireduce(integer, value);
+    }
+    if integer != types::I8 {
+        value = builder.ins().bswap(value);
+    }
+    builder.ins().store(unaligned_access(), value, address, offset);
+}
+
+/// Generates the stores of consecutive fields. It collects their bits, and stores 64 at a time.
 pub(super) struct FieldWriter {
-    to: Value,
-    at: i32,
-    /// The current word, and the number of its bits so far, which are the low ones.
+    address: Value,
+    /// The offset of the next store from `address`.
+    offset: i32,
+    /// The word that collects bits; `None` while it has none.
     word: Option<Value>,
-    used: u32,
+    /// The number of collected bits, which are the low ones of `word`.
+    collected_bits: u32,
 }
 
 impl FieldWriter {
     /// A writer at an offset from an address.
-    pub(super) fn new(to: Value, at: i32) -> Self {
-        Self { to, at, word: None, used: 0 }
+    pub(super) fn new(address: Value, offset: i32) -> Self {
+        Self { address, offset, word: None, collected_bits: 0 }
     }
 
-    /// The slots of a field with their widths, in the order of the wire.
-    pub(super) fn pieces(f: &Field) -> impl Iterator<Item = (Slot, u32)> {
-        f.slots().rev().zip(std::iter::once((f.width - 1) % 64 + 1).chain(std::iter::repeat(64)))
+    /// The slots of a field with the number of bits in each, the most significant first, as on the wire.
+    pub(super) fn pieces(field: &Field) -> impl Iterator<Item = (Slot, u32)> {
+        let bits_in_top_slot = (field.width - 1) % 64 + 1;
+        let widths = std::iter::once(bits_in_top_slot).chain(std::iter::repeat(64));
+        field.slots().rev().zip(widths)
     }
 
     /// Writes the low `width` bits of a value.
-    pub(super) fn put(&mut self, b: &mut FunctionBuilder<'_>, v: Value, width: u32) {
-        let over = (self.used + width).saturating_sub(64);
-        let fitting = b.ins().ushr_imm_u(v, i64::from(over));
-        self.append(b, fitting, width - over);
-        if let Some(full) = self.word.take_if(|_| self.used == 64) {
-            store(b, types::I64, full, self.to, self.at);
-            (self.at, self.used) = (self.at + 8, 0);
+    pub(super) fn put(&mut self, builder: &mut FunctionBuilder<'_>, value: Value, width: u32) {
+        let bits_for_next_word = (self.collected_bits + width).saturating_sub(64);
+        let upper_bits = builder.ins().ushr_imm_u(value, i64::from(bits_for_next_word));
+        self.collect(builder, upper_bits, width - bits_for_next_word);
+
+        if self.collected_bits == 64
+            && let Some(full_word) = self.word.take()
+        {
+            store_big_endian(builder, types::I64, full_word, self.address, self.offset);
+            self.offset += 8;
+            self.collected_bits = 0;
         }
-        if over > 0 {
-            self.append(b, v, over);
+
+        if bits_for_next_word > 0 {
+            self.collect(builder, value, bits_for_next_word);
         }
     }
 
-    fn append(&mut self, b: &mut FunctionBuilder<'_>, v: Value, width: u32) {
-        self.used += width;
-        // Bits above the first field are shifted out or not stored, so it needs no mask.
-        self.word = Some(self.word.map_or(v, |word| {
-            let (word, v) =
-                (b.ins().ishl_imm_u(word, i64::from(width)), b.ins().band_imm_u(v, ((1u64 << width) - 1) as i64));
-            b.ins().bor(word, v)
-        }));
+    /// Appends the low `width` bits of a value to the word, which has room for them.
+    fn collect(&mut self, builder: &mut FunctionBuilder<'_>, value: Value, width: u32) {
+        self.collected_bits += width;
+        let Some(word) = self.word else {
+            // Bits above the first field are shifted out or not stored, so it needs no mask.
+            self.word = Some(value);
+            return;
+        };
+        let shifted = builder.ins().ishl_imm_u(word, i64::from(width));
+        let masked = builder.ins().band_imm_u(value, ((1u64 << width) - 1) as i64);
+        self.word = Some(builder.ins().bor(shifted, masked));
     }
 
-    /// Writes the last bytes, fewer than eight.
-    pub(super) fn finish(mut self, b: &mut FunctionBuilder<'_>) {
+    /// Writes the last bytes, fewer than eight, with the widest stores that fit.
+    pub(super) fn finish(mut self, builder: &mut FunctionBuilder<'_>) {
         let Some(word) = self.word else { return };
-        while self.used > 0 {
-            let t = [types::I8, types::I16, types::I32][(self.used / 8).ilog2() as usize];
-            self.used -= t.bits();
-            let upper = b.ins().ushr_imm_u(word, i64::from(self.used));
-            store(b, t, upper, self.to, self.at);
-            self.at += t.bytes() as i32;
+        while self.collected_bits > 0 {
+            let integer = [types::I8, types::I16, types::I32][(self.collected_bits / 8).ilog2() as usize];
+            self.collected_bits -= integer.bits();
+            let upper_bits = builder.ins().ushr_imm_u(word, i64::from(self.collected_bits));
+            store_big_endian(builder, integer, upper_bits, self.address, self.offset);
+            self.offset += integer.bytes() as i32;
         }
     }
 }

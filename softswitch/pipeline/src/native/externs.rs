@@ -1,138 +1,195 @@
-//! Translation of registers, counters, hashes, and the counts of tables' hits and misses.
+//! Translation of P4's externs (registers, counters and hashes), and of the counts of each table's hits and misses, for
+//! [`Generator::translate`].
+//!
+//! A change of state that outlives the packet is an [`Effect`]. The general code, which runs any packet, performs it at
+//! once. The code of a hot (frequent) path defers its effects to its end, because a packet that leaves the path starts
+//! again in the general code, and must not be counted twice.
 
-use super::super::layout::Slot;
-use super::super::marks::{Mark, Marking};
-use super::super::ops::Op;
-use super::super::steps::hash_stamp;
-use super::flow::{Gen, NONE, own_memory};
-use super::hot::Effect;
-use super::{calls, fields};
 use cranelift_codegen::ir::condcodes::IntCC;
-use cranelift_codegen::ir::{AtomicRmwOp, InstBuilder, Value, types};
+use cranelift_codegen::ir::{AtomicRmwOp, Block, InstBuilder, Value, types};
 
-impl Gen<'_, '_> {
-    /// Translates the instruction and returns true, or returns `None` if it is of another group or has no translation.
-    pub(super) fn externs(&mut self, op: &Op) -> Option<bool> {
+use super::generator::Generator;
+use super::hot::Effect;
+use super::module::{NO_ARGS, aligned_access};
+use super::{calls, fields};
+use crate::layout::Slot;
+use crate::marks::{Mark, Marking};
+use crate::ops::{HashOp, Op};
+use crate::steps::hash_stamp;
+
+/// An element of a register array.
+struct Cell {
+    /// The address of the cell, or that of the first cell if the index is out of bounds, so that a load is safe.
+    address: Value,
+    is_out_of_bounds: Value,
+}
+
+impl Generator<'_, '_> {
+    /// Translates an instruction on an extern. Returns false if the instruction is none, or has no translation.
+    pub(super) fn try_extern(&mut self, op: &Op) -> bool {
+        let program = self.program;
+        let is_narrow = |register: u16| program.registers[usize::from(register)].is_narrow();
         match *op {
-            Op::RegRead { reg, index, d } => {
-                let (cell, beyond) = self.cell(reg, index)?;
-                let mut v = self.word(cell, 0);
-                for effect in self.known.effects.clone() {
-                    if let Effect::RegisterWrite { reg: written, cell: to, beyond, value } = effect
-                        && written == reg
-                    {
-                        let (is_same, value) =
-                            (self.b.ins().icmp(IntCC::Equal, cell, to), self.b.ins().select(beyond, v, value));
-                        v = self.b.ins().select(is_same, value, v);
-                    }
-                }
-                let zero = self.number(0);
-                let v = self.b.ins().select(beyond, zero, v);
-                self.set(d, v);
-            }
-            Op::RegWrite { reg, index, a } => {
-                let (cell, beyond) = self.cell(reg, index)?;
-                let value = self.get(a);
-                let value = self.cut(value, self.p.registers[usize::from(reg)].width as u8);
-                self.effect(Effect::RegisterWrite { reg, cell, beyond, value });
-            }
+            Op::RegRead { reg, index, d: destination } if is_narrow(reg) => self.read_register(reg, index, destination),
+            Op::RegWrite { reg, index, a: source } if is_narrow(reg) => self.write_register(reg, index, source),
             Op::Count { counter, index } => {
-                let index = self.get(index);
-                self.effect(Effect::Count { counter, index });
+                let index = self.read_slot(index);
+                self.perform_or_defer(Effect::Count { counter, index });
             }
-            Op::Hash { ix } => self.hash(ix)?,
-            Op::Mark { ix } if self.p.target.marking == Marking::Tables => {
-                let Some(Mark::Lookup { table, hit, .. }) = self.p.marks.get(ix as usize) else { return None };
-                self.effect(Effect::Tally(2 * table + usize::from(*hit)));
+            Op::Hash { ix } => return self.try_hash(&program.hashes[usize::from(ix)]),
+            Op::Mark { ix } if program.target.marking == Marking::Tables => {
+                let Some(Mark::Lookup { table, hit, .. }) = program.marks.get(ix as usize) else { return false };
+                // The worker has two counts for each table: the misses, then the hits.
+                self.perform_or_defer(Effect::Tally(2 * table + usize::from(*hit)));
             }
-            _ => return None,
+            _ => return false,
         }
-        Some(true)
+        true
+    }
+
+    /// Translates the read of a register. A cell that is out of bounds reads 0.
+    fn read_register(&mut self, register: u16, index: Slot, destination: Slot) {
+        let cell = self.register_cell(register, index);
+        let mut value = self.load_word(cell.address, 0);
+
+        // The packet must see its own writes, although a hot path has not stored them yet.
+        for effect in self.known.effects.clone() {
+            if let Effect::RegisterWrite { register: written, address, is_out_of_bounds, value: new_value } = effect
+                && written == register
+            {
+                let is_same_cell = self.builder.ins().icmp(IntCC::Equal, cell.address, address);
+                let after_write = self.builder.ins().select(is_out_of_bounds, value, new_value);
+                value = self.builder.ins().select(is_same_cell, after_write, value);
+            }
+        }
+
+        let zero = self.constant(0);
+        let value = self.builder.ins().select(cell.is_out_of_bounds, zero, value);
+        self.write_slot(destination, value);
+    }
+
+    fn write_register(&mut self, register: u16, index: Slot, source: Slot) {
+        let Cell { address, is_out_of_bounds } = self.register_cell(register, index);
+        let value = self.read_slot(source);
+        let value = self.truncate(value, self.program.registers[usize::from(register)].width as u8);
+        self.perform_or_defer(Effect::RegisterWrite { register, address, is_out_of_bounds, value });
+    }
+
+    /// The cell whose index is in a slot. Locks the register first if packets both read and write it.
+    fn register_cell(&mut self, register: u16, index: Slot) -> Cell {
+        if self.program.shared_registers[usize::from(register)] && !self.known.has_register_lock {
+            self.lock_registers(register);
+        }
+
+        let index = self.read_slot(index);
+        let size = self.constant(self.program.registers[usize::from(register)].size as u64);
+        let zero = self.constant(0);
+        let is_out_of_bounds = self.builder.ins().icmp(IntCC::UnsignedGreaterThanOrEqual, index, size);
+        let safe_index = self.builder.ins().select(is_out_of_bounds, zero, index);
+
+        let registers = self.load_machine(types::I64, fields::REGISTERS);
+        let first_cell = self.load_word(registers, register.into());
+        // A cell has 2³ bytes.
+        let offset = self.shift_left(safe_index, 3);
+        Cell { address: self.builder.ins().iadd(first_cell, offset), is_out_of_bounds }
+    }
+
+    /// Takes the one lock of all shared registers, unless the packet holds it already.
+    fn lock_registers(&mut self, register: u16) {
+        let holds_lock = self.load_machine(types::I8, fields::HAS_REGISTER_LOCK);
+        let locked = self.builder.create_block();
+        self.branch_to_block(holds_lock, locked);
+
+        let unused = self.constant(0);
+        self.call(calls::lock_registers, register.into(), unused);
+        self.builder.ins().jump(locked, NO_ARGS);
+
+        self.builder.switch_to_block(locked);
+        self.forget_values_after_call();
+        self.known.has_register_lock = true;
+    }
+
+    /// Translates `destination = base + hash % size`, with the hash from the flow cache. Returns false if the cache does
+    /// not record this hash, or if the destination is not an unsigned field of one slot.
+    fn try_hash(&mut self, hash: &HashOp) -> bool {
+        let Some(step) = self.program.steps.hash(hash.calc) else { return false };
+        if !hash.dst.is_unsigned_word() {
+            return false;
+        }
+
+        let stamp = self.constant(hash_stamp(hash.calc));
+        let current = self.cached_step(step, stamp, calls::record_hash, hash.calc);
+        let value = self.load_word(current.address, step.result_at());
+
+        // BMv2's rule: a size of 0 counts as 1.
+        let size = match self.constant_in(hash.size) {
+            Some(size) => self.constant(size.max(1)),
+            None => {
+                let size = self.read_slot(hash.size);
+                let one = self.constant(1);
+                self.builder.ins().umax(size, one)
+            }
+        };
+
+        let remainder = self.builder.ins().urem(value, size);
+        let base = self.read_slot(hash.base);
+        let result = self.builder.ins().iadd(remainder, base);
+        let result = self.truncate(result, hash.dst.width as u8);
+        self.write_slot(hash.dst.slot, result);
+        true
     }
 
     /// Generates an effect, or on a hot path keeps it for the end.
-    pub(super) fn effect(&mut self, effect: Effect) {
-        if self.tree.is_some() { self.known.effects.push(effect) } else { self.perform(effect) }
+    pub(super) fn perform_or_defer(&mut self, effect: Effect) {
+        if self.is_hot() {
+            self.known.effects.push(effect);
+        } else {
+            self.perform(effect);
+        }
     }
 
+    /// Generates the code of an effect.
     pub(super) fn perform(&mut self, effect: Effect) {
-        let done = self.b.create_block();
-        let skip_if_zero = |g: &mut Self, v: Value| {
-            let is_zero = g.b.ins().icmp_imm_u(IntCC::Equal, v, 0);
-            g.leave_if(is_zero, done);
-        };
+        let done = self.builder.create_block();
+
         match effect {
             Effect::DirectCounter(counter) => {
-                skip_if_zero(self, counter);
-                for (field, n) in [(fields::COUNTED_PACKETS, self.number(1)), (fields::COUNTED_BYTES, self.frame_len)] {
-                    let count = self.b.ins().iadd_imm_u(counter, field);
-                    self.b.ins().atomic_rmw(types::I64, own_memory(), AtomicRmwOp::Add, count, n);
-                }
+                self.skip_if_zero(counter, done);
+                let one = self.constant(1);
+                self.add_atomically(counter, fields::COUNTED_PACKETS, one);
+                self.add_atomically(counter, fields::COUNTED_BYTES, self.frame_len);
             }
-            Effect::Hit { table, cell, condition } => {
-                skip_if_zero(self, condition);
+            Effect::Hit { table, cell, is_hit } => {
+                self.skip_if_zero(is_hit, done);
                 self.call(calls::count_hit, table.into(), cell);
             }
-            Effect::Count { counter, index } => _ = self.call(calls::count, counter.into(), index),
-            Effect::Tally(at) => {
-                let tallies = self.machine(types::I64, fields::TALLIES);
-                let count = self.word(tallies, at);
-                let count = self.b.ins().iadd_imm_u(count, 1);
-                self.b.ins().store(own_memory(), count, tallies, 8 * at as i32);
+            Effect::Count { counter, index } => {
+                self.call(calls::count, counter.into(), index);
             }
-            Effect::RegisterWrite { cell, beyond, value, .. } => {
-                self.leave_if(beyond, done);
-                self.b.ins().store(own_memory(), value, cell, 0);
+            Effect::Tally(index) => {
+                // Only this worker writes its counts, so the addition need not be atomic.
+                let tallies = self.load_machine(types::I64, fields::TALLIES);
+                let count = self.load_word(tallies, index);
+                let count = self.builder.ins().iadd_imm_u(count, 1);
+                self.builder.ins().store(aligned_access(), count, tallies, 8 * index as i32);
+            }
+            Effect::RegisterWrite { address, is_out_of_bounds, value, .. } => {
+                self.branch_to_block(is_out_of_bounds, done);
+                self.builder.ins().store(aligned_access(), value, address, 0);
             }
         }
-        self.b.ins().jump(done, NONE);
-        self.b.switch_to_block(done);
+
+        self.builder.ins().jump(done, NO_ARGS);
+        self.builder.switch_to_block(done);
     }
 
-    /// The address of a register's cell, and whether the index is beyond the array; the address is that of the first
-    /// cell then. `None` for a register without cells.
-    fn cell(&mut self, reg: u16, index: Slot) -> Option<(Value, Value)> {
-        let info = &self.p.registers[usize::from(reg)];
-        if !info.is_narrow() {
-            return None;
-        }
-        if self.p.shared_registers[usize::from(reg)] && !self.known.has_turn {
-            let (has_turn, locked) = (self.machine(types::I8, fields::HAS_TURN), self.b.create_block());
-            self.leave_if(has_turn, locked);
-            let unused = self.number(0);
-            self.call(calls::lock_registers, reg.into(), unused);
-            self.b.ins().jump(locked, NONE);
-            self.b.switch_to_block(locked);
-            self.after_call();
-            self.known.has_turn = true;
-        }
-        let (index, size, zero) = (self.get(index), self.number(info.size as u64), self.number(0));
-        let beyond = self.b.ins().icmp(IntCC::UnsignedGreaterThanOrEqual, index, size);
-        let index = self.b.ins().select(beyond, zero, index);
-        let registers = self.machine(types::I64, fields::REGISTERS);
-        let (cells, offset) = (self.word(registers, reg.into()), self.shift_left(index, 3));
-        Some((self.b.ins().iadd(cells, offset), beyond))
+    fn skip_if_zero(&mut self, value: Value, done: Block) {
+        let is_zero = self.builder.ins().icmp_imm_u(IntCC::Equal, value, 0);
+        self.branch_to_block(is_zero, done);
     }
 
-    /// Translates a hash that has a step in the flow cache and a narrow, unsigned result.
-    fn hash(&mut self, ix: u16) -> Option<()> {
-        let h = &self.p.hashes[usize::from(ix)];
-        let step = self.p.steps.hash(h.calc).filter(|_| (1..=64).contains(&h.dst.width) && !h.dst.signed)?;
-        let stamp = self.number(hash_stamp(h.calc));
-        let (address, _) = self.cached(step, stamp, calls::record_hash, h.calc);
-        let value = self.word(address, step.result_at());
-        // BMv2's rule: a size of 0 counts as 1.
-        let size = match self.constant_in(h.size) {
-            Some(size) => self.number(size.max(1)),
-            None => {
-                let (size, one) = (self.get(h.size), self.number(1));
-                self.b.ins().umax(size, one)
-            }
-        };
-        let (value, base) = (self.b.ins().urem(value, size), self.get(h.base));
-        let value = self.b.ins().iadd(value, base);
-        let value = self.cut(value, h.dst.width as u8);
-        self.set(h.dst.slot, value);
-        Some(())
+    fn add_atomically(&mut self, counter: Value, field_offset: i64, amount: Value) {
+        let address = self.builder.ins().iadd_imm_u(counter, field_offset);
+        self.builder.ins().atomic_rmw(types::I64, aligned_access(), AtomicRmwOp::Add, address, amount);
     }
 }

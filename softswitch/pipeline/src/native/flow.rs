@@ -1,356 +1,237 @@
-//! Translation of the control flow to blocks.
+//! Translation of the control flow: the loop over the general code (the function that runs any packet), and the jumps
+//! that all translations generate.
+//!
+//! An instruction gets a cranelift block if anything but the previous instruction leads to it. Two things happen on a
+//! jump in the general code:
+//! - A field that is still 0 is not in memory (see `zeros`). If the target may also be reached with the field written,
+//!   it reads the field from memory, so the jump stores the 0. A conditional jump does that in an *edge block*.
+//! - A target with a single predecessor inherits what is known about the slots. Any other target loads them again.
+//!
+//! ```text
+//!   branch ──▶ edge block: store zeros ──▶ target's block ◀── other predecessors
+//! ```
+//!
+//! On hot paths, the frequent paths that are compiled a second time, `hot` provides the block of each target instead.
 
-use super::super::exec::interpreter::STOP;
-use super::super::layout::Slot;
-use super::super::ops::Op;
-use super::super::program::Program;
-use super::calls;
-use super::hot::Tree;
-use super::module::define_function;
-use super::values::Known;
-use super::zeros::Zeros;
-use cranelift_codegen::ir::condcodes::IntCC;
-use cranelift_codegen::ir::{AbiParam, Block, BlockArg, InstBuilder, MemFlagsData, SigRef, Signature, Value, types};
-use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext, Switch, Variable};
-use cranelift_jit::JITModule;
-use cranelift_module::{FuncId, Linkage, Module, ModuleError};
 use std::collections::{BTreeMap, HashMap};
 
-/// No arguments for a block.
-pub(super) const NONE: &[BlockArg] = &[];
-/// Flags of accesses to the switch's own structures: valid and aligned.
-pub(super) fn own_memory() -> MemFlagsData {
-    MemFlagsData::trusted()
-}
-/// Flags of accesses to bytes of a frame: valid, but not aligned.
-pub(super) fn bytes() -> MemFlagsData {
-    MemFlagsData::new().with_notrap()
-}
-/// Flags of reads of the received frame on hot paths. cranelift merges these, omits unused ones, and moves the others
-/// to their first use, which is after the check of the frame's length, because there are no loops.
-pub(super) fn frame_bytes() -> MemFlagsData {
-    bytes().with_readonly().with_can_move()
-}
+use cranelift_codegen::ir::condcodes::IntCC;
+use cranelift_codegen::ir::{Block, InstBuilder, Value};
+use cranelift_frontend::{FunctionBuilder, Switch};
 
-/// The function being generated.
-pub(super) struct Gen<'a, 'f> {
-    pub p: &'a Program,
-    pub zeros: &'a Zeros,
-    pub b: FunctionBuilder<'f>,
-    pub m: Value,
-    pub slots: Value,
-    pub frame: Value,
-    pub frame_len: Value,
-    /// The address of the next step in the flow's record.
-    pub cursor: Variable,
-    /// Slots that hold constants.
-    pub consts: HashMap<Slot, u64>,
-    pub known: Known,
-    /// The hot paths; `None` for the general code, which the next four fields are for.
-    pub tree: Option<Tree>,
-    /// Blocks by instruction, for those reached by anything but the previous instruction.
-    blocks: Vec<Option<Block>>,
+use super::generator::Generator;
+use super::module::NO_ARGS;
+use super::values::Known;
+use crate::layout::Slot;
+use crate::machine_code::RECEIVED;
+use crate::ops::Op;
+
+/// The blocks of the general code.
+#[derive(Default)]
+pub(super) struct Blocks {
+    /// The block that starts at each instruction, if one does.
+    starting_at: Vec<Option<Block>>,
     /// Number of predecessors of each instruction.
-    ways: Vec<u32>,
-    /// Facts at the start of blocks with a single predecessor.
+    predecessors: Vec<u32>,
+    /// What is known at the start of the blocks with a single predecessor, by their instruction.
     inherited: HashMap<u32, Known>,
-    /// Blocks that clear slots and then jump to an instruction. They are filled at the end.
-    edges: BTreeMap<(u32, Vec<Slot>), Block>,
-    /// The signature of the functions in [`calls`] with one result, and with two.
-    signatures: [SigRef; 2],
-    pub pc: u32,
+    /// The edge blocks. They are filled after all instructions.
+    edges: BTreeMap<Edge, Block>,
 }
 
-/// Defines a [`Run`](super::super::machine_code::Run), or with a result a [`RunHot`](super::super::machine_code::RunHot).
-/// `body` gets its last parameter.
-pub(super) fn define(
-    p: &Program,
-    zeros: &Zeros,
-    module: &mut JITModule,
-    has_result: bool,
-    body: impl for<'f> FnOnce(Gen<'_, 'f>, Value) -> FunctionBuilder<'f>,
-) -> Result<FuncId, ModuleError> {
-    let mut context = module.make_context();
-    context.func.signature.params = vec![AbiParam::new(types::I64); 6];
-    context.func.signature.returns = vec![AbiParam::new(types::I64); has_result.into()];
-    let id = module.declare_function("run", Linkage::Local, &context.func.signature)?;
-    let signatures = [1, 2].map(|results| Signature {
-        params: vec![AbiParam::new(types::I64); 3],
-        returns: vec![AbiParam::new(types::I64); results],
-        ..module.make_signature()
-    });
-    let mut scratch = FunctionBuilderContext::new();
-    let b = FunctionBuilder::new(&mut context.func, &mut scratch);
-    let (generator, last) = Gen::new(p, zeros, b, signatures);
-    body(generator, last).finalize(module.target_config());
-    define_function(module, id, context)?;
-    Ok(id)
+/// The work of an edge block. Branches with the same work share the block.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Edge {
+    target: u32,
+    slots_to_clear: Vec<Slot>,
 }
 
-impl<'a, 'f> Gen<'a, 'f> {
-    /// A generator in the function's first block, and the function's last parameter.
-    fn new(p: &'a Program, zeros: &'a Zeros, mut b: FunctionBuilder<'f>, calls: [Signature; 2]) -> (Self, Value) {
-        let start = b.create_block();
-        b.append_block_params_for_function_params(start);
-        b.switch_to_block(start);
-        let [m, slots, frame, frame_len, record, from] = std::array::from_fn(|n| b.block_params(start)[n]);
-        let cursor = b.declare_var(types::I64);
-        b.def_var(cursor, record);
-        let generator = Self {
-            p,
-            zeros,
-            m,
-            slots,
-            frame,
-            frame_len,
-            cursor,
-            consts: p.consts.iter().copied().collect(),
-            known: Known::default(),
-            tree: None,
-            blocks: Vec::new(),
-            ways: Vec::new(),
-            inherited: HashMap::new(),
-            edges: BTreeMap::new(),
-            signatures: calls.map(|s| b.import_signature(s)),
-            pc: 0,
-            b,
-        };
-        (generator, from)
-    }
-
-    /// Translates the whole code. Packets start at the instruction `from`.
-    pub(super) fn all(mut self, from: Value) -> FunctionBuilder<'f> {
-        let p = self.p;
+impl<'f> Generator<'_, 'f> {
+    /// Translates the whole program. At run time, `start_at` is the packet's first instruction, or [`RECEIVED`].
+    pub(super) fn translate_general_code(mut self, start_at: Value) -> FunctionBuilder<'f> {
+        let program = self.program;
         self.create_blocks();
-        self.dispatch(from);
-        let mut open = false;
-        for pc in 0..p.code.len() as u32 {
-            if let Some(block) = self.blocks[pc as usize] {
-                if open {
+        self.dispatch(start_at);
+
+        // Whether the previous instruction continues with this one.
+        let mut falls_through = false;
+        for (pc, op) in (0u32..).zip(&program.code) {
+            if let Some(block) = self.blocks.starting_at[pc as usize] {
+                if falls_through {
                     self.jump(pc);
                 }
-                self.b.switch_to_block(block);
-                self.known = self.inherited.remove(&pc).unwrap_or_default();
-                open = true;
-            } else if open {
-                self.clear(&self.zeros.to_store(&self.known.zero, pc));
+                self.builder.switch_to_block(block);
+                self.known = self.blocks.inherited.remove(&pc).unwrap_or_default();
+            } else if falls_through {
+                self.store_zeros_for(pc);
+            } else {
+                // The instruction is unreachable.
+                continue;
             }
-            // Unreachable code is omitted.
-            if open {
-                self.pc = pc;
-                self.known.zero.clone_from(self.zeros.before(pc));
-                open = self.op(p.code[pc as usize]);
-            }
+
+            self.pc = pc;
+            self.known.zero.clone_from(self.zeros.before(pc));
+            self.translate(op);
+            falls_through = !op.is_terminator();
         }
-        for ((t, slots), block) in std::mem::take(&mut self.edges) {
-            self.b.switch_to_block(block);
-            self.clear(&slots);
-            let to = self.block(t);
-            self.b.ins().jump(to, NONE);
-        }
-        self.b.seal_all_blocks();
-        self.b
+
+        self.fill_edge_blocks();
+        self.builder.seal_all_blocks();
+        self.builder
     }
 
     /// Counts the predecessors of each instruction, and creates the blocks.
     fn create_blocks(&mut self) {
-        let p = self.p;
-        let mut leader = vec![false; p.code.len()];
-        self.ways = vec![0; p.code.len()];
-        for pc in 0..p.code.len() {
-            p.successors(pc, &mut |t| {
-                self.ways[t as usize] += 1;
-                // An instruction reached only from the previous one needs no block.
-                leader[t as usize] |= t as usize != pc + 1 || p.code[pc].ends();
+        let program = self.program;
+        let mut starts_block = vec![false; program.code.len()];
+        let mut predecessors = vec![0; program.code.len()];
+
+        for (pc, op) in program.code.iter().enumerate() {
+            program.successors(pc, &mut |successor| {
+                let successor = successor as usize;
+                predecessors[successor] += 1;
+                if successor != pc + 1 || op.is_terminator() {
+                    starts_block[successor] = true;
+                }
             });
-            let mut op = p.code[pc];
-            if let Some(t) = op.target() {
-                leader[*t as usize] = true;
+            // A branch needs a block even if its target is the next instruction.
+            if let Some(target) = op.jump_target() {
+                starts_block[target as usize] = true;
             }
-            if let Op::Apply { ways, .. } | Op::ApplyVia { ways, .. } = op {
-                // An action with the same code for hit and miss has one jump to it.
-                let same = p.action_targets[ways as usize].actions.iter().filter(|(hit, miss)| hit == miss);
-                same.for_each(|(t, _)| self.ways[*t as usize] -= 1);
+            if let Op::Apply { ways: index, .. } | Op::ApplyVia { ways: index, .. } = *op {
+                for &(on_hit, on_miss) in &program.action_targets[index as usize].actions {
+                    // An action with the same code for hit and miss was counted twice, but has one jump to it.
+                    if on_hit == on_miss {
+                        predecessors[on_hit as usize] -= 1;
+                    }
+                }
             }
         }
-        for pc in p.entries() {
-            leader[pc as usize] = true;
-            // Packets start here with any values. Counting two predecessors prevents the use of values from a single
-            // one.
-            self.ways[pc as usize] += 2;
+
+        for pc in program.entry_points() {
+            starts_block[pc as usize] = true;
+            // Packets start here with any values. With two predecessors, the block inherits nothing.
+            predecessors[pc as usize] += 2;
         }
-        self.blocks = leader.into_iter().map(|is| is.then(|| self.b.create_block())).collect();
+
+        self.blocks.predecessors = predecessors;
+        for needs_block in starts_block {
+            let block = if needs_block { Some(self.builder.create_block()) } else { None };
+            self.blocks.starting_at.push(block);
+        }
     }
 
-    /// Generates the jump to the instruction `from`, or to the start of a received packet.
-    fn dispatch(&mut self, from: Value) {
-        let resumed = self.cold();
-        let is_resumed = self.b.ins().icmp_imm_u(IntCC::NotEqual, from, i64::from(super::RECEIVED));
-        self.leave_if(is_resumed, resumed);
-        self.known.zero = self.zeros.at_start(self.p);
-        self.jump(self.p.start);
-        // The slots of a resumed packet are all in memory.
-        self.b.switch_to_block(resumed);
+    /// Generates the jump to the instruction `start_at`, or to the start of the program for a received packet.
+    fn dispatch(&mut self, start_at: Value) {
+        let resumed = self.cold_block();
+        let is_resumed = self.builder.ins().icmp_imm_u(IntCC::NotEqual, start_at, i64::from(RECEIVED));
+        self.branch_to_block(is_resumed, resumed);
+        self.known.zero = self.zeros.at_start(self.program);
+        self.jump(self.program.start);
+
+        // The slots of a resumed packet are all in memory, so no zeros are stored.
+        self.builder.switch_to_block(resumed);
         let mut switch = Switch::new();
-        for pc in self.p.entries() {
-            switch.set_entry(pc.into(), self.block(pc));
+        for pc in self.program.entry_points() {
+            switch.set_entry(pc.into(), self.block_at(pc));
         }
-        let other = self.cold();
-        switch.emit(&mut self.b, from, other);
-        self.b.switch_to_block(other);
+        let no_entry_point = self.cold_block();
+        switch.emit(&mut self.builder, start_at, no_entry_point);
+
+        self.builder.switch_to_block(no_entry_point);
         self.stop();
     }
 
-    /// Translates one instruction. False if it never continues with the next one.
-    pub(super) fn op(&mut self, op: Op) -> bool {
-        if self.tree.is_none() && !matches!(op, Op::Extract { .. }) {
-            self.clear_optional_results(&op);
+    fn fill_edge_blocks(&mut self) {
+        for (edge, block) in std::mem::take(&mut self.blocks.edges) {
+            self.builder.switch_to_block(block);
+            self.clear_slots(&edge.slots_to_clear);
+            let target = self.block_at(edge.target);
+            self.builder.ins().jump(target, NO_ARGS);
         }
-        let groups: [fn(&mut Self, &Op) -> Option<bool>; 6] =
-            [Self::arithmetic, Self::header, Self::table, Self::checksum, Self::externs, Self::stage];
-        if let Some(goes_on) = groups.into_iter().find_map(|group| group(self, &op)) {
-            return goes_on;
-        }
-        match op {
-            Op::Jmp { t } => {
-                self.jump(t);
-                false
-            }
-            Op::End => {
-                // The deparser reads the slots from memory.
-                let mut read = self.known.zero.clone();
-                read.retain_all(self.zeros.live.before(self.pc));
-                self.clear(&read.iter().collect::<Vec<_>>());
-                self.stop();
-                false
-            }
-            _ => self.interpret(&op),
-        }
-    }
-
-    /// Generates a call of the interpreter for the instruction.
-    fn interpret(&mut self, op: &Op) -> bool {
-        let next = self.call_step();
-        self.forget(op);
-        let mut ways = Vec::new();
-        self.p.successors(self.pc as usize, &mut |t| ways.push(t));
-        ways.sort_unstable();
-        ways.dedup();
-        let falls = !op.ends();
-        let others = ways.iter().filter(|t| !falls || **t != self.pc + 1).copied().collect::<Vec<_>>();
-        self.unless_stopped(next);
-        for t in &others {
-            let is = self.b.ins().icmp_imm_u(IntCC::Equal, next, i64::from(*t));
-            self.branch(is, *t);
-        }
-        if !falls {
-            // Unreachable: the instruction has jumped to one of the targets above.
-            self.stop();
-        }
-        falls
-    }
-
-    /// Calls the interpreter for this instruction. Returns the next one.
-    pub(super) fn call_step(&mut self) -> Value {
-        self.store_operands();
-        let unused = self.number(0);
-        self.call(calls::step, self.pc.into(), unused)
-    }
-
-    /// Calls a function of [`calls`].
-    pub(super) fn call(&mut self, function: calls::Call<u64>, index: u64, argument: Value) -> Value {
-        self.call_address(self.signatures[0], function as usize, index, argument)[0]
-    }
-
-    /// Calls a function of [`calls`] that looks up a table. Returns the fields of its result.
-    pub(super) fn call_lookup(&mut self, function: calls::Call<calls::Hit>, t: u16) -> [Value; 2] {
-        let unused = self.number(0);
-        let results = self.call_address(self.signatures[1], function as usize, t.into(), unused);
-        [results[0], results[1]]
-    }
-
-    fn call_address(&mut self, signature: SigRef, address: usize, index: u64, argument: Value) -> &[Value] {
-        let (callee, index) = (self.number(address as u64), self.number(index));
-        let call = self.b.ins().call_indirect(signature, callee, &[self.m, index, argument]);
-        self.b.inst_results(call)
-    }
-
-    /// Ends the run of a packet if the interpreter has returned `STOP`.
-    pub(super) fn unless_stopped(&mut self, next: Value) {
-        let stopped = self.b.ins().icmp_imm_u(IntCC::Equal, next, i64::from(STOP));
-        self.stop_if(stopped);
     }
 
     /// Ends the run of a packet if the condition is not 0.
     pub(super) fn stop_if(&mut self, condition: Value) {
-        let (end, on) = (self.cold(), self.b.create_block());
-        self.b.ins().brif(condition, end, NONE, on, NONE);
-        self.b.switch_to_block(end);
+        let stopped = self.cold_block();
+        let running = self.builder.create_block();
+        self.builder.ins().brif(condition, stopped, NO_ARGS, running, NO_ARGS);
+
+        self.builder.switch_to_block(stopped);
         self.stop();
-        self.b.switch_to_block(on);
+        self.builder.switch_to_block(running);
     }
 
-    /// Ends the run of a packet.
+    /// Ends the run of a packet. A hot path that ends here has emitted no headers.
     pub(super) fn stop(&mut self) {
-        if self.tree.is_some() {
-            self.miss_train();
-            return self.finish(0);
+        if self.is_hot() {
+            self.leave_hot_paths_if_train();
+            self.finish_hot_path(0);
+        } else {
+            self.builder.ins().return_(&[]);
         }
-        self.b.ins().return_(&[]);
     }
 
-    /// Jumps to an instruction, which must have a block.
-    pub(super) fn jump(&mut self, t: u32) {
-        let block = self.hot_target(t).unwrap_or_else(|| {
-            self.clear(&self.zeros.to_store(&self.known.zero, t));
-            self.pass_on(t);
-            self.block(t)
-        });
-        self.b.ins().jump(block, NONE);
+    /// Jumps to the instruction at `target`.
+    pub(super) fn jump(&mut self, target: u32) {
+        if let Some(block) = self.hot_block_for(target) {
+            self.builder.ins().jump(block, NO_ARGS);
+            return;
+        }
+        self.store_zeros_for(target);
+        self.pass_knowledge_to(target);
+        let block = self.block_at(target);
+        self.builder.ins().jump(block, NO_ARGS);
     }
 
-    /// Jumps to an instruction if the condition is not 0, else continues in a following block.
-    pub(super) fn branch(&mut self, condition: Value, t: u32) {
-        let block = self.target(t);
-        self.leave_if(condition, block);
+    /// Jumps to the instruction at `target` if the condition is not 0, else continues in a new block.
+    pub(super) fn branch(&mut self, condition: Value, target: u32) {
+        let block = self.block_for_branch(target);
+        self.branch_to_block(condition, block);
     }
 
-    /// Jumps to a block if the condition is not 0, else continues in a following block.
-    pub(super) fn leave_if(&mut self, condition: Value, block: Block) {
-        let on = self.b.create_block();
-        self.b.ins().brif(condition, block, NONE, on, NONE);
-        self.b.switch_to_block(on);
+    /// Jumps to a block if the condition is not 0, else continues in a new block.
+    pub(super) fn branch_to_block(&mut self, condition: Value, block: Block) {
+        let not_taken = self.builder.create_block();
+        self.builder.ins().brif(condition, block, NO_ARGS, not_taken, NO_ARGS);
+        self.builder.switch_to_block(not_taken);
     }
 
-    /// The block through which this position jumps to an instruction.
-    pub(super) fn target(&mut self, t: u32) -> Block {
-        if let Some(block) = self.hot_target(t) {
+    /// The block through which the current position branches to `target`: the target's own, or an edge block.
+    pub(super) fn block_for_branch(&mut self, target: u32) -> Block {
+        if let Some(block) = self.hot_block_for(target) {
             return block;
         }
-        self.pass_on(t);
-        let slots = self.zeros.to_store(&self.known.zero, t);
-        if slots.is_empty() {
-            return self.block(t);
+        self.pass_knowledge_to(target);
+        let slots_to_clear = self.zeros.to_store(&self.known.zero, target);
+        if slots_to_clear.is_empty() {
+            return self.block_at(target);
         }
-        *self.edges.entry((t, slots)).or_insert_with(|| self.b.create_block())
+        *self.blocks.edges.entry(Edge { target, slots_to_clear }).or_insert_with(|| self.builder.create_block())
     }
 
-    /// Gives the facts of this position to an instruction that has no other predecessor.
-    fn pass_on(&mut self, t: u32) {
-        if self.ways[t as usize] == 1 {
-            self.inherited.insert(t, self.known.clone());
+    /// Stores the zeros that the code from `target` on expects in memory.
+    fn store_zeros_for(&mut self, target: u32) {
+        let slots = self.zeros.to_store(&self.known.zero, target);
+        self.clear_slots(&slots);
+    }
+
+    /// Lets `target` inherit what is known at the current position, if it has no other predecessor.
+    fn pass_knowledge_to(&mut self, target: u32) {
+        if self.blocks.predecessors[target as usize] == 1 {
+            self.blocks.inherited.insert(target, self.known.clone());
         }
     }
 
-    fn block(&mut self, t: u32) -> Block {
-        // Every target has a block. cranelift would reject an empty one, so it would never run.
-        self.blocks[t as usize].unwrap_or_else(|| self.b.create_block())
+    fn block_at(&mut self, pc: u32) -> Block {
+        // Every target has a block. If one did not, the new block would stay empty and fail cranelift's verifier.
+        self.blocks.starting_at[pc as usize].unwrap_or_else(|| self.builder.create_block())
     }
 
-    /// A separate, rarely executed block, for code that belongs to a single jump.
-    pub(super) fn cold(&mut self) -> Block {
-        let block = self.b.create_block();
-        self.b.set_cold_block(block);
+    /// A new block for rarely executed code, which cranelift places after the frequent code.
+    pub(super) fn cold_block(&mut self) -> Block {
+        let block = self.builder.create_block();
+        self.builder.set_cold_block(block);
         block
     }
 }

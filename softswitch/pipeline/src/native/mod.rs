@@ -1,20 +1,23 @@
-//! Just-in-time compilation of the program to machine code with cranelift.
+//! Just-in-time compilation of a program to machine code with cranelift. `compile`, `tiering` and `hot_paths` call it.
 //!
 //! Interpreting an instruction costs more than most instructions do, and the interpreter's lists (fields of a header,
 //! parts of a key, terms of a checksum) are constant after load. So the code is translated instruction by instruction:
-//! slots stay in memory, constants become immediates, a value just written is not read again, and loops over headers
-//! and keys are unrolled.
+//! slots (the 64-bit words that hold a packet's fields) stay in memory, constants become immediates, a value just
+//! written is not read again, and loops over headers and keys are unrolled.
+//!
+//! Three functions are generated:
+//! - the *general code* runs any packet from the parser to the end of egress;
+//! - the *deparser* writes the headers of such a packet;
+//! - the code of the *hot paths* does both, but only for the sequences of instructions that many packets take.
 //!
 //! ```text
-//!   Program::code ──flow──▶ blocks ─┬─ arith     numbers, moves, branches
-//!     values: slots as values       ├─ header    extraction, validity
-//!     zeros: fields that are 0      ├─ table     lookups, selects  ─┬─ cached: steps of the flow cache
-//!                                   ├─ externs   hashes, registers ─┘
-//!                                   ├─ checksum
-//!                                   ├─ stage     to ingress, to egress, to the deparser
-//!                                   └─ calls     everything else: the interpreter runs that one instruction
-//!   Program::deparse ──deparser──▶ a second function
-//!   hot paths ──hot──▶ a third one, by the same translations
+//!   Program::code ──flow──┬─▶ generator ─┬─ arith     numbers, moves, branches
+//!   hot paths ──────hot───┘      │       ├─ header    extraction, validity
+//!                                │       ├─ table     lookups, selects  ─┬─ cached: steps of the flow cache
+//!     values: slots as values ───┤       ├─ externs   hashes, registers ─┘
+//!     zeros: fields that are 0 ──┘       ├─ checksum
+//!                                        ├─ stage     to ingress, to egress, to the deparser
+//!   Program::deparse ──▶ deparser        └─ calls     everything else: the interpreter runs that one instruction
 //! ```
 //!
 //! The interpreter in `exec` defines the meaning of all instructions, and runs those without a translation. On a target
@@ -30,6 +33,7 @@ mod deparser;
 mod externs;
 mod fields;
 mod flow;
+mod generator;
 mod header;
 mod hot;
 mod module;
@@ -38,72 +42,86 @@ mod table;
 mod values;
 mod zeros;
 
-use super::hot_paths::Path;
-use super::machine_code::{CodeMemory, Emit, HotCode, MachineCode, RECEIVED, Run, RunHot};
-use super::program::Program;
-use crate::LOG_TARGET;
-use cranelift_module::{FuncId, ModuleError};
-use module::new_module;
+use cranelift_module::ModuleError;
 use parking_lot::Mutex;
+
+use self::generator::{Returns, define_packet_function};
+use self::module::new_module;
+use self::zeros::Zeros;
+use crate::LOG_TARGET;
+use crate::hot_paths::Path;
+use crate::machine_code::{CodeMemory, Emit, HotCode, MachineCode, Run, RunHot};
+use crate::program::Program;
 
 /// Maximum instructions of a program that is translated, because translation takes time in proportion. Larger ones are
 /// interpreted.
 const MAX_CODE: usize = 100_000;
 
 /// Translates a verified program. `None` if that fails; the reason is logged.
-pub(crate) fn machine_code(p: &Program) -> Option<MachineCode> {
-    if p.code.len() > MAX_CODE {
-        tracing::info!(target: LOG_TARGET, instructions = p.code.len(), "a program this large is interpreted, which is slower");
+pub(crate) fn machine_code(program: &Program) -> Option<MachineCode> {
+    let instructions = program.code.len();
+    if instructions > MAX_CODE {
+        tracing::info!(target: LOG_TARGET, instructions, "a program this large is interpreted, which is slower");
         return None;
     }
-    let made = translate(p);
-    made.inspect_err(|error| {
+
+    let result = translate_program(program);
+    if let Err(error) = &result {
         tracing::warn!(target: LOG_TARGET, %error, "the program cannot be compiled to machine code and is interpreted, which is slower");
-    })
-    .ok()
+    }
+    result.ok()
 }
 
 /// Translates hot paths of a program that has machine code. `None` if that fails; the reason is logged.
-pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
-    let made = new_module().and_then(|mut module| {
-        let zeros = zeros::Zeros::without_analysis(p);
-        let run = flow::define(p, &zeros, &mut module, true, |generator, out| generator.hot_paths(paths, out))?;
-        module.finalize_definitions()?;
-        // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
-        let run = unsafe { std::mem::transmute::<*const u8, RunHot>(module.get_finalized_function(run)) };
-        Ok(HotCode {
-            run,
-            paths: paths.into(),
-            header_bytes: p.max_header_bytes(),
-            _memory: CodeMemory(Mutex::new(Some(module))),
-        })
-    });
-    debug_assert!(made.is_ok(), "{made:?}");
-    made.inspect_err(
-        |error| tracing::warn!(target: LOG_TARGET, %error, "hot paths cannot be compiled, so packets are slower"),
-    )
-    .ok()
+pub(crate) fn hot_code(program: &Program, paths: &[Path]) -> Option<HotCode> {
+    let result = translate_hot_paths(program, paths);
+    debug_assert!(result.is_ok(), "{result:?}");
+    if let Err(error) = &result {
+        tracing::warn!(target: LOG_TARGET, %error, "hot paths cannot be compiled, so packets are slower");
+    }
+    result.ok()
 }
 
-fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
+fn translate_program(program: &Program) -> Result<MachineCode, ModuleError> {
     let mut module = new_module()?;
-    let zeros = zeros::Zeros::of(p);
-    let run = flow::define(p, &zeros, &mut module, false, |generator, from| generator.all(from))?;
-    let emit = deparser::emit(p, &mut module)?;
+    let zeros = Zeros::of(program);
+    let run = define_packet_function(program, &zeros, &mut module, Returns::Nothing, |generator, start_at| {
+        generator.translate_general_code(start_at)
+    })?;
+    let emit = deparser::define_deparser(program, &mut module)?;
     module.finalize_definitions()?;
-    let address = |id: FuncId| module.get_finalized_function(id);
-    let (run, emit) = (address(run), address(emit));
-    // SAFETY: both functions were compiled with these parameters and results, for this system's calling convention.
-    let (run, emit) =
-        unsafe { (std::mem::transmute::<*const u8, Run>(run), std::mem::transmute::<*const u8, Emit>(emit)) };
-    let varbits = p.deparse.iter().any(|h| p.headers[*h].varbit.is_some());
-    let emit = (!varbits).then_some(emit);
+
+    // SAFETY: the function was compiled with these parameters, for this system's calling convention.
+    let run = unsafe { std::mem::transmute::<*const u8, Run>(module.get_finalized_function(run)) };
+    // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
+    let emit = unsafe { std::mem::transmute::<*const u8, Emit>(module.get_finalized_function(emit)) };
+
+    // The generated deparser writes headers of a fixed length only.
+    let emits_varbit = program.deparse.iter().any(|header| program.headers[*header].varbit.is_some());
     Ok(MachineCode {
         run,
-        emit,
-        header_bytes: p.max_header_bytes(),
-        entries: p.entries(),
+        emit: if emits_varbit { None } else { Some(emit) },
+        header_bytes: program.max_header_bytes(),
+        entries: program.entry_points(),
         lazy_slots: zeros.lazy_slots,
+        _memory: CodeMemory(Mutex::new(Some(module))),
+    })
+}
+
+fn translate_hot_paths(program: &Program, paths: &[Path]) -> Result<HotCode, ModuleError> {
+    let mut module = new_module()?;
+    let zeros = Zeros::without_analysis(program);
+    let run = define_packet_function(program, &zeros, &mut module, Returns::Word, |generator, out| {
+        generator.translate_hot_paths(paths, out)
+    })?;
+    module.finalize_definitions()?;
+
+    // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
+    let run = unsafe { std::mem::transmute::<*const u8, RunHot>(module.get_finalized_function(run)) };
+    Ok(HotCode {
+        run,
+        paths: paths.into(),
+        header_bytes: program.max_header_bytes(),
         _memory: CodeMemory(Mutex::new(Some(module))),
     })
 }

@@ -1,81 +1,110 @@
-//! Translation of the transitions between parser, ingress, egress and deparser.
+//! Translation of the transitions between the stages of v1model, for [`Generator::translate`].
+//!
+//! ```text
+//!   parser ─ ToIngress ─▶ ingress ─ ToEgress ─▶ egress ─ Leave ─▶ deparser
+//! ```
+//!
+//! The transitions write the standard metadata for the next stage. `ToEgress` and `Leave` also drop a packet whose
+//! `egress_spec` is the drop port. A packet with flags, such as one that has failed an assertion, needs more than that,
+//! so the interpreter runs these two instructions for it.
 
-use super::super::exec::Verdict;
-use super::super::ops::Op;
-use super::fields;
-use super::flow::{Gen, NONE};
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
 
-impl Gen<'_, '_> {
-    /// Translates the instruction and returns true, or returns `None` if it is of another group.
-    pub(super) fn stage(&mut self, op: &Op) -> Option<bool> {
-        let (p, std) = (self.p, &self.p.std);
-        match *op {
-            Op::ToIngress => {
-                let (error, checksum, zero) = (self.get(p.error_slot), self.get(p.checksum_slot), self.number(0));
-                self.set_field(std.parser_error, error);
-                self.set_field(std.checksum_error, checksum);
-                self.set(p.exit_slot, zero);
-            }
-            Op::ToEgress => self.unless_flagged(op, |g, port| {
-                let number = g.b.ins().ireduce(types::I16, port);
-                g.set_machine(fields::PORT, number);
-                if let Some(priority) = std.priority {
-                    let priority = g.get(priority.slot);
-                    let priority = g.b.ins().ireduce(types::I8, priority);
-                    g.set_machine(fields::PRIORITY, priority);
-                }
-                let (length, now) = (g.machine(types::I64, fields::LENGTH), g.machine(types::I64, fields::NOW_US));
-                // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
-                let (spec, zero) = (g.number(u64::from(p.target.drop_port) + 1), g.number(0));
-                g.set_field(std.egress_port, port);
-                g.set_field(std.egress_spec, spec);
-                g.set_field(std.packet_length, length);
-                g.set_field(std.enq_timestamp, now);
-                g.set(p.exit_slot, zero);
-            })?,
-            Op::Leave => self.unless_flagged(op, |g, _| {
-                let sent = g.b.ins().iconst(types::I8, Verdict::Sent as i64);
-                g.set_machine(fields::VERDICT, sent);
-            })?,
-            _ => return None,
+use super::fields;
+use super::generator::Generator;
+use super::module::NO_ARGS;
+use crate::exec::Verdict;
+use crate::layout::Field;
+use crate::ops::Op;
+
+impl Generator<'_, '_> {
+    /// Translates a transition. Returns false for any other instruction.
+    pub(super) fn try_stage(&mut self, op: &Op) -> bool {
+        match (op, self.program.std.egress_spec) {
+            (Op::ToIngress, _) => self.enter_ingress(),
+            // A packet with flags takes no hot path.
+            (Op::ToEgress | Op::Leave, Some(egress_spec)) if self.is_hot() => self.drop_or_pass(op, egress_spec),
+            (Op::ToEgress | Op::Leave, Some(egress_spec)) => self.drop_or_pass_unless_flagged(op, egress_spec),
+            _ => return false,
         }
-        Some(true)
+        true
     }
 
-    /// Drops a packet for the drop port, and generates `ordinary` with the `egress_spec` of any other. The interpreter
-    /// runs the instruction for a packet with slow-path flags, which takes no hot path.
-    fn unless_flagged(&mut self, op: &Op, ordinary: impl FnOnce(&mut Self, Value)) -> Option<()> {
-        let spec = self.p.std.egress_spec?;
-        let translate = |g: &mut Self| {
-            let port = g.get(spec.slot);
-            if g.constant(port).is_none_or(|port| port == u64::from(g.p.target.drop_port)) {
-                let is_dropped = g.b.ins().icmp_imm_u(IntCC::Equal, port, i64::from(g.p.target.drop_port));
-                g.stop_if(is_dropped);
-            }
-            ordinary(g, port);
-        };
-        if self.tree.is_some() {
-            translate(self);
-            return Some(());
+    /// Shows the errors of the parser and of the checksums to the program.
+    fn enter_ingress(&mut self) {
+        let program = self.program;
+        let parser_error = self.read_slot(program.error_slot);
+        let checksum_error = self.read_slot(program.checksum_slot);
+        let zero = self.constant(0);
+        self.write_metadata(program.std.parser_error, parser_error);
+        self.write_metadata(program.std.checksum_error, checksum_error);
+        self.write_slot(program.exit_slot, zero);
+    }
+
+    /// Generates [`drop_or_pass`](Self::drop_or_pass) for packets without flags, and a call of the interpreter for the
+    /// others.
+    fn drop_or_pass_unless_flagged(&mut self, op: &Op, egress_spec: Field) {
+        let flagged = self.cold_block();
+        let done = self.builder.create_block();
+        let flags = self.load_machine(types::I8, fields::FLAGS);
+        self.branch_to_block(flags, flagged);
+        let known_on_both_sides = self.known.clone();
+
+        self.drop_or_pass(op, egress_spec);
+        self.builder.ins().jump(done, NO_ARGS);
+
+        self.builder.switch_to_block(flagged);
+        let next_pc = self.call_interpreter();
+        self.stop_if_packet_ended(next_pc);
+        self.builder.ins().jump(done, NO_ARGS);
+
+        self.builder.switch_to_block(done);
+        self.known = known_on_both_sides;
+        self.forget_values_after_call();
+        self.forget_results(op);
+    }
+
+    /// Translates `ToEgress` or `Leave` for a packet without flags.
+    fn drop_or_pass(&mut self, op: &Op, egress_spec: Field) {
+        let drop_port = self.program.target.drop_port;
+        let port = self.read_slot(egress_spec.slot);
+        let may_be_dropped = self.as_constant(port).is_none_or(|port| port == u64::from(drop_port));
+        if may_be_dropped {
+            let is_dropped = self.builder.ins().icmp_imm_u(IntCC::Equal, port, i64::from(drop_port));
+            self.stop_if(is_dropped);
         }
-        let (flagged, done) = (self.cold(), self.b.create_block());
-        let flags = self.machine(types::I8, fields::FLAGS);
-        self.leave_if(flags, flagged);
-        let before = self.known.clone();
-        translate(self);
-        self.b.ins().jump(done, NONE);
 
-        self.b.switch_to_block(flagged);
-        let next = self.call_step();
-        self.unless_stopped(next);
-        self.b.ins().jump(done, NONE);
+        if *op == Op::ToEgress {
+            self.enter_egress(port);
+        } else {
+            let sent = self.builder.ins().iconst(types::I8, Verdict::Sent as i64);
+            self.store_machine(fields::VERDICT, sent);
+        }
+    }
 
-        self.b.switch_to_block(done);
-        self.known = before;
-        self.after_call();
-        self.forget(op);
-        Some(())
+    /// Tells the switch where the packet leaves, and writes the metadata that egress starts with.
+    fn enter_egress(&mut self, port: Value) {
+        let program = self.program;
+        let port_number = self.builder.ins().ireduce(types::I16, port);
+        self.store_machine(fields::PORT, port_number);
+        if let Some(priority) = program.std.priority {
+            let priority = self.read_slot(priority.slot);
+            let priority = self.builder.ins().ireduce(types::I8, priority);
+            self.store_machine(fields::PRIORITY, priority);
+        }
+
+        let length = self.load_machine(types::I64, fields::LENGTH);
+        let now = self.load_machine(types::I64, fields::NOW_US);
+        // BMv2 resets `egress_spec` to the drop port + 1, which wraps to 0 in nine bits.
+        let egress_spec = self.constant(u64::from(program.target.drop_port) + 1);
+        let zero = self.constant(0);
+
+        self.write_metadata(program.std.egress_port, port);
+        self.write_metadata(program.std.egress_spec, egress_spec);
+        self.write_metadata(program.std.packet_length, length);
+        self.write_metadata(program.std.enq_timestamp, now);
+        // An `exit` in ingress does not end egress.
+        self.write_slot(program.exit_slot, zero);
     }
 }

@@ -1,150 +1,193 @@
-//! Translation of table lookups and selects.
+//! Translation of table lookups and of the parser's selects, for [`Generator::translate`]. Both end in a jump to one of
+//! several targets.
+//!
+//! ```text
+//!   lookup, from the flow cache if possible ─▶ which action? ─▶ copy its arguments ─▶ its code after a hit or a miss
+//! ```
 
-use super::super::ops::{ActionTargets, Op, TableAction};
-use super::super::steps::{EntryState, Step};
-use super::flow::{Gen, NONE};
-use super::hot::Effect;
-use super::{calls, fields};
 use cranelift_codegen::ir::condcodes::IntCC;
-use cranelift_codegen::ir::{InstBuilder, JumpTableData, Value, types};
+use cranelift_codegen::ir::{Block, InstBuilder, JumpTableData, Value, types};
+
+use super::generator::Generator;
+use super::hot::Effect;
+use super::module::NO_ARGS;
+use super::{calls, fields};
+use crate::ops::{ActionTargets, NarrowSelect, Op, TableAction};
+use crate::steps::{EntryState, Step};
 
 /// Maximum actions for which comparisons are generated instead of a jump table.
-const FEW: usize = 6;
+const MAX_COMPARED_ACTIONS: usize = 6;
 
-impl Gen<'_, '_> {
-    /// Translates the instruction, or returns `None` if it is of another group. None of them continues with the next
-    /// one.
-    pub(super) fn table(&mut self, op: &Op) -> Option<bool> {
+/// The result of a table lookup.
+#[derive(Clone, Copy)]
+struct Lookup {
+    /// The address of the action's arguments.
+    args: Value,
+    /// Twice the index of the table's action, plus 1 for a hit. An index beyond the table's actions means no action.
+    outcome: Value,
+}
+
+impl Generator<'_, '_> {
+    /// Translates a table lookup, or a select with a key of at most 64 bits. Returns false for any other instruction.
+    pub(super) fn try_table(&mut self, op: &Op) -> bool {
+        let program = self.program;
         match *op {
-            Op::Apply { t, ways } | Op::ApplyVia { t, ways } => self.apply(op, t, ways),
-            Op::Select { ix } if self.p.selects[ix as usize].narrow.is_some() => self.select(ix),
-            _ => return None,
+            Op::Apply { t: table, ways: targets } | Op::ApplyVia { t: table, ways: targets } => {
+                self.apply_table(op, table, &program.action_targets[targets as usize]);
+            }
+            Op::Select { ix } => {
+                let select = &program.selects[ix as usize];
+                let Some(narrow) = &select.narrow else { return false };
+                self.select(narrow, select.default);
+            }
+            _ => return false,
         }
-        Some(false)
+        true
     }
 
-    fn select(&mut self, ix: u32) {
-        let p = self.p;
-        let select = &p.selects[ix as usize];
-        let Some(narrow) = &select.narrow else { return };
-        let mut key: Option<Value> = None;
-        for (slot, mask, shift) in &narrow.parts {
-            let v = self.get(*slot);
-            let v = if *mask == u64::MAX { v } else { self.b.ins().band_imm_u(v, *mask as i64) };
-            let v = self.shift_left(v, *shift);
+    fn select(&mut self, select: &NarrowSelect, default: u32) {
+        let mut key = None;
+        for &(slot, mask, shift) in &select.parts {
+            let part = self.read_slot(slot);
+            let part = self.mask(part, mask);
+            let part = self.shift_left(part, shift);
             key = Some(match key {
-                Some(k) => self.b.ins().bor(k, v),
-                None => v,
+                Some(earlier_parts) => self.builder.ins().bor(earlier_parts, part),
+                None => part,
             });
         }
-        let key = match key {
-            Some(k) => k,
-            None => self.number(0),
-        };
-        for (value, mask, t) in &narrow.cases {
-            let masked = if *mask == u64::MAX { key } else { self.b.ins().band_imm_u(key, *mask as i64) };
-            let value = self.number(*value);
-            let is = self.b.ins().icmp(IntCC::Equal, masked, value);
-            self.branch(is, *t);
+        let key = key.unwrap_or_else(|| self.constant(0));
+
+        for &(value, mask, target) in &select.cases {
+            let masked_key = self.mask(key, mask);
+            let value = self.constant(value);
+            let matches = self.builder.ins().icmp(IntCC::Equal, masked_key, value);
+            self.branch(matches, target);
         }
-        self.jump(select.default);
+        self.jump(default);
     }
 
-    fn apply(&mut self, op: &Op, t: u16, ways: u32) {
-        let (args, found) = match self.p.steps.table(usize::from(t)) {
-            Some(step) => self.cached_lookup(t, step),
+    fn apply_table(&mut self, op: &Op, table: u16, targets: &ActionTargets) {
+        let lookup = match self.program.steps.table(usize::from(table)) {
+            Some(step) => self.cached_lookup(table, step),
             None => {
                 self.store_operands();
-                self.call_lookup(calls::find, t).into()
+                let [args, outcome] = self.call_find(table);
+                Lookup { args, outcome }
             }
         };
-        self.forget(op);
-        let ways = &self.p.action_targets[ways as usize];
-        if self.tree.is_some() {
-            self.enter_hot_action(t, ways, args, found);
+        self.forget_results(op);
+
+        let actions = &self.program.table_rt[usize::from(table)].actions;
+        if self.is_hot() {
+            self.choose_hot_action(actions, targets, lookup);
         } else {
-            self.enter_action(t, ways, args, found);
+            self.choose_action(actions, targets, lookup);
         }
     }
 
-    /// Generates a lookup through the flow cache. Returns the address of the arguments, and action and hit.
-    fn cached_lookup(&mut self, t: u16, step: &Step) -> (Value, Value) {
-        let stamps = self.machine(types::I64, fields::STAMPS);
-        let stamp = self.word(stamps, t.into());
-        let (address, found) = self.cached(step, stamp, calls::record_lookup, t);
+    /// Generates a lookup through the flow cache. `step` is the layout of its cached result.
+    fn cached_lookup(&mut self, table: u16, step: &Step) -> Lookup {
+        // The stamp changes with each write of the table, which makes its cached results stale.
+        let stamps = self.load_machine(types::I64, fields::STAMPS);
+        let stamp = self.load_word(stamps, table.into());
+        let current = self.cached_step(step, stamp, calls::record_lookup, table);
+
+        // A cached hit still has to update the entry's counter, meter and idle timer.
         if step.state != EntryState::None {
-            let (state, condition) = (self.word(address, step.state_at()), self.b.ins().band_imm_u(found, 1));
-            self.effect(match step.state {
+            let state = self.load_word(current.address, step.state_at());
+            let is_hit = self.builder.ins().band_imm_u(current.outcome, 1);
+            let effect = match step.state {
                 EntryState::Counter => Effect::DirectCounter(state),
-                _ => Effect::Hit { table: t, cell: state, condition },
-            });
+                _ => Effect::Hit { table, cell: state, is_hit },
+            };
+            self.perform_or_defer(effect);
         }
-        (self.b.ins().iadd_imm_u(address, 8 * step.result_at() as i64), found)
+
+        let args = self.builder.ins().iadd_imm_u(current.address, 8 * step.result_at() as i64);
+        Lookup { args, outcome: current.outcome }
     }
 
-    /// Generates the jump to the code of an action, with its arguments. `found` is twice its index, plus 1 for a hit.
-    fn enter_action(&mut self, t: u16, ways: &ActionTargets, args: Value, found: Value) {
-        let rt = &self.p.table_rt[usize::from(t)];
-        let action = self.b.ins().ushr_imm_u(found, 1);
-        // One block for each action, which then separates hits from misses.
-        let blocks: Vec<_> = ways.actions.iter().map(|_| self.b.create_block()).collect();
-        let none = self.target(ways.none);
-        if blocks.len() <= FEW {
-            for (n, block) in blocks.iter().enumerate() {
-                let is = self.b.ins().icmp_imm_u(IntCC::Equal, action, n as i64);
-                self.leave_if(is, *block);
-            }
-            self.b.ins().jump(none, NONE);
+    /// Generates the jump to the action that the lookup has found.
+    fn choose_action(&mut self, actions: &[TableAction], targets: &ActionTargets, lookup: Lookup) {
+        let action_index = self.builder.ins().ushr_imm_u(lookup.outcome, 1);
+        let action_blocks: Vec<Block> = targets.actions.iter().map(|_| self.builder.create_block()).collect();
+        let no_action = self.block_for_branch(targets.none);
+        if action_blocks.len() <= MAX_COMPARED_ACTIONS {
+            self.jump_by_comparisons(action_index, &action_blocks, no_action);
         } else {
-            // "No action" is the largest number, and must not wrap when it is truncated to 32 bits.
-            let (few, most) = (self.b.create_block(), blocks.len() as i64);
-            let beyond = self.b.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, action, most);
-            self.b.ins().brif(beyond, none, NONE, few, NONE);
-            self.b.switch_to_block(few);
-            let number = self.b.ins().ireduce(types::I32, action);
-            let default = self.b.func.dfg.block_call(blocks[0], NONE);
-            let all: Vec<_> = blocks.iter().map(|b| self.b.func.dfg.block_call(*b, NONE)).collect();
-            let table = self.b.create_jump_table(JumpTableData::new(default, &all));
-            self.b.ins().br_table(number, table);
+            self.jump_by_table(action_index, &action_blocks, no_action);
         }
-        let known = self.known.clone();
-        for ((block, targets), action) in blocks.into_iter().zip(&ways.actions).zip(&rt.actions) {
-            self.b.switch_to_block(block);
-            self.known.clone_from(&known);
-            self.begin_action(action, *targets, args, found);
+
+        let known_after_lookup = self.known.clone();
+        for ((block, action), &(on_hit, on_miss)) in action_blocks.into_iter().zip(actions).zip(&targets.actions) {
+            self.builder.switch_to_block(block);
+            self.known.clone_from(&known_after_lookup);
+            self.enter_action(action, lookup, on_hit, on_miss);
         }
     }
 
-    /// As [`enter_action`](Self::enter_action), with comparisons for the actions of hot paths only.
-    fn enter_hot_action(&mut self, t: u16, ways: &ActionTargets, args: Value, found: Value) {
-        let is_hot = |g: &Self, t: u32| g.tree.as_ref().is_some_and(|tree| tree.leads_to(t));
-        let (number, known) = (self.b.ins().ushr_imm_u(found, 1), self.known.clone());
-        for (n, (targets, action)) in ways.actions.iter().zip(&self.p.table_rt[usize::from(t)].actions).enumerate() {
-            if is_hot(self, targets.0) || is_hot(self, targets.1) {
-                let (is_other, other) =
-                    (self.b.ins().icmp_imm_u(IntCC::NotEqual, number, n as i64), self.b.create_block());
-                self.leave_if(is_other, other);
-                self.begin_action(action, *targets, args, found);
-                self.b.switch_to_block(other);
-                self.known.clone_from(&known);
+    /// Jumps to `blocks[index]`, or to `otherwise` if there is no such block.
+    fn jump_by_comparisons(&mut self, index: Value, blocks: &[Block], otherwise: Block) {
+        for (candidate, block) in blocks.iter().enumerate() {
+            let is_chosen = self.builder.ins().icmp_imm_u(IntCC::Equal, index, candidate as i64);
+            self.branch_to_block(is_chosen, *block);
+        }
+        self.builder.ins().jump(otherwise, NO_ARGS);
+    }
+
+    /// As [`jump_by_comparisons`](Self::jump_by_comparisons), with a jump table.
+    fn jump_by_table(&mut self, index: Value, blocks: &[Block], otherwise: Block) {
+        // A jump table takes 32 bits. The index for "no action" may have more, so the bounds are checked before.
+        let in_bounds = self.builder.create_block();
+        let is_beyond = self.builder.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, index, blocks.len() as i64);
+        self.builder.ins().brif(is_beyond, otherwise, NO_ARGS, in_bounds, NO_ARGS);
+
+        self.builder.switch_to_block(in_bounds);
+        let index = self.builder.ins().ireduce(types::I32, index);
+        let unused_default = self.builder.func.dfg.block_call(blocks[0], NO_ARGS);
+        let entries: Vec<_> = blocks.iter().map(|block| self.builder.func.dfg.block_call(*block, NO_ARGS)).collect();
+        let jump_table = self.builder.create_jump_table(JumpTableData::new(unused_default, &entries));
+        self.builder.ins().br_table(index, jump_table);
+    }
+
+    /// As [`choose_action`](Self::choose_action), but only for the actions that a hot path (one that many packets take)
+    /// continues with. A packet with any other action leaves the hot paths.
+    fn choose_hot_action(&mut self, actions: &[TableAction], targets: &ActionTargets, lookup: Lookup) {
+        let action_index = self.builder.ins().ushr_imm_u(lookup.outcome, 1);
+        let known_after_lookup = self.known.clone();
+
+        for (candidate, (action, &(on_hit, on_miss))) in actions.iter().zip(&targets.actions).enumerate() {
+            if !self.hot_path_continues_at(on_hit) && !self.hot_path_continues_at(on_miss) {
+                continue;
             }
+            let is_other = self.builder.ins().icmp_imm_u(IntCC::NotEqual, action_index, candidate as i64);
+            let next_candidate = self.builder.create_block();
+            self.branch_to_block(is_other, next_candidate);
+            self.enter_action(action, lookup, on_hit, on_miss);
+
+            self.builder.switch_to_block(next_candidate);
+            self.known.clone_from(&known_after_lookup);
         }
-        if is_hot(self, ways.none) {
-            let is_none = self.b.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, number, ways.actions.len() as i64);
-            self.branch(is_none, ways.none);
+
+        if self.hot_path_continues_at(targets.none) {
+            let count = targets.actions.len() as i64;
+            let has_no_action = self.builder.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, action_index, count);
+            self.branch(has_no_action, targets.none);
         }
-        self.miss();
+        self.leave_hot_paths();
     }
 
-    /// Loads the arguments of an action, and jumps to its code after a hit or after a miss.
-    fn begin_action(&mut self, action: &TableAction, (on_hit, on_miss): (u32, u32), args: Value, found: Value) {
-        for n in 0..action.param_words {
-            let v = self.word(args, n.into());
-            self.set(action.param_base + n, v);
+    /// Copies the arguments into the slots of the action's parameters, and jumps to the action's code.
+    fn enter_action(&mut self, action: &TableAction, lookup: Lookup, on_hit: u32, on_miss: u32) {
+        for index in 0..action.param_words {
+            let argument = self.load_word(lookup.args, index.into());
+            self.write_slot(action.param_base + index, argument);
         }
+
         if on_hit != on_miss {
-            let hit = self.b.ins().band_imm_u(found, 1);
-            self.branch(hit, on_hit);
+            let is_hit = self.builder.ins().band_imm_u(lookup.outcome, 1);
+            self.branch(is_hit, on_hit);
         }
         self.jump(on_miss);
     }

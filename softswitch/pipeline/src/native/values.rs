@@ -1,209 +1,295 @@
-//! Values of slots during translation: constants, values of this path, and fields that are still 0.
+//! Reads and writes of slots, the 64-bit words that hold a packet's fields. All translations use these methods.
+//!
+//! The generator avoids a load if it knows the slot's value. It looks in this order:
+//!
+//! ```text
+//!   a constant of the program ─▶ still 0 (`Known::zero`) ─▶ read or written before (`Known::values`) ─▶ memory
+//! ```
+//!
+//! The general code, which runs any packet, stores each write at once. The code of hot paths, which runs only frequent
+//! paths and has no joins, stores nothing until it calls Rust code that reads the slot.
 
-use super::super::effects::Access;
-use super::super::layout::{Field, Slot};
-use super::super::liveness::SlotSet;
-use super::super::ops::Op;
-use super::fields;
-use super::flow::{Gen, bytes, frame_bytes, own_memory};
-use super::hot::Effect;
-use cranelift_codegen::ir::{InstBuilder, InstructionData, Opcode, Type, Value, types};
 use std::collections::HashMap;
 
-/// The facts at a position of the generated code.
+use cranelift_codegen::ir::{InstBuilder, InstructionData, Opcode, Type, Value, types};
+
+use super::fields;
+use super::generator::Generator;
+use super::header::BitRange;
+use super::hot::Effect;
+use super::module::{aligned_access, movable_frame_read, unaligned_access};
+use crate::effects::Access;
+use crate::layout::{Field, Slot};
+use crate::liveness::SlotSet;
+use crate::ops::Op;
+
+/// What the generator knows at a position of the generated code.
 #[derive(Clone, Default)]
 pub(super) struct Known {
     /// Values of slots that need not be loaded. On hot paths they are not in memory.
     pub values: HashMap<Slot, Value>,
     /// The number of parsed bytes.
-    pub parsed: Option<Value>,
+    pub parsed_bytes: Option<Value>,
     /// Slots that are 0, although their memory may have any value; see [`zeros`](super::zeros).
     pub zero: SlotSet,
     /// Whether the packet has locked the shared registers.
-    pub has_turn: bool,
-    /// On hot paths: the value, the bit position in the frame and the width of each extracted slot.
-    pub extracted: HashMap<Slot, (Value, u32, u32)>,
-    /// On hot paths: the effects for the end of the path.
+    pub has_register_lock: bool,
+    /// On hot paths: the slots that were extracted from the frame.
+    pub extracted: HashMap<Slot, Extracted>,
+    /// On hot paths: the effects that wait for the end of the path.
     pub effects: Vec<Effect>,
 }
 
-impl Gen<'_, '_> {
+/// The value that the parser has given a slot, and the bits of the frame that it came from.
+#[derive(Clone, Copy)]
+pub(super) struct Extracted {
+    pub value: Value,
+    pub source: BitRange,
+}
+
+/// The offset of a slot in bytes from the first slot.
+pub(super) fn slot_offset(slot: Slot) -> i32 {
+    i32::from(slot) * 8
+}
+
+impl Generator<'_, '_> {
     /// The value of a slot.
-    pub(super) fn get(&mut self, s: Slot) -> Value {
-        if let Some(v) = self.consts.get(&s) {
-            return self.number(*v);
+    pub(super) fn read_slot(&mut self, slot: Slot) -> Value {
+        if let Some(number) = self.constants.get(&slot) {
+            return self.constant(*number);
         }
-        if self.known.zero.contains(s) {
-            return self.number(0);
+        if self.known.zero.contains(slot) {
+            return self.constant(0);
         }
-        if let Some(v) = self.known.values.get(&s) {
-            return *v;
+        if let Some(value) = self.known.values.get(&slot) {
+            return *value;
         }
-        let v = self.b.ins().load(types::I64, own_memory(), self.slots, i32::from(s) * 8);
-        self.known.values.insert(s, v);
-        v
+        let value = self.builder.ins().load(types::I64, aligned_access(), self.slots, slot_offset(slot));
+        self.known.values.insert(slot, value);
+        value
     }
 
-    /// The value of a slot, if it is a constant.
-    pub(super) fn constant_in(&self, s: Slot) -> Option<u64> {
-        let zero = self.known.zero.contains(s).then_some(0);
-        self.consts.get(&s).copied().or(zero).or_else(|| self.constant(*self.known.values.get(&s)?))
+    /// Gives a slot a new value.
+    pub(super) fn write_slot(&mut self, slot: Slot, value: Value) {
+        if !self.is_hot() {
+            self.store_slot(slot, value);
+        }
+        self.known.values.insert(slot, value);
+        self.known.zero.remove(slot);
     }
 
-    pub(super) fn constant(&self, v: Value) -> Option<u64> {
-        let values = &self.b.func.dfg;
-        match values.insts[values.value_def(v).inst()?] {
+    fn store_slot(&mut self, slot: Slot, value: Value) {
+        self.builder.ins().store(aligned_access(), value, self.slots, slot_offset(slot));
+    }
+
+    /// Writes a standard metadata field, truncated to its width, if the program has it and may read it later.
+    pub(super) fn write_metadata(&mut self, field: Option<Field>, value: Value) {
+        let Some(field) = field else { return };
+        let is_live = self.is_hot() || self.live_after().contains(field.slot);
+        // The liveness analysis covers neither the slots from `lazy_slots` on, nor the deparser's reads of headers.
+        let is_unanalysed = usize::from(field.slot) >= self.zeros.lazy_slots || field.valid.is_some();
+        if is_live || is_unanalysed {
+            let value = self.truncate(value, field.width as u8);
+            self.write_slot(field.slot, value);
+        }
+    }
+
+    /// The number in a slot, if it is known during translation.
+    pub(super) fn constant_in(&self, slot: Slot) -> Option<u64> {
+        if let Some(number) = self.constants.get(&slot) {
+            return Some(*number);
+        }
+        if self.known.zero.contains(slot) {
+            return Some(0);
+        }
+        self.as_constant(*self.known.values.get(&slot)?)
+    }
+
+    /// The number of a value, if the value is a constant.
+    pub(super) fn as_constant(&self, value: Value) -> Option<u64> {
+        let graph = &self.builder.func.dfg;
+        let definition = graph.value_def(value).inst()?;
+        match graph.insts[definition] {
             InstructionData::UnaryImm { opcode: Opcode::Iconst, imm } => Some(imm.bits() as u64),
             _ => None,
         }
     }
 
-    /// A sum, which is a constant if `v` is.
-    pub(super) fn plus(&mut self, v: Value, n: u32) -> Value {
-        match self.constant(v) {
-            Some(v) => self.number(v.wrapping_add(n.into())),
-            None => self.b.ins().iadd_imm_u(v, i64::from(n)),
-        }
-    }
-
-    /// Loads slots again after a call in general code, because that is cheaper than saving their values around it.
-    pub(super) fn after_call(&mut self) {
-        if self.tree.is_none() {
+    /// Makes the general code load slots again after a call, which is cheaper than saving their values around it.
+    pub(super) fn forget_values_after_call(&mut self) {
+        if !self.is_hot() {
             self.known.values.clear();
         }
     }
 
-    pub(super) fn set(&mut self, s: Slot, v: Value) {
-        if self.tree.is_none() {
-            self.b.ins().store(own_memory(), v, self.slots, i32::from(s) * 8);
+    /// Forgets what is known about the slots that an instruction may have changed in memory.
+    pub(super) fn forget_results(&mut self, op: &Op) {
+        // No instruction that a hot path leaves to Rust code parses bytes.
+        if !self.is_hot() {
+            self.known.parsed_bytes = None;
         }
-        self.known.values.insert(s, v);
-        self.known.zero.remove(s);
+        self.program.for_each_write(op, &mut |slot| {
+            self.known.values.remove(&slot);
+            self.known.zero.remove(slot);
+        });
     }
 
-    /// Writes a standard metadata field, truncated to its width, if the program has it and reads it later.
-    pub(super) fn set_field(&mut self, f: Option<Field>, v: Value) {
-        let Some(f) = f else { return };
-        let is_read = self.tree.is_some() || self.zeros.live.after(self.p, self.pc as usize).contains(f.slot);
-        if is_read || usize::from(f.slot) >= self.zeros.lazy_slots || f.valid.is_some() {
-            let v = self.cut(v, f.width as u8);
-            self.set(f.slot, v);
-        }
-    }
-
-    /// Stores 0 in slots, which are in ascending order.
-    pub(super) fn clear(&mut self, slots: &[Slot]) {
-        for run in slots.chunk_by(|a, b| a + 1 == *b) {
-            for pair in run.chunks(2) {
-                let zero = self.number(0);
-                let zero = if pair.len() == 2 { self.b.ins().splat(types::I64X2, zero) } else { zero };
-                self.b.ins().store(bytes(), zero, self.slots, i32::from(pair[0]) * 8);
+    /// Stores 0 in slots, which are in ascending order. Two adjacent slots share one 128-bit store.
+    pub(super) fn clear_slots(&mut self, slots: &[Slot]) {
+        for adjacent in slots.chunk_by(|slot, next| slot + 1 == *next) {
+            for pair in adjacent.chunks(2) {
+                let mut zero = self.constant(0);
+                if pair.len() == 2 {
+                    zero = self.builder.ins().splat(types::I64X2, zero);
+                }
+                self.builder.ins().store(unaligned_access(), zero, self.slots, slot_offset(pair[0]));
             }
         }
     }
 
-    /// Stores the zeros of the slots that the instruction may leave unwritten, if they are read later.
+    /// Stores the zeros of the slots that the instruction may or may not write, because later code reads them from
+    /// memory in both cases.
     pub(super) fn clear_optional_results(&mut self, op: &Op) {
-        let mut slots = self.accessed(op, Access::MayWrite);
-        let mut needed = self.zeros.live.after(self.p, self.pc as usize);
-        needed.insert_all(self.zeros.live.before(self.pc));
+        let mut slots = self.lazy_slots_with_access(op, Access::MayWrite);
         slots.retain_all(&self.known.zero);
         self.known.zero.remove_all(&slots);
-        slots.retain_all(&needed);
-        self.clear(&slots.iter().collect::<Vec<_>>());
+
+        let mut live = self.live_after();
+        live.insert_all(self.zeros.live.before(self.pc));
+        slots.retain_all(&live);
+        self.clear_slots(&slots.to_vec());
     }
 
-    /// Stores the slots that Rust code reads for this instruction, if they are not in memory. The instruction must not
-    /// have written a slot yet.
+    /// Stores the slots that Rust code reads for the current instruction, if they are not in memory. The instruction
+    /// must not have written a slot yet.
     pub(super) fn store_operands(&mut self) {
-        let op = &self.p.code[self.pc as usize];
-        if self.tree.is_some() {
-            let mut slots = Vec::new();
-            self.p.for_each_access(op, &mut |s, access| slots.extend((access != Access::Write).then_some(s)));
-            for s in slots {
-                let zero = self.known.zero.contains(s).then(|| self.number(0));
-                if let Some(v) = zero.or_else(|| self.known.values.get(&s).copied()) {
-                    self.b.ins().store(own_memory(), v, self.slots, i32::from(s) * 8);
-                }
-            }
-            let parsed = self.parsed();
-            return self.set_machine(fields::PARSED, parsed);
+        let op = &self.program.code[self.pc as usize];
+        if self.is_hot() {
+            self.store_hot_operands(op);
+            return;
         }
-        let mut slots = self.accessed(op, Access::Read);
+
+        // The general code has all values in memory, except for zeros.
+        let mut slots = self.lazy_slots_with_access(op, Access::Read);
         // These instructions may copy all slots, for a packet that continues later.
         if matches!(op, Op::ToEgress | Op::Multicast { .. } | Op::Cloned { .. } | Op::CloneEgress { .. }) {
-            slots.insert_all(&self.zeros.live.after(self.p, self.pc as usize));
+            slots.insert_all(&self.live_after());
         }
         slots.retain_all(self.zeros.before(self.pc));
-        self.clear(&slots.iter().collect::<Vec<_>>());
+        self.clear_slots(&slots.to_vec());
+    }
+
+    fn store_hot_operands(&mut self, op: &Op) {
+        // A slot that may stay unwritten needs its old value in memory, too.
+        let mut operands = Vec::new();
+        self.program.for_each_access(op, &mut |slot, access| {
+            if access != Access::Write {
+                operands.push(slot);
+            }
+        });
+
+        for slot in operands {
+            if self.known.zero.contains(slot) {
+                let zero = self.constant(0);
+                self.store_slot(slot, zero);
+            } else if let Some(&value) = self.known.values.get(&slot) {
+                self.store_slot(slot, value);
+            }
+        }
+
+        let parsed_bytes = self.parsed_bytes();
+        self.store_machine(fields::PARSED, parsed_bytes);
+    }
+
+    /// The slots that are read after the current instruction.
+    fn live_after(&self) -> SlotSet {
+        self.zeros.live.after(self.program, self.pc as usize)
     }
 
     /// The lazily initialised slots to which the instruction has this access.
-    fn accessed(&self, op: &Op, access: Access) -> SlotSet {
+    fn lazy_slots_with_access(&self, op: &Op, wanted: Access) -> SlotSet {
         let mut slots = SlotSet::new(self.zeros.lazy_slots);
-        self.p.for_each_access(op, &mut |s, a| {
-            if a == access {
-                slots.insert(s);
+        self.program.for_each_access(op, &mut |slot, access| {
+            if access == wanted {
+                slots.insert(slot);
             }
         });
         slots
     }
 
-    /// Removes the facts about slots that an instruction may have changed in memory.
-    pub(super) fn forget(&mut self, op: &Op) {
-        let known = &mut self.known;
-        // No instruction that a hot path leaves to Rust code parses bytes.
-        known.parsed = known.parsed.filter(|_| self.tree.is_some());
-        self.p.for_each_access(op, &mut |s, access| {
-            if access != Access::Read {
-                known.values.remove(&s);
-                known.zero.remove(s);
-            }
-        });
-    }
-
     /// A constant, valid in this block and its successors.
-    pub(super) fn number(&mut self, v: u64) -> Value {
-        self.b.ins().iconst(types::I64, v as i64)
+    pub(super) fn constant(&mut self, number: u64) -> Value {
+        self.builder.ins().iconst(types::I64, number as i64)
     }
 
-    /// The low `w` bits.
-    pub(super) fn cut(&mut self, v: Value, w: u8) -> Value {
-        match self.constant(v) {
-            _ if w >= 64 => v,
-            Some(v) => self.number(v & ((1 << w) - 1)),
-            None => self.b.ins().band_imm_u(v, ((1u64 << w) - 1) as i64),
+    /// `value + addend`, which is a constant if `value` is.
+    pub(super) fn add_constant(&mut self, value: Value, addend: u32) -> Value {
+        match self.as_constant(value) {
+            Some(number) => self.constant(number.wrapping_add(addend.into())),
+            None => self.builder.ins().iadd_imm_u(value, i64::from(addend)),
         }
     }
 
-    /// Loads a field of `Machine`.
-    pub(super) fn machine(&mut self, t: Type, field: i32) -> Value {
-        self.b.ins().load(t, own_memory(), self.m, field)
-    }
-
-    pub(super) fn set_machine(&mut self, field: i32, v: Value) {
-        self.b.ins().store(own_memory(), v, self.m, field);
-    }
-
-    /// The number of parsed bytes.
-    pub(super) fn parsed(&mut self) -> Value {
-        let v = self.known.parsed.unwrap_or_else(|| self.machine(types::I64, fields::PARSED));
-        self.known.parsed = Some(v);
-        v
-    }
-
-    pub(super) fn set_parsed(&mut self, v: Value) {
-        if self.tree.is_none() {
-            self.set_machine(fields::PARSED, v);
+    /// The low `width` bits of a value, which are a constant if the value is.
+    pub(super) fn truncate(&mut self, value: Value, width: u8) -> Value {
+        if width >= 64 {
+            return value;
         }
-        self.known.parsed = Some(v);
+        let mask = (1u64 << width) - 1;
+        match self.as_constant(value) {
+            Some(number) => self.constant(number & mask),
+            None => self.builder.ins().band_imm_u(value, mask as i64),
+        }
     }
 
-    /// Loads big-endian bytes of the frame.
-    pub(super) fn load_be(&mut self, t: Type, base: Value, at: i32) -> Value {
-        let flags = if self.tree.is_some() { frame_bytes() } else { bytes() };
-        let v = self.b.ins().load(t, flags, base, at);
-        let v = if t == types::I8 { v } else { self.b.ins().bswap(v) };
-        if t == types::I64 { v } else { self.b.ins().uextend(types::I64, v) }
+    /// `value & mask`
+    pub(super) fn mask(&mut self, value: Value, mask: u64) -> Value {
+        if mask == u64::MAX { value } else { self.builder.ins().band_imm_u(value, mask as i64) }
+    }
+
+    /// Loads the field of `Machine` at an offset from [`fields`].
+    pub(super) fn load_machine(&mut self, field_type: Type, offset: i32) -> Value {
+        self.builder.ins().load(field_type, aligned_access(), self.machine, offset)
+    }
+
+    /// Stores the field of `Machine` at an offset from [`fields`].
+    pub(super) fn store_machine(&mut self, offset: i32, value: Value) {
+        self.builder.ins().store(aligned_access(), value, self.machine, offset);
+    }
+
+    /// Loads an element of an array of 64-bit words.
+    pub(super) fn load_word(&mut self, array: Value, index: usize) -> Value {
+        self.builder.ins().load(types::I64, aligned_access(), array, 8 * index as i32)
+    }
+
+    /// The number of bytes that the parser has consumed.
+    pub(super) fn parsed_bytes(&mut self) -> Value {
+        if let Some(bytes) = self.known.parsed_bytes {
+            return bytes;
+        }
+        let bytes = self.load_machine(types::I64, fields::PARSED);
+        self.known.parsed_bytes = Some(bytes);
+        bytes
+    }
+
+    /// Moves the parser to this offset in the frame.
+    pub(super) fn set_parsed_bytes(&mut self, bytes: Value) {
+        if !self.is_hot() {
+            self.store_machine(fields::PARSED, bytes);
+        }
+        self.known.parsed_bytes = Some(bytes);
+    }
+
+    /// Loads a big-endian integer from the frame, and extends it to 64 bits.
+    pub(super) fn load_big_endian(&mut self, integer: Type, address: Value, offset: i32) -> Value {
+        let flags = if self.is_hot() { movable_frame_read() } else { unaligned_access() };
+        let mut value = self.builder.ins().load(integer, flags, address, offset);
+        if integer != types::I8 {
+            value = self.builder.ins().bswap(value);
+        }
+        if integer != types::I64 {
+            value = self.builder.ins().uextend(types::I64, value);
+        }
+        value
     }
 }

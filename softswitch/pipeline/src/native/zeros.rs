@@ -1,46 +1,45 @@
-//! Lazy initialisation of fields. A packet starts with all fields 0, but clearing them would cost every packet time for
-//! every field of the program. So machine code treats a field as the constant 0 until it is written. It stores the 0
-//! only for the interpreter, and where its path joins one that has written the field and the field is still read.
+//! Lazy initialisation of fields: the analysis that tells the generator which slots (the 64-bit words that hold the
+//! fields) are still 0 at each instruction.
+//!
+//! A packet starts with all fields 0, but clearing them would cost every packet time for every field of the program. So
+//! machine code treats a field as the constant 0 until it is written, whatever its memory holds. It stores the 0 only
+//! for the interpreter, and where its path joins one that has written the field and the field is still read:
+//!
+//! ```text
+//!          ┌─ x = 5 ───────────────┐
+//!   start ─┤                       ├─▶ read x from memory
+//!          └─ x is 0 ─▶ store 0 ───┘
+//! ```
 
-use super::super::effects::{Access, header};
-use super::super::layout::Slot;
-use super::super::liveness::{Liveness, MAX_ANALYSIS, SlotSet};
-use super::super::ops::Op;
-use super::super::program::Program;
-use super::super::tree::Slow;
+use crate::effects::Access;
+use crate::layout::Slot;
+use crate::liveness::{Liveness, MAX_ANALYSIS, SlotSet};
+use crate::ops::Op;
+use crate::program::Program;
+use crate::tree::Slow;
 
+/// The result of the analysis.
 pub(super) struct Zeros {
-    /// Number of slots that are initialised lazily. The other fields are cleared before each packet.
+    /// The slots below this number are initialised lazily. The other fields are cleared before each packet.
     pub lazy_slots: usize,
     /// For each instruction, the slots that are 0 on every path to it. Their memory may have any value.
     unwritten: Vec<SlotSet>,
+    /// For each instruction, the lazy slots that are still read.
     pub live: Liveness,
 }
 
 impl Zeros {
-    pub(super) fn of(p: &Program) -> Self {
-        let lazy_slots = p.field_slots.min(MAX_ANALYSIS / p.code.len().max(1));
-        let assigned = assigned_validity(p);
-        let live = Liveness::by(p, lazy_slots, &|op, f| {
-            if *op != Op::End {
-                return p.for_each_access(op, f);
-            }
-            // The deparser reads valid headers only, and the instructions that make one valid store its fields.
-            for h in p.deparse.iter().map(|h| &p.headers[*h]) {
-                f(h.valid, Access::Read);
-                if assigned.contains(h.valid) {
-                    header(h, Access::Read, f);
-                }
-            }
-        });
-        let mut zeros = Self { lazy_slots, unwritten: Vec::new(), live };
-        zeros.unwritten = zeros.propagate(p);
+    /// Analyses the whole program. In a very large one only the first slots are lazy, which bounds the memory.
+    pub(super) fn of(program: &Program) -> Self {
+        let lazy_slots = program.field_slots.min(MAX_ANALYSIS / program.code.len().max(1));
+        let mut zeros = Self { lazy_slots, unwritten: Vec::new(), live: liveness(program, lazy_slots) };
+        zeros.unwritten = zeros.find_unwritten(program);
         zeros
     }
 
     /// For hot paths, which have no joins: only [`at_start`](Self::at_start) may be called.
-    pub(super) fn without_analysis(p: &Program) -> Self {
-        Self { lazy_slots: p.field_slots, unwritten: Vec::new(), live: Liveness::default() }
+    pub(super) fn without_analysis(program: &Program) -> Self {
+        Self { lazy_slots: program.field_slots, unwritten: Vec::new(), live: Liveness::default() }
     }
 
     /// The slots that are 0 before an instruction.
@@ -49,88 +48,146 @@ impl Zeros {
     }
 
     /// The slots of a received packet that are 0 without being stored.
-    pub(super) fn at_start(&self, p: &Program) -> SlotSet {
-        self.set_of(p.zero_at_start())
+    pub(super) fn at_start(&self, program: &Program) -> SlotSet {
+        self.lazy_subset(program.zero_at_start())
     }
 
-    /// The slots to clear on a jump to `t`, if `zero` are 0 without being stored.
-    pub(super) fn to_store(&self, zero: &SlotSet, t: u32) -> Vec<Slot> {
-        let mut slots = zero.clone();
-        slots.remove_all(self.before(t));
-        slots.retain_all(self.live.before(t));
-        slots.iter().collect()
+    /// The slots to clear on a jump to `target`, from a position where `unstored` are 0 without being stored: those
+    /// that the target does not know to be 0, and still reads.
+    pub(super) fn to_store(&self, unstored: &SlotSet, target: u32) -> Vec<Slot> {
+        let mut slots = unstored.clone();
+        slots.remove_all(self.before(target));
+        slots.retain_all(self.live.before(target));
+        slots.to_vec()
     }
 
-    fn set_of(&self, slots: Vec<Slot>) -> SlotSet {
+    fn lazy_subset(&self, slots: Vec<Slot>) -> SlotSet {
         let mut set = SlotSet::new(self.lazy_slots);
-        slots.into_iter().filter(|s| usize::from(*s) < self.lazy_slots).for_each(|s| set.insert(s));
+        for slot in slots {
+            if usize::from(slot) < self.lazy_slots {
+                set.insert(slot);
+            }
+        }
         set
     }
 
-    /// Forward analysis from the entry points, to a fixed point.
-    fn propagate(&self, p: &Program) -> Vec<SlotSet> {
-        let mut all: Vec<Option<SlotSet>> = vec![None; p.code.len()];
-        let join = |all: &mut [Option<SlotSet>], t: u32, zero: &SlotSet| match &mut all[t as usize] {
-            Some(there) => there.retain_all(zero),
-            none => none.replace(zero.clone()).is_none(),
-        };
-        let none = SlotSet::new(self.lazy_slots);
-        join(&mut all, p.start, &self.at_start(p));
-        if let Some(slots) = p.zero_at_restart() {
-            join(&mut all, p.restart, &self.set_of(slots));
+    /// Follows the zeros forward from the entry points, until no instruction loses another one.
+    fn find_unwritten(&self, program: &Program) -> Vec<SlotSet> {
+        let no_slots = SlotSet::new(self.lazy_slots);
+        let mut analysis = Propagation { zero_before: vec![None; program.code.len()], has_changed: false };
+
+        analysis.arrive(program.start, &self.at_start(program));
+        if let Some(slots) = program.zero_at_restart() {
+            analysis.arrive(program.restart, &self.lazy_subset(slots));
         }
-        if let Some(cloned) = p.requests.cloned {
-            let mut zero = self.at_start(p);
+        if let Some(cloned) = program.requests.cloned {
+            // A clone is parsed like a received packet, except that this slot is 1.
+            let mut zero = self.at_start(program);
             zero.remove(cloned);
-            join(&mut all, p.reparse, &zero);
+            analysis.arrive(program.reparse, &zero);
         }
-        p.copy_entries().for_each(|t| _ = join(&mut all, t, &none));
-        let mut changed = true;
-        while changed {
-            changed = false;
-            for (pc, op) in p.code.iter().enumerate() {
-                let Some(mut zero) = all[pc].clone() else { continue };
-                if let Op::Extract { h, t } = *op {
-                    let mut failed = zero.clone();
-                    failed.remove(p.error_slot);
-                    changed |= join(&mut all, t, &failed);
-                    let h = &p.headers[usize::from(h)];
-                    header(h, Access::Write, &mut |s, _| zero.remove(s));
-                    zero.remove(h.valid);
-                    changed |= join(&mut all, pc as u32 + 1, &zero);
-                    continue;
-                }
-                p.for_each_access(op, &mut |s, access| {
-                    if access != Access::Read {
-                        zero.remove(s);
-                    }
-                });
-                p.successors(pc, &mut |t| changed |= join(&mut all, t, &zero));
+        for pc in program.copy_entry_points() {
+            analysis.arrive(pc, &no_slots);
+        }
+
+        while analysis.has_changed {
+            analysis.has_changed = false;
+            for pc in 0..program.code.len() {
+                analysis.pass_through(program, pc);
             }
         }
-        all.into_iter().map(|zero| zero.unwrap_or_else(|| none.clone())).collect()
+        analysis.zero_before.into_iter().map(|zero| zero.unwrap_or_else(|| no_slots.clone())).collect()
     }
 }
 
-/// Slots that are written other than by an instruction for whole headers. BMv2 JSON can assign a header's validity
-/// without its fields.
-fn assigned_validity(p: &Program) -> SlotSet {
-    let mut assigned = SlotSet::new(p.slots);
-    p.field_lists.iter().flatten().for_each(|f| assigned.insert(f.slot));
-    for op in &p.code {
-        let is_whole = match *op {
-            Op::Extract { .. } | Op::SlowExtract { .. } => true,
-            Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::CopyHeader { .. } => true,
-            Op::Slow { ix } => {
-                matches!(p.slow[ix as usize], Slow::Copy { .. } | Slow::Add(_) | Slow::Remove(_) | Slow::Shift { .. })
+/// The state of [`Zeros::find_unwritten`].
+struct Propagation {
+    /// For each instruction, the slots that are 0 on all paths found so far; `None` before the first path.
+    zero_before: Vec<Option<SlotSet>>,
+    has_changed: bool,
+}
+
+impl Propagation {
+    /// Notes a path that reaches the instruction at `pc` with these slots 0.
+    fn arrive(&mut self, pc: u32, zero: &SlotSet) {
+        match &mut self.zero_before[pc as usize] {
+            Some(on_other_paths) => self.has_changed |= on_other_paths.retain_all(zero),
+            unreached => {
+                *unreached = Some(zero.clone());
+                self.has_changed = true;
             }
-            _ => false,
-        };
-        p.for_each_access(op, &mut |s, access| {
-            if access != Access::Read && !is_whole {
-                assigned.insert(s);
+        }
+    }
+
+    /// Passes the zeros that an instruction leaves unwritten on to its successors.
+    fn pass_through(&mut self, program: &Program, pc: usize) {
+        let Some(mut zero) = self.zero_before[pc].clone() else { return };
+        let op = &program.code[pc];
+
+        // An extraction writes either the error or the header, so each of its successors keeps the other's zeros.
+        if let Op::Extract { h: header, t: on_failure } = *op {
+            let mut after_failure = zero.clone();
+            after_failure.remove(program.error_slot);
+            self.arrive(on_failure, &after_failure);
+
+            let header = &program.headers[usize::from(header)];
+            for slot in header.content_slots() {
+                zero.remove(slot);
             }
-        });
+            zero.remove(header.valid);
+            self.arrive(pc as u32 + 1, &zero);
+            return;
+        }
+
+        program.for_each_write(op, &mut |slot| zero.remove(slot));
+        program.successors(pc, &mut |successor| self.arrive(successor, &zero));
+    }
+}
+
+/// The liveness of the lazy slots, in which the deparser (`Op::End`) counts as reading fewer slots than it may.
+///
+/// The deparser reads valid headers only, and the instructions that make a whole header valid store its fields. So the
+/// zeros of a header's fields matter to it only if the program assigns the validity bit by itself, as BMv2 JSON can.
+fn liveness(program: &Program, lazy_slots: usize) -> Liveness {
+    let assigned = individually_assigned_slots(program);
+    Liveness::with_accesses(program, lazy_slots, &|op, visit| {
+        if *op != Op::End {
+            program.for_each_access(op, visit);
+            return;
+        }
+
+        for header in &program.deparse {
+            let header = &program.headers[*header];
+            visit(header.valid, Access::Read);
+            if assigned.contains(header.valid) {
+                header.content_slots().for_each(|slot| visit(slot, Access::Read));
+            }
+        }
+    })
+}
+
+/// Slots that are written other than by an instruction for whole headers. This includes the fields that a copy of a
+/// packet preserves.
+fn individually_assigned_slots(program: &Program) -> SlotSet {
+    let mut assigned = SlotSet::new(program.slots);
+    for field in program.field_lists.iter().flatten() {
+        assigned.insert(field.slot);
+    }
+    for op in &program.code {
+        if !writes_whole_headers(program, op) {
+            program.for_each_write(op, &mut |slot| assigned.insert(slot));
+        }
     }
     assigned
+}
+
+fn writes_whole_headers(program: &Program, op: &Op) -> bool {
+    match *op {
+        Op::Extract { .. } | Op::SlowExtract { .. } => true,
+        Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::CopyHeader { .. } => true,
+        Op::Slow { ix } => {
+            matches!(program.slow[ix as usize], Slow::Copy { .. } | Slow::Add(_) | Slow::Remove(_) | Slow::Shift { .. })
+        }
+        _ => false,
+    }
 }

@@ -1,32 +1,75 @@
-//! Operands that instructions refer to by index: selects, hashes, checksums, and the run-time data of tables.
+//! Operands that are too large for an [instruction](super::Op), which refers to them by an index into a list of the
+//! `Program`: the parser's selects, hashes, checksums, and what a table lookup needs at run time.
+//!
+//! A *slot* is one of the 64-bit words that hold a packet's fields. A *target* is an index into the code.
 
-use super::super::layout::{Field, Slot};
+use crate::layout::{Field, Slot};
+use crate::numbers::ones;
 
 /// The key of a `select`, and its cases in order.
 #[derive(Debug, Clone)]
 pub(crate) struct Select {
+    /// The parts of the key, the most significant first.
     pub parts: Vec<SelectPart>,
-    /// (value, mask, target); the first match wins.
+    /// (value, mask, target); the first case with `key & mask == value` wins.
     pub cases: Vec<(u128, u128, u32)>,
+    /// The target if no case matches.
     pub default: u32,
     /// A faster form for keys of at most 64 bits that consist of fields only.
     pub narrow: Option<NarrowSelect>,
 }
 
 impl Select {
-    /// Calls `f` with every target of the wide form, from which the narrow one is derived.
-    pub(crate) fn targets(&mut self, f: &mut dyn FnMut(&mut u32)) {
-        f(&mut self.default);
-        self.cases.iter_mut().for_each(|(_, _, t)| f(t));
+    /// The default, and the target of each case.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = u32> {
+        std::iter::once(self.default).chain(self.cases.iter().map(|(_, _, target)| *target))
+    }
+
+    /// As [`targets`](Self::targets), for changing them. The narrow form is then out of date, until
+    /// [`derive_narrow`](Self::derive_narrow).
+    pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut u32> {
+        std::iter::once(&mut self.default).chain(self.cases.iter_mut().map(|(_, _, target)| target))
+    }
+
+    /// Makes `narrow` agree with the other fields.
+    pub(crate) fn derive_narrow(&mut self) {
+        self.narrow = NarrowSelect::of(self);
     }
 }
 
 /// A select with a key of at most 64 bits.
 #[derive(Debug, Clone)]
 pub(crate) struct NarrowSelect {
-    /// (slot, mask of the field, shift)
+    /// (slot, mask, shift); the key is the bitwise or of all `(slot & mask) << shift`.
     pub parts: Box<[(Slot, u64, u8)]>,
+    /// (value, mask, target)
     pub cases: Box<[(u64, u64, u32)]>,
+}
+
+impl NarrowSelect {
+    /// `None` if the key has more than 64 bits, or a lookahead.
+    fn of(select: &Select) -> Option<Self> {
+        let mut bits_below: u32 = select.parts.iter().map(|part| part.bits).sum();
+        if bits_below > 64 {
+            return None;
+        }
+
+        let mut parts = Vec::new();
+        for part in &select.parts {
+            bits_below -= part.bits;
+            let SelectFrom::Slot { slot, width } = part.from else { return None };
+            parts.push((slot, ones(width) as u64, bits_below as u8));
+        }
+
+        let mut cases = Vec::new();
+        for &(value, mask, target) in &select.cases {
+            // A case with a 1 beyond the key's width never matches.
+            if let Ok(value) = u64::try_from(value) {
+                cases.push((value, mask as u64, target));
+            }
+        }
+        Some(Self { parts: parts.into(), cases: cases.into() })
+    }
 }
 
 /// A part of a select's key, padded to whole bytes as in BMv2.
@@ -40,11 +83,13 @@ pub(crate) struct SelectPart {
 /// The source of a part of a select's key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SelectFrom {
+    /// A field, or a temporary.
     Slot { slot: Slot, width: u32 },
+    /// Bits of the frame, counted from the end of the parsed ones.
     Lookahead { bit_offset: u32, width: u32 },
 }
 
-/// `field = packet.lookahead`
+/// `dst = packet.lookahead()`, with an offset from the end of the parsed bits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lookahead {
     pub bit_offset: u32,
@@ -55,6 +100,7 @@ pub(crate) struct Lookahead {
 /// `dst = base + hash(calc) % size`
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HashOp {
+    /// Index into `Program::calcs`, which has the algorithm and the inputs.
     pub calc: u16,
     pub base: Slot,
     pub size: Slot,
@@ -64,18 +110,20 @@ pub(crate) struct HashOp {
 /// A checksum: its field and its calculation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ChecksumOp {
+    /// Index into `Program::calcs`, which has the algorithm and the inputs.
     pub calc: u16,
+    /// The field that holds the checksum.
     pub target: Field,
 }
 
-/// One field of a table's key, or one of its [`pieces`](super::super::pieces).
+/// One field of a table's key, or at most 128 bits of a wider one (see [`pieces`](crate::pieces)).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyPart {
     pub slot: Slot,
     pub width: u32,
     /// Validity slot of the header. While it is 0, the key field reads 0, as in BMv2.
     pub valid: Option<Slot>,
-    /// Bit position in the packed key.
+    /// The position of its lowest bit in the packed key, which is all parts joined into one number.
     pub pos: u32,
     /// The program's constant mask over the field.
     pub mask: u128,
@@ -86,8 +134,9 @@ pub(crate) struct KeyPart {
 /// An action that a table may run.
 #[derive(Debug, Clone)]
 pub(crate) struct TableAction {
-    /// First slot of the parameters; the next field has their length in words.
+    /// The first slot of the parameters.
     pub param_base: Slot,
+    /// The number of their slots.
     pub param_words: u16,
 }
 
@@ -101,8 +150,14 @@ pub(crate) struct ActionTargets {
 }
 
 impl ActionTargets {
-    pub(crate) fn targets(&mut self) -> impl Iterator<Item = &mut u32> {
-        self.actions.iter_mut().flat_map(|(hit, miss)| [hit, miss]).chain([&mut self.none])
+    /// All positions, that without an action first.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = u32> {
+        std::iter::once(self.none).chain(self.actions.iter().flat_map(|&(on_hit, on_miss)| [on_hit, on_miss]))
+    }
+
+    /// All positions, that without an action last, for changing them.
+    pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut u32> {
+        self.actions.iter_mut().flat_map(|(on_hit, on_miss)| [on_hit, on_miss]).chain([&mut self.none])
     }
 }
 
@@ -113,17 +168,18 @@ pub(crate) struct TableRuntime {
     pub actions: Vec<TableAction>,
     /// Slot and width of the field for the direct meter's colour.
     pub meter: Option<(Slot, u8)>,
-    /// The run-time data of an indirect table.
+    /// `None` if the entries have their actions themselves.
     pub via: Option<IndirectRuntime>,
 }
 
-/// The run-time data of an indirect table.
+/// The run-time data of an indirect table, whose entries refer to members or groups of an action profile.
 #[derive(Debug, Clone)]
 pub(crate) struct IndirectRuntime {
+    /// Index into `Program::profiles`.
     pub profile: usize,
     /// The hash that selects a group's member; `None` in a profile without a selector.
     pub hash: Option<u16>,
-    /// Index among the table's actions, by index among the profile's; `empty` for actions that the table does not have.
+    /// For each action of the profile, its index among the table's actions, or `empty` if the table does not have it.
     pub local: Box<[u16]>,
     /// Index of the no-op action for empty groups.
     pub empty: u16,

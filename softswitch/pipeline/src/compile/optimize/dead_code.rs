@@ -1,37 +1,27 @@
-//! Removal of instructions with results that are never read.
+//! The optimizer's second step: the removal of instructions that only compute results which are never read.
+//!
+//! Specialisation leaves many of them, because it removes the branches that have read their results.
 
-use super::super::super::liveness::{Liveness, is_dead};
-use super::super::super::ops::Op;
-use super::super::super::program::Program;
+use super::map_targets;
+use crate::liveness::{Liveness, is_dead};
+use crate::program::Program;
 
-pub(super) fn remove_dead(p: &mut Program) {
-    let live = Liveness::strong(p);
-    let keep: Vec<bool> = (0..p.code.len()).map(|pc| !is_dead(p, &p.code[pc], &live.after(p, pc))).collect();
-    if keep.contains(&false) {
-        compact(p, &keep);
-    }
-}
+/// Removes the dead instructions. A jump to a removed instruction then leads to the next one that remains. There always
+/// is one, because the last instruction ends the packet or jumps, and so is never dead.
+pub(super) fn remove_dead(program: &mut Program) {
+    let live = Liveness::strong(program);
 
-/// Removes instructions. Jumps to a removed one go to the next that remains. (The last one is never removed.)
-fn compact(p: &mut Program, keep: &[bool]) {
-    let mut place = Vec::with_capacity(keep.len());
-    let mut count = 0u32;
-    for k in keep {
-        place.push(count);
-        count += u32::from(*k);
+    let mut kept = Vec::new();
+    let mut new_positions = Vec::with_capacity(program.code.len());
+    for (pc, op) in program.code.iter().enumerate() {
+        new_positions.push(kept.len() as u32);
+        if !is_dead(program, op, &live.after(program, pc)) {
+            kept.push(*op);
+        }
     }
-    let mut n = 0;
-    p.code.retain(|_| {
-        n += 1;
-        keep[n - 1]
-    });
-    let targets = p.code.iter_mut().filter_map(Op::target);
-    let ways = p.action_targets.iter_mut().flat_map(|w| w.targets());
-    for t in targets.chain(ways).chain([&mut p.start, &mut p.restart, &mut p.reparse]) {
-        *t = place[*t as usize];
-    }
-    for s in &mut p.selects {
-        s.targets(&mut |t| *t = place[*t as usize]);
-        s.narrow = super::super::narrow(s);
+
+    if kept.len() < program.code.len() {
+        program.code = kept;
+        map_targets(program, |old_position| new_positions[old_position as usize]);
     }
 }

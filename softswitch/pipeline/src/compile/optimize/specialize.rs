@@ -1,372 +1,405 @@
-//! Specialisation of the code for known slot values; see the parent module.
+//! The optimizer's first step: specialisation of the code for the known values of slots (the 64-bit words that hold a
+//! packet's fields).
+//!
+//! The specializer follows the old code from its entry points with the *facts*: the slots whose values are known on the
+//! path so far. It writes new code, without the branches that the facts decide. Each basic block gets one *copy* for each
+//! set of facts that it is reached with.
+//!
+//! ```text
+//!   jump to old position + facts ─▶ keep the facts worth a copy ─▶ known copy? ─ yes ─▶ its label
+//!                                                                       └─ no ─▶ new label; the copy is pending
+//! ```
+//!
+//! Jumps in the new code have *labels* as their targets, until all copies are generated.
 
-use super::super::super::effects::{Access, header};
-use super::super::super::folding::{BranchPrediction, KnownValues, condition, fold, implied_value, predict_branch};
-use super::super::super::layout::{MAX_SLOTS, Slot};
-use super::super::super::liveness::Liveness;
-use super::super::super::ops::{ActionTargets, Op, Select};
-use super::super::super::program::Program;
-use super::survey::{block_starts, count_branch_reads, max_bits};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Limits of specialisation: (number of copies, minimum branches). Below this number of copies of a code position, a
-/// further copy is made only for known values of slots that at least this many branches read. Beyond the last limit,
-/// the only further copy is the one without known values. More copies do not make packets faster, but each one slows
-/// down loading.
-const COPY_LIMITS: [(u32, u32); 3] = [(4, 1), (8, 3), (16, 6)];
-/// Maximum growth of the code: this factor, plus this number of instructions.
-const MAX_GROWTH: (usize, usize) = (32, 4096);
-/// Maximum cases of a select that is replaced by comparisons.
-const MAX_COMPARISONS: usize = 3;
+use super::map_targets;
+use super::survey::{block_starts, count_branch_reads, max_bits};
+use crate::folding::{BranchPrediction, SlotValue, condition, fold, implied_values, predict_branch};
+use crate::layout::{Header, MAX_SLOTS, Slot};
+use crate::liveness::Liveness;
+use crate::ops::{ActionTargets, Op, Select};
+use crate::program::Program;
 
-struct Specializer<'a> {
-    p: &'a Program,
+/// The code may grow to this multiple of its length, plus [`GROWTH_ALLOWANCE`], before all facts are dropped.
+const MAX_GROWTH_FACTOR: usize = 32;
+/// Instructions that even the shortest program may grow by.
+const GROWTH_ALLOWANCE: usize = 4096;
+
+/// The known values of slots, except for the slots of constants.
+pub(super) type Facts = BTreeMap<Slot, u64>;
+
+/// A copy of a basic block.
+#[derive(Clone)]
+struct BlockCopy {
+    /// The position of the block in the old code.
+    pc: u32,
+    /// What the copy may assume, because it holds on every path that leads there.
+    facts: Facts,
+    label: u32,
+}
+
+/// The state of a specialisation.
+pub(super) struct Specializer<'a> {
+    /// The program with the old code.
+    pub program: &'a Program,
     live: &'a Liveness,
-    /// Starts of basic blocks: positions reached by anything but the previous instruction.
-    leaders: Vec<bool>,
+    /// For each old position, whether a basic block starts there.
+    starts_block: Vec<bool>,
     /// Number of branches that read each slot. A slot that none reads is not worth a copy.
-    decides: Vec<u32>,
+    branch_reads: Vec<u32>,
     /// Maximum number of bits in each slot.
-    bits: Vec<u8>,
-    consts: HashMap<Slot, u64>,
-    by_value: HashMap<u64, Slot>,
-    new_consts: Vec<(Slot, u64)>,
-    slots: usize,
+    pub max_bits: Vec<u8>,
 
-    /// The label of each copy; a label is an index into `places`.
-    labels: BTreeMap<(u32, KnownValues), u32>,
-    copies: HashMap<u32, u32>,
-    places: Vec<Option<u32>>,
-    todo: VecDeque<(u32, KnownValues, u32)>,
-    code: Vec<Op>,
-    selects: Vec<Select>,
-    ways: Vec<ActionTargets>,
+    /// The value in each slot of a constant.
+    constants: HashMap<Slot, u64>,
+    /// A slot for each of these values.
+    slots_by_constant: HashMap<u64, Slot>,
+    /// The constants that the old code did not have.
+    new_constants: Vec<(Slot, u64)>,
+    /// Number of slots, including those of the new constants.
+    slot_count: usize,
+
+    /// The label of each copy, by its old position and its facts.
+    labels: BTreeMap<(u32, Facts), u32>,
+    /// Number of copies of each old position.
+    copy_counts: HashMap<u32, u32>,
+    /// The position of each label in the new code, once its copy is generated.
+    label_positions: Vec<Option<u32>>,
+    pending: VecDeque<BlockCopy>,
+
+    /// The new code, and the operands of its selects and lookups.
+    pub code: Vec<Op>,
+    pub selects: Vec<Select>,
+    action_targets: Vec<ActionTargets>,
 }
 
-pub(super) fn specialize(p: &mut Program, live: &Liveness) {
-    let mut s = Specializer {
-        leaders: block_starts(p),
-        decides: count_branch_reads(p),
-        bits: max_bits(p),
-        consts: p.consts.iter().copied().collect(),
-        by_value: p.consts.iter().map(|(s, v)| (*v, *s)).collect(),
-        new_consts: Vec::new(),
-        slots: p.slots,
-        labels: BTreeMap::new(),
-        copies: HashMap::new(),
-        places: Vec::new(),
-        todo: VecDeque::new(),
-        code: Vec::new(),
-        selects: Vec::new(),
-        ways: Vec::new(),
-        p,
-        live,
-    };
-    let zeros = |slots: Vec<Slot>| KnownValues(slots.into_iter().map(|s| (s, 0)).collect());
-    let fresh = s.label(p.start, &zeros(p.zero_at_start()));
-    let again = p.zero_at_restart().map(|slots| s.label(p.restart, &zeros(slots)));
-    let copy = p.requests.cloned.map(|cloned| {
-        let mut facts = zeros(p.zero_at_start());
-        facts.0.insert(cloned, 1);
-        s.label(p.reparse, &facts)
-    });
-    while let Some((pc, facts, label)) = s.todo.pop_front() {
-        if s.places[label as usize].is_none() {
-            s.block(pc, facts, label);
+/// Replaces the program's code by its specialisation.
+pub(super) fn specialize(program: &mut Program, live: &Liveness) {
+    let mut specializer = Specializer::new(program, live);
+
+    // A packet starts with nearly all fields 0. A clone that is parsed again differs in one slot.
+    let start = specializer.label_for(program.start, &all_zero(program.zero_at_start()));
+    let mut restart = start;
+    if let Some(slots) = program.zero_at_restart() {
+        restart = specializer.label_for(program.restart, &all_zero(slots));
+    }
+    let mut reparse = start;
+    if let Some(is_clone) = program.requests.cloned {
+        let mut facts = all_zero(program.zero_at_start());
+        facts.insert(is_clone, 1);
+        reparse = specializer.label_for(program.reparse, &facts);
+    }
+
+    while let Some(copy) = specializer.pending.pop_front() {
+        if !specializer.is_generated(copy.label) {
+            specializer.generate_from(copy);
         }
     }
-    let Specializer { mut code, mut selects, mut ways, places, new_consts, slots, .. } = s;
-    // Every label has a position, because `enter` queues each one for generation.
-    let place = |t: &mut u32| *t = places[*t as usize].unwrap_or(0);
-    code.iter_mut().filter_map(Op::target).for_each(place);
-    ways.iter_mut().flat_map(ActionTargets::targets).for_each(place);
-    for s in &mut selects {
-        s.targets(&mut |t| place(t));
-        s.narrow = super::super::narrow(s);
-    }
-    let [start, restart, reparse] =
-        [Some(fresh), again, copy].map(|l| places[l.unwrap_or(fresh) as usize].unwrap_or(0));
-    (p.start, p.restart, p.reparse) = (start, restart, reparse);
-    (p.code, p.selects, p.action_targets, p.slots) = (code, selects, ways, slots);
-    p.consts.extend(new_consts);
+
+    let Specializer { code, selects, action_targets, label_positions, new_constants, slot_count, .. } = specializer;
+    program.code = code;
+    program.selects = selects;
+    program.action_targets = action_targets;
+    program.consts.extend(new_constants);
+    program.slots = slot_count;
+    program.start = start;
+    program.restart = restart;
+    program.reparse = reparse;
+
+    // Every label has a position, because each copy was pending.
+    map_targets(program, |label| label_positions[label as usize].unwrap_or(0));
 }
 
-impl Specializer<'_> {
-    /// The label of the code at `pc` for these known values. Queues its generation if it does not exist.
-    fn label(&mut self, pc: u32, facts: &KnownValues) -> u32 {
-        self.enter(pc, facts).0
-    }
+fn all_zero(slots: Vec<Slot>) -> Facts {
+    slots.into_iter().map(|slot| (slot, 0)).collect()
+}
 
-    /// The label, and the subset of the known values that it assumes, because other paths may lead there, too.
-    fn enter(&mut self, pc: u32, facts: &KnownValues) -> (u32, KnownValues) {
-        // The more copies exist, the more branches a known value must decide to justify another one.
-        let full = self.code.len() > self.p.code.len() * MAX_GROWTH.0 + MAX_GROWTH.1;
-        let copies = if full { u32::MAX } else { self.copies.get(&pc).copied().unwrap_or(0) };
-        let least = COPY_LIMITS.iter().find(|(n, _)| copies < *n).map_or(u32::MAX, |(_, least)| *least);
-        let worth = |s: Slot| self.decides[usize::from(s)] >= least && self.live.before(pc).contains(s);
-        let known = KnownValues(facts.0.iter().filter(|(s, _)| worth(**s)).map(|(s, v)| (*s, *v)).collect());
-        if let Some(l) = self.labels.get(&(pc, known.clone())) {
-            return (*l, known);
+impl<'a> Specializer<'a> {
+    fn new(program: &'a Program, live: &'a Liveness) -> Self {
+        Self {
+            program,
+            live,
+            starts_block: block_starts(program),
+            branch_reads: count_branch_reads(program),
+            max_bits: max_bits(program),
+            constants: program.consts.iter().copied().collect(),
+            slots_by_constant: program.consts.iter().map(|(slot, value)| (*value, *slot)).collect(),
+            new_constants: Vec::new(),
+            slot_count: program.slots,
+            labels: BTreeMap::new(),
+            copy_counts: HashMap::new(),
+            label_positions: Vec::new(),
+            pending: VecDeque::new(),
+            code: Vec::new(),
+            selects: Vec::new(),
+            action_targets: Vec::new(),
         }
-        let label = self.places.len() as u32;
-        self.places.push(None);
-        *self.copies.entry(pc).or_default() += 1;
-        self.labels.insert((pc, known.clone()), label);
-        self.todo.push_back((pc, known.clone(), label));
-        (label, known)
     }
 
-    /// Generates code from `pc` until it ends or reaches generated code.
-    fn block(&mut self, mut pc: u32, mut facts: KnownValues, label: u32) {
-        self.places[label as usize] = Some(self.code.len() as u32);
-        loop {
-            let op = self.p.code[pc as usize];
-            let Some(next) = self.step(op, pc, &mut facts) else { return };
-            pc = next;
-            if self.leaders[pc as usize] {
-                let (label, known) = self.enter(pc, &facts);
-                if self.places[label as usize].is_some() {
-                    self.code.push(Op::Jmp { t: label });
-                    return;
-                }
-                self.places[label as usize] = Some(self.code.len() as u32);
-                facts = known;
+    /// The label for a jump to the old position `pc` with these facts.
+    pub(super) fn label_for(&mut self, pc: u32, facts: &Facts) -> u32 {
+        self.copy_for(pc, facts).label
+    }
+
+    /// The copy of the block at `pc` for these facts. A new copy becomes pending.
+    fn copy_for(&mut self, pc: u32, facts: &Facts) -> BlockCopy {
+        let min_reads = self.min_branch_reads(pc);
+        let is_worth_a_copy =
+            |slot: Slot| self.branch_reads[usize::from(slot)] >= min_reads && self.live.before(pc).contains(slot);
+        let facts: Facts =
+            facts.iter().filter(|(slot, _)| is_worth_a_copy(**slot)).map(|(slot, value)| (*slot, *value)).collect();
+        if let Some(&label) = self.labels.get(&(pc, facts.clone())) {
+            return BlockCopy { pc, facts, label };
+        }
+
+        let label = self.label_positions.len() as u32;
+        self.label_positions.push(None);
+        self.labels.insert((pc, facts.clone()), label);
+        *self.copy_counts.entry(pc).or_default() += 1;
+
+        let copy = BlockCopy { pc, facts, label };
+        self.pending.push_back(copy.clone());
+        copy
+    }
+
+    /// The number of branches that must read a slot for its value to justify another copy of the block at `pc`. It
+    /// rises with the number of copies, because more copies do not make packets faster, but each slows down loading.
+    /// In the end no slot qualifies, and the only further copy is the one without facts.
+    fn min_branch_reads(&self, pc: u32) -> u32 {
+        if self.code.len() > self.program.code.len() * MAX_GROWTH_FACTOR + GROWTH_ALLOWANCE {
+            return u32::MAX;
+        }
+        match self.copy_counts.get(&pc).copied().unwrap_or(0) {
+            0..4 => 1,
+            4..8 => 3,
+            8..16 => 6,
+            _ => u32::MAX,
+        }
+    }
+
+    fn is_generated(&self, label: u32) -> bool {
+        self.label_positions[label as usize].is_some()
+    }
+
+    fn place(&mut self, label: u32) {
+        self.label_positions[label as usize] = Some(self.code.len() as u32);
+    }
+
+    /// Generates a copy and the copies that follow it, until the code ends or reaches one that is generated already.
+    fn generate_from(&mut self, copy: BlockCopy) {
+        let BlockCopy { mut pc, mut facts, label } = copy;
+        self.place(label);
+
+        while let Some(next_pc) = self.specialize_instruction(pc, &mut facts) {
+            pc = next_pc;
+            if !self.starts_block[pc as usize] {
+                continue;
             }
+
+            let next_copy = self.copy_for(pc, &facts);
+            if self.is_generated(next_copy.label) {
+                self.code.push(Op::Jmp { t: next_copy.label });
+                return;
+            }
+            self.place(next_copy.label);
+            facts = next_copy.facts;
         }
     }
 
-    /// Generates one instruction. Returns the position of the next one, if the code continues.
-    fn step(&mut self, op: Op, pc: u32, facts: &mut KnownValues) -> Option<u32> {
-        let consts = &self.consts;
-        let get = |s: Slot| facts.0.get(&s).or_else(|| consts.get(&s)).copied();
-        let mut op = op;
+    /// Generates the instruction at `pc`, if it is still needed, and updates the facts. Returns the old position at
+    /// which the new code continues, if it does.
+    fn specialize_instruction(&mut self, pc: u32, facts: &mut Facts) -> Option<u32> {
+        let program = self.program;
+        let op = program.code[pc as usize];
+
+        match predict_branch(&op, &|slot| self.value_of(slot, facts)) {
+            BranchPrediction::Taken => return op.jump_target(),
+            BranchPrediction::NotTaken => return Some(pc + 1),
+            BranchPrediction::Unknown => {}
+        }
+
         match op {
-            Op::Jmp { t } => return Some(t),
-            Op::Select { ix } => return self.select(ix, facts),
-            Op::Apply { t, ways } | Op::ApplyVia { t, ways } => {
-                self.remove_written(&op, facts);
-                let old = self.p.action_targets[ways as usize].clone();
-                let mut new = old;
-                for t in new.targets() {
-                    *t = self.label(*t, facts);
-                }
-                let ways = self.ways.len() as u32;
-                self.ways.push(new);
-                let via = matches!(op, Op::ApplyVia { .. });
-                self.code.push(if via { Op::ApplyVia { t, ways } } else { Op::Apply { t, ways } });
-                return None;
-            }
-            Op::ToIngress => {
-                let [error, checksum] = [self.p.error_slot, self.p.checksum_slot].map(get);
-                self.emit(op, facts);
-                for (f, v) in [(self.p.std.parser_error, error), (self.p.std.checksum_error, checksum)] {
-                    if let (Some(f), Some(0)) = (f, v) {
-                        facts.0.insert(f.slot, 0);
-                    }
-                }
-                facts.0.insert(self.p.exit_slot, 0);
-                return Some(pc + 1);
-            }
+            Op::Jmp { t: target } => return Some(target),
+            Op::Select { ix } => return self.specialize_select(ix, facts),
+            Op::Apply { .. } | Op::ApplyVia { .. } => self.lookup(op, facts),
+            Op::ToIngress => self.enter_ingress(facts),
             Op::ToEgress => {
                 self.emit(op, facts);
-                facts.0.insert(self.p.exit_slot, 0);
-                return Some(pc + 1);
+                facts.insert(program.exit_slot, 0);
             }
-            Op::Multicast { .. } | Op::Cloned { .. } | Op::CloneEgress { .. } => {
-                self.remove_written(&op, facts);
-                // The requests of the original packet do not apply to its copies.
-                let mut there = facts.clone();
-                there.0.extend(self.p.requests.slots().chain([self.p.exit_slot]).map(|s| (s, 0)));
-                if let Some(t) = op.target() {
-                    *t = self.label(*t, &there);
-                }
-                self.code.push(op);
-                return if op.ends() { None } else { Some(pc + 1) };
-            }
-            Op::AddHeader { h } => {
-                let h = &self.p.headers[usize::from(h)];
-                let valid = get(h.valid);
-                if valid == Some(1) {
-                    return Some(pc + 1);
-                }
-                self.emit(op, facts);
-                facts.0.insert(h.valid, 1);
-                if valid == Some(0) {
-                    header(h, Access::Write, &mut |s, _| {
-                        facts.0.insert(s, 0);
-                    });
-                }
-                return Some(pc + 1);
-            }
-            Op::RemoveHeader { h } => {
-                let valid = self.p.headers[usize::from(h)].valid;
-                if get(valid) != Some(0) {
-                    self.emit(op, facts);
-                    facts.0.insert(valid, 0);
-                }
-                return Some(pc + 1);
-            }
-            Op::End => {
-                self.code.push(op);
-                return None;
-            }
-            _ => {}
+            Op::Multicast { .. } | Op::Cloned { .. } | Op::CloneEgress { .. } => self.replication(op, facts),
+            Op::AddHeader { h } => self.add_header(op, &program.headers[usize::from(h)], facts),
+            Op::RemoveHeader { h } => self.remove_header(op, &program.headers[usize::from(h)], facts),
+            _ if op.jump_target().is_some() => self.undecided_branch(op, facts),
+            _ => self.computation(op, facts),
         }
-        if let Some((d, v)) = fold(&op, &get) {
-            // A value that the slot already has is not written.
-            if get(d) != Some(v) {
-                match self.constant(v) {
-                    Some(a) => self.code.push(Op::Copy { d, a }),
-                    None => self.code.push(op),
-                }
-                facts.0.insert(d, v);
+
+        // The old code goes on after these two, although no packet does. The new code keeps that part.
+        let is_followed = !op.is_terminator() || matches!(op, Op::NoQueue | Op::Resubmit);
+        if is_followed { Some(pc + 1) } else { None }
+    }
+
+    /// Generates a table lookup. It gets its own list of targets, which are copies for the current facts.
+    fn lookup(&mut self, mut op: Op, facts: &mut Facts) {
+        self.forget_results(&op, facts);
+        if let Op::Apply { ways: index, .. } | Op::ApplyVia { ways: index, .. } = &mut op {
+            let mut targets = self.program.action_targets[*index as usize].clone();
+            for target in targets.targets_mut() {
+                *target = self.label_for(*target, facts);
             }
-            return Some(pc + 1);
+            *index = self.action_targets.len() as u32;
+            self.action_targets.push(targets);
         }
-        match predict_branch(&op, &get) {
-            BranchPrediction::Taken => return op.target().map(|t| *t),
-            BranchPrediction::Passed => return Some(pc + 1),
-            BranchPrediction::Open => {}
+        self.code.push(op);
+    }
+
+    /// Generates `ToIngress`, which copies the errors into the standard metadata, and resets the flag of `exit`.
+    fn enter_ingress(&mut self, facts: &mut Facts) {
+        let program = self.program;
+        let has_no_parser_error = self.value_of(program.error_slot, facts) == Some(0);
+        let has_no_checksum_error = self.value_of(program.checksum_slot, facts) == Some(0);
+        self.emit(Op::ToIngress, facts);
+
+        if has_no_parser_error && let Some(field) = program.std.parser_error {
+            facts.insert(field.slot, 0);
         }
-        let Some(t) = op.target().copied() else {
-            if let Op::Mov { d, a, w } = op
-                && self.bits[usize::from(a)] <= w
-            {
-                op = Op::Copy { d, a };
-            }
+        if has_no_checksum_error && let Some(field) = program.std.checksum_error {
+            facts.insert(field.slot, 0);
+        }
+        facts.insert(program.exit_slot, 0);
+    }
+
+    /// Generates an instruction whose target is where replicas of the packet continue.
+    fn replication(&mut self, op: Op, facts: &mut Facts) {
+        self.forget_results(&op, facts);
+
+        // The requests of the original packet, such as that for a clone, do not apply to its replicas.
+        let mut facts_of_replicas = facts.clone();
+        for slot in self.program.requests.slots() {
+            facts_of_replicas.insert(slot, 0);
+        }
+        facts_of_replicas.insert(self.program.exit_slot, 0);
+        self.emit_jump(op, &facts_of_replicas);
+    }
+
+    /// Generates `setValid`, which does nothing to a valid header, and clears the fields of an invalid one.
+    fn add_header(&mut self, op: Op, header: &Header, facts: &mut Facts) {
+        let validity = self.value_of(header.valid, facts);
+        if validity == Some(1) {
+            return;
+        }
+        self.emit(op, facts);
+        facts.insert(header.valid, 1);
+        if validity == Some(0) {
+            facts.extend(header.content_slots().map(|slot| (slot, 0)));
+        }
+    }
+
+    fn remove_header(&mut self, op: Op, header: &Header, facts: &mut Facts) {
+        if self.value_of(header.valid, facts) != Some(0) {
             self.emit(op, facts);
-            return Some(pc + 1);
-        };
-        // A branch, or a parser instruction.
-        let one_bit = condition(&op).is_some_and(|(_, a, _)| self.bits[usize::from(a)] == 1);
-        let (yes, no) = (implied_value(&op, true, &get, one_bit), implied_value(&op, false, &get, one_bit));
-        let error = get(self.p.error_slot);
-        let mut there = facts.clone();
-        self.remove_written(&op, facts);
-        match op {
-            Op::Extract { h, .. } => {
-                // A failed extraction writes the error only.
-                there.0.remove(&self.p.error_slot);
-                facts.0.insert(self.p.headers[usize::from(h)].valid, 1);
-            }
-            _ => self.remove_written(&op, &mut there),
+            facts.insert(header.valid, 0);
         }
+    }
+
+    /// Generates a branch that the facts do not decide, or a parser instruction, which jumps if it fails. Each side
+    /// learns what follows from it.
+    fn undecided_branch(&mut self, op: Op, facts: &mut Facts) {
+        let error_slot = self.program.error_slot;
+        let error_before = self.value_of(error_slot, facts);
+        let tests_one_bit = condition(&op).is_some_and(|(_, left, _)| self.max_bits[usize::from(left)] == 1);
+        let implied = implied_values(&op, &|slot| self.value_of(slot, facts), tests_one_bit);
+
+        let mut facts_at_target = facts.clone();
+        self.forget_results(&op, facts);
+        if let Op::Extract { h, .. } = op {
+            // A failed extraction writes the error only.
+            facts_at_target.remove(&error_slot);
+            facts.insert(self.program.headers[usize::from(h)].valid, 1);
+        } else {
+            self.forget_results(&op, &mut facts_at_target);
+        }
+
         // Without a failure, the error is unchanged.
-        facts.0.extend(error.map(|v| (self.p.error_slot, v)));
-        there.0.extend(yes);
-        let t = self.label(t, &there);
-        if let Some(to) = op.target() {
-            *to = t;
+        if let Some(error) = error_before {
+            facts.insert(error_slot, error);
+        }
+        if let Some(SlotValue { slot, value }) = implied.if_not_taken {
+            facts.insert(slot, value);
+        }
+        if let Some(SlotValue { slot, value }) = implied.if_taken {
+            facts_at_target.insert(slot, value);
+        }
+        self.emit_jump(op, &facts_at_target);
+    }
+
+    /// Generates an instruction without a jump. If its result is known, it becomes the copy of a constant.
+    fn computation(&mut self, op: Op, facts: &mut Facts) {
+        let Some(SlotValue { slot, value }) = fold(&op, &|slot| self.value_of(slot, facts)) else {
+            self.emit(self.without_needless_truncation(op), facts);
+            return;
+        };
+
+        // A value that the slot already has is not written.
+        if self.value_of(slot, facts) == Some(value) {
+            return;
+        }
+        match self.constant_slot(value) {
+            Some(constant) => self.code.push(Op::Copy { d: slot, a: constant }),
+            None => self.code.push(op),
+        }
+        facts.insert(slot, value);
+    }
+
+    fn without_needless_truncation(&self, op: Op) -> Op {
+        match op {
+            Op::Mov { d, a: source, w: width } if self.max_bits[usize::from(source)] <= width => {
+                Op::Copy { d, a: source }
+            }
+            _ => op,
+        }
+    }
+
+    fn value_of(&self, slot: Slot, facts: &Facts) -> Option<u64> {
+        facts.get(&slot).or_else(|| self.constants.get(&slot)).copied()
+    }
+
+    fn emit(&mut self, op: Op, facts: &mut Facts) {
+        self.forget_results(&op, facts);
+        self.code.push(op);
+    }
+
+    /// Emits an instruction, with its target replaced by the copy for these facts.
+    fn emit_jump(&mut self, mut op: Op, facts_at_target: &Facts) {
+        if let Some(target) = op.jump_target_mut() {
+            *target = self.label_for(*target, facts_at_target);
         }
         self.code.push(op);
-        facts.0.extend(no);
-        if op.ends() { None } else { Some(pc + 1) }
     }
 
-    fn emit(&mut self, op: Op, facts: &mut KnownValues) {
-        self.remove_written(&op, facts);
-        self.code.push(op);
-    }
-
-    /// Removes the values that the instruction may change.
-    fn remove_written(&self, op: &Op, facts: &mut KnownValues) {
-        self.p.for_each_access(op, &mut |s, a| {
-            if a != Access::Read {
-                facts.0.remove(&s);
-            }
+    /// Removes the facts about the slots that the instruction may change.
+    fn forget_results(&self, op: &Op, facts: &mut Facts) {
+        self.program.for_each_write(op, &mut |slot| {
+            facts.remove(&slot);
         });
     }
 
     /// The slot of a constant; `None` if there are no slots left.
-    fn constant(&mut self, v: u64) -> Option<Slot> {
-        if let Some(s) = self.by_value.get(&v) {
-            return Some(*s);
+    pub(super) fn constant_slot(&mut self, value: u64) -> Option<Slot> {
+        if let Some(slot) = self.slots_by_constant.get(&value) {
+            return Some(*slot);
         }
-        let s = Slot::try_from(self.slots).ok().filter(|_| self.slots < MAX_SLOTS)?;
-        self.slots += 1;
-        self.by_value.insert(v, s);
-        self.consts.insert(s, v);
-        self.new_consts.push((s, v));
-        Some(s)
-    }
-
-    /// Removes the cases that cannot match. Returns the target if only one is left.
-    fn select(&mut self, ix: u32, facts: &mut KnownValues) -> Option<u32> {
-        let mut select = self.p.selects[ix as usize].clone();
-        let Some(narrow) = &select.narrow else {
-            select.targets(&mut |t| *t = self.label(*t, facts));
-            self.push_select(select);
+        if self.slot_count >= MAX_SLOTS {
             return None;
-        };
-        // Mask of the key bits that are known, and their values.
-        let (mut known, mut value) = (0, 0);
-        for (slot, mask, shift) in &narrow.parts {
-            // The bits between parts are always 0.
-            known |= mask << shift;
-            value |= facts.0.get(slot).map_or(0, |v| (v & mask) << shift);
         }
-        known = !known;
-        for (slot, mask, shift) in &narrow.parts {
-            if facts.0.contains_key(slot) {
-                known |= mask << shift;
-            }
-        }
-        let (mut cases, mut default) = (Vec::new(), select.default);
-        for (v, m, t) in &narrow.cases {
-            if (v ^ value) & m & known != 0 {
-                continue;
-            }
-            if m & !known == 0 {
-                default = *t;
-                break;
-            }
-            cases.push((*v, *m, *t));
-        }
-        if cases.is_empty() {
-            return Some(default);
-        }
-        let parts = narrow.parts.clone();
-        let fits: Vec<bool> =
-            parts.iter().map(|(slot, mask, _)| u32::from(self.bits[usize::from(*slot)]) <= mask.count_ones()).collect();
-        // The field values that follow from a matching case.
-        let told = |v: u64, m: u64| {
-            let whole = parts
-                .iter()
-                .zip(&fits)
-                .filter(|((_, mask, shift), fits)| **fits && m & (mask << shift) == mask << shift);
-            whole.map(|((slot, mask, shift), _)| (*slot, v >> shift & mask)).collect::<Vec<_>>()
-        };
-        // The field and value, if the unknown part of the case is exactly one whole field.
-        let single = |v: u64, m: u64| {
-            let open = m & !known;
-            let (part, fits) = parts.iter().zip(&fits).find(|((_, mask, shift), _)| mask << shift == open)?;
-            fits.then_some((part.0, v >> part.2 & part.1))
-        };
-        let chain: Option<Vec<(Slot, u64)>> = cases.iter().map(|(v, m, _)| single(*v, *m)).collect();
-        let mut labels = Vec::new();
-        for (v, m, t) in &cases {
-            let mut there = facts.clone();
-            there.0.extend(told(*v, *m));
-            labels.push(self.label(*t, &there));
-        }
-        if let Some(chain) = chain.filter(|c| c.len() <= MAX_COMPARISONS) {
-            let consts: Option<Vec<Slot>> = chain.iter().map(|(_, v)| self.constant(*v)).collect();
-            if let Some(consts) = consts {
-                for (((a, _), b), t) in chain.iter().zip(consts).zip(&labels) {
-                    self.code.push(Op::BrEq { a: *a, b, t: *t });
-                }
-                return Some(default);
-            }
-        }
-        select.cases = cases.iter().zip(labels).map(|((v, m, _), l)| (u128::from(*v), u128::from(*m), l)).collect();
-        select.default = self.label(default, facts);
-        self.push_select(select);
-        None
-    }
 
-    fn push_select(&mut self, select: Select) {
-        let ix = self.selects.len() as u32;
-        self.selects.push(select);
-        self.code.push(Op::Select { ix });
+        let slot = self.slot_count as Slot;
+        self.slot_count += 1;
+        self.slots_by_constant.insert(value, slot);
+        self.constants.insert(slot, value);
+        self.new_constants.push((slot, value));
+        Some(slot)
     }
 }

@@ -1,125 +1,139 @@
-//! Analyses of a program before its code is specialised.
+//! Three analyses of the whole program, which `specialize` consults. Each result is indexed by slot (one of the 64-bit
+//! words that hold a packet's fields) or by the position of an instruction.
 
-use super::super::super::effects::Access;
-use super::super::super::folding::condition;
-use super::super::super::layout::words;
-use super::super::super::ops::Op;
-use super::super::super::program::Program;
-use super::super::super::tree::{LValue, Slow};
+use crate::effects::Access;
+use crate::folding::condition;
+use crate::layout::words;
+use crate::ops::Op;
+use crate::program::Program;
+use crate::tree::{LValue, Slow};
 
-/// For each slot, the number of instructions that a known value can remove: branches, selects and others.
-pub(super) fn count_branch_reads(p: &Program) -> Vec<u32> {
-    let mut out = vec![0; p.slots];
-    for op in &p.code {
-        if condition(op).is_some()
-            || matches!(op, Op::Select { .. } | Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::ToIngress)
-        {
-            p.for_each_access(op, &mut |s, a| out[usize::from(s)] += u32::from(a == Access::Read));
+/// For each slot, the number of instructions that could be removed or simplified if its value were known.
+pub(super) fn count_branch_reads(program: &Program) -> Vec<u32> {
+    let mut reads = vec![0; program.slots];
+    for op in &program.code {
+        let is_branch = condition(op).is_some();
+        let acts_like_branch =
+            matches!(op, Op::Select { .. } | Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::ToIngress);
+        if !is_branch && !acts_like_branch {
+            continue;
         }
-    }
-    out
-}
-
-/// Starts of basic blocks: positions reached by anything but the previous instruction.
-pub(super) fn block_starts(p: &Program) -> Vec<bool> {
-    let mut out = vec![false; p.code.len() + 1];
-    [p.start, p.restart, p.reparse].into_iter().for_each(|pc| out[pc as usize] = true);
-    for op in &p.code {
-        let mut op = *op;
-        if let Some(t) = op.target() {
-            out[*t as usize] = true;
-        }
-    }
-    for w in &p.action_targets {
-        out[w.none as usize] = true;
-        w.actions.iter().for_each(|(hit, miss)| {
-            out[*hit as usize] = true;
-            out[*miss as usize] = true;
-        });
-    }
-    for s in &p.selects {
-        out[s.default as usize] = true;
-        s.cases.iter().for_each(|(_, _, t)| out[*t as usize] = true);
-    }
-    out
-}
-
-/// An upper bound for the number of bits in each slot, from the instructions that write it.
-pub(super) fn max_bits(p: &Program) -> Vec<u8> {
-    let mut bits = vec![0u8; p.slots];
-    for (s, v) in &p.consts {
-        bits[usize::from(*s)] = (64 - v.leading_zeros()) as u8;
-    }
-    for h in &p.headers {
-        bits[usize::from(h.valid)] = 1;
-        bits[usize::from(h.origin)] = 64;
-        for f in &h.fields {
-            let most = if f.needs_two_slots() || f.signed { 64 } else { f.width as u8 };
-            f.slots().for_each(|s| bits[usize::from(s)] = most);
-        }
-    }
-    for (t, rt) in p.tables.iter().zip(&p.table_rt) {
-        for (a, rt) in t.actions.iter().zip(&rt.actions) {
-            // Arguments fit the width of their parameter. A wide parameter has several slots.
-            let widths = p.actions[a.0].params.iter();
-            let widths =
-                widths.flat_map(|p| if p.width > 64 { vec![64; words(p.width).into()] } else { vec![p.width as u8] });
-            widths.zip(rt.param_base..).for_each(|(w, s)| bits[usize::from(s)] = w);
-        }
-    }
-    for v in p.headers.iter().filter_map(|h| h.varbit) {
-        bits[usize::from(v.at)] = 64;
-        bits[usize::from(v.bits)] = 64;
-    }
-    p.stacks.iter().for_each(|s| bits[usize::from(s.next.slot)] = 64);
-    bits[usize::from(p.error_slot)] = 64;
-    for op in &p.code {
-        let at_most = match *op {
-            Op::Mov { w, .. }
-            | Op::Add { w, .. }
-            | Op::Sub { w, .. }
-            | Op::Mul { w, .. }
-            | Op::And { w, .. }
-            | Op::Or { w, .. }
-            | Op::Xor { w, .. }
-            | Op::Not { w, .. }
-            | Op::Shl { w, .. }
-            | Op::Shr { w, .. }
-            | Op::Sar { w, .. }
-            | Op::ShlI { w, .. }
-            | Op::ShrI { w, .. }
-            | Op::SarI { w, .. }
-            | Op::Meter { w, .. } => w,
-            Op::Set { .. } | Op::WSet { .. } => 1,
-            // Instructions that truncate their result to the field's width, or write a validity bit.
-            Op::Extract { .. }
-            | Op::AddHeader { .. }
-            | Op::RemoveHeader { .. }
-            | Op::CopyHeader { .. }
-            | Op::Hash { .. }
-            | Op::Lookahead { .. }
-            | Op::UpdateChecksum { .. }
-            | Op::EgressClock
-            | Op::Apply { .. }
-            | Op::ApplyVia { .. }
-            | Op::ToIngress
-            | Op::SlowExtract { .. }
-            | Op::ToEgress
-            | Op::Multicast { .. }
-            | Op::Cloned { .. }
-            | Op::CloneEgress { .. } => 0,
-            Op::Slow { ix } => match &p.slow[ix as usize] {
-                Slow::Assign { to: LValue::Slots { .. }, .. } => 64,
-                _ => 0,
-            },
-            _ => 64,
-        };
-        p.for_each_access(op, &mut |s, a| {
-            if a != Access::Read {
-                let b = &mut bits[usize::from(s)];
-                *b = (*b).max(at_most);
+        program.for_each_access(op, &mut |slot, access| {
+            if access == Access::Read {
+                reads[usize::from(slot)] += 1;
             }
         });
     }
+    reads
+}
+
+/// For each position, whether a basic block starts there: whether anything but the previous instruction leads to it.
+pub(super) fn block_starts(program: &Program) -> Vec<bool> {
+    let mut targets = vec![program.start, program.restart, program.reparse];
+    targets.extend(program.code.iter().filter_map(|op| op.jump_target()));
+    targets.extend(program.action_targets.iter().flat_map(|table| table.targets()));
+    targets.extend(program.selects.iter().flat_map(|select| select.targets()));
+
+    let mut starts_block = vec![false; program.code.len() + 1];
+    for target in targets {
+        starts_block[target as usize] = true;
+    }
+    starts_block
+}
+
+/// For each slot, an upper bound for the number of bits of its values.
+pub(super) fn max_bits(program: &Program) -> Vec<u8> {
+    let mut bits = declared_bits(program);
+    for op in &program.code {
+        let Some(result_bits) = result_bits(program, op) else { continue };
+        program.for_each_write(op, &mut |slot| {
+            let bound = &mut bits[usize::from(slot)];
+            *bound = result_bits.max(*bound);
+        });
+    }
     bits
+}
+
+/// The bits of each slot that holds a constant, a field or a parameter; 0 for temporaries.
+fn declared_bits(program: &Program) -> Vec<u8> {
+    let mut bits = vec![0u8; program.slots];
+    for (slot, value) in &program.consts {
+        bits[usize::from(*slot)] = (64 - value.leading_zeros()) as u8;
+    }
+
+    for header in &program.headers {
+        bits[usize::from(header.valid)] = 1;
+        for slot in header.content_slots() {
+            bits[usize::from(slot)] = 64;
+        }
+        // A signed field is sign-extended, so it uses all 64 bits.
+        for field in header.fields.iter().filter(|field| field.is_unsigned_word()) {
+            bits[usize::from(field.slot)] = field.width as u8;
+        }
+    }
+
+    // The arguments in a table fit the widths of their parameters.
+    for (info, table) in program.tables.iter().zip(&program.table_rt) {
+        for (action, table_action) in info.actions.iter().zip(&table.actions) {
+            let mut slot = usize::from(table_action.param_base);
+            for param in &program.actions[action.0].params {
+                let slot_count = usize::from(words(param.width).max(1));
+                bits[slot..slot + slot_count].fill(param.width.min(64) as u8);
+                slot += slot_count;
+            }
+        }
+    }
+
+    for stack in &program.stacks {
+        bits[usize::from(stack.next.slot)] = 64;
+    }
+    bits[usize::from(program.error_slot)] = 64;
+    bits
+}
+
+/// The maximum bits that an instruction writes to a slot. `None` if it keeps to the declared width of each.
+fn result_bits(program: &Program, op: &Op) -> Option<u8> {
+    match *op {
+        Op::Mov { w: width, .. }
+        | Op::Add { w: width, .. }
+        | Op::Sub { w: width, .. }
+        | Op::Mul { w: width, .. }
+        | Op::And { w: width, .. }
+        | Op::Or { w: width, .. }
+        | Op::Xor { w: width, .. }
+        | Op::Not { w: width, .. }
+        | Op::Shl { w: width, .. }
+        | Op::Shr { w: width, .. }
+        | Op::Sar { w: width, .. }
+        | Op::ShlI { w: width, .. }
+        | Op::ShrI { w: width, .. }
+        | Op::SarI { w: width, .. }
+        | Op::Meter { w: width, .. } => Some(width),
+        Op::Set { .. } | Op::WSet { .. } => Some(1),
+
+        // These instructions truncate their result to the field's width, or write a validity bit.
+        Op::Extract { .. }
+        | Op::AddHeader { .. }
+        | Op::RemoveHeader { .. }
+        | Op::CopyHeader { .. }
+        | Op::Hash { .. }
+        | Op::Lookahead { .. }
+        | Op::UpdateChecksum { .. }
+        | Op::EgressClock
+        | Op::Apply { .. }
+        | Op::ApplyVia { .. }
+        | Op::ToIngress
+        | Op::SlowExtract { .. }
+        | Op::ToEgress
+        | Op::Multicast { .. }
+        | Op::Cloned { .. }
+        | Op::CloneEgress { .. } => None,
+
+        // An operation on an expression tree does so, too, unless it writes a temporary.
+        Op::Slow { ix } => match &program.slow[ix as usize] {
+            Slow::Assign { to: LValue::Slots { .. }, .. } => Some(64),
+            _ => None,
+        },
+        _ => Some(64),
+    }
 }

@@ -1,202 +1,269 @@
-//! Translation of [hot paths](super::super::hot_paths). They form a tree, so each instruction has one predecessor: slots
-//! are values instead of memory, most of them constants, and so are the positions of headers.
+//! Translation of [hot paths](crate::hot_paths), the sequences of instructions that many packets take.
 //!
-//! A jump to an instruction outside of the tree returns [`MISSED`], and the general code starts the packet again. So
-//! counters and registers are written only at the end of a path.
+//! The paths are merged by their common beginnings into a tree, so each instruction has one predecessor. Slots are then
+//! values instead of memory, most of them constants, and so are the positions of headers.
+//!
+//! ```text
+//!   start ─ ethernet ─┬─ ipv4 ─ lookup ─┬─ forward ─ … ─ effects ─▶ return the length of the headers
+//!                     │                 └╌ other action ╌╌╌╌╌╌╌╌╌╌▶ return MISSED
+//!                     └─ ipv6 ─ …
+//! ```
+//!
+//! A jump to an instruction outside of the tree returns [`MISSED`], and the general code, which runs any packet, starts
+//! the packet again. So counters and registers are written only at the end of a path: see [`Effect`].
 
 mod headers;
 mod train;
 
-use super::super::folding::{BranchPrediction, fold, implied_value, predict_branch};
-use super::super::hot_paths::Path;
-use super::super::layout::Slot;
-use super::super::machine_code::MISSED;
-use super::super::ops::Op;
-use super::super::program::Program;
-use super::fields;
-use super::flow::{Gen, NONE};
-use super::values::Known;
 use cranelift_codegen::ir::{Block, InstBuilder, Value, types};
 use cranelift_frontend::FunctionBuilder;
+
+use super::fields;
+use super::generator::Generator;
+use super::module::NO_ARGS;
+use super::values::Known;
+use crate::folding::{BranchPrediction, ImpliedValues, fold, implied_values, predict_branch};
+use crate::hot_paths::Path;
+use crate::layout::Slot;
+use crate::machine_code::MISSED;
+use crate::ops::Op;
+use crate::program::Program;
+
+/// The index of the node of the program's first instruction.
+const ROOT: usize = 0;
 
 /// An instruction of the tree.
 struct Node {
     pc: u32,
     /// Index of the first path that leads here.
     path: usize,
+    /// Indices of the nodes that paths continue with.
     children: Vec<usize>,
+}
+
+/// A node that a generated jump leads to, and that is not translated yet.
+struct PendingNode {
+    node: usize,
+    block: Block,
+    /// What is known at the jump.
+    known: Known,
 }
 
 /// The tree, and the position of its translation.
 pub(super) struct Tree {
     nodes: Vec<Node>,
+    /// Index of the node that is being translated.
     current: usize,
-    /// Nodes that a jump leads to, with the facts at it.
-    pending: Vec<(usize, Block, Known)>,
+    pending: Vec<PendingNode>,
     /// The block that returns [`MISSED`].
     missed: Block,
     /// The address for the headers of the sent frame.
     out: Value,
 }
 
-/// A change of shared state.
+/// A change of state that outlives the packet.
 #[derive(Clone, Copy)]
 pub(super) enum Effect {
-    /// A packet for the direct counter at this address, unless it is 0.
+    /// Counts the packet in the direct counter at this address, unless the address is 0.
     DirectCounter(Value),
-    /// A packet for the state of a table's entry, if the condition is not 0.
-    Hit { table: u16, cell: Value, condition: Value },
-    /// A packet for a cell of an indexed counter.
+    /// Updates the state of a table's entry, which is in `cell`, unless `is_hit` is 0.
+    Hit { table: u16, cell: Value, is_hit: Value },
+    /// Counts the packet in a cell of an indexed counter.
     Count { counter: u16, index: Value },
-    /// A hit or a miss, by its index in the worker's counts.
+    /// Counts a table's hit or miss, by its index in the worker's counts.
     Tally(usize),
-    /// A value for the cell at an address, unless `beyond` is not 0.
-    RegisterWrite { reg: u16, cell: Value, beyond: Value, value: Value },
+    /// Writes the register's cell at `address`, if `is_out_of_bounds` is 0.
+    RegisterWrite { register: u16, address: Value, is_out_of_bounds: Value, value: Value },
 }
 
-fn nodes(p: &Program, paths: &[Path]) -> Vec<Node> {
-    let mut nodes = vec![Node { pc: p.start, path: 0, children: Vec::new() }];
-    for (index, path) in paths.iter().enumerate() {
-        let mut at = 0;
-        for pc in path.iter().skip(1) {
-            at = nodes[at].children.iter().copied().find(|child| nodes[*child].pc == *pc).unwrap_or_else(|| {
-                let new = nodes.len();
-                nodes.push(Node { pc: *pc, path: index, children: Vec::new() });
-                nodes[at].children.push(new);
-                new
-            });
+/// Merges paths, which all begin at the program's start, into the nodes of a tree.
+fn merge_paths(program: &Program, paths: &[Path]) -> Vec<Node> {
+    let mut nodes = vec![Node { pc: program.start, path: 0, children: Vec::new() }];
+    for (path_index, path) in paths.iter().enumerate() {
+        let mut node = ROOT;
+        for &pc in path.iter().skip(1) {
+            if let Some(child) = find_child(&nodes, node, pc) {
+                node = child;
+                continue;
+            }
+            let child = nodes.len();
+            nodes.push(Node { pc, path: path_index, children: Vec::new() });
+            nodes[node].children.push(child);
+            node = child;
         }
     }
     nodes
 }
 
-impl Tree {
-    fn child(&self, pc: u32) -> Option<usize> {
-        self.nodes[self.current].children.iter().copied().find(|child| self.nodes[*child].pc == pc)
-    }
-
-    /// Whether a hot path continues from the current instruction at `pc`.
-    pub(super) fn leads_to(&self, pc: u32) -> bool {
-        self.child(pc).is_some()
-    }
+fn find_child(nodes: &[Node], parent: usize, pc: u32) -> Option<usize> {
+    nodes[parent].children.iter().copied().find(|child| nodes[*child].pc == pc)
 }
 
-impl<'f> Gen<'_, 'f> {
-    /// Translates the paths. `out` is the function's last parameter.
-    pub(super) fn hot_paths(mut self, paths: &[Path], out: Value) -> FunctionBuilder<'f> {
-        let (p, missed) = (self.p, self.cold());
-        self.tree = Some(Tree { nodes: nodes(p, paths), current: 0, pending: Vec::new(), missed, out });
-        self.known.zero = self.zeros.at_start(p);
-        self.known.parsed = Some(self.number(0));
-        let port = self.machine(types::I16, fields::INGRESS_PORT);
-        let (port, now) = (self.b.ins().uextend(types::I64, port), self.machine(types::I64, fields::NOW_US));
-        self.set_field(p.std.ingress_port, port);
-        self.set_field(p.std.packet_length, self.frame_len);
-        self.set_field(p.std.ingress_ts, now);
-        self.branch_of_tree(0);
-        while let Some((node, block, known)) = self.tree.as_mut().and_then(|tree| tree.pending.pop()) {
-            self.b.switch_to_block(block);
-            self.known = known;
-            self.branch_of_tree(node);
+impl<'f> Generator<'_, 'f> {
+    /// Translates the paths. At run time, `out` is the address for the headers of the sent frame.
+    pub(super) fn translate_hot_paths(mut self, paths: &[Path], out: Value) -> FunctionBuilder<'f> {
+        let missed = self.cold_block();
+        let nodes = merge_paths(self.program, paths);
+        self.hot_tree = Some(Tree { nodes, current: ROOT, pending: Vec::new(), missed, out });
+        self.start_received_packet();
+
+        self.translate_chain(ROOT);
+        while let Some(pending) = self.hot_tree.as_mut().and_then(|tree| tree.pending.pop()) {
+            self.builder.switch_to_block(pending.block);
+            self.known = pending.known;
+            self.translate_chain(pending.node);
         }
-        self.b.switch_to_block(missed);
-        let result = self.number(MISSED);
-        self.b.ins().return_(&[result]);
-        self.b.seal_all_blocks();
-        self.b
+
+        self.builder.switch_to_block(missed);
+        let result = self.constant(MISSED);
+        self.builder.ins().return_(&[result]);
+        self.builder.seal_all_blocks();
+        self.builder
     }
 
-    /// Translates nodes from this one on, until one does not continue with a following one.
-    fn branch_of_tree(&mut self, mut node: usize) {
-        while let Some(tree) = &mut self.tree {
+    /// Gives the slots the values that a received packet starts with.
+    fn start_received_packet(&mut self) {
+        let program = self.program;
+        self.known.zero = self.zeros.at_start(program);
+        self.known.parsed_bytes = Some(self.constant(0));
+
+        let port = self.load_machine(types::I16, fields::INGRESS_PORT);
+        let port = self.builder.ins().uextend(types::I64, port);
+        let now = self.load_machine(types::I64, fields::NOW_US);
+        self.write_metadata(program.std.ingress_port, port);
+        self.write_metadata(program.std.packet_length, self.frame_len);
+        self.write_metadata(program.std.ingress_ts, now);
+    }
+
+    /// Translates a node and those that follow it without a jump. The targets of jumps become pending.
+    fn translate_chain(&mut self, mut node: usize) {
+        while let Some(tree) = &mut self.hot_tree {
             tree.current = node;
             self.pc = tree.nodes[node].pc;
-            let Some(next) = self.hot_op(self.p.code[self.pc as usize]) else { return };
-            match self.tree.as_ref().and_then(|tree| tree.child(next)) {
-                Some(child) => node = child,
-                None => return self.miss(),
-            }
+            let op = self.program.code[self.pc as usize];
+
+            let Some(next_pc) = self.translate_on_path(&op) else { return };
+            let Some(child) = self.hot_child(next_pc) else {
+                self.leave_hot_paths();
+                return;
+            };
+            node = child;
         }
     }
 
-    /// Translates one instruction. Returns the one at which the current block continues.
-    fn hot_op(&mut self, mut op: Op) -> Option<u32> {
-        let next = self.pc + 1;
-        let get = |s: Slot| self.constant_in(s);
-        let prediction = predict_branch(&op, &get);
-        let implied = [true, false].map(|is_taken| implied_value(&op, is_taken, &get, false));
-        if let Some((d, v)) = fold(&op, &get) {
-            self.set_constant(d, v);
-            return Some(next);
+    /// Translates one instruction, unless the known constants decide it. Returns the position at which the current
+    /// block continues; `None` if the block has ended.
+    fn translate_on_path(&mut self, op: &Op) -> Option<u32> {
+        let next_pc = self.pc + 1;
+        let constant_in = |slot: Slot| self.constant_in(slot);
+        let prediction = predict_branch(op, &constant_in);
+        let implied = implied_values(op, &constant_in, false);
+
+        if let Some(result) = fold(op, &constant_in) {
+            self.write_constant(result.slot, result.value);
+            return Some(next_pc);
         }
-        if let Some(target) = op.target().copied() {
+
+        if let Some(target) = op.jump_target() {
             let always_jumps = prediction == BranchPrediction::Taken || matches!(op, Op::Jmp { .. });
             // Only comparisons imply values. They have no effect but their jump.
-            let is_comparison = implied.iter().any(Option::is_some);
-            let is_redundant = is_comparison && target == next;
+            let is_comparison = implied.if_taken.is_some() || implied.if_not_taken.is_some();
+            let is_redundant = is_comparison && target == next_pc;
             if always_jumps || is_redundant {
                 return Some(target);
             }
         }
-        if prediction == BranchPrediction::Passed {
-            return Some(next);
+        if prediction == BranchPrediction::NotTaken {
+            return Some(next_pc);
         }
-        if let Some(goes_on) = self.hot_header(&op) {
-            return goes_on.then_some(next);
+
+        if matches!(op, Op::AddHeader { .. } | Op::CopyHeader { .. } | Op::End) {
+            if self.translate_with_known_validity(op).is_err() {
+                self.leave_hot_paths();
+                return None;
+            }
+        } else {
+            self.translate_and_learn(op, implied);
         }
-        // A comparison makes a slot constant on one of its sides. Fields of the frame keep their values, because they
-        // would count as changed.
-        let [taken, passed] = implied.map(|fact| fact.filter(|(s, _)| self.position_in_frame(*s).is_none()));
-        let fact = taken.map(|(s, v)| (s, self.number(v)));
-        let pending = self.tree.as_ref()?.pending.len();
-        let goes_on = self.op(op);
-        if let (Some((s, v)), Some((_, _, known))) = (fact, self.tree.as_mut()?.pending.get_mut(pending)) {
-            known.values.insert(s, v);
-        }
-        if let Some((s, v)) = passed {
-            self.set_constant(s, v);
-        }
-        goes_on.then_some(next)
+        if op.is_terminator() { None } else { Some(next_pc) }
     }
 
-    fn set_constant(&mut self, s: Slot, v: u64) {
-        let v = self.number(v);
-        self.set(s, v);
+    /// Translates an instruction as the general code does. If it is a comparison that makes a slot constant on one of
+    /// its sides, the code of that side gets to know the constant.
+    fn translate_and_learn(&mut self, op: &Op, implied: ImpliedValues) {
+        // Extracted fields keep their values, because the deparser would take them for changed.
+        let if_taken = implied.if_taken.filter(|fact| self.position_in_frame(fact.slot).is_none());
+        let if_not_taken = implied.if_not_taken.filter(|fact| self.position_in_frame(fact.slot).is_none());
+
+        // The constant is generated before the branch, so that it is valid at the target.
+        let constant_at_target = if_taken.map(|fact| (fact.slot, self.constant(fact.value)));
+        let target_index = self.hot_tree.as_ref().map_or(0, |tree| tree.pending.len());
+        self.translate(op);
+
+        // The branch has made its target pending, unless no hot path continues there.
+        if let Some((slot, constant)) = constant_at_target
+            && let Some(tree) = &mut self.hot_tree
+            && let Some(target) = tree.pending.get_mut(target_index)
+        {
+            target.known.values.insert(slot, constant);
+        }
+        if let Some(fact) = if_not_taken {
+            self.write_constant(fact.slot, fact.value);
+        }
     }
 
-    /// The block through which the current instruction of a hot path jumps to `t`; `None` in general code.
-    pub(super) fn hot_target(&mut self, t: u32) -> Option<Block> {
-        let tree = self.tree.as_mut()?;
-        let Some(child) = tree.child(t) else { return Some(tree.missed) };
-        // Several jumps of one instruction differ only in the arguments of actions, which their common code cannot read.
-        let earlier = tree.pending.iter().find(|(node, ..)| *node == child).map(|(_, block, _)| *block);
-        Some(earlier.unwrap_or_else(|| {
-            let block = self.b.create_block();
-            tree.pending.push((child, block, self.known.clone()));
-            block
-        }))
+    fn write_constant(&mut self, slot: Slot, number: u64) {
+        let value = self.constant(number);
+        self.write_slot(slot, value);
     }
 
-    /// Leaves the hot paths.
-    pub(super) fn miss(&mut self) {
-        if let Some(tree) = &self.tree {
-            self.b.ins().jump(tree.missed, NONE);
+    /// The node with which a hot path continues from the current instruction at `pc`.
+    fn hot_child(&self, pc: u32) -> Option<usize> {
+        let tree = self.hot_tree.as_ref()?;
+        find_child(&tree.nodes, tree.current, pc)
+    }
+
+    /// Whether a hot path continues from the current instruction at `pc`.
+    pub(super) fn hot_path_continues_at(&self, pc: u32) -> bool {
+        self.hot_child(pc).is_some()
+    }
+
+    /// The block through which the current instruction of a hot path jumps to `target`; `None` in the general code.
+    pub(super) fn hot_block_for(&mut self, target: u32) -> Option<Block> {
+        let tree = self.hot_tree.as_mut()?;
+        let Some(child) = find_child(&tree.nodes, tree.current, target) else { return Some(tree.missed) };
+
+        // Several jumps of one instruction can share the block. What is known at them differs only in the arguments of
+        // actions, which their common code cannot read.
+        if let Some(earlier) = tree.pending.iter().find(|pending| pending.node == child) {
+            return Some(earlier.block);
+        }
+
+        let block = self.builder.create_block();
+        tree.pending.push(PendingNode { node: child, block, known: self.known.clone() });
+        Some(block)
+    }
+
+    /// Leaves the hot paths, so that the general code runs the packet.
+    pub(super) fn leave_hot_paths(&mut self) {
+        if let Some(tree) = &self.hot_tree {
+            self.builder.ins().jump(tree.missed, NO_ARGS);
         }
     }
 
     /// Leaves the hot paths if the condition is not 0.
-    pub(super) fn miss_if(&mut self, condition: Value) {
-        if let Some(tree) = &self.tree {
-            self.leave_if(condition, tree.missed);
+    pub(super) fn leave_hot_paths_if(&mut self, condition: Value) {
+        if let Some(tree) = &self.hot_tree {
+            self.branch_to_block(condition, tree.missed);
         }
     }
 
-    /// Ends a hot path with its effects, and returns the length of the emitted headers.
-    pub(super) fn finish(&mut self, header_bytes: u32) {
+    /// Ends a hot path: the code performs the deferred effects, and returns the length of the emitted headers.
+    pub(super) fn finish_hot_path(&mut self, header_bytes: u32) {
         for effect in self.known.effects.clone() {
             self.perform(effect);
         }
-        let result = self.number(header_bytes.into());
-        self.b.ins().return_(&[result]);
+        let result = self.constant(header_bytes.into());
+        self.builder.ins().return_(&[result]);
     }
 }
