@@ -8,7 +8,7 @@
 //! its operands, `k` is a constant, and `w` is the width that the result is truncated to.
 
 use super::builder::Builder;
-use super::genexpr::{Format, Need, Operand};
+use super::values::{Format, Need, Operand};
 use crate::error::LoadError;
 use crate::layout::Slot;
 use crate::ops::{Cc, Op, WideOp, WideShift};

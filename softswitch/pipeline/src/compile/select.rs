@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::Compiler;
 use super::builder::Label;
-use super::genexpr::Need;
 use super::parser::StateLabels;
+use super::values::Need;
 use crate::error::LoadError;
 use crate::json;
 use crate::layout::Field;

@@ -5,7 +5,7 @@
 //! instructions, so their comparison is first computed as 0 or 1.
 
 use super::builder::{Builder, Label};
-use super::genexpr::{Format, Need, Operand};
+use super::values::{Format, Need, Operand};
 use crate::error::LoadError;
 use crate::layout::Slot;
 use crate::ops::{Cc, Op};
