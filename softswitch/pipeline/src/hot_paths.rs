@@ -26,8 +26,8 @@ const MAX_PATHS: usize = 32;
 /// From this number of paths on, a pause follows each compilation. A compilation translates all paths again, so without
 /// pauses it would take a CPU from the packets for seconds while their paths are found one by one.
 const MANY_PATHS: usize = 8;
-/// The pause doubles from the first value to the second. Mixed traffic finds further paths for ever, and a compilation of
-/// the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a CPU for hardly any gain.
+/// The pause doubles from the first value to the second. Mixed traffic finds further paths for ever, and a compilation
+/// of the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a CPU for hardly any gain.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum instructions of a path.
@@ -107,7 +107,8 @@ impl State {
 
 impl Program {
     /// Whether an instruction may be on a hot path. A packet that leaves the path starts again, so the instruction must
-    /// have no effects, or only such that can wait until the end. A meter's cannot, because its colour decides the path.
+    /// have no effects, or only such that can wait until the end. A meter's cannot, because its colour decides the
+    /// path.
     pub(crate) fn may_be_hot(&self, op: &Op) -> bool {
         let is_stateless = |calc: u16| !self.calcs[usize::from(calc)].algo.has_state();
         match *op {

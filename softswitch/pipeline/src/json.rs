@@ -1,7 +1,8 @@
 //! Accessors for BMv2 JSON, for the compiler. They return a [`LoadError`] if a value is missing or has the wrong type.
 //!
-//! A function with a `key` reads that member of an object. A function named `as_…` converts the value itself, and `what`
-//! is its name in the error. `context` names the enclosing object for the error, for example "table ingress.routes".
+//! A function with a `key` reads that member of an object. A function named `as_…` converts the value itself, and
+//! `what` is its name in the error. `context` names the enclosing object for the error, for example "table
+//! ingress.routes".
 
 use num_bigint::{BigInt, Sign};
 use serde_json::Value;

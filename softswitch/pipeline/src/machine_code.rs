@@ -2,8 +2,8 @@
 //! workers call it through the wrappers here.
 //!
 //! A packet first tries the [`HotCode`], which knows only the frequent paths. If it takes another path, the
-//! [`MachineCode`] runs it from its start. Both get the interpreter's `Machine`, the *slots* (the 64-bit words that hold
-//! the packet's fields), the received frame, and the flow's record in the flow cache.
+//! [`MachineCode`] runs it from its start. Both get the interpreter's `Machine`, the *slots* (the 64-bit words that
+//! hold the packet's fields), the received frame, and the flow's record in the flow cache.
 
 use super::hot_paths::Path;
 use cranelift_jit::JITModule;
@@ -118,7 +118,8 @@ impl MachineCode {
         is_entry
     }
 
-    /// Writes the emitted headers into `out`. Returns their length in bytes; `None` if the deparser has no machine code.
+    /// Writes the emitted headers into `out`. Returns their length in bytes; `None` if the deparser has no machine
+    /// code.
     ///
     /// # Safety
     /// `slots` are those of a packet that this code's program has parsed from `frame`, because headers are copied from

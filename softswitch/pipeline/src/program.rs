@@ -1,4 +1,5 @@
-//! A compiled program: the output of `compile`, and the input of the interpreter and of the translation to machine code.
+//! A compiled program: the output of `compile`, and the input of the interpreter and of the translation to machine
+//! code.
 //!
 //! Its core is one list of instructions from parser to deparser. They work on *slots*, the 64-bit words that hold a
 //! packet's fields, and refer to everything else by an index into one of the program's other lists.

@@ -7,8 +7,9 @@
 //!      └───────────── each takes the code before its next batch ◀─────────┘
 //! ```
 //!
-//! No state has to be converted. Slots do not outlive a packet, and the interpreter leaves the records of the flow cache
-//! empty. A queued packet may be resumed by another worker, in the other tier, because its slots have all live values.
+//! No state has to be converted. Slots do not outlive a packet, and the interpreter leaves the records of the flow
+//! cache empty. A queued packet may be resumed by another worker, in the other tier, because its slots have all live
+//! values.
 
 use super::machine_code::MachineCode;
 use super::program::Program;

@@ -1,9 +1,9 @@
 //! Expression trees, with the range of values that each node can take. `compile` parses them from the JSON.
 //!
-//! BMv2 evaluates expressions in integers of any size and truncates only where the program requires it. The range bounds
-//! each intermediate value, so the compiler can choose instructions on one slot (64 bits) or two, and still compute the
-//! same result. Larger values, and stack elements selected by a run-time index, have no instructions. They stay trees,
-//! in a [`Slow`] operation, which `exec::tree` evaluates for each packet.
+//! BMv2 evaluates expressions in integers of any size and truncates only where the program requires it. The range
+//! bounds each intermediate value, so the compiler can choose instructions on one slot (64 bits) or two, and still
+//! compute the same result. Larger values, and stack elements selected by a run-time index, have no instructions. They
+//! stay trees, in a [`Slow`] operation, which `exec::tree` evaluates for each packet.
 
 use num_bigint::{BigInt, Sign};
 
@@ -298,7 +298,7 @@ pub(crate) enum LValue {
 pub(crate) enum Slow {
     /// `to = value`
     Assign { to: LValue, value: Expr },
-    /// Reads a register of any width into a field. The field keeps its value if the cell does not exist.
+    /// Reads a register of any width into a field. A cell beyond the register reads 0.
     RegRead { to: LValue, reg: u16, index: Expr, width: u32 },
     /// Copies a header with its validity.
     Copy { to: HeaderAt, from: HeaderAt },

@@ -117,7 +117,8 @@ impl<'a> Compiler<'a> {
         Ok(())
     }
 
-    /// Generates the action's primitive with this index, which is `_jump(target)` or `_jump_if_zero(condition, target)`.
+    /// Generates the action's primitive with this index, which is `_jump(target)` or `_jump_if_zero(condition,
+    /// target)`.
     fn gen_jump_primitive(
         &mut self,
         action: &Action<'_>,

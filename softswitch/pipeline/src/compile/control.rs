@@ -1,8 +1,8 @@
 //! Code generation for the ingress and egress pipelines.
 //!
-//! In the JSON, a pipeline is a graph without cycles. Its *nodes* are tables, conditionals and calls of actions, and each
-//! names its successors; `null` is the end of the pipeline. Each reachable node becomes one block of code. Every table
-//! has its own copy of each of its actions, which continues directly with the next node:
+//! In the JSON, a pipeline is a graph without cycles. Its *nodes* are tables, conditionals and calls of actions, and
+//! each names its successors; `null` is the end of the pipeline. Each reachable node becomes one block of code. Every
+//! table has its own copy of each of its actions, which continues directly with the next node:
 //!
 //! ```text
 //!   Apply ─┬─▶ action 1 ─▶ the node after action 1
@@ -168,7 +168,8 @@ impl<'a> Compiler<'a> {
         Ok(())
     }
 
-    /// Generates a table. Its `next_tables` names the next node either for each action, or for `__HIT__` and `__MISS__`.
+    /// Generates a table. Its `next_tables` names the next node either for each action, or for `__HIT__` and
+    /// `__MISS__`.
     fn gen_table(&mut self, name: &str, table: &Value, graph: &Graph<'_>) -> Result<(), LoadError> {
         let context = format!("table {name}");
         let index = *self.table_names.get(name).ok_or_else(|| LoadError::unknown("table", name, &context))?;

@@ -7,8 +7,8 @@
 //!   {"type": "expression", "value": {"op": "+", "left": …, "right": …}}
 //! ```
 //!
-//! A unary operator has only `right`. `depth` counts the enclosing expressions. `refs` parses the operands that are whole
-//! headers, unions or stacks.
+//! A unary operator has only `right`. `depth` counts the enclosing expressions. `refs` parses the operands that are
+//! whole headers, unions or stacks.
 
 use std::collections::HashMap;
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   layout: each field gets slots (64-bit words)
 //!     ─▶ read_…: calculations, actions, tables, counters, meters, registers
-//!     ─▶ gen_…:  parser, checksum verification, ingress, egress, checksum update, deparser, as one list of instructions
+//!     ─▶ gen_…:  parser, checksum verification, ingress, egress, checksum update, deparser
 //!     ─▶ optimize ─▶ check ─▶ machine code
 //! ```
 //!

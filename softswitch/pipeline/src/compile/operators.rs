@@ -1,11 +1,11 @@
 //! Code generation for the binary operators on numbers, for [`Builder::gen_value`].
 //!
 //! The consumer of a result needs either its exact value or only its low bits ([`Need`]). The low bits of a sum, a
-//! product, a bitwise operation or a left shift depend only on the low bits of the operands, so these operators pass the
-//! need on. Division and right shifts need exact operands.
+//! product, a bitwise operation or a left shift depend only on the low bits of the operands, so these operators pass
+//! the need on. Division and right shifts need exact operands.
 //!
-//! An instruction works on single slots (64 bits) or, if it is *wide*, on pairs. `d` is its destination, `a` and `b` are
-//! its operands, `k` is a constant, and `w` is the width that the result is truncated to.
+//! An instruction works on single slots (64 bits) or, if it is *wide*, on pairs. `d` is its destination, `a` and `b`
+//! are its operands, `k` is a constant, and `w` is the width that the result is truncated to.
 
 use super::builder::Builder;
 use super::values::{Format, Need, Operand};
@@ -190,7 +190,8 @@ impl Builder {
         Ok(d)
     }
 
-    /// Generates the amount of a shift in one slot. A huge amount becomes `u64::MAX`, because its low slot may be small.
+    /// Generates the amount of a shift in one slot. A huge amount becomes `u64::MAX`, because its low slot may be
+    /// small.
     fn gen_shift_amount(&mut self, amount: &Expr) -> Result<Slot, LoadError> {
         self.exact_format(amount.range())?;
         let amount = self.gen_value(amount, Need::Exact)?;

@@ -3,8 +3,8 @@
 //! Most bytes of most packets leave unchanged. An extracted header is emitted by copying its bytes and patching the
 //! fields that the program may have changed. A field that the program neither reads nor writes is never extracted.
 //!
-//! Both work on eight bytes at a time. A [`Window`] is a field's place within eight bytes of its header, and a [`Patch`]
-//! rewrites eight bytes with all written fields that lie within them.
+//! Both work on eight bytes at a time. A [`Window`] is a field's place within eight bytes of its header, and a
+//! [`Patch`] rewrites eight bytes with all written fields that lie within them.
 
 use crate::effects::Access;
 use crate::layout::{Field, Header, PartialHeader, Patch, Window};

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Most become a few instructions on slots (64-bit words). A rare one, or one on wider values, becomes a [`Slow`]
-//! operation, which the interpreter evaluates from its expression trees. Jumps are in `actions`, the primitives on whole
-//! headers in `headers`, and those that copy the packet in `copies`.
+//! operation, which the interpreter evaluates from its expression trees. Jumps are in `actions`, the primitives on
+//! whole headers in `headers`, and those that copy the packet in `copies`.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,5 @@
-//! The operands of the JSON that refer to whole headers, unions or stacks, for `expr` and for the primitives on headers.
+//! The operands of the JSON that refer to whole headers, unions or stacks, for `expr` and for the primitives on
+//! headers.
 //!
 //! Such an operand is a name, as in `{"type": "header", "value": "ipv4"}`, or an operation that selects an element of a
 //! stack or a member of a union. The result is a [`HeaderAt`]: one header if it is known at compile time, and otherwise

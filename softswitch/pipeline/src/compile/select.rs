@@ -1,8 +1,8 @@
 //! Code generation for the transition at the end of a parser state: P4's `select`.
 //!
 //! The *key* (`transition_key` in the JSON) is a list of fields and lookaheads. BMv2 pads each to whole bytes and joins
-//! them, the first being the most significant. The values and masks of the *cases* (`transitions`) have that format. The
-//! first case that matches wins.
+//! them, the first being the most significant. The values and masks of the *cases* (`transitions`) have that format.
+//! The first case that matches wins.
 //!
 //! A key of at most 128 bits becomes one `Select` instruction. A wider key, or one that is compared with a value set,
 //! becomes a chain of conditions.

@@ -1,8 +1,8 @@
-//! The declarations of the JSON's tables: their keys, actions, sizes and default actions. `entries` reads their constant
-//! entries, and `control` generates their code.
+//! The declarations of the JSON's tables: their keys, actions, sizes and default actions. `entries` reads their
+//! constant entries, and `control` generates their code.
 //!
-//! A key is described twice. The control plane sees a [`KeyField`] for each field. A lookup reads a [`KeyPart`] for each
-//! piece of at most 128 bits, and joins the parts into one number, the *packed key*.
+//! A key is described twice. The control plane sees a [`KeyField`] for each field. A lookup reads a [`KeyPart`] for
+//! each piece of at most 128 bits, and joins the parts into one number, the *packed key*.
 
 use serde_json::Value;
 

@@ -3,11 +3,12 @@
 //! BMv2 computes in integers of any size, but instructions have one slot (64 bits) or, if they are *wide*, two. So the
 //! consumer of a value states its [`Need`]:
 //! - the *exact* value, in as many slots as the range of the expression requires; or
-//! - only its *low bits*, where the consumer truncates it anyway. Sums and products may then wrap, and mostly stay in one
-//!   slot.
+//! - only its *low bits*, where the consumer truncates it anyway. Sums and products may then wrap, and mostly stay in
+//!   one slot.
 //!
-//! Values that exceed 128 bits, or depend on run-time indices, are evaluated from their tree at run time ([`Op::Slow`]).
-//! In an instruction, `d` is the destination, `a` the operand, and `w` the width that the result is truncated to.
+//! Values that exceed 128 bits, or depend on run-time indices, are evaluated from their tree at run time
+//! ([`Op::Slow`]). In an instruction, `d` is the destination, `a` the operand, and `w` the width that the result is
+//! truncated to.
 
 use super::builder::Builder;
 use crate::error::LoadError;

@@ -109,8 +109,8 @@ impl Generator<'_, '_> {
         self.known.has_register_lock = true;
     }
 
-    /// Translates `destination = base + hash % size`, with the hash from the flow cache. Returns false if the cache does
-    /// not record this hash, or if the destination is not an unsigned field of one slot.
+    /// Translates `destination = base + hash % size`, with the hash from the flow cache. Returns false if the cache
+    /// does not record this hash, or if the destination is not an unsigned field of one slot.
     fn try_hash(&mut self, hash: &HashOp) -> bool {
         let Some(step) = self.program.steps.hash(hash.calc) else { return false };
         if !hash.dst.is_unsigned_word() {

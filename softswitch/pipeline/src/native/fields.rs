@@ -1,5 +1,5 @@
-//! Byte offsets of the fields of Rust structures that machine code reads and writes. The generated code gets the address
-//! of the interpreter's [`Machine`], and reaches all other state from there.
+//! Byte offsets of the fields of Rust structures that machine code reads and writes. The generated code gets the
+//! address of the interpreter's [`Machine`], and reaches all other state from there.
 
 use std::mem::offset_of;
 

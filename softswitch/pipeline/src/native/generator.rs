@@ -197,7 +197,7 @@ impl<'a, 'f> Generator<'a, 'f> {
         }
 
         if op.is_terminator() {
-            // This is never reached, because one of the branches above is taken. But the block needs an end.
+            // This is never reached, because the packet has ended or taken a branch above. But the block needs an end.
             self.stop();
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! p4c compiles a stage to "if no error has occurred, and the packet is of this path, then…", so most instructions are
 //! branches with a result that follows from earlier ones: which headers were parsed, which action a table has run.
-//! [`specialize`] follows the code from its start with the known values of slots (the words that hold fields), creates a copy of the code
-//! for each different set of known values, and omits the branches that they decide. [`dead_code`] then removes
-//! instructions if their results are never read.
+//! [`specialize`] follows the code from its start with the known values of slots (the words that hold fields), creates
+//! a copy of the code for each different set of known values, and omits the branches that they decide. [`dead_code`]
+//! then removes instructions if their results are never read.
 //!
 //! ```text
 //!        ┌─ ipv4 ─┐                     ┌─ ipv4 ─ (valid: yes) ─▶ …

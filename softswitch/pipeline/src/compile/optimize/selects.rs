@@ -1,8 +1,8 @@
 //! Specialisation of the parser's selects, for `specialize`.
 //!
 //! If the values of some fields of the key are known, the cases that contradict them are removed. In the other
-//! direction, a case that matches a whole field tells its target that field's value. A select with few cases, which each
-//! test one field, becomes plain comparisons.
+//! direction, a case that matches a whole field tells its target that field's value. A select with few cases, which
+//! each test one field, becomes plain comparisons.
 
 use super::specialize::{Facts, Specializer};
 use crate::folding::SlotValue;

@@ -2,8 +2,8 @@
 //! packet's fields).
 //!
 //! The specializer follows the old code from its entry points with the *facts*: the slots whose values are known on the
-//! path so far. It writes new code, without the branches that the facts decide. Each basic block gets one *copy* for each
-//! set of facts that it is reached with.
+//! path so far. It writes new code, without the branches that the facts decide. Each basic block gets one *copy* for
+//! each set of facts that it is reached with.
 //!
 //! ```text
 //!   jump to old position + facts ─▶ keep the facts worth a copy ─▶ known copy? ─ yes ─▶ its label
