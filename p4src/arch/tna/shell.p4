@@ -3,10 +3,13 @@
  *
  *   parser ─▶ lookups ─▶ decisions ─▶ route ─▶ Verdict ─▶ deparser ─▶ queue ─▶ parser ─▶ Rewrite ─▶ stamp ─▶ deparser
  *     ▲                                                                          └─▶ lengths ─▶ loopback ─┐
- *     └───────────────────────────────────────────────────────────────────────────────────────────────────┘ */
+ *     └───────────────────────────────────────────────────────────────────────────────────────────────────┘
+ *
+ * The lower branch is for the frames of metalinks that are within their rate: egress sets the lengths in their tunnel
+ * headers, and they return by the loopback port as tunnelled packets. `stamp` writes the time into probes. */
 
 /* With -DCORE_PROFILE, the program has no anycast groups and smaller tables, and leaves a stage free. With -DWITH_USER, it has
- * the headers and tables of a user's file (../../user.p4). */
+ * the headers and tables of a user's file (../../user.p4). WITH_PROXY stands for the anycast groups. */
 #ifdef CORE_PROFILE
 #define BY_PROFILE(FULL, CORE) CORE
 #else
