@@ -158,4 +158,19 @@ mod tests {
         }
         assert_eq!(inner(&[], group, group.port(), transport), None);
     }
+
+    #[test]
+    fn a_later_fragment_leaves_the_tunnel_only_with_the_groups_address_and_transport() {
+        let group: SocketAddrV4 = "198.51.100.20:80".parse().unwrap();
+        let member = Ipv4Addr::new(10, 0, 0, 1);
+        let passes = |to: Ipv4Addr, protocol: u8| {
+            let header = dmux_wire::Ipv4 { fragment_offset: 185, ..dmux_wire::Ipv4::new(member, to, protocol) };
+            let tunnel = packet(IPV4_IN_IPV4, member.octets(), &header.packet(&[7; 8]).unwrap());
+            inner(&tunnel, group, group.port(), dmux_wire::ipv4::TCP).is_some()
+        };
+
+        assert!(passes(*group.ip(), dmux_wire::ipv4::TCP));
+        assert!(!passes(*group.ip(), UDP));
+        assert!(!passes(member, dmux_wire::ipv4::TCP));
+    }
 }
