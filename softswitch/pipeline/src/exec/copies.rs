@@ -89,32 +89,32 @@ struct Template {
 impl Machine<'_, '_> {
     /// Clones the received frame. The packet itself is deferred at `ToEgress`, so that its copies leave first.
     pub(super) fn clone_ingress(&mut self) {
-        if self.pkt.flags & ASSERT_FAILED != 0 {
+        if self.packet.flags & ASSERT_FAILED != 0 {
             return;
         }
         let Some(request) = self.clone_request() else { return };
         self.restart_later(Start::Copy(request));
-        self.pkt.flags |= DEFERRED;
+        self.packet.flags |= DEFERRED;
     }
 
     /// Replicates a copy of [`clone_ingress`](Self::clone_ingress), which has just been parsed.
     pub(super) fn cloned(&mut self, at: u32) {
         let Some(request) = self.deferred.cloning.take() else { return };
-        let copies = self.clones(at, &request, instance::INGRESS_CLONE, self.pkt.passes);
+        let copies = self.clones(at, &request, instance::INGRESS_CLONE, self.packet.passes);
         // They go before the original packet, which is in the queue already.
         for copy in copies.into_iter().rev() {
             self.deferred.queue.push_front(copy);
         }
-        self.pkt.verdict = Verdict::Deferred;
+        self.packet.verdict = Verdict::Deferred;
     }
 
     /// Clones the packet as it is at the end of egress. The packet itself continues.
     pub(super) fn clone_egress(&mut self, at: u32) {
-        if self.pkt.flags & ASSERT_FAILED != 0 {
+        if self.packet.flags & ASSERT_FAILED != 0 {
             return;
         }
         let Some(request) = self.clone_request() else { return };
-        let copies = self.clones(at, &request, instance::EGRESS_CLONE, self.pkt.passes + 1);
+        let copies = self.clones(at, &request, instance::EGRESS_CLONE, self.packet.passes + 1);
         self.deferred.queue.extend(copies);
     }
 
@@ -123,17 +123,17 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return;
         }
-        let preserved = self.requested_fields(self.p.requests.resubmit);
+        let preserved = self.requested_fields(self.program.requests.resubmit);
         self.restart_later(Start::Again { instance: instance::RESUBMITTED, preserved });
-        self.pkt.verdict = Verdict::Deferred;
+        self.packet.verdict = Verdict::Deferred;
     }
 
     /// Has the frame parsed again after the deparser, instead of being sent.
     pub(super) fn recirculate(&mut self) {
-        self.deferred.recirculated_fields = Some(self.requested_fields(self.p.requests.recirculate));
+        self.deferred.recirculated_fields = Some(self.requested_fields(self.program.requests.recirculate));
         // BMv2 recirculates the whole frame, even if it was truncated.
-        self.pkt.truncate = usize::MAX;
-        self.pkt.flags |= RECIRCULATE;
+        self.packet.truncate = usize::MAX;
+        self.packet.flags |= RECIRCULATE;
     }
 
     /// Ends this run, and defers a copy for each replica of the packet's multicast group.
@@ -141,18 +141,18 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return;
         }
-        let group = self.dp.replication().group(self.slots.field(self.p.std.mcast_grp) as u16);
+        let group = self.dataplane.replication().group(self.slots.field(self.program.std.mcast_grp) as u16);
         let Some(replicas) = group.filter(|replicas| !replicas.is_empty()) else {
-            self.pkt.verdict = Verdict::NoGroup;
+            self.packet.verdict = Verdict::NoGroup;
             return;
         };
 
         // The packet's truncation does not apply to its copies, as in BMv2.
         let slots = self.slots.all().to_vec();
-        let template = Template { at, slots, class: 0, truncate: usize::MAX, passes: self.pkt.passes };
+        let template = Template { at, slots, class: 0, truncate: usize::MAX, passes: self.packet.passes };
         let copies = self.replicate(template, &replicas);
         self.deferred.queue.extend(copies);
-        self.pkt.verdict = Verdict::Deferred;
+        self.packet.verdict = Verdict::Deferred;
     }
 
     /// Drops a packet instead of letting it enter egress, because its priority has no queue.
@@ -160,9 +160,10 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return;
         }
-        let is_dropped_by_program = self.slots.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port);
+        let is_dropped_by_program =
+            self.slots.field(self.program.std.egress_spec) == u64::from(self.program.target.drop_port);
         if !is_dropped_by_program {
-            self.pkt.verdict = Verdict::NoQueue;
+            self.packet.verdict = Verdict::NoQueue;
         }
     }
 
@@ -172,12 +173,12 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return false;
         }
-        let port = self.slots.field(self.p.std.egress_spec);
-        if port == u64::from(self.p.target.drop_port) {
+        let port = self.slots.field(self.program.std.egress_spec);
+        if port == u64::from(self.program.target.drop_port) {
             return false;
         }
 
-        let must_wait = self.pkt.flags & DEFERRED != 0 || self.has_egress_queues(port as u16);
+        let must_wait = self.packet.flags & DEFERRED != 0 || self.has_egress_queues(port as u16);
         if !must_wait {
             self.start_egress(port);
             return true;
@@ -186,42 +187,42 @@ impl Machine<'_, '_> {
         // This is the packet itself, so it does not count towards the limit of copies.
         let start = EgressStart { at, slots: Arc::from(self.slots.all()), port: port as u16, rid: None, class: 0 };
         let frame = self.shared_frame();
-        let packet = self.egress_packet(start, frame, self.pkt.truncate, self.pkt.passes);
+        let packet = self.egress_packet(start, frame, self.packet.truncate, self.packet.passes);
         self.deferred.queue.push_back(packet);
-        self.pkt.verdict = Verdict::Deferred;
+        self.packet.verdict = Verdict::Deferred;
         false
     }
 
     fn has_egress_queues(&self, port: u16) -> bool {
-        self.pkt.flags & QUEUES != 0 && self.deferred.queues.as_ref().is_some_and(|queues| queues.has(port))
+        self.packet.flags & QUEUES != 0 && self.deferred.queues.as_ref().is_some_and(|queues| queues.has(port))
     }
 
     /// Gives the packet its verdict if an `assert` has failed, and returns whether one has.
     fn drop_after_failed_assert(&mut self) -> bool {
-        let has_failed = self.pkt.flags & ASSERT_FAILED != 0;
+        let has_failed = self.packet.flags & ASSERT_FAILED != 0;
         if has_failed {
-            self.pkt.verdict = Verdict::AssertFailed;
+            self.packet.verdict = Verdict::AssertFailed;
         }
         has_failed
     }
 
     /// The frame with shared ownership, so that it outlives this run.
     fn shared_frame(&mut self) -> Arc<[u8]> {
-        self.pkt.flags |= FRAME_SHARED;
-        let frame = self.pkt.frame;
+        self.packet.flags |= FRAME_SHARED;
+        let frame = self.packet.frame;
         Arc::clone(self.deferred.frame.get_or_insert_with(|| Arc::from(frame)))
     }
 
     /// The values of the field list whose index, plus 1, is in a request slot.
     fn requested_fields(&self, request_slot: Option<Slot>) -> PreservedFields {
         let request = request_slot.map_or(0, |slot| self.slots.get(slot));
-        PreservedFields::new(self.p, (request as usize).wrapping_sub(1), self.slots.all())
+        PreservedFields::new(self.program, (request as usize).wrapping_sub(1), self.slots.all())
     }
 
     /// The program's request for a clone; `None` if its session has no replicas, which is counted.
     fn clone_request(&mut self) -> Option<CloneRequest> {
-        let request = self.p.requests.clone.map_or(0, |slot| self.slots.get(slot));
-        let session = self.dp.replication().session(request as u16 & MAX_SESSION);
+        let request = self.program.requests.clone.map_or(0, |slot| self.slots.get(slot));
+        let session = self.dataplane.replication().session(request as u16 & MAX_SESSION);
         let Some(session) = session.filter(|session| !session.replicas.is_empty()) else {
             self.deferred.no_session += 1;
             self.trace.line("not cloned: the session has no replicas, or does not exist");
@@ -229,18 +230,18 @@ impl Machine<'_, '_> {
         };
 
         let field_list = (request >> FIELD_LIST_SHIFT) as usize;
-        Some(CloneRequest { session, preserved: PreservedFields::new(self.p, field_list, self.slots.all()) })
+        Some(CloneRequest { session, preserved: PreservedFields::new(self.program, field_list, self.slots.all()) })
     }
 
     /// Defers the frame, as received, to start again at the parser.
     fn restart_later(&mut self, start: Start) {
         let frame = self.shared_frame();
-        self.deferred.parse_again(start, frame, self.pkt.ingress_port, self.pkt.passes + 1);
+        self.deferred.parse_again(start, frame, self.packet.ingress_port, self.packet.passes + 1);
     }
 
     /// The copies for a clone session. Their metadata is 0, except for the instance type and the preserved fields.
     fn clones(&mut self, at: u32, request: &CloneRequest, instance_type: u64, passes: u32) -> Vec<DeferredPacket> {
-        let program = self.p;
+        let program = self.program;
         let mut slots = self.slots.all().to_vec();
         let metadata = program.headers.iter().filter(|header| header.metadata).flat_map(|header| &header.fields);
         for slot in metadata.flat_map(Field::slots) {
@@ -262,7 +263,7 @@ impl Machine<'_, '_> {
     fn replicate(&mut self, template: Template, replicas: &[Replica]) -> Vec<DeferredPacket> {
         let Template { at, mut slots, class, truncate, passes } = template;
         // The copies do not repeat the packet's requests.
-        for slot in self.p.requests.slots() {
+        for slot in self.program.requests.slots() {
             slots[usize::from(slot)] = 0;
         }
         let slots: Arc<[u64]> = Arc::from(slots);
@@ -291,10 +292,10 @@ impl Machine<'_, '_> {
         DeferredPacket {
             start: Start::Egress(start),
             frame,
-            ingress_port: self.pkt.ingress_port,
-            parsed: self.pkt.parsed,
+            ingress_port: self.packet.ingress_port,
+            parsed: self.packet.parsed,
             truncate,
-            length: self.pkt.length,
+            length: self.packet.length,
             passes,
         }
     }

@@ -73,8 +73,8 @@ impl Batch<'_, '_> {
         // Copies of this packet share its frame.
         self.worker.deferred.frame = Some(Arc::clone(&frame));
         let arrived = Packet::new(&frame, ingress_port, now_us);
-        let pkt = Packet { parsed, truncate, length, passes, flags: self.flags, ..arrived };
-        let result = self.resume(pkt, start, waited);
+        let packet = Packet { parsed, truncate, length, passes, flags: self.flags, ..arrived };
+        let result = self.resume(packet, start, waited);
 
         let worker = &mut *self.worker;
         if self.flags & TRACED != 0 {

@@ -15,9 +15,9 @@ impl Machine<'_, '_> {
     #[inline(never)]
     pub(super) fn learn(&mut self) {
         // The slot has the index of the learn list plus 1, or 0 if the program has requested no digest.
-        let request = self.p.requests.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
+        let request = self.program.requests.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
         let Some(index) = request.checked_sub(1) else { return };
-        let Some(list) = self.p.learn_lists.get(index) else { return };
+        let Some(list) = self.program.learn_lists.get(index) else { return };
 
         let mut sample = Vec::with_capacity(list.sample_bytes());
         for (member, width) in list.members.iter().zip(&list.widths) {
@@ -27,7 +27,7 @@ impl Machine<'_, '_> {
             sample.push(self.validity_bits(members));
         }
 
-        self.dp.digests().learn(index, &sample, self.pkt.now_us * 1000);
+        self.dataplane.digests().learn(index, &sample, self.packet.now_us * 1000);
     }
 
     fn append_value(&self, sample: &mut Vec<u8>, member: &Member, width: u32) {

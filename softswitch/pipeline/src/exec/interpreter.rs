@@ -36,14 +36,13 @@ use crate::tables::{Dataplane, LookupResult, Side};
 
 /// The state of one run of a packet, and all that its instructions may use.
 pub(crate) struct Machine<'a, 'f> {
-    /// The program.
-    pub p: &'a Program,
+    pub program: &'a Program,
     /// The tables, counters, meters and registers.
-    pub dp: &'a Dataplane,
+    pub dataplane: &'a Dataplane,
     /// The copy of the tables that this batch of packets reads.
     pub side: &'a Side,
     pub slots: Slots<'a>,
-    pub pkt: Packet<'f>,
+    pub packet: Packet<'f>,
     pub scratch: &'a mut Scratch,
     pub trace: &'a mut Trace,
     /// Gets the copies that the packet makes.
@@ -52,7 +51,7 @@ pub(crate) struct Machine<'a, 'f> {
     pub register_lock: Option<MutexGuard<'a, ()>>,
     pub cache: &'a mut FlowCache,
     /// Whether `register_lock` is locked. This and the following fields have the forms that machine code can read.
-    pub has_turn: bool,
+    pub holds_register_lock: bool,
     /// The stamp of each table, with which the flow cache's results are compared.
     pub stamps: *const u64,
     /// The address of each register's cells.
@@ -68,7 +67,7 @@ pub(crate) const STOP: u32 = u32::MAX;
 
 impl Machine<'_, '_> {
     /// Runs a packet from an instruction or [`RECEIVED`] to its end, as machine code if there is any. The result is in
-    /// `pkt.verdict`.
+    /// `packet.verdict`.
     ///
     /// # Safety
     /// `native` is the code of this machine's program, and `record` is the cursor that its flow cache has returned for
@@ -76,7 +75,7 @@ impl Machine<'_, '_> {
     #[inline]
     pub(super) unsafe fn run(&mut self, native: Option<&MachineCode>, from: u32, record: *mut u64) {
         let slots = self.slots.address();
-        let frame = self.pkt.frame;
+        let frame = self.packet.frame;
         if let Some(native) = native {
             // SAFETY: the slots and the frame are this machine's, and the caller guarantees the rest.
             let has_run = unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, record, from) };
@@ -86,7 +85,7 @@ impl Machine<'_, '_> {
         }
 
         // There is no machine code, or it has no entry point at this instruction.
-        let first = if from == RECEIVED { self.p.start } else { from };
+        let first = if from == RECEIVED { self.program.start } else { from };
         self.interpret::<false>(first);
     }
 
@@ -97,7 +96,7 @@ impl Machine<'_, '_> {
     #[inline]
     pub(super) unsafe fn run_hot(&mut self, code: Option<&HotCode>, record: *mut u64, out: &mut [u8]) -> Option<usize> {
         let slots = self.slots.address();
-        let frame = self.pkt.frame;
+        let frame = self.packet.frame;
         // SAFETY: as in `run`.
         unsafe { code?.run(ptr::from_mut(self).cast(), slots, frame, record, out) }
     }
@@ -105,7 +104,7 @@ impl Machine<'_, '_> {
     /// Interprets the code from an instruction until the packet ends, or one instruction only. Returns the next one, or
     /// [`STOP`].
     pub(crate) fn interpret<const SINGLE_STEP: bool>(&mut self, from: u32) -> u32 {
-        let code = self.p.code.as_slice();
+        let code = self.program.code.as_slice();
         let slots = self.slots;
         assert!((from as usize) < code.len(), "the program has no instruction {from}");
 
@@ -197,7 +196,7 @@ impl Machine<'_, '_> {
                 Op::Lookahead { ix, t } => jump_on_failure!(self.lookahead(ix), t),
                 Op::Advance { a, t } => jump_on_failure!(self.advance(slots.get(a)), t),
                 Op::ParseFail { a, t } => {
-                    slots.set(self.p.error_slot, slots.get(a));
+                    slots.set(self.program.error_slot, slots.get(a));
                     next = instruction_at(t);
                 }
                 Op::SlowExtract { ix, t } => jump_on_failure!(self.slow_extract(ix), t),
@@ -206,7 +205,7 @@ impl Machine<'_, '_> {
                 // The stages of the pipeline, and the ways in which a run ends.
                 Op::ToIngress => self.enter_ingress(),
                 Op::ToEgress => {
-                    if self.pkt.flags != 0 {
+                    if self.packet.flags != 0 {
                         // SAFETY: both are within the code.
                         let at = unsafe { next.offset_from(code.as_ptr()) };
                         if !self.enter_egress_slow(at as u32) {
@@ -282,9 +281,9 @@ impl Machine<'_, '_> {
     /// Counts a parser state. False if there have been too many.
     #[inline(always)]
     fn enter_parser_state(&mut self) -> bool {
-        self.pkt.states += 1;
-        if self.pkt.states > MAX_PARSER_STATES {
-            return self.parse_error(self.p.errors.timeout);
+        self.packet.states += 1;
+        if self.packet.states > MAX_PARSER_STATES {
+            return self.parse_error(self.program.errors.timeout);
         }
         true
     }
@@ -293,16 +292,16 @@ impl Machine<'_, '_> {
     #[inline(always)]
     fn enter_ingress(&mut self) {
         let slots = self.slots;
-        slots.set_field(self.p.std.parser_error, slots.get(self.p.error_slot));
-        slots.set_field(self.p.std.checksum_error, slots.get(self.p.checksum_slot));
-        slots.set(self.p.exit_slot, 0);
+        slots.set_field(self.program.std.parser_error, slots.get(self.program.error_slot));
+        slots.set_field(self.program.std.checksum_error, slots.get(self.program.checksum_slot));
+        slots.set(self.program.exit_slot, 0);
     }
 
     /// Ends ingress. False if the program has dropped the packet.
     #[inline(always)]
     fn enter_egress(&mut self) -> bool {
-        let port = self.slots.field(self.p.std.egress_spec);
-        if port == u64::from(self.p.target.drop_port) {
+        let port = self.slots.field(self.program.std.egress_spec);
+        if port == u64::from(self.program.target.drop_port) {
             return false;
         }
         self.start_egress(port);
@@ -313,28 +312,28 @@ impl Machine<'_, '_> {
     #[inline(always)]
     pub(super) fn start_egress(&mut self, port: u64) {
         let slots = self.slots;
-        let std = &self.p.std;
-        self.pkt.port = port as u16;
-        self.pkt.priority = slots.field(std.priority) as u8;
+        let std = &self.program.std;
+        self.packet.port = port as u16;
+        self.packet.priority = slots.field(std.priority) as u8;
         slots.set_field(std.egress_port, port);
         // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
-        slots.set_field(std.egress_spec, u64::from(self.p.target.drop_port) + 1);
-        slots.set_field(std.packet_length, self.pkt.length);
-        slots.set_field(std.enq_timestamp, self.pkt.now_us);
-        slots.set(self.p.exit_slot, 0);
+        slots.set_field(std.egress_spec, u64::from(self.program.target.drop_port) + 1);
+        slots.set_field(std.packet_length, self.packet.length);
+        slots.set_field(std.enq_timestamp, self.packet.now_us);
+        slots.set(self.program.exit_slot, 0);
     }
 
     /// Ends egress, and gives the packet its verdict. False if it is dropped.
     #[inline(always)]
     fn leave(&mut self) -> bool {
-        if self.pkt.flags & ASSERT_FAILED != 0 {
-            self.pkt.verdict = Verdict::AssertFailed;
+        if self.packet.flags & ASSERT_FAILED != 0 {
+            self.packet.verdict = Verdict::AssertFailed;
             return false;
         }
-        if self.slots.field(self.p.std.egress_spec) == u64::from(self.p.target.drop_port) {
+        if self.slots.field(self.program.std.egress_spec) == u64::from(self.program.target.drop_port) {
             return false;
         }
-        self.pkt.verdict = Verdict::Sent;
+        self.packet.verdict = Verdict::Sent;
         true
     }
 
@@ -356,8 +355,8 @@ impl Machine<'_, '_> {
     /// Writes the arguments of an action to its parameter slots, and returns the position of its code.
     #[inline(always)]
     pub(super) fn enter_action(&self, table: usize, targets: usize, found: LookupResult<'_>) -> u32 {
-        let actions = &self.p.table_rt[table].actions;
-        let targets = &self.p.action_targets[targets];
+        let actions = &self.program.table_rt[table].actions;
+        let targets = &self.program.action_targets[targets];
         let index = found.action as usize;
         let (Some(action), Some((after_hit, after_miss))) = (actions.get(index), targets.actions.get(index)) else {
             return targets.none;
@@ -372,22 +371,22 @@ impl Machine<'_, '_> {
     /// Extracts a header of fixed length. False if the frame is too short.
     #[inline(always)]
     fn extract(&mut self, index: usize) -> bool {
-        let header = &self.p.headers[index];
-        let Some(bytes) = self.pkt.frame.get(self.pkt.parsed..self.pkt.parsed + header.bytes as usize) else {
-            return self.parse_error(self.p.errors.packet_too_short);
+        let header = &self.program.headers[index];
+        let Some(bytes) = self.packet.frame.get(self.packet.parsed..self.packet.parsed + header.bytes as usize) else {
+            return self.parse_error(self.program.errors.packet_too_short);
         };
 
         extract(header, bytes, self.slots);
         self.slots.set(header.valid, 1);
-        self.slots.set(header.origin, self.pkt.parsed as u64 + 1);
-        self.pkt.parsed += header.bytes as usize;
+        self.slots.set(header.origin, self.packet.parsed as u64 + 1);
+        self.packet.parsed += header.bytes as usize;
         true
     }
 
     /// The position of the next parser state.
     #[inline(always)]
     fn select(&mut self, index: usize) -> u32 {
-        let select = &self.p.selects[index];
+        let select = &self.program.selects[index];
         let Some(narrow) = &select.narrow else { return self.wide_select(select) };
         let mut key = 0;
         for (slot, mask, shift) in &narrow.parts {
@@ -410,7 +409,7 @@ impl Machine<'_, '_> {
                 SelectFrom::Slot { slot, width } => self.slots.wide(slot) & wide_mask(width as u8),
                 // Bits after the end of the packet read 0 (BMv2 reads out of bounds).
                 SelectFrom::Lookahead { bit_offset, width } => {
-                    bits(self.pkt.frame, self.pkt.parsed * 8 + bit_offset as usize, width)
+                    bits(self.packet.frame, self.packet.parsed * 8 + bit_offset as usize, width)
                 }
             };
             key = key.checked_shl(part.bits).unwrap_or(0) | value;
@@ -424,28 +423,28 @@ impl Machine<'_, '_> {
 
     /// Reads unparsed bits into a field. False if the frame is too short.
     fn lookahead(&mut self, index: u16) -> bool {
-        let lookahead = &self.p.lookaheads[usize::from(index)];
-        let unparsed = self.pkt.frame.len() - self.pkt.parsed;
+        let lookahead = &self.program.lookaheads[usize::from(index)];
+        let unparsed = self.packet.frame.len() - self.packet.parsed;
         if unparsed * 8 < (lookahead.bit_offset + lookahead.width) as usize {
-            return self.parse_error(self.p.errors.packet_too_short);
+            return self.parse_error(self.program.errors.packet_too_short);
         }
 
-        let start = self.pkt.parsed * 8 + lookahead.bit_offset as usize;
-        extract_field(lookahead.dst, self.pkt.frame, start, lookahead.width, self.slots);
+        let start = self.packet.parsed * 8 + lookahead.bit_offset as usize;
+        extract_field(lookahead.dst, self.packet.frame, start, lookahead.width, self.slots);
         true
     }
 
     /// Skips bits. False unless they are whole bytes within the frame.
     fn advance(&mut self, bits: u64) -> bool {
         if !bits.is_multiple_of(8) {
-            return self.parse_error(self.p.errors.invalid_argument);
+            return self.parse_error(self.program.errors.invalid_argument);
         }
-        let unparsed = (self.pkt.frame.len() - self.pkt.parsed) as u64;
+        let unparsed = (self.packet.frame.len() - self.packet.parsed) as u64;
         if bits / 8 > unparsed {
-            return self.parse_error(self.p.errors.packet_too_short);
+            return self.parse_error(self.program.errors.packet_too_short);
         }
 
-        self.pkt.parsed += (bits / 8) as usize;
+        self.packet.parsed += (bits / 8) as usize;
         true
     }
 }

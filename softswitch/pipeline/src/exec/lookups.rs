@@ -20,7 +20,7 @@ impl<'a> Machine<'a, '_> {
     #[inline(always)]
     pub(crate) fn find(&mut self, table: usize) -> LookupResult<'a> {
         self.scratch.applied_tables |= table_bit(table);
-        let found = self.dp.lookup(self.side, table, self.slots.all());
+        let found = self.dataplane.lookup(self.side, table, self.slots.all());
         if found.hit {
             self.count_hit(table, found.cell);
         }
@@ -30,9 +30,9 @@ impl<'a> Machine<'a, '_> {
     /// Updates counter, meter and idle time of an entry, and writes the meter's colour.
     #[inline(always)]
     pub(crate) fn count_hit(&mut self, table: usize, cell: u32) {
-        let colour = self.dp.count_hit(table, cell, self.pkt.frame.len() as u64, self.pkt.now_us);
+        let colour = self.dataplane.count_hit(table, cell, self.packet.frame.len() as u64, self.packet.now_us);
         if let Some(colour) = colour
-            && let Some((slot, width)) = self.p.table_rt[table].meter
+            && let Some((slot, width)) = self.program.table_rt[table].meter
         {
             self.slots.set(slot, colour & mask(width));
         }
@@ -41,8 +41,8 @@ impl<'a> Machine<'a, '_> {
     /// As [`find`](Self::find), and resolves the member or group of an indirect table's entry.
     pub(crate) fn find_via(&mut self, table: usize) -> LookupResult<'a> {
         let found = self.find(table);
-        let Some(via) = &self.p.table_rt[table].via else { return found };
-        self.dp.resolve(self.side, via, found, |selection| match selection {
+        let Some(via) = &self.program.table_rt[table].via else { return found };
+        self.dataplane.resolve(self.side, via, found, |selection| match selection {
             MemberSelection::Hash(calc) => self.calculate(calc),
             MemberSelection::Random(max) => self.scratch.random(0, max),
         })
@@ -52,15 +52,15 @@ impl<'a> Machine<'a, '_> {
     /// has none.
     #[inline(always)]
     pub(crate) fn record_lookup(&mut self, table: usize, cursor: usize) -> Option<&mut [u64]> {
-        let step = self.p.steps.table(table)?;
+        let step = self.program.steps.table(table)?;
         self.scratch.applied_tables |= table_bit(table);
 
         // Machine code has left the step's key in the cache. If that is the table's packed key, it need not be packed
         // again.
         let found = if step.is_packed {
-            self.dp.lookup_packed(self.side, table, [self.cache.key[0], self.cache.key[1]])
+            self.dataplane.lookup_packed(self.side, table, [self.cache.key[0], self.cache.key[1]])
         } else {
-            self.dp.lookup(self.side, table, self.slots.all())
+            self.dataplane.lookup(self.side, table, self.slots.all())
         };
 
         let head = self.side.stamps()[table] | found.action.min(NO_STEP_ACTION) << 1 | u64::from(found.hit);
@@ -70,7 +70,7 @@ impl<'a> Machine<'a, '_> {
         match step.state {
             EntryState::None => {}
             EntryState::Counter if found.hit => {
-                words[step.state_at()] = self.dp.counter_address(table, found.cell) as u64
+                words[step.state_at()] = self.dataplane.counter_address(table, found.cell) as u64
             }
             EntryState::Counter => words[step.state_at()] = 0,
             EntryState::Cell => words[step.state_at()] = found.cell.into(),
@@ -83,7 +83,7 @@ impl<'a> Machine<'a, '_> {
 
     /// As [`record_lookup`](Self::record_lookup), for a hash.
     pub(crate) fn record_hash(&mut self, calc: u16, cursor: usize) -> Option<&mut [u64]> {
-        let step = self.p.steps.hash(calc)?;
+        let step = self.program.steps.hash(calc)?;
         let value = self.calculate(calc);
         let words = self.cache.record_step(cursor, step, hash_stamp(calc));
         words[step.result_at()] = value;

@@ -156,7 +156,7 @@ pub(crate) enum Verdict {
 /// A batch of frames, which holds a read lock on the tables; see [`Worker::batch`].
 pub struct Batch<'w, 'd> {
     worker: &'w mut Worker,
-    dp: &'d Dataplane,
+    dataplane: &'d Dataplane,
     side: parking_lot::RwLockReadGuard<'d, Side>,
     /// Initial flags of every packet of the batch.
     flags: u8,
@@ -164,8 +164,8 @@ pub struct Batch<'w, 'd> {
 
 impl Worker {
     /// A worker for this data plane's program.
-    pub fn new(dp: &Dataplane) -> Self {
-        let program = Arc::clone(dp.program());
+    pub fn new(dataplane: &Dataplane) -> Self {
+        let program = Arc::clone(dataplane.program());
         let header_bytes = program.max_header_bytes();
         let tier = Tier::new(&program);
 
@@ -183,7 +183,7 @@ impl Worker {
             forced: None,
             trains: Trains::new(),
             cleared_slots: slots_to_clear(&program, &tier),
-            tallies: dp.tallies.for_worker(),
+            tallies: dataplane.tallies.for_worker(),
             program,
             tier,
             slots,
@@ -235,22 +235,22 @@ impl Worker {
     /// to send, with its egress port.
     pub fn process(
         &mut self,
-        dp: &Dataplane,
+        dataplane: &Dataplane,
         ingress_port: u16,
         frame: &[u8],
         now_us: u64,
         out: &mut impl FnMut(u16, &[u8]),
     ) {
-        self.batch(dp).process(ingress_port, frame, now_us, out);
+        self.batch(dataplane).process(ingress_port, frame, now_us, out);
     }
 
     /// Locks the tables for several frames, which avoids a lock for each. Writers wait until the batch is dropped
     /// (packets of other workers do not), so limit a batch to some tens of frames.
-    pub fn batch<'w, 'd>(&'w mut self, dp: &'d Dataplane) -> Batch<'w, 'd> {
-        if !Arc::ptr_eq(&self.program, dp.program()) {
-            self.change_program(dp);
-        } else if !self.tallies.belongs_to(&dp.tallies) {
-            self.tallies = dp.tallies.for_worker();
+    pub fn batch<'w, 'd>(&'w mut self, dataplane: &'d Dataplane) -> Batch<'w, 'd> {
+        if !Arc::ptr_eq(&self.program, dataplane.program()) {
+            self.change_program(dataplane);
+        } else if !self.tallies.belongs_to(&dataplane.tallies) {
+            self.tallies = dataplane.tallies.for_worker();
         }
         if self.tier.is_pending() {
             self.follow_tier();
@@ -260,16 +260,16 @@ impl Worker {
         let flags = if has_queues { QUEUES } else { 0 };
         self.sampler.refresh_code(&self.program);
 
-        let side = dp.read();
+        let side = dataplane.read();
         self.prefetcher.begin(&side);
         self.scratch.applied_tables = 0;
-        Batch { side, worker: self, dp, flags }
+        Batch { side, worker: self, dataplane, flags }
     }
 
     /// Keeps the counters and the settings, and replaces everything that belongs to the previous program.
     #[cold]
-    fn change_program(&mut self, dp: &Dataplane) {
-        let next = Self::new(dp).with_flow_cache(self.caching);
+    fn change_program(&mut self, dataplane: &Dataplane) {
+        let next = Self::new(dataplane).with_flow_cache(self.caching);
         let previous = std::mem::replace(self, next);
         self.stats = previous.stats;
         self.deferred = previous.deferred;
@@ -307,7 +307,7 @@ impl Batch<'_, '_> {
     /// As [`Worker::process`].
     pub fn process(&mut self, ingress_port: u16, frame: &[u8], now_us: u64, out: &mut impl FnMut(u16, &[u8])) {
         let worker = &mut *self.worker;
-        worker.prefetcher.advance(self.dp, &self.side);
+        worker.prefetcher.advance(self.dataplane, &self.side);
         worker.stats.received += 1;
         if frame.len() > MAX_FRAME {
             worker.stats.oversize += 1;

@@ -156,22 +156,22 @@ impl Prefetcher {
 
     /// Prefetches the records of the next frames. Called once for each processed frame.
     #[inline]
-    pub(super) fn advance(&mut self, dp: &Dataplane, side: &Side) {
+    pub(super) fn advance(&mut self, dataplane: &Dataplane, side: &Side) {
         if self.cells_prefetched > self.processed {
             if !self.predictions.is_empty() {
-                self.prefetch_records(dp, side);
+                self.prefetch_records(dataplane, side);
             }
             self.processed += 1;
         }
     }
 
-    fn prefetch_records(&mut self, dp: &Dataplane, side: &Side) {
+    fn prefetch_records(&mut self, dataplane: &Dataplane, side: &Side) {
         self.records_prefetched = self.records_prefetched.max(self.processed);
         let until = self.cells_prefetched.min(self.processed + RECORD_DISTANCE + 1);
         while self.records_prefetched < until {
             let hashes = &self.hashes[self.records_prefetched % RING_SIZE];
             for (prediction, hash) in self.predictions.iter().zip(hashes) {
-                side.prefetch_record(dp, prediction.table, *hash);
+                side.prefetch_record(dataplane, prediction.table, *hash);
             }
             self.records_prefetched += 1;
         }
@@ -259,20 +259,21 @@ mod tests {
             table["max_size"] = 65_536.into();
         }
         let program = Program::compile(&serde_json::to_vec(&json).unwrap()).unwrap();
-        let dp = Dataplane::new(program, Arc::new(Still));
+        let dataplane = Dataplane::new(program, Arc::new(Still));
         for (name, fields) in [("IngressPipe.exact_one", 1), ("IngressPipe.exact_two", 2)] {
-            let table = dp.program().table_by_name(name).unwrap();
-            let action = dp.program().tables()[table.0].actions[0];
-            dp.write(|txn| {
-                (0..ENTRIES).try_for_each(|n| {
-                    let key = [MatchValue::Exact(u128::from(n * 7)), MatchValue::Exact(u128::from(n as u16))];
-                    let action = ActionCall { action, args: vec![u128::from(n % 251)] };
-                    txn.insert(table, &EntrySpec { key: key[..fields].to_vec(), priority: 0, action })
+            let table = dataplane.program().table_by_name(name).unwrap();
+            let action = dataplane.program().tables()[table.0].actions[0];
+            dataplane
+                .write(|txn| {
+                    (0..ENTRIES).try_for_each(|n| {
+                        let key = [MatchValue::Exact(u128::from(n * 7)), MatchValue::Exact(u128::from(n as u16))];
+                        let action = ActionCall { action, args: vec![u128::from(n % 251)] };
+                        txn.insert(table, &EntrySpec { key: key[..fields].to_vec(), priority: 0, action })
+                    })
                 })
-            })
-            .unwrap();
+                .unwrap();
         }
-        dp
+        dataplane
     }
 
     fn frame(which: u8, n: u32) -> Vec<u8> {
@@ -292,11 +293,11 @@ mod tests {
 
     #[test]
     fn keys_are_prefetched_at_their_position_in_the_first_frame() {
-        let dp = large();
-        let mut worker = Worker::new(&dp);
+        let dataplane = large();
+        let mut worker = Worker::new(&dataplane);
         for which in [1, 2] {
             let frame = |n| frame(which, n);
-            let mut batch = worker.batch(&dp);
+            let mut batch = worker.batch(&dataplane);
             batch.prefetch(&frame(5));
             batch.prefetch(&frame(6));
             let known = guessed(&batch, &frame(5));
@@ -313,8 +314,8 @@ mod tests {
             assert_eq!(guessed(&batch, &other)[0].is_some(), which == 1, "only the second table looks there");
             assert_eq!(guessed(&batch, &[which]), [None], "a frame that ends too soon");
         }
-        let mut worker = Worker::new(&dp);
-        let mut batch = worker.batch(&dp);
+        let mut worker = Worker::new(&dataplane);
+        let mut batch = worker.batch(&dataplane);
         batch.prefetch(&frame(1, 5));
         batch.process(1, &frame(1, 5), 0, &mut |_, _| {});
         assert_eq!(guessed(&batch, &frame(1, 5)), [], "there is nothing to learn for");
@@ -323,18 +324,18 @@ mod tests {
     /// Frames that are prefetched correctly, wrongly, beyond the capacity, and not at all.
     #[test]
     fn prefetching_does_not_change_results() {
-        let dp = large();
+        let dataplane = large();
         let frames: Vec<_> = (0..400u32).map(|n| frame((n % 4) as u8, n * 317 % (ENTRIES + 9000))).collect();
-        let (mut plain, mut looking) = (Worker::new(&dp), Worker::new(&dp));
+        let (mut plain, mut looking) = (Worker::new(&dataplane), Worker::new(&dataplane));
         for (number, chunk) in frames.chunks(25).enumerate() {
-            let mut batch = looking.batch(&dp);
+            let mut batch = looking.batch(&dataplane);
             chunk.iter().take(number * 3).for_each(|f| batch.prefetch(&f[..f.len().min(number)]));
             for (n, frame) in chunk.iter().enumerate() {
                 if number % 3 != 0 {
                     chunk.iter().skip(n + PREFETCH_DISTANCE).take(number % 4).for_each(|f| batch.prefetch(f));
                 }
                 let (mut expected, mut out) = (Vec::new(), Vec::new());
-                plain.process(&dp, 1, frame, 0, &mut |port, f| expected.push((port, f.to_vec())));
+                plain.process(&dataplane, 1, frame, 0, &mut |port, f| expected.push((port, f.to_vec())));
                 batch.process(1, frame, 0, &mut |port, f| out.push((port, f.to_vec())));
                 assert_eq!(out, expected);
             }

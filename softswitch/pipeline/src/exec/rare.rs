@@ -19,7 +19,7 @@ impl Machine<'_, '_> {
     /// Runs an infrequent instruction. Each continues with the next one.
     #[inline(never)]
     pub(super) fn rare(&mut self, op: &Op) {
-        let program = self.p;
+        let program = self.program;
         let header = |index: u16| &program.headers[usize::from(index)];
         match *op {
             Op::AddHeader { h } => self.add_header(header(h)),
@@ -38,11 +38,11 @@ impl Machine<'_, '_> {
 
             Op::Truncate { a } => {
                 let len = usize::try_from(self.slots.get(a)).unwrap_or(usize::MAX);
-                self.pkt.truncate = self.pkt.truncate.min(len);
+                self.packet.truncate = self.packet.truncate.min(len);
             }
             Op::Assert { a } => {
                 if self.slots.get(a) == 0 {
-                    self.pkt.flags |= ASSERT_FAILED;
+                    self.packet.flags |= ASSERT_FAILED;
                 }
             }
             Op::CloneIngress => self.clone_ingress(),
@@ -68,7 +68,7 @@ impl Machine<'_, '_> {
     #[inline]
     fn verify_checksum(&mut self, checksum: &ChecksumOp) {
         if self.calculate(checksum.calc) != self.slots.get(checksum.target.slot) {
-            self.slots.set(self.p.checksum_slot, 1);
+            self.slots.set(self.program.checksum_slot, 1);
         }
     }
 
@@ -80,50 +80,50 @@ impl Machine<'_, '_> {
 
     /// The packet's value of the calculation (a hash or a checksum) with this index.
     pub(super) fn calculate(&mut self, index: u16) -> u64 {
-        let calc = &self.p.calcs[usize::from(index)];
+        let calc = &self.program.calcs[usize::from(index)];
         let slots = self.slots;
-        let payload = &self.pkt.frame[self.pkt.parsed..];
-        let payload = &payload[..payload.len().min(self.pkt.truncate)];
+        let payload = &self.packet.frame[self.packet.parsed..];
+        let payload = &payload[..payload.len().min(self.packet.truncate)];
 
         // Most algorithms have neither parameters nor a memory of earlier packets.
-        let state = &self.dp.hash_states[usize::from(index)];
+        let state = &self.dataplane.hash_states[usize::from(index)];
         if let State::None = state {
-            return calc.value(|slot| slots.get(slot), self.pkt.frame, payload, &mut self.scratch.calc);
+            return calc.value(|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.calc);
         }
-        calc.serialize_inputs(&|slot| slots.get(slot), self.pkt.frame, payload, &mut self.scratch.calc);
+        calc.serialize_inputs(&|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.calc);
         state.over(&self.scratch.calc).unwrap_or(0)
     }
 
     /// Counts the packet in a cell of an indirect counter, unless the index is beyond the array.
     pub(crate) fn count(&self, counter: u16, index: u64) {
-        if let Some(cell) = self.dp.counters[usize::from(counter)].get(index as usize) {
-            cell.count(self.pkt.frame.len() as u64);
+        if let Some(cell) = self.dataplane.counters[usize::from(counter)].get(index as usize) {
+            cell.count(self.packet.frame.len() as u64);
         }
     }
 
     /// Meters the packet in a cell of an indirect meter.
     #[inline]
     fn meter_colour(&self, meter: u16, index: Slot) -> u64 {
-        let (unit, cells) = &self.dp.meters[usize::from(meter)];
+        let (unit, cells) = &self.dataplane.meters[usize::from(meter)];
         // The result for an index beyond the array is undefined (v1model.p4). It is green (0) here, for any previous
         // value of the field.
         let Some(cell) = cells.get(self.slots.get(index) as usize) else { return 0 };
-        cell.execute(*unit, self.pkt.frame.len() as u64, self.pkt.now_us)
+        cell.execute(*unit, self.packet.frame.len() as u64, self.packet.now_us)
     }
 
     /// Reads a cell of a register of at most 64 bits; 0 beyond the array, as for meters.
     #[inline]
     fn read_register(&mut self, register: u16, index: Slot, to: Slot) {
         self.lock_shared_registers(register);
-        let cell = self.dp.registers[usize::from(register)].get(self.slots.get(index) as usize);
+        let cell = self.dataplane.registers[usize::from(register)].get(self.slots.get(index) as usize);
         self.slots.set(to, cell.map_or(0, |cell| cell.load(Ordering::Relaxed)));
     }
 
     #[inline]
     fn write_register(&mut self, register: u16, index: Slot, from: Slot) {
         self.lock_shared_registers(register);
-        if let Some(cell) = self.dp.registers[usize::from(register)].get(self.slots.get(index) as usize) {
-            let width = self.p.registers[usize::from(register)].width as u8;
+        if let Some(cell) = self.dataplane.registers[usize::from(register)].get(self.slots.get(index) as usize) {
+            let width = self.program.registers[usize::from(register)].width as u8;
             cell.store(self.slots.get(from) & mask(width), Ordering::Relaxed);
         }
     }
@@ -131,25 +131,25 @@ impl Machine<'_, '_> {
     /// Writes the egress timestamp, the first time that the packet needs it.
     #[inline]
     fn stamp_egress(&mut self) {
-        if !self.pkt.egress_stamped {
-            self.pkt.egress_stamped = true;
-            self.slots.set_field(self.p.std.egress_ts, self.dp.clock().now_us());
+        if !self.packet.egress_stamped {
+            self.packet.egress_stamped = true;
+            self.slots.set_field(self.program.std.egress_ts, self.dataplane.clock().now_us());
         }
     }
 
     /// Reports the packet's position to its trace, and counts a table's hit or miss.
     #[inline]
     fn pass_mark(&mut self, index: u32) {
-        let Some(mark) = self.p.marks.get(index as usize) else { return };
+        let Some(mark) = self.program.marks.get(index as usize) else { return };
         if let Mark::Lookup { table, hit, .. } = mark
-            && *table < self.p.tables.len()
+            && *table < self.program.tables.len()
         {
             // SAFETY: the worker has counts for each table of the program.
             let count = unsafe { &(*self.tallies.add(*table))[usize::from(*hit)] };
             // Only this worker writes the count, so it needs no atomic addition.
             count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         }
-        self.trace.add_mark(self.dp, self.side, self.slots.all(), mark);
+        self.trace.add_mark(self.dataplane, self.side, self.slots.all(), mark);
     }
 
     /// Runs an instruction on wide values, which have two slots each.

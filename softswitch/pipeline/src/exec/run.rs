@@ -53,8 +53,8 @@ impl Batch<'_, '_> {
 
         // The prefetcher reads the positions of headers from the slots, which hot paths do not write.
         let may_take_hot_path = flags == 0 && !worker.prefetcher.should_update();
-        let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
-        let (mut machine, WorkerParts { program, native, sampler, out, .. }) = self.machine(pkt);
+        let packet = Packet { flags, ..Packet::new(frame, port, now_us) };
+        let (mut machine, WorkerParts { program, native, sampler, out, .. }) = self.machine(packet);
 
         if may_take_hot_path {
             // SAFETY: the code is that of the worker's program, and the record is this packet's.
@@ -67,9 +67,9 @@ impl Batch<'_, '_> {
             }
             if let Some(header_len) = header_len {
                 sampler.hits += 1;
-                let is_sent = machine.pkt.verdict == Verdict::Sent;
-                let length = if is_sent { append_payload(&machine.pkt, out, header_len) } else { 0 };
-                return RunResult { sent: 0..length, ..RunResult::without_frame(&machine.pkt) };
+                let is_sent = machine.packet.verdict == Verdict::Sent;
+                let length = if is_sent { append_payload(&machine.packet, out, header_len) } else { 0 };
+                return RunResult { sent: 0..length, ..RunResult::without_frame(&machine.packet) };
             }
         }
 
@@ -79,34 +79,34 @@ impl Batch<'_, '_> {
     }
 
     /// Runs a deferred packet from an instruction.
-    pub(super) fn run_resumed(&mut self, pkt: Packet<'_>, from: u32) -> RunResult {
+    pub(super) fn run_resumed(&mut self, packet: Packet<'_>, from: u32) -> RunResult {
         // Its lookups differ from those of the next packet of its flow, so they stay out of that flow's cache record.
         let record = self.worker.cache.begin_shared();
-        let (mut machine, parts) = self.machine(pkt);
+        let (mut machine, parts) = self.machine(packet);
         // SAFETY: the code is that of the worker's program, and the record is this packet's.
         unsafe { machine.finish(parts.native, from, record, parts.out) }
     }
 
     /// Divides the worker into a machine for one run of a packet, and the rest.
     #[inline(always)]
-    pub(super) fn machine<'f>(&mut self, pkt: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
+    pub(super) fn machine<'f>(&mut self, packet: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
         let worker = &mut *self.worker;
         let machine = Machine {
-            p: &worker.program,
-            dp: self.dp,
+            program: &worker.program,
+            dataplane: self.dataplane,
             side: &self.side,
             // SAFETY: `slots` has `p.slots` elements, and `compile::check` has verified that no instruction uses a
             // higher one.
             slots: unsafe { Slots::new(&mut worker.slots) },
-            pkt,
+            packet,
             scratch: &mut worker.scratch,
             trace: &mut worker.trace,
             deferred: &mut worker.deferred,
             register_lock: None,
             cache: &mut worker.cache,
-            has_turn: false,
+            holds_register_lock: false,
             stamps: self.side.stamps().as_ptr(),
-            registers: self.dp.register_cells.as_ptr(),
+            registers: self.dataplane.register_cells.as_ptr(),
             tallies: worker.tallies.counts().as_ptr(),
             train: std::ptr::null_mut(),
         };
@@ -139,12 +139,12 @@ impl Machine<'_, '_> {
         // SAFETY: guaranteed by the caller.
         unsafe { self.run(native, from, record) };
         self.register_lock = None;
-        if self.pkt.verdict != Verdict::Sent {
-            return RunResult::without_frame(&self.pkt);
+        if self.packet.verdict != Verdict::Sent {
+            return RunResult::without_frame(&self.packet);
         }
 
         // SAFETY: the packet has just run in these slots.
-        let length = unsafe { deparse(self.p, native, self.slots, &self.pkt, out) };
-        RunResult { sent: 0..length, ..RunResult::without_frame(&self.pkt) }
+        let length = unsafe { deparse(self.program, native, self.slots, &self.packet, out) };
+        RunResult { sent: 0..length, ..RunResult::without_frame(&self.packet) }
     }
 }

@@ -116,20 +116,22 @@ impl Machine<'_, '_> {
     /// Restores the state of a received packet, after a run without effects.
     #[inline]
     pub(super) fn restart(&mut self) {
-        self.pkt =
-            Packet { flags: self.pkt.flags, ..Packet::new(self.pkt.frame, self.pkt.ingress_port, self.pkt.now_us) };
+        self.packet = Packet {
+            flags: self.packet.flags,
+            ..Packet::new(self.packet.frame, self.packet.ingress_port, self.packet.now_us)
+        };
 
         let slots = self.slots;
-        let std = &self.p.std;
-        slots.set_field(std.ingress_port, self.pkt.ingress_port.into());
-        slots.set_field(std.packet_length, self.pkt.length);
-        slots.set_field(std.ingress_ts, self.pkt.now_us);
+        let std = &self.program.std;
+        slots.set_field(std.ingress_port, self.packet.ingress_port.into());
+        slots.set_field(std.packet_length, self.packet.length);
+        slots.set_field(std.ingress_ts, self.packet.now_us);
     }
 
     /// Finds the path of a received packet, without its effects. False if it cannot be a hot path, or if `accept`
     /// refuses the next instruction.
     pub(super) fn dry_run(&mut self, path: &mut Vec<u32>, mut accept: impl FnMut(&Op, &Self) -> bool) -> bool {
-        let program = self.p;
+        let program = self.program;
         for slot in 0..program.field_slots {
             self.slots.set(slot as u16, 0);
         }
@@ -150,7 +152,7 @@ impl Machine<'_, '_> {
                 Op::Count { .. } | Op::RegWrite { .. } | Op::Mark { .. } => position + 1,
                 // The hit of an entry is not counted.
                 Op::Apply { t: table, ways } => {
-                    let found = self.dp.lookup(self.side, table.into(), self.slots.all());
+                    let found = self.dataplane.lookup(self.side, table.into(), self.slots.all());
                     self.enter_action(table.into(), ways as usize, found)
                 }
                 _ => self.interpret::<true>(position),

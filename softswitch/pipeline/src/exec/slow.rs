@@ -25,16 +25,16 @@ impl Machine<'_, '_> {
     /// no other worker's packet can come between a read and a write. BMv2 JSON has no `@atomic` annotations, so every
     /// such access is atomic; BMv2 runs ingress in one thread.
     pub(crate) fn lock_shared_registers(&mut self, register: u16) {
-        if self.register_lock.is_none() && self.p.shared_registers[usize::from(register)] {
-            self.register_lock = Some(self.dp.lock_registers());
-            self.has_turn = true;
+        if self.register_lock.is_none() && self.program.shared_registers[usize::from(register)] {
+            self.register_lock = Some(self.dataplane.lock_registers());
+            self.holds_register_lock = true;
         }
     }
 
     /// Runs the operation with this index in `Program::slow`.
     #[inline(never)]
     pub(super) fn slow(&mut self, index: u32) {
-        let program = self.p;
+        let program = self.program;
         match &program.slow[index as usize] {
             Slow::Assign { to, value } => self.assign_expression(to, value),
             Slow::RegRead { to, reg, index, .. } => {
@@ -87,7 +87,7 @@ impl Machine<'_, '_> {
 
     /// Logs a `log_msg` message, which has an argument after each text but the last.
     fn log(&mut self, texts: &[String], args: &[Expr]) {
-        if !tracing::enabled!(target: LOG, tracing::Level::INFO) || !self.scratch.may_log(self.pkt.now_us) {
+        if !tracing::enabled!(target: LOG, tracing::Level::INFO) || !self.scratch.may_log(self.packet.now_us) {
             return;
         }
 
@@ -134,7 +134,7 @@ impl Machine<'_, '_> {
 
     /// An element is one header, or all members of a union.
     fn copy_element(&mut self, stack: &Stack, to: usize, from: usize) {
-        let headers = &self.p.headers;
+        let headers = &self.program.headers;
         for (to, from) in stack.elements[to].iter().zip(&stack.elements[from]) {
             self.copy_header(&headers[*to], &headers[*from]);
         }
@@ -142,7 +142,7 @@ impl Machine<'_, '_> {
 
     fn invalidate_element(&mut self, stack: &Stack, element: usize) {
         for header in &stack.elements[element] {
-            self.slots.set(self.p.headers[*header].valid, 0);
+            self.slots.set(self.program.headers[*header].valid, 0);
         }
     }
 
@@ -172,7 +172,7 @@ impl Machine<'_, '_> {
 
         self.slots.set(header.origin, 0);
         self.make_valid(header);
-        self.pkt.length = self.pkt.length.wrapping_add(u64::from(header.bytes));
+        self.packet.length = self.packet.length.wrapping_add(u64::from(header.bytes));
     }
 
     /// Makes a header invalid.
@@ -180,7 +180,7 @@ impl Machine<'_, '_> {
         if self.slots.get(header.valid) != 0 {
             self.slots.set(header.valid, 0);
             let varbit_bytes = header.varbit.map_or(0, |varbit| self.slots.get(varbit.bits) / 8);
-            self.pkt.length = self.pkt.length.wrapping_sub(u64::from(header.bytes) + varbit_bytes);
+            self.packet.length = self.packet.length.wrapping_sub(u64::from(header.bytes) + varbit_bytes);
         }
     }
 
@@ -224,7 +224,7 @@ impl Machine<'_, '_> {
     /// Extracts into a stack, or a header with a varbit. False if the packet cannot be parsed.
     #[inline(never)]
     pub(super) fn slow_extract(&mut self, index: u32) -> bool {
-        let program = self.p;
+        let program = self.program;
         let SlowExtract { to, length } = &program.slow_extracts[index as usize];
         match *to {
             ExtractTo::One(header) => self.extract_variable(&program.headers[header], length.as_ref()),
@@ -247,7 +247,7 @@ impl Machine<'_, '_> {
     /// Extracts a header whose varbit, if it has one, is `length` bits long. False after a parser error.
     #[inline]
     fn extract_variable(&mut self, header: &Header, length: Option<&Expr>) -> bool {
-        let errors = &self.p.errors;
+        let errors = &self.program.errors;
         // A negative or huge length counts as one that no packet has.
         let varbit_bits = length.map_or(0, |length| self.number(length).try_into().unwrap_or(u64::MAX));
         if !varbit_bits.is_multiple_of(8) && varbit_bits != u64::MAX {
@@ -255,7 +255,7 @@ impl Machine<'_, '_> {
         }
 
         let len = usize::try_from(varbit_bits / 8).unwrap_or(usize::MAX).saturating_add(header.bytes as usize);
-        let Some(buf) = self.pkt.frame[self.pkt.parsed..].get(..len) else {
+        let Some(buf) = self.packet.frame[self.packet.parsed..].get(..len) else {
             return self.parse_error(errors.packet_too_short);
         };
 
@@ -265,22 +265,22 @@ impl Machine<'_, '_> {
             }
             let offset = bytes::extract_with_varbit(header, varbit, buf, varbit_bits as usize, self.slots);
             // The contents stay in the frame, and the slot has their bit position plus 1.
-            self.slots.set(varbit.at, (self.pkt.parsed * 8 + offset) as u64 + 1);
+            self.slots.set(varbit.at, (self.packet.parsed * 8 + offset) as u64 + 1);
             self.slots.set(varbit.bits, varbit_bits);
         } else {
             bytes::extract(header, buf, self.slots);
         }
 
-        self.slots.set(header.origin, self.pkt.parsed as u64 + 1);
+        self.slots.set(header.origin, self.packet.parsed as u64 + 1);
         self.make_valid(header);
-        self.pkt.parsed += len;
+        self.packet.parsed += len;
         true
     }
 
     /// Records a parser error, and returns false, as a parser instruction does that has failed.
     #[inline]
     pub(super) fn parse_error(&mut self, error: u64) -> bool {
-        self.slots.set(self.p.error_slot, error);
+        self.slots.set(self.program.error_slot, error);
         false
     }
 }

@@ -80,11 +80,11 @@ impl Trace {
     }
 
     /// Adds the text of a mark.
-    pub(super) fn add_mark(&mut self, dp: &Dataplane, side: &Side, slots: &[u64], mark: &Mark) {
+    pub(super) fn add_mark(&mut self, dataplane: &Dataplane, side: &Side, slots: &[u64], mark: &Mark) {
         if !self.is_active || self.text.len() > MAX_TRACE_BYTES {
             return;
         }
-        let program = dp.program();
+        let program = dataplane.program();
         self.add_changes(program, slots);
 
         match mark {
@@ -98,7 +98,8 @@ impl Trace {
                 let info = &program.tables[*table];
                 line!(self.text, "  table {}: {}", info.name, NamedValues { names: parts, slots });
                 // Looked up before the table is applied, because its action may change the key.
-                self.entry = dp.matched(side, *table, slots).map(|entry| matched::describe(program, info, &entry));
+                self.entry =
+                    dataplane.matched(side, *table, slots).map(|entry| matched::describe(program, info, &entry));
             }
             Mark::Lookup { hit, action, args, .. } => {
                 self.add_lookup_result(*hit, action.as_deref(), NamedValues { names: args, slots });

@@ -40,7 +40,7 @@ impl<'a> Machine<'a, '_> {
                 None => BigInt::ZERO,
             },
             Expr::Lookahead { bit_offset, width } => {
-                big(self.pkt.frame, self.pkt.parsed * 8 + *bit_offset as usize, *width).into()
+                big(self.packet.frame, self.packet.parsed * 8 + *bit_offset as usize, *width).into()
             }
             Expr::Register { reg, index, .. } => self.register_cell(*reg, index),
 
@@ -119,7 +119,7 @@ impl<'a> Machine<'a, '_> {
 
     /// Whether a member of a parser value set matches the values of a `select`'s key.
     fn is_in_value_set(&self, set: usize, key: &[Expr]) -> bool {
-        let widths = &self.p.value_sets[set].widths;
+        let widths = &self.program.value_sets[set].widths;
         let mut pieces = Vec::with_capacity(key.len());
         for (expression, width) in key.iter().zip(widths) {
             // A signed field is compared by its bits.
@@ -129,7 +129,7 @@ impl<'a> Machine<'a, '_> {
             }
             pieces.extend(cut_number(value.magnitude(), *width));
         }
-        self.dp.value_sets[set].contains(widths, &pieces)
+        self.dataplane.value_sets[set].contains(widths, &pieces)
     }
 
     /// The selected header; `None` if its index is beyond its stack.
@@ -137,11 +137,11 @@ impl<'a> Machine<'a, '_> {
         let number = match selected {
             HeaderAt::One(number) => *number,
             HeaderAt::Elem { stack, member, index } => {
-                let element = self.p.stacks[*stack].elements.get(self.index(index)?)?;
+                let element = self.program.stacks[*stack].elements.get(self.index(index)?)?;
                 *element.get(*member)?
             }
         };
-        Some(&self.p.headers[number])
+        Some(&self.program.headers[number])
     }
 
     /// The field or varbit with this number in the selected header.
@@ -173,7 +173,7 @@ impl<'a> Machine<'a, '_> {
     fn varbit_value(&self, varbit: Varbit) -> BigInt {
         match self.slots.get(varbit.at) {
             0 => BigInt::ZERO,
-            at => big(self.pkt.frame, at as usize - 1, self.slots.get(varbit.bits) as u32).into(),
+            at => big(self.packet.frame, at as usize - 1, self.slots.get(varbit.bits) as u32).into(),
         }
     }
 
@@ -196,7 +196,7 @@ impl<'a> Machine<'a, '_> {
 
     /// The value of a register's cell; 0 beyond the array.
     pub(super) fn register_cell(&self, register: u16, index: &Expr) -> BigInt {
-        let value = self.index(index).and_then(|index| self.dp.registers[usize::from(register)].read(index));
+        let value = self.index(index).and_then(|index| self.dataplane.registers[usize::from(register)].read(index));
         value.map_or(BigInt::ZERO, BigInt::from)
     }
 
@@ -217,7 +217,7 @@ impl<'a> Machine<'a, '_> {
             }
             LValue::Register { reg, index } => {
                 if let Some(index) = self.index(index) {
-                    let register = &self.dp.registers[usize::from(*reg)];
+                    let register = &self.dataplane.registers[usize::from(*reg)];
                     register.write(index, low_bits(value, register.width()).magnitude());
                 }
             }

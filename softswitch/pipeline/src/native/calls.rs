@@ -32,7 +32,7 @@ pub(super) extern "C" fn find(machine: &mut Machine<'_, '_>, table: u64, _: u64)
     let LookupResult { hit, action, args, .. } = machine.find_via(table as usize);
 
     // Machine code reads all parameter words of the action, so they must exist.
-    let actions = &machine.p.table_rt[table as usize].actions;
+    let actions = &machine.program.table_rt[table as usize].actions;
     let needed_words = actions.get(action as usize).map_or(0, |action| usize::from(action.param_words));
     let action = if args.len() < needed_words { NO_ACTION } else { action };
 

@@ -18,7 +18,7 @@ macro_rules! machine {
 /// The offset in `Machine` of a field of its `Packet`.
 macro_rules! packet {
     ($field:ident) => {
-        machine!(pkt) + offset_of!(Packet<'static>, $field) as i32
+        machine!(packet) + offset_of!(Packet<'static>, $field) as i32
     };
 }
 
@@ -46,7 +46,7 @@ pub(super) const REGISTERS: i32 = machine!(registers);
 /// The address of the worker's counts of each table's misses and hits.
 pub(super) const TALLIES: i32 = machine!(tallies);
 /// Whether the packet holds the lock of the registers that packets both read and write.
-pub(super) const HAS_REGISTER_LOCK: i32 = machine!(has_turn);
+pub(super) const HAS_REGISTER_LOCK: i32 = machine!(holds_register_lock);
 /// The address of the report for a [train](crate::exec::train) of TCP segments; null for a single packet.
 pub(super) const TRAIN: i32 = machine!(train);
 /// The address of the worker's `FlowCache`.

@@ -153,10 +153,10 @@ impl Txn<'_> {
         priority: i32,
         timeout_ns: u64,
     ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
-        let shared = &self.dp.shared[table];
+        let table = self.dataplane.check_table(table)?;
+        let shared = &self.dataplane.shared[table];
         if shared.last_hits.is_none() {
-            return Err(TableError::NoIdleTimeout { table: self.dp.program.tables[table].name.clone() });
+            return Err(TableError::NoIdleTimeout { table: self.dataplane.program.tables[table].name.clone() });
         }
 
         let (key, record) = self.find_entry(table, key, priority)?;
@@ -168,7 +168,7 @@ impl Txn<'_> {
         if timeout_ns == 0 {
             self.writer.idle.stop(entry);
         } else {
-            self.writer.idle.start(entry, key, microseconds(timeout_ns), self.dp.clock.now_us());
+            self.writer.idle.start(entry, key, microseconds(timeout_ns), self.dataplane.clock.now_us());
         }
         Ok(())
     }

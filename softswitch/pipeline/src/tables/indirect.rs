@@ -103,18 +103,18 @@ impl Dataplane {
 }
 
 /// The index of an action in the profile. Actions are compared by name, because each table has its own copy.
-fn action_index(dp: &Dataplane, profile: usize, call: &ActionCall) -> Option<usize> {
-    let actions = &dp.program.actions;
+fn action_index(dataplane: &Dataplane, profile: usize, call: &ActionCall) -> Option<usize> {
+    let actions = &dataplane.program.actions;
     let name = &actions.get(call.action.0)?.name;
-    dp.program.profiles[profile].actions.iter().position(|action| actions[action.0].name == *name)
+    dataplane.program.profiles[profile].actions.iter().position(|action| actions[action.0].name == *name)
 }
 
 impl Txn<'_> {
     /// The allocator's error, with the profile's name.
     pub(super) fn profile_error(&self, profile: usize, error: ProfileError) -> TableError {
         match error {
-            ProfileError::Bad(what) => TableError::BadProfile { profile: self.dp.profile_name(profile), what },
-            ProfileError::Full(what) => TableError::ProfileFull { profile: self.dp.profile_name(profile), what },
+            ProfileError::Bad(what) => TableError::BadProfile { profile: self.dataplane.profile_name(profile), what },
+            ProfileError::Full(what) => TableError::ProfileFull { profile: self.dataplane.profile_name(profile), what },
         }
     }
 
@@ -125,7 +125,7 @@ impl Txn<'_> {
 
     /// The error for an unknown id. `what` is "member" or "group".
     pub(super) fn no_such_member(&self, profile: usize, what: &'static str, id: u32) -> TableError {
-        TableError::NoSuchMember { profile: self.dp.profile_name(profile), what, id }
+        TableError::NoSuchMember { profile: self.dataplane.profile_name(profile), what, id }
     }
 
     /// Selects one-shot sets, or members and groups. An error while the profile has contents of the other kind.
@@ -135,10 +135,10 @@ impl Txn<'_> {
 
     /// Refuses an action that is not the profile's, and wrong arguments.
     pub(super) fn check_call(&self, profile: usize, call: &ActionCall) -> Result<(), TableError> {
-        if action_index(self.dp, profile, call).is_none() {
+        if action_index(self.dataplane, profile, call).is_none() {
             return Err(self.bad_profile(profile, "the action is not one of its tables'"));
         }
-        check_args(&self.dp.program, call).map_err(|error| self.bad_profile(profile, error.to_string()))
+        check_args(&self.dataplane.program, call).map_err(|error| self.bad_profile(profile, error.to_string()))
     }
 
     /// Refuses a watched port that does not exist.
@@ -160,10 +160,10 @@ impl Txn<'_> {
 
     /// Writes a member's action for packets. A member of a one-shot set has the id 0.
     pub(super) fn write_member(&mut self, profile: usize, record: u32, id: u32, call: &ActionCall) {
-        let words: Vec<u64> = argument_words(&self.dp.program, call).collect();
+        let words: Vec<u64> = argument_words(&self.dataplane.program, call).collect();
         // The caller has validated the action.
-        let action = action_index(self.dp, profile, call).unwrap_or(0);
-        self.dp.profiles[profile].store(record, self.side.number, action, &words);
+        let action = action_index(self.dataplane, profile, call).unwrap_or(0);
+        self.dataplane.profiles[profile].store(record, self.side.number, action, &words);
         self.change_profile(profile, ProfileChange::Member { record, id });
     }
 
@@ -218,14 +218,14 @@ impl Txn<'_> {
     /// The id is 0 or in use, the action is not one of the profile's, a size limit is exceeded, or the profile is
     /// programmed with one-shot action sets.
     pub fn insert_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         if id == 0 {
             return Err(self.bad_profile(profile, "a member's id cannot be 0"));
         }
         self.check_call(profile, call)?;
         self.set_mode(profile, ProgrammingMode::Manual)?;
         if self.writer.profiles[profile].members.contains_key(&id) {
-            return Err(TableError::MemberExists { profile: self.dp.profile_name(profile), what: "member", id });
+            return Err(TableError::MemberExists { profile: self.dataplane.profile_name(profile), what: "member", id });
         }
 
         let added = self.writer.profiles[profile].add_member(id, call.clone());
@@ -239,7 +239,7 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or the action is not one of the profile's.
     pub fn modify_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         self.check_call(profile, call)?;
         let Some(member) = self.writer.profiles[profile].members.get_mut(&id) else {
             return Err(self.no_such_member(profile, "member", id));
@@ -256,13 +256,13 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or a group or an entry refers to it.
     pub fn delete_member(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         let Some(member) = self.writer.profiles[profile].members.get(&id) else {
             return Err(self.no_such_member(profile, "member", id));
         };
         if member.is_in_groups() || member.entries > 0 {
             let by = if member.is_in_groups() { "a group" } else { "an entry" };
-            return Err(TableError::InUse { profile: self.dp.profile_name(profile), what: "member", id, by });
+            return Err(TableError::InUse { profile: self.dataplane.profile_name(profile), what: "member", id, by });
         }
 
         self.writer.profiles[profile].remove_member(id);
@@ -271,7 +271,7 @@ impl Txn<'_> {
 
     /// Checks a group against the program and the existing members. The allocator checks the limits.
     fn check_group(&self, profile: usize, spec: &GroupSpec) -> Result<(), TableError> {
-        if !self.dp.program.profiles[profile].selector {
+        if !self.dataplane.program.profiles[profile].selector {
             return Err(self.bad_profile(profile, "it has no selector, so it cannot have groups"));
         }
         if spec.id == 0 {
@@ -300,11 +300,11 @@ impl Txn<'_> {
     /// The id is 0 or in use, a member does not exist or is listed twice, a weight is 0, a size limit is exceeded, the
     /// profile has no selector, or it is programmed with one-shot action sets.
     pub fn insert_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         self.set_mode(profile, ProgrammingMode::Manual)?;
         if self.writer.profiles[profile].groups.contains_key(&spec.id) {
             return Err(TableError::MemberExists {
-                profile: self.dp.profile_name(profile),
+                profile: self.dataplane.profile_name(profile),
                 what: "group",
                 id: spec.id,
             });
@@ -322,7 +322,7 @@ impl Txn<'_> {
     /// # Errors
     /// As [`insert_group`](Self::insert_group), or the group does not exist, or its `max_size` differs.
     pub fn modify_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         if !self.writer.profiles[profile].groups.contains_key(&spec.id) {
             return Err(self.no_such_member(profile, "group", spec.id));
         }
@@ -340,13 +340,13 @@ impl Txn<'_> {
     /// # Errors
     /// The group does not exist, or an entry refers to it.
     pub fn delete_group(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let profile = self.dp.check_profile(profile)?;
+        let profile = self.dataplane.check_profile(profile)?;
         let Some(group) = self.writer.profiles[profile].groups.get(&id) else {
             return Err(self.no_such_member(profile, "group", id));
         };
         if group.entries > 0 {
             return Err(TableError::InUse {
-                profile: self.dp.profile_name(profile),
+                profile: self.dataplane.profile_name(profile),
                 what: "group",
                 id,
                 by: "an entry",

@@ -17,7 +17,7 @@ use crate::info::{ProfileIx, TableIx};
 impl Txn<'_> {
     /// The profile of an indirect table.
     fn profile_of(&self, table: usize) -> Result<usize, TableError> {
-        let info = &self.dp.program.tables[table];
+        let info = &self.dataplane.program.tables[table];
         info.profile.map(|profile| profile.0).ok_or_else(|| TableError::BadAction {
             table: info.name.clone(),
             what: "it is a direct table: its entries have actions, not members or groups".to_owned(),
@@ -49,7 +49,7 @@ impl Txn<'_> {
 
     /// Adds a one-shot action set as a group with members of its own. Returns the group's number.
     fn add_set(&mut self, profile: usize, set: &ActionSet) -> Result<u32, TableError> {
-        if !self.dp.program.profiles[profile].selector {
+        if !self.dataplane.program.profiles[profile].selector {
             return Err(self.bad_profile(profile, "it has no selector: its tables take members, not action sets"));
         }
         for action in &set.actions {
@@ -94,8 +94,8 @@ impl Txn<'_> {
 
     /// Releases the reference of an entry, of any table, that is about to be removed or changed.
     pub(super) fn release_entry_reference(&mut self, table: usize, entry: u32) {
-        if let Some(ProfileIx(profile)) = self.dp.program.tables[table].profile {
-            let reference = self.dp.reference_of(table, entry);
+        if let Some(ProfileIx(profile)) = self.dataplane.program.tables[table].profile {
+            let reference = self.dataplane.reference_of(table, entry);
             self.release_reference(profile, reference);
         }
     }
@@ -112,7 +112,7 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         let profile = self.profile_of(table)?;
         let key = self.encode_new_key(table, key, priority)?;
 
@@ -133,7 +133,7 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         let profile = self.profile_of(table)?;
         self.check_writable(table)?;
         let (key, old) = self.find_entry(table, key, priority)?;
@@ -152,9 +152,9 @@ impl Txn<'_> {
     /// As [`set_default`](Self::set_default), or the member or group does not exist, or the action set does not match
     /// the profile.
     pub fn set_default_via(&mut self, table: TableIx, via: &IndirectAction) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         let profile = self.profile_of(table)?;
-        let info = &self.dp.program.tables[table];
+        let info = &self.dataplane.program.tables[table];
         if info.const_default {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });
         }

@@ -66,7 +66,7 @@ enum Author {
 
 /// A batch of writes; see [`Dataplane::write`].
 pub struct Txn<'a> {
-    pub(super) dp: &'a Dataplane,
+    pub(super) dataplane: &'a Dataplane,
     pub(super) writer: &'a mut Writer,
     /// The inactive side.
     pub(super) side: &'a mut Side,
@@ -87,7 +87,7 @@ impl Dataplane {
         let next = 1 - previous;
 
         let mut side = self.lock_side(next);
-        let mut txn = Txn { dp: self, writer: &mut writer, side: &mut side, log: Log::default(), author };
+        let mut txn = Txn { dataplane: self, writer: &mut writer, side: &mut side, log: Log::default(), author };
         let result = write(&mut txn);
         let log = txn.log;
         drop(side);
@@ -226,8 +226,8 @@ impl Dataplane {
 impl Txn<'_> {
     /// Refuses a control plane's write to a constant table.
     pub(super) fn check_writable(&self, table: usize) -> Result<(), TableError> {
-        if self.dp.shared[table].is_const && self.author == Author::ControlPlane {
-            let table = self.dp.program.tables[table].name.clone();
+        if self.dataplane.shared[table].is_const && self.author == Author::ControlPlane {
+            let table = self.dataplane.program.tables[table].name.clone();
             return Err(TableError::Constant { table, what: "the table" });
         }
         Ok(())
@@ -235,8 +235,8 @@ impl Txn<'_> {
 
     /// Inserts the program's entries of a table.
     fn insert_initial_entries(&mut self, table: usize) {
-        let dp = self.dp;
-        for entry in &dp.program.const_entries[table] {
+        let dataplane = self.dataplane;
+        for entry in &dataplane.program.const_entries[table] {
             if let Err(error) = self.insert(TableIx(table), entry) {
                 tracing::warn!(target: LOG_TARGET, "a constant entry of the program is ignored: {error}");
             }
@@ -249,8 +249,8 @@ impl Txn<'_> {
     /// The entry exists, the table is full or constant, or the key, the priority or the action does not match the
     /// table.
     pub fn insert(&mut self, table: TableIx, spec: &EntrySpec) -> Result<(), TableError> {
-        let program = &self.dp.program;
-        let table = self.dp.check_table(table)?;
+        let program = &self.dataplane.program;
+        let table = self.dataplane.check_table(table)?;
         let key = self.encode_new_key(table, &spec.key, spec.priority)?;
         let action = check_action(program, &program.tables[table], &spec.action)?;
 
@@ -267,8 +267,8 @@ impl Txn<'_> {
         priority: i32,
     ) -> Result<FullKey, TableError> {
         self.check_writable(table)?;
-        let info = &self.dp.program.tables[table];
-        let shared = &self.dp.shared[table];
+        let info = &self.dataplane.program.tables[table];
+        let shared = &self.dataplane.shared[table];
 
         let key = encode(info, &shared.fields, key, priority)?;
         if self.side.tables[table].index.find(&shared.records, &key).is_some() {
@@ -283,14 +283,14 @@ impl Txn<'_> {
     /// Adds an entry; its key must not exist.
     #[inline]
     pub(super) fn add_entry(&mut self, table: usize, key: &FullKey, action: u64, args: impl Iterator<Item = u64>) {
-        let shared = &self.dp.shared[table];
+        let shared = &self.dataplane.shared[table];
         let allocator = &mut self.writer.tables[table];
         allocator.entries += 1;
         let record = allocator.allocate_record();
         let cell = if shared.has_cells { allocator.allocate_cell() } else { 0 };
 
         if shared.has_hit_state {
-            shared.reset(cell, self.dp.clock.now_us());
+            shared.reset(cell, self.dataplane.clock.now_us());
         }
         shared.records.write(record, action, cell, Some(key), args);
         self.change(table, Change::Insert(record));
@@ -306,7 +306,7 @@ impl Txn<'_> {
         action: u64,
         args: impl Iterator<Item = u64>,
     ) {
-        let records = &self.dp.shared[table].records;
+        let records = &self.dataplane.shared[table].records;
         let new = self.writer.tables[table].allocate_record();
         records.write(new, action, records.cell(old), Some(key), args);
         self.change(table, Change::Modify { old, new });
@@ -315,7 +315,7 @@ impl Txn<'_> {
     /// Gives the table a new record for its default action.
     pub(super) fn replace_default_record(&mut self, table: usize, action: u64, args: impl Iterator<Item = u64>) {
         let new = self.writer.tables[table].allocate_record();
-        self.dp.shared[table].records.write(new, action, 0, None, args);
+        self.dataplane.shared[table].records.write(new, action, 0, None, args);
         self.change(table, Change::SetDefault { old: self.side.tables[table].default, new });
     }
 
@@ -323,7 +323,7 @@ impl Txn<'_> {
     fn change(&mut self, table: usize, change: Change) {
         // A program has fewer than 2³² tables.
         let logged = LoggedChange { table: table as u32, change, stamp: new_stamp() };
-        self.dp.apply_change(self.side, &logged);
+        self.dataplane.apply_change(self.side, &logged);
         self.log.tables.push(logged);
     }
 
@@ -334,11 +334,11 @@ impl Txn<'_> {
         key: &[MatchValue],
         priority: i32,
     ) -> Result<(FullKey, u32), TableError> {
-        let shared = &self.dp.shared[table];
-        let key = encode(&self.dp.program.tables[table], &shared.fields, key, priority)?;
+        let shared = &self.dataplane.shared[table];
+        let key = encode(&self.dataplane.program.tables[table], &shared.fields, key, priority)?;
         match self.side.tables[table].index.find(&shared.records, &key) {
             Some(record) => Ok((key, record)),
-            None => Err(TableError::NotFound { table: self.dp.program.tables[table].name.clone(), priority }),
+            None => Err(TableError::NotFound { table: self.dataplane.program.tables[table].name.clone(), priority }),
         }
     }
 
@@ -355,18 +355,19 @@ impl Txn<'_> {
         counter: Option<CounterValue>,
         meter: Option<MeterConfig>,
     ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         let (_, entry) = self.find_entry(table, key, priority)?;
-        let shared = &self.dp.shared[table];
+        let shared = &self.dataplane.shared[table];
         let cell = shared.records.cell(entry);
 
         if let Some(value) = counter {
-            let counter = shared.counter(cell).ok_or_else(|| self.dp.missing_direct_resource(table, "counter"))?;
+            let counter =
+                shared.counter(cell).ok_or_else(|| self.dataplane.missing_direct_resource(table, "counter"))?;
             counter.write(value);
         }
         if let Some(config) = meter {
-            check_rates(&self.dp.program.tables[table].name, Some(config))?;
-            let meter = shared.meter(cell).ok_or_else(|| self.dp.missing_direct_resource(table, "meter"))?;
+            check_rates(&self.dataplane.program.tables[table].name, Some(config))?;
+            let meter = shared.meter(cell).ok_or_else(|| self.dataplane.missing_direct_resource(table, "meter"))?;
             meter.configure(Some(config));
         }
         Ok(())
@@ -383,12 +384,12 @@ impl Txn<'_> {
         priority: i32,
         action: &ActionCall,
     ) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         self.check_writable(table)?;
-        let action_index = check_action(&self.dp.program, &self.dp.program.tables[table], action)?;
+        let action_index = check_action(&self.dataplane.program, &self.dataplane.program.tables[table], action)?;
         let (key, old) = self.find_entry(table, key, priority)?;
 
-        self.replace_record(table, &key, old, action_index as u64, argument_words(&self.dp.program, action));
+        self.replace_record(table, &key, old, action_index as u64, argument_words(&self.dataplane.program, action));
         Ok(())
     }
 
@@ -397,7 +398,7 @@ impl Txn<'_> {
     /// # Errors
     /// The entry does not exist, the table is constant, or the key does not match the table's key fields.
     pub fn delete(&mut self, table: TableIx, key: &[MatchValue], priority: i32) -> Result<(), TableError> {
-        let table = self.dp.check_table(table)?;
+        let table = self.dataplane.check_table(table)?;
         self.check_writable(table)?;
         let (_, entry) = self.find_entry(table, key, priority)?;
         self.delete_entry(table, entry);
@@ -406,7 +407,7 @@ impl Txn<'_> {
 
     fn delete_entry(&mut self, table: usize, entry: u32) {
         self.release_entry_reference(table, entry);
-        let shared = &self.dp.shared[table];
+        let shared = &self.dataplane.shared[table];
         if shared.last_hits.is_some() {
             self.writer.idle.stop(EntryId { table, cell: shared.records.cell(entry) });
         }
@@ -428,8 +429,8 @@ impl Txn<'_> {
     /// # Errors
     /// The program declares the default action constant, or the action does not match the table.
     pub fn set_default(&mut self, table: TableIx, action: Option<&ActionCall>) -> Result<(), TableError> {
-        let program = &self.dp.program;
-        let table = self.dp.check_table(table)?;
+        let program = &self.dataplane.program;
+        let table = self.dataplane.check_table(table)?;
         let info = &program.tables[table];
         if info.const_default && self.author == Author::ControlPlane {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });

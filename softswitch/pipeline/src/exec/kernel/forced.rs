@@ -71,7 +71,7 @@ impl Forced {
         };
 
         PACKETS.fetch_add(1, Relaxed);
-        flows.collect_record(batch.dp, flow.record(), Afterwards::Keep);
+        flows.collect_record(batch.dataplane, flow.record(), Afterwards::Keep);
         let installed = &flows.installed[&flow.record()];
         let packet = Packet {
             verdict: Verdict::Sent,
@@ -84,9 +84,9 @@ impl Forced {
 
     /// Starts afresh after a write of the tables, for another data plane, and when there is no room for more shapes.
     fn forget_stale_records(&mut self, batch: &Batch<'_, '_>) {
-        let has_changed = self.stamps != batch.side.stamps() || !self.flows.is_for(batch.dp);
+        let has_changed = self.stamps != batch.side.stamps() || !self.flows.is_for(batch.dataplane);
         if has_changed || self.flows.shapes.len() == MAX_SHAPES {
-            self.flows.revoke_all(batch.dp);
+            self.flows.revoke_all(batch.dataplane);
             self.flows.forget_shapes();
             self.stamps = batch.side.stamps().to_vec();
         }

@@ -175,18 +175,18 @@ impl KernelFlows {
         reaches: impl Fn(u16) -> bool,
     ) -> bool {
         let Some(number) = Flow::of(ingress, frame).map(Flow::record) else { return false };
-        let dp = batch.dp;
-        if !self.is_for(dp) {
+        let dataplane = batch.dataplane;
+        if !self.is_for(dataplane) {
             self.forget_shapes();
-            self.tallies = Some(dp.tallies.for_worker());
+            self.tallies = Some(dataplane.tallies.for_worker());
         }
 
-        self.collect_record(dp, number, Afterwards::Keep);
+        self.collect_record(dataplane, number, Afterwards::Keep);
         if let Some((FlowShape { shape, values }, installed)) = batch.record_path(Packet::new(frame, ingress, now_us))
             && reaches(installed.egress)
-            && let Some(shape) = self.number_of(shape, dp)
+            && let Some(shape) = self.number_of(shape, dataplane)
         {
-            self.revoke(dp, number);
+            self.revoke(dataplane, number);
             self.write_record(number, shape, &values);
             self.installed.insert(number, installed);
         }
@@ -194,8 +194,8 @@ impl KernelFlows {
     }
 
     /// Whether the shapes are those of this data plane.
-    fn is_for(&self, dp: &Dataplane) -> bool {
-        self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dp.tallies))
+    fn is_for(&self, dataplane: &Dataplane) -> bool {
+        self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dataplane.tallies))
     }
 
     /// Fills a record that is not valid, and then makes it valid.
@@ -210,7 +210,7 @@ impl KernelFlows {
 
     /// The number of a shape, which is loaded unless it is known. `None` if the kernel refuses it, or there are too
     /// many.
-    fn number_of(&mut self, shape: Shape, dp: &Dataplane) -> Option<u32> {
+    fn number_of(&mut self, shape: Shape, dataplane: &Dataplane) -> Option<u32> {
         if let Some(known) = self.shapes.get(&shape) {
             return *known;
         }
@@ -219,7 +219,7 @@ impl KernelFlows {
         }
 
         let number = self.shapes.len() as u32;
-        let loaded = self.load(&shape, number, dp);
+        let loaded = self.load(&shape, number, dataplane);
         tracing::trace!(target: LOG_TARGET, number, ?shape, "a path for the kernel");
         if let Err(error) = &loaded {
             tracing::warn!(target: LOG_TARGET, %error, "the kernel refuses a path: its packets stay with the workers");
@@ -231,12 +231,12 @@ impl KernelFlows {
     }
 
     /// Loads the program of a shape, and makes it the target of tail calls with this number.
-    fn load(&self, shape: &Shape, number: u32, dp: &Dataplane) -> io::Result<()> {
+    fn load(&self, shape: &Shape, number: u32, dataplane: &Dataplane) -> io::Result<()> {
         let mut registers = BTreeMap::new();
         for node in &shape.graph.nodes {
             if let Node::Cell(register, _) = node {
-                let _between_packets = dp.lock_registers();
-                registers.insert(*register, dp.registers[usize::from(*register)].share()?);
+                let _between_packets = dataplane.lock_registers();
+                registers.insert(*register, dataplane.registers[usize::from(*register)].share()?);
             }
         }
 
@@ -254,30 +254,30 @@ impl KernelFlows {
     }
 
     /// Brings all counters up to date, and removes idle records.
-    pub fn collect(&mut self, dp: &Dataplane) {
-        let idle_since = dp.clock().now_us().saturating_sub(IDLE_US);
+    pub fn collect(&mut self, dataplane: &Dataplane) {
+        let idle_since = dataplane.clock().now_us().saturating_sub(IDLE_US);
         for number in self.installed.keys().copied().collect::<Vec<_>>() {
-            self.collect_record(dp, number, Afterwards::Keep);
+            self.collect_record(dataplane, number, Afterwards::Keep);
             if self.installed[&number].used_at_us < idle_since {
-                self.revoke(dp, number);
+                self.revoke(dataplane, number);
             }
         }
     }
 
     /// Returns all flows to the workers, with their counters up to date.
-    pub fn revoke_all(&mut self, dp: &Dataplane) {
+    pub fn revoke_all(&mut self, dataplane: &Dataplane) {
         while let Some((&number, _)) = self.installed.first_key_value() {
-            self.revoke(dp, number);
+            self.revoke(dataplane, number);
         }
     }
 
-    fn revoke(&mut self, dp: &Dataplane, number: usize) {
-        self.collect_record(dp, number, Afterwards::Revoke);
+    fn revoke(&mut self, dataplane: &Dataplane, number: usize) {
+        self.collect_record(dataplane, number, Afterwards::Revoke);
         self.installed.remove(&number);
     }
 
     /// Moves the counts of a valid record to the ports' totals and to the counters of its path.
-    fn collect_record(&mut self, dp: &Dataplane, number: usize, afterwards: Afterwards) {
+    fn collect_record(&mut self, dataplane: &Dataplane, number: usize, afterwards: Afterwards) {
         let Some(installed) = self.installed.get_mut(&number) else { return };
 
         // One exchange takes the counts and, by the next version, revokes the record. So no packet goes uncounted.
@@ -293,7 +293,7 @@ impl KernelFlows {
         }
 
         self.was_used[number] = true;
-        installed.used_at_us = dp.clock().now_us();
+        installed.used_at_us = dataplane.clock().now_us();
 
         let sent_bytes = bytes.wrapping_add_signed(installed.growth * frames.cast_signed());
         add_to_total(&mut self.totals.entry(installed.ingress).or_default().received, frames, bytes);
@@ -301,8 +301,10 @@ impl KernelFlows {
 
         for count in &installed.counts {
             match *count {
-                Count::Entry { table, cell } => add_to_counter(dp.entry_counter(table, cell), frames, bytes),
-                Count::Counter { counter, index } => add_to_counter(dp.counters[counter].get(index), frames, bytes),
+                Count::Entry { table, cell } => add_to_counter(dataplane.entry_counter(table, cell), frames, bytes),
+                Count::Counter { counter, index } => {
+                    add_to_counter(dataplane.counters[counter].get(index), frames, bytes)
+                }
                 Count::Tally { table, hit } => {
                     if let Some(tally) = self.tallies.as_ref().and_then(|tallies| tallies.counts().get(table)) {
                         tally[usize::from(hit)].fetch_add(frames, Relaxed);
@@ -336,21 +338,21 @@ impl Batch<'_, '_> {
 
         // The lock keeps the registers unchanged during the recording.
         let (mut machine, parts) = self.machine(packet);
-        machine.register_lock = Some(machine.dp.lock_registers());
+        machine.register_lock = Some(machine.dataplane.lock_registers());
         let mut recording = Recording::of(&mut machine)?;
         machine.register_lock = None;
 
         // SAFETY: the packet has just run in these slots.
-        let length = unsafe { deparse(machine.p, None, machine.slots, &machine.pkt, parts.out) };
+        let length = unsafe { deparse(machine.program, None, machine.slots, &machine.packet, parts.out) };
         let (received, payload) = frame.split_at(recording.received);
         let sent = &parts.out[..length - payload.len()];
 
-        let egress = machine.pkt.port;
+        let egress = machine.packet.port;
         let flow_shape = recording.divide(ingress, egress, Headers { received, sent })?;
         let installed = Installed {
             ingress,
             egress,
-            priority: machine.pkt.priority,
+            priority: machine.packet.priority,
             growth: sent.len() as i64 - received.len() as i64,
             counts: recording.counts,
             used_at_us: now_us,

@@ -118,7 +118,7 @@ impl Trains {
             }
         }
 
-        let mut variations = Variations::new(received, machine.p.slots);
+        let mut variations = Variations::new(received, machine.program.slots);
         let mut taken = Vec::new();
         let is_followed = machine.dry_run(&mut taken, |op, machine| variations.follow(op, machine));
         // A register has changed since the hot path ran, so the result would be that of another path.
@@ -173,13 +173,13 @@ impl Batch<'_, '_> {
         machine.train = &raw mut parts.trains.report;
         // SAFETY: the code is that of the worker's program, and the record is this packet's.
         let headers = unsafe { machine.run_hot(Some(code), record, parts.out) }?;
-        let length = append_payload(&machine.pkt, parts.out, headers);
-        if machine.pkt.verdict != Verdict::Sent || length > MAX_FRAME {
+        let length = append_payload(&machine.packet, parts.out, headers);
+        if machine.packet.verdict != Verdict::Sent || length > MAX_FRAME {
             return None;
         }
 
-        let port = machine.pkt.port;
-        parts.sent_priority.store(machine.pkt.priority, Ordering::Relaxed);
+        let port = machine.packet.port;
+        parts.sent_priority.store(machine.packet.priority, Ordering::Relaxed);
         let sent = train.with_first(&parts.out[..length])?;
         let path = code.paths.get(parts.trains.report.path as usize)?;
         parts.trains.is_uniform(&mut machine, path, train, &sent).then_some((port, sent))
@@ -202,9 +202,9 @@ impl Batch<'_, '_> {
                     let counter = unsafe { &*std::ptr::with_exposed_provenance::<Counter>(argument) };
                     counter.count_many(frames, bytes);
                 }
-                CountKind::Entry => self.dp.count_hits(index, argument as u32, frames, bytes, now_us),
+                CountKind::Entry => self.dataplane.count_hits(index, argument as u32, frames, bytes, now_us),
                 CountKind::Counter => {
-                    if let Some(cell) = self.dp.counters[index].get(argument) {
+                    if let Some(cell) = self.dataplane.counters[index].get(argument) {
                         cell.count_many(frames, bytes);
                     }
                 }

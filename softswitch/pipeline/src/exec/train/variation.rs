@@ -130,10 +130,10 @@ impl<'a> Variations<'a> {
     /// Follows the next instruction of a hot path, before it runs. False if it may do something else for another
     /// segment.
     pub(super) fn follow(&mut self, op: &Op, machine: &Machine<'_, '_>) -> bool {
-        let program = machine.p;
+        let program = machine.program;
         match *op {
             // Instructions that may decide something.
-            Op::Extract { h, .. } => return self.extract(&program.headers[usize::from(h)], machine.pkt.parsed),
+            Op::Extract { h, .. } => return self.extract(&program.headers[usize::from(h)], machine.packet.parsed),
             Op::Lookahead { ix, .. } => return self.look_ahead(&program.lookaheads[usize::from(ix)], machine),
             Op::Select { ix } => return self.select(&program.selects[ix as usize], op, machine),
             Op::VerifyChecksum { ix } => return self.verify(program.checksums[usize::from(ix)], machine),
@@ -166,7 +166,7 @@ impl<'a> Variations<'a> {
     /// Whether the deparsed segments differ as the frames of `sent` do. The run has ended.
     pub(super) fn are_those_of(&self, sent: &Train<'_>, machine: &Machine<'_, '_>) -> bool {
         let mut emitted = 0;
-        let headers = machine.p.deparse.iter().map(|index| &machine.p.headers[*index]);
+        let headers = machine.program.deparse.iter().map(|index| &machine.program.headers[*index]);
         for header in headers.filter(|header| machine.slots.get(header.valid) != 0) {
             for field in &header.fields {
                 let needed = Variation::of_bits(sent, 8 * emitted + field.bit_offset as usize, field.width);
@@ -179,7 +179,7 @@ impl<'a> Variations<'a> {
 
         // The unparsed bytes follow the headers unchanged, so a differing field among them must keep its place there.
         TrainField::ALL.into_iter().all(|field| {
-            end_in_rest(self.train.position(field), machine.pkt.parsed) == end_in_rest(sent.position(field), emitted)
+            end_in_rest(self.train.position(field), machine.packet.parsed) == end_in_rest(sent.position(field), emitted)
         })
     }
 
@@ -187,7 +187,7 @@ impl<'a> Variations<'a> {
     fn propagate(&mut self, op: &Op, machine: &Machine<'_, '_>) -> bool {
         // The reads come before the writes.
         let mut is_constant = true;
-        machine.p.for_each_access(op, &mut |slot, access| {
+        machine.program.for_each_access(op, &mut |slot, access| {
             let variation = &mut self.slots[usize::from(slot)];
             match access {
                 Access::Read => is_constant &= *variation == Constant,
@@ -227,7 +227,7 @@ impl<'a> Variations<'a> {
     }
 
     fn are_unparsed_bits_constant(&self, offset: u32, width: u32, machine: &Machine<'_, '_>) -> bool {
-        Variation::of_bits(self.train, 8 * machine.pkt.parsed + offset as usize, width) == Constant
+        Variation::of_bits(self.train, 8 * machine.packet.parsed + offset as usize, width) == Constant
     }
 
     /// Whether the verification of a checksum has the same result in all segments.
@@ -243,7 +243,7 @@ impl<'a> Variations<'a> {
     /// The variation of the result of a calculation (a hash or a checksum). It is known if all inputs are constant, or
     /// for an Internet checksum in which one whole word varies.
     fn calculation(&self, index: u16, machine: &Machine<'_, '_>) -> Variation {
-        let calc = &machine.p.calcs[usize::from(index)];
+        let calc = &machine.program.calcs[usize::from(index)];
         let mut result = if calc.payload { Unknown } else { Constant };
 
         // The bit position of the next input.

@@ -20,7 +20,7 @@ impl Recording {
         op: &Op,
         machine: &Machine<'_, '_>,
     ) -> Result<(), Obstacle> {
-        let calc = &machine.p.calcs[usize::from(checksum.calc)];
+        let calc = &machine.program.calcs[usize::from(checksum.calc)];
         let target = checksum.target;
         if calc.payload {
             return Err(Obstacle::Payload);

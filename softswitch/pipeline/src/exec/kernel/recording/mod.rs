@@ -80,7 +80,7 @@ pub(super) struct Recording {
 impl Recording {
     /// `None` unless the packet is sent, on a hot path that changes no register. The caller has locked the registers.
     pub fn of(machine: &mut Machine<'_, '_>) -> Option<Self> {
-        let transport = Transport::of(machine.pkt.frame)?;
+        let transport = Transport::of(machine.packet.frame)?;
         let mut graph = Graph::default();
         let now_us = graph.with_constant(BPF_DIV, Node::Scratch(scratch::NOW_NS), 1000);
         let mut recording = Self {
@@ -90,17 +90,17 @@ impl Recording {
             pieces: Vec::new(),
             received: 0,
             transport,
-            expressions: vec![None; machine.p.slots],
+            expressions: vec![None; machine.program.slots],
             pinned_cells: Vec::new(),
             now_us,
         };
 
         recording.read_up_to(8 * transport.end(), machine).ok()?;
-        recording.set_metadata(machine.p.std.packet_length, LENGTH);
-        recording.set_metadata(machine.p.std.ingress_ts, now_us);
+        recording.set_metadata(machine.program.std.packet_length, LENGTH);
+        recording.set_metadata(machine.program.std.ingress_ts, now_us);
 
         let is_complete = machine.dry_run(&mut Vec::new(), |op, machine| recording.follow(op, machine).is_ok());
-        let is_sent = is_complete && machine.pkt.verdict == Verdict::Sent;
+        let is_sent = is_complete && machine.packet.verdict == Verdict::Sent;
         if !is_sent || recording.graph.nodes.len() > MAX_NODES {
             return None;
         }
@@ -109,7 +109,7 @@ impl Recording {
 
     /// Records an instruction before it runs.
     fn follow(&mut self, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let program = machine.p;
+        let program = machine.program;
         let header = |index: u16| &program.headers[usize::from(index)];
         match *op {
             Op::Extract { h, .. } => self.extract(header(h), machine)?,
@@ -191,14 +191,14 @@ impl Recording {
 
     /// Pins the key of a table, so that all packets get the same entry.
     fn apply(&mut self, table: usize, op: &Op, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let info = &machine.p.tables[table];
+        let info = &machine.program.tables[table];
         if info.support_timeout {
             return Err(Obstacle::IdleTimeout);
         }
 
         self.pin_operands(op, machine);
         if info.direct_counter {
-            let found = machine.dp.lookup(machine.side, table, machine.slots.all());
+            let found = machine.dataplane.lookup(machine.side, table, machine.slots.all());
             if found.hit {
                 self.counts.push(Count::Entry { table, cell: found.cell });
             }
@@ -214,9 +214,9 @@ impl Recording {
         from: Slot,
         machine: &Machine<'_, '_>,
     ) -> Result<(), Obstacle> {
-        let value = self.pin(from, machine) & mask(machine.p.registers[usize::from(register)].width as u8);
+        let value = self.pin(from, machine) & mask(machine.program.registers[usize::from(register)].width as u8);
         // Workers write other registers without the lock, so these cannot move to the kernel.
-        if !machine.p.shared_registers[usize::from(register)] {
+        if !machine.program.shared_registers[usize::from(register)] {
             return Err(Obstacle::Register);
         }
         if self.pin_cell(register, index, machine)? != value {
@@ -277,17 +277,17 @@ impl Recording {
         self.pin_operands(op, machine);
 
         // Egress sees the length with the headers that ingress has added and removed.
-        let growth = machine.pkt.length.wrapping_sub(machine.pkt.frame.len() as u64);
+        let growth = machine.packet.length.wrapping_sub(machine.packet.frame.len() as u64);
         let length = self.graph.with_constant(BPF_ADD, LENGTH, growth);
-        self.set_metadata(machine.p.std.packet_length, length);
-        self.set_metadata(machine.p.std.enq_timestamp, self.now_us);
+        self.set_metadata(machine.program.std.packet_length, length);
+        self.set_metadata(machine.program.std.enq_timestamp, self.now_us);
     }
 
     /// Lists the varying pieces of the sent headers.
     fn deparse(&mut self, machine: &Machine<'_, '_>) {
         let mut emitted_bits = 0;
-        for index in &machine.p.deparse {
-            let header = &machine.p.headers[*index];
+        for index in &machine.program.deparse {
+            let header = &machine.program.headers[*index];
             if self.pin(header.valid, machine) == 0 {
                 continue;
             }
@@ -301,8 +301,8 @@ impl Recording {
         }
 
         // Received bytes that the parser has not consumed follow the emitted headers.
-        for byte in (machine.pkt.parsed..self.received).filter(|byte| byte_varies(*byte)) {
-            let start = emitted_bits + 8 * (byte - machine.pkt.parsed);
+        for byte in (machine.packet.parsed..self.received).filter(|byte| byte_varies(*byte)) {
+            let start = emitted_bits + 8 * (byte - machine.packet.parsed);
             self.pieces.push(Piece { bits: start..start + 8, value: self.graph.add(Node::bytes(byte..byte + 1)) });
         }
     }
@@ -327,7 +327,7 @@ impl Recording {
     /// The same for a register's cell. The control plane and other flows may change it, so it always gets a guard.
     fn pin_cell(&mut self, register: u16, index: Slot, machine: &Machine<'_, '_>) -> Result<u64, Obstacle> {
         let index = self.pin(index, machine);
-        let cell = machine.dp.registers[usize::from(register)].get(index as usize).ok_or(Obstacle::Register)?;
+        let cell = machine.dataplane.registers[usize::from(register)].get(index as usize).ok_or(Obstacle::Register)?;
         let value = cell.load(Relaxed);
         if !self.pinned_cells.contains(&(register, index)) {
             self.pinned_cells.push((register, index));
@@ -339,7 +339,7 @@ impl Recording {
 
     /// Makes an instruction do the same for all packets of the record. Its results are fixed then.
     fn pin_operands(&mut self, op: &Op, machine: &Machine<'_, '_>) {
-        machine.p.for_each_access(op, &mut |slot, access| {
+        machine.program.for_each_access(op, &mut |slot, access| {
             if access != Access::Write {
                 self.pin(slot, machine);
             }
@@ -370,7 +370,7 @@ impl Recording {
             return expression;
         }
         let value = machine.slots.get(slot);
-        let is_constant = machine.p.consts.iter().any(|(constant, _)| *constant == slot);
+        let is_constant = machine.program.consts.iter().any(|(constant, _)| *constant == slot);
         self.graph.add(if is_constant { Node::Constant(value) } else { Node::Fixed(value) })
     }
 

@@ -17,7 +17,7 @@ use crate::ops::{Cc, Lookahead, NarrowSelect, Op, Select, SelectFrom};
 impl Recording {
     /// Records the extraction of a header.
     pub(super) fn extract(&mut self, header: &Header, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let start = 8 * machine.pkt.parsed;
+        let start = 8 * machine.packet.parsed;
         self.read_up_to(start + 8 * header.bytes as usize, machine)?;
         for field in &header.fields {
             self.extract_field(*field, start + field.bit_offset as usize)?;
@@ -28,7 +28,7 @@ impl Recording {
 
     /// Records the read of unparsed bits into a field.
     pub(super) fn look_ahead(&mut self, lookahead: &Lookahead, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        let end = 8 * machine.pkt.parsed + (lookahead.bit_offset + lookahead.width) as usize;
+        let end = 8 * machine.packet.parsed + (lookahead.bit_offset + lookahead.width) as usize;
         self.read_up_to(end, machine)?;
 
         // A narrower field gets the last bits, and the rest of a wider one is 0.
@@ -57,7 +57,7 @@ impl Recording {
     /// Extends the received headers up to a bit.
     pub(super) fn read_up_to(&mut self, bit: usize, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
         self.received = self.received.max(bit.div_ceil(8));
-        if self.received > machine.pkt.frame.len().min(MAX_HEADERS) {
+        if self.received > machine.packet.frame.len().min(MAX_HEADERS) {
             return Err(Obstacle::LongHeaders);
         }
         Ok(())
@@ -73,12 +73,12 @@ impl Recording {
         // Any other key is pinned as a whole, and its lookaheads 32 bits at a time.
         for part in &select.parts {
             let SelectFrom::Lookahead { bit_offset, width } = part.from else { continue };
-            let start = 8 * machine.pkt.parsed + bit_offset as usize;
+            let start = 8 * machine.packet.parsed + bit_offset as usize;
             let end = start + width as usize;
             self.read_up_to(end, machine)?;
             for at in (start..end).step_by(32) {
                 let bits = at..end.min(at + 32);
-                let value = bytes::bits(machine.pkt.frame, at, bits.len() as u32);
+                let value = bytes::bits(machine.packet.frame, at, bits.len() as u32);
                 self.require(Node::Bits(bits), value as u64);
             }
         }
