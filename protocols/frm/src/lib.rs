@@ -1,5 +1,9 @@
-//! Multicast over dmux, after FRM (Ratnasamy, Ermolinskiy, Shenker: "Revisiting IP Multicast", 2006). The manual is
-//! `docs/guide/multicast.md`. The items of this crate are for `dmux` and its benchmarks, and may change.
+//! Multicast over dmux, after Free Riding Multicast (FRM; Ratnasamy, Ermolinskiy, Shenker: "Revisiting IP Multicast",
+//! 2006). The manual is `docs/guide/multicast.md`. The items of this crate are for `dmux` and its benchmarks, and may
+//! change.
+//!
+//! A *domain* is one router with its hosts. It announces its groups to the others in a Bloom filter, its *group
+//! filter*. A packet between routers carries its *tree*: a Bloom filter of the edges to the domains with members.
 //!
 //! ```text
 //!  programs ── kernel ── host ── dmux client ── gateway ── dmux router ── router ═══ other domains' routers
@@ -49,7 +53,9 @@ pub enum DropReason {
     LocalScope,
     /// The TTL or hop limit does not reach beyond this router.
     TtlExpired,
+    /// The host sends faster than the router's `--host-rate`.
     SendingRate,
+    /// The host joins, leaves or attaches too often.
     JoinRate,
     TooManyGroups,
     TooManyHosts,

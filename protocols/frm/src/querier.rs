@@ -19,8 +19,9 @@ pub const MAX_GROUPS: usize = 512;
 /// Time within which hosts answer.
 pub const RESPONSE_TIME: Duration = Duration::from_secs(1);
 const QUERY_INTERVAL: Duration = Duration::from_secs(QUERY_INTERVAL_S as u64);
-/// The group membership interval, and the last member query time.
+/// Time for which a report keeps a group or a source: the RFC's group membership interval.
 const LIFETIME: Duration = Duration::from_secs(3 * QUERY_INTERVAL_S as u64 + 1);
+/// Time in which other members must answer after a leave: the RFC's last member query time.
 const LEAVE_TIME: Duration = Duration::from_secs(2);
 
 /// The state of a group (RFC 3376 §6.2). Each timer is the time at which it expires.
@@ -39,7 +40,8 @@ struct Group {
 }
 
 impl Group {
-    /// Applies a record that names these sources (RFC 3376 §6.4).
+    /// Applies a record that names these sources (RFC 3376 §6.4). `Include` and `Exclude` are the RFC's TO_IN and
+    /// TO_EX, which change a host's mode. `IsInclude` and `IsExclude` answer a query.
     fn apply(&mut self, now: Duration, change: Change, mut named: &[IpAddr]) {
         let renewed = now + LIFETIME;
 

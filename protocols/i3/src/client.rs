@@ -15,8 +15,8 @@ use ed25519_dalek::SigningKey;
 use crate::id::Id;
 use crate::message::{Error, MAX_TRIGGERS, Proof, REFRESH_LEN, Request, Target, ToHost, ToServer, check};
 
-/// Interval of refreshes, from which the servers learn a new path. It is short for a while after the start and after each
-/// packet, so that a running connection pauses briefly.
+/// Interval of refreshes, from which the servers learn a new path. It is short for a while after the start and after
+/// each packet, so that a running connection pauses briefly.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(3);
@@ -53,8 +53,8 @@ struct Lease {
     target: Target,
     /// Time of the next insertion.
     send_at: Duration,
-    /// Time from an answer to the next renewal. It begins anew after a change of the servers and doubles, because an answer
-    /// may be that to an insertion before the change.
+    /// Time from an answer to the next renewal. After a change of the servers or the path it is short, and doubles with
+    /// each answer: a late answer to an insertion before the change must not delay the renewal for long.
     interval: Duration,
     /// Whether a server has answered an insertion.
     is_confirmed: bool,
@@ -73,7 +73,7 @@ struct ServerInfo {
 #[derive(Debug)]
 pub struct Client {
     key: SigningKey,
-    /// The cookie for requests, and the one before it.
+    /// The cookie for requests, and the one before it, which answers that are under way still repeat.
     cookies: [u64; 2],
     /// `None` until a server has answered.
     server: Option<ServerInfo>,
@@ -188,7 +188,8 @@ impl Client {
 
     fn on_packet(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Option<Event> {
         let (&id, rest) = stack.split_first()?;
-        // The packet needs a trigger of this host with its prefix, because the path's last user may have left triggers.
+        // Another host may have had this return path before, and its triggers may still lead here. So a packet counts
+        // only if this host has a trigger with its prefix.
         let same_prefix = Id { suffix: 0, ..id }..=Id { suffix: u128::MAX, ..id };
         self.leases.range(same_prefix).next()?;
 

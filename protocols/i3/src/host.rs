@@ -55,8 +55,8 @@ pub struct Shared {
 }
 
 impl Host {
-    /// A host behind `dmux client --protocol 257 --socket CLIENT --events`, which may start later. `secret` is an Ed25519
-    /// private key: a random one, or a stored one for a lasting [`Name`].
+    /// A host behind `dmux client --protocol 257 --socket CLIENT --events`, which may start later. `secret` is an
+    /// Ed25519 private key: a random one, or a stored one for a lasting [`Name`].
     pub async fn connect(client: SocketAddrV4, secret: [u8; 32]) -> io::Result<Self> {
         let socket = bind(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)).await?;
         socket.connect(SocketAddr::V4(client)).await?;
@@ -117,7 +117,8 @@ impl Host {
         self.name
     }
 
-    /// A new secret identifier that the nearest server stores itself, for a private trigger. Waits until a server answers.
+    /// A new secret identifier that the nearest server stores itself, for a private trigger. Waits until a server
+    /// answers.
     pub async fn private_id(&self) -> Id {
         let mut locator = self.shared.locator.subscribe();
         let known = locator.wait_for(Option::is_some).await.ok().and_then(|locator| *locator);
@@ -146,7 +147,8 @@ impl Host {
         self.shared.insertions.lock().remove(&id);
     }
 
-    /// Sends a packet to a stack of identifiers, usually of one. It may be lost, as all are before a server has answered.
+    /// Sends a packet to a stack of identifiers, usually of one. It may be lost, as all are before a server has
+    /// answered.
     pub fn send(&self, stack: &[Id], data: &[u8]) -> Result<(), Error> {
         self.shared.with(|client, now| client.send(now, stack, data))
     }

@@ -1,5 +1,8 @@
 //! The control daemon of MDP. `dmux endpoint` moves the packets of all sockets on a host, and knows no protocol. So
 //! this daemon describes MDP's header to it, and gives each socket its address. `mdp daemon` runs it.
+//!
+//! MDP is a minimal datagram protocol. An address has 6 bytes: a host's number and a port. A *metalink* is a host's
+//! virtual link to its gateway, with a reserved rate.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -33,6 +36,7 @@ pub fn registration(name: &str, protocol: u16) -> Registration {
             Instruction(0x06, 0, 0, 1),              // ret #1
             Instruction(0x06, 0, 0, 0),              // invalid: ret #0
         ],
+        // Sockets start in the first queue.
         queues: vec![Queue { name: "bulk".into(), share: 1 }, Queue { name: "services".into(), share: 3 }],
     }
 }
@@ -71,6 +75,7 @@ impl Ports {
 
 impl Protocol for Ports {
     fn bind(&mut self, socket: SocketId, text: &str) -> Result<Grant, Refusal> {
+        // A socket whose address the endpoint has refused may be bound again, and must not keep its chosen port.
         self.close(socket);
         let host = self.host;
         let port_text = text.strip_prefix(&format!("{host}:")).unwrap_or(text);

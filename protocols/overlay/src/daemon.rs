@@ -17,7 +17,8 @@ pub trait Router: Send + 'static {
     /// The protocol's number, and the UDP port at which its routers reach each other.
     const PROTOCOL: u16;
     const PORT: u16;
-    /// The port for gateways on a machine with several routers.
+    /// The default UDP port at which gateways reach this router if dmux's usual port is taken, as by another protocol's
+    /// router. A gateway passes the messages between hosts and routers.
     const OWN_PORT: u16;
     type Status: serde::Serialize + Send + 'static;
 
@@ -38,7 +39,8 @@ pub trait Router: Send + 'static {
     /// The state and the counters, for the operator.
     fn status(&self) -> Self::Status;
 
-    /// The registered neighbours without a session, and whether hosts fail without them.
+    /// The registered neighbours without a session, and whether their absence affects hosts. The daemon reports both as
+    /// a problem if it lasts.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
         (Vec::new(), false)
     }

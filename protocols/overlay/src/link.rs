@@ -137,7 +137,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         self.neighbour.deadline(now)
     }
 
-    /// See [`Liveness::woke`].
+    /// Takes the time at which the caller was due, so that a stall of this process is not the neighbour's silence.
     pub fn woke(&mut self, now: Duration, due: Duration) {
         self.neighbour.woke(now, due);
     }
@@ -161,7 +161,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 
         let content = session.open(now, datagram).ok_or(Rejection::NotANeighbour)?;
         let (frame, rest) = decode(content).map_err(|_| Rejection::Malformed)?;
-        // The neighbour's next keepalive is due within one interval.
+        // The silence ends, and the next one counts from the time at which the neighbour's next keepalive is due.
         self.neighbour.heard(now);
         self.neighbour.asked(now + self.interval);
 
@@ -222,7 +222,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         round_due.map_or(self.send_at, |due| due.min(self.send_at))
     }
 
-    /// The datagrams that are due. Hellos are sent only if this router is the `active` side.
+    /// The datagrams that are due. Hellos are sent only if this router is the `active` side: it wants the neighbour,
+    /// and has not just accepted its call.
     pub fn poll(&mut self, now: Duration, active: bool, updates: impl Iterator<Item = Update>) -> Vec<Vec<u8>> {
         let mut datagrams = Vec::new();
         if now >= self.send_at {

@@ -3,6 +3,7 @@
 //!
 //! The gateway lists the *registered* routers with their keys. A router is *certified* while it is listed, and for a
 //! short time afterwards. Each neighbour has a *link*, which sends *hellos* until its handshake has led to a *session*.
+//! A neighbour that falls silent is first *suspect*, after a few missing keepalives, and later *dead*.
 //!
 //! ```text
 //!  no link ── wanted, or it calls first ──▶ link in its handshake ──▶ session
@@ -276,6 +277,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     /// Ends the links to neighbours that are no longer certified, that complete no handshake, or that are silent.
     fn end_links(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
         for neighbour in self.neighbours.values_mut() {
+            // If this poll is late, the delay does not count as the neighbour's silence.
             neighbour.link.woke(now, self.due);
         }
 
@@ -317,6 +319,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     }
 
     fn status_of(&self, address: Ipv4Addr) -> NeighbourStatus {
+        // Each poll gives a link to all wanted routers that are certified, so one without a link is not.
         let Some(Neighbour { link, sent, received, .. }) = self.neighbours.get(&address) else {
             return NeighbourStatus { address, state: NeighbourState::NotRegistered, sent: 0, received: 0 };
         };

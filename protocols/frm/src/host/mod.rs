@@ -9,6 +9,9 @@
 //!
 //! A *cookie* is the router's number for the host's return path, and each request repeats it. A *refresh* is the host's
 //! keepalive. An *MTU probe* is a refresh that is padded to the longest packet; the router's answer is as long.
+//!
+//! A *report* is the kernel's IGMP or MLD message on its groups. Reports are numbered, and each refresh repeats the
+//! last number. A router that misses one sets `queries` in its answer, and the host then makes the kernel report anew.
 
 pub mod daemon;
 mod device;
@@ -93,7 +96,7 @@ pub struct Host {
     identity: Identity,
     scope: Scope,
     state: State,
-    /// The cookie for requests, and the one before it.
+    /// The cookie for requests, and the one before it, which answers that are under way still repeat.
     cookies: [u64; 2],
     /// The random number of the router's process. Packets with another one are duplicates from the router before a
     /// move.
@@ -108,7 +111,7 @@ pub struct Host {
     /// Time of the next MTU probe, and the number of probes since the last answered one.
     probe_at: Duration,
     lost_probes: u8,
-    /// A copy of the router's state, for the status.
+    /// A copy of the router's list of this host's groups, for the status.
     membership: Membership,
     /// Number of the last report.
     sequence: u64,
@@ -192,6 +195,7 @@ impl Host {
             return Err(DropReason::ForgedSource);
         }
 
+        // The user has named these groups with `--group`, so they pass routers whatever TTL the program has set.
         if self.scope.named.contains(&group) {
             self.send(Request::Packet, &packet.with_ttl(u8::MAX));
         } else if ttl > 1 {
@@ -214,6 +218,7 @@ impl Host {
 
         let Sources { ipv4, ipv6 } = self.identity.sources;
         let source = if packet.source.is_ipv4() { ipv4.into() } else { ipv6.into() };
+        // A long packet becomes several fragments. The count of sent packets serves as their identification.
         match packet.translated(source, packet.ttl.saturating_sub(1), self.mtu.into(), self.sent as u32) {
             Some(parts) => parts.iter().for_each(|part| self.receive_from_kernel(now, part)),
             None => count(&mut self.dropped, Err(DropReason::Malformed)),
@@ -243,6 +248,7 @@ impl Host {
 
                 // After an outage the kernel is queried in any case, because reports were lost.
                 if queries || self.state != State::Attached {
+                    // The copy ages as the router's list does: a group expires after several queries without a report.
                     self.membership.queried();
                     self.output.to_kernel.extend(igmp::queries());
                 }
@@ -321,6 +327,7 @@ impl Host {
     pub fn poll(&mut self, now: Duration) {
         let is_answered = self.router.silent_for(now).is_none();
         if !is_answered {
+            // Time in which this process was stalled does not count as the router's silence.
             self.router.woke(now, self.refresh_at);
         }
         if self.router.verdict(now) == Verdict::Dead && !self.is_router_lost {
@@ -342,6 +349,7 @@ impl Host {
         }
 
         self.router.asked(now);
+        // An answer postpones the retry to the normal interval.
         self.refresh_at = now + if self.is_router_lost { REFRESH_INTERVAL } else { RETRY_INTERVAL };
     }
 

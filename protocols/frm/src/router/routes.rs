@@ -95,6 +95,7 @@ impl Routes {
         // The route is taken out, and is put back only if the update is valid.
         let known = neighbour.received.remove(&domain);
         neighbour.pages -= known.as_ref().map_or(0, |route| route.filter.pages().len());
+        // A neighbour with too many routes has no room, which refuses the route: each filter has at least one page.
         let room = if neighbour.received.len() < MAX_DOMAINS { MAX_PAGES - neighbour.pages } else { 0 };
         let result = match self.updated(from, known.unwrap_or_default(), update, room) {
             Ok(Some(route)) => {
@@ -225,7 +226,8 @@ impl Routes {
             return (withdrawal, None);
         };
 
-        // A new route gets its pages first, and a known route its new path.
+        // A new route gets its pages first, so that it is never used without them. A known route gets its new path
+        // first, because the neighbour is using the old one.
         let mut sent = sent.unwrap_or_default();
         let path = [&[self.own], &route.path[..]].concat();
         let update = match route.filter.next_difference(&sent.filter) {
@@ -242,13 +244,14 @@ impl Routes {
         (update, Some(sent))
     }
 
-    /// The paths to the domains that have members for one of the keys, by their filters.
+    /// The paths to the domains that have members for one of the keys, by their filters. A packet has two keys: that of
+    /// its group, and that of its group with its source.
     pub fn paths_to_members(&self, keys: [Key; 2]) -> Vec<&[Domain]> {
         let routes = self.best.keys().filter_map(|domain| self.route(*domain));
         routes.filter(|route| keys.iter().any(|key| route.filter.contains(*key))).map(|route| &route.path[..]).collect()
     }
 
-    /// This domain and others, up to a number.
+    /// This domain and others, up to a number. The false positives of a new tree are checked against them.
     pub fn some_domains(&self, most: usize) -> Vec<Domain> {
         [self.own].into_iter().chain(self.best.keys().copied()).take(most).collect()
     }

@@ -7,6 +7,8 @@
 //!  salt ── step(B) ──▶ trail of the edge to B ── step(C) ──▶ trail of the edge to C ── hosts_edge ──▶ C's hosts
 //! ```
 //!
+//! The first edge, from the sender to its neighbour, is in no filter. Here B is the domain after that neighbour.
+//!
 //! That has the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based
 //! multicast", 2011). A copy that a false positive has led astray therefore meets neither the tree nor its own path
 //! again. At most half of the bits are ones, so it passes each further edge with a probability of 1 in 256 at most, and
@@ -22,6 +24,7 @@ use crate::DropReason;
 
 /// Bits that an edge sets.
 const HASHES: u64 = 8;
+/// Twice the bits that an edge sets, so that at most half of a filter's bits are ones.
 const BYTES_PER_EDGE: usize = 2;
 /// Bounds of a filter's length. Short filters would have few distinct patterns.
 const MIN_FILTER: usize = 16;
@@ -147,6 +150,7 @@ fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
 pub fn encode(paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
     let mut trees = Vec::new();
     for branch in branches(paths) {
+        // Each salt gives other false positives. Most give no duplicate, as long as `domains` keeps to `MAX_CHECKED`.
         let tree = loop {
             salt = finalise(salt.wrapping_add(1));
             let tree = Tree::of(&branch.paths, salt);

@@ -43,9 +43,9 @@ pub struct Dialled {
 #[derive(Debug)]
 pub struct Socket {
     pub host: Host,
-    /// This host's private trigger, and the one before it.
+    /// This host's private trigger, and the one before it, to which diallers send until they learn of the new one.
     private: Mutex<[Id; 2]>,
-    /// `None` for a listener.
+    /// `None` for a listener. A dialler sets it when it dials.
     pub dialled: Mutex<Option<Dialled>>,
 }
 

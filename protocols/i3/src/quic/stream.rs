@@ -19,9 +19,10 @@ use tokio::time::timeout;
 
 use super::{Failure, NotForwarded, tls};
 
-/// The greeting of both ends, and that of a dialler which a port follows. Without one the listener would not learn of a
-/// stream in which it sends first.
+/// The greeting of both ends. QUIC announces a stream only with its first data, so without a greeting the listener
+/// would not learn of a stream in which it is to send first.
 const OPEN: u8 = 1;
+/// The greeting of a dialler that asks for a port. The port's two bytes follow.
 const OPEN_PORT: u8 = 2;
 /// The error codes of streams.
 const TARGET_UNREACHABLE: u32 = 1;
@@ -32,7 +33,8 @@ const BUFFER_LEN: usize = 256 << 10;
 /// Time for the last data of a program that takes no more, such as its error message.
 const LAST_DATA: Duration = Duration::from_secs(1);
 
-/// The state of the listener's greeting, which shows that the listener has reached its target.
+/// The state of the listener's greeting, which shows that the listener has reached its *target*: the local
+/// application to which it joins the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Greeting {
     ToSend,
@@ -45,7 +47,8 @@ enum Greeting {
 enum Output {
     Open,
     Written,
-    /// A socket reports a reset only once, so its reader now sees an orderly end.
+    /// A write has met the reset of the local TCP connection. A socket reports that only once, so the outward direction
+    /// now reads an orderly end, which it must not pass on as one.
     Reset,
 }
 
@@ -124,8 +127,8 @@ impl Stream {
         let _ = self.receive.stop(code.into());
     }
 
-    /// Copies in both directions, and succeeds when both ends have written everything. `output` is shut down and dropped when its
-    /// direction ends. With `ends_with_output`, `input` ends then, too.
+    /// Copies in both directions, and succeeds when both ends have written everything. `output` is shut down and
+    /// dropped when its direction ends. With `ends_with_output`, `input` ends then, too, which suits a terminal.
     pub async fn carry(
         mut self,
         input: impl AsyncRead + Unpin,
@@ -198,6 +201,7 @@ async fn carry_inward(
 
 /// Waits for both directions. [`Failure::Io`] comes from the local application, and all other failures from the other
 /// end. If a direction fails at its receiver, the opposite direction gets some time for that receiver's last data.
+/// The first failure is the result in any case.
 async fn both(
     outward: impl Future<Output = Result<(), Failure>>,
     inward: impl Future<Output = Result<(), Failure>>,

@@ -32,7 +32,7 @@ fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
 }
 
 /// A listener's settings. They accept all keys: the listener checks a key after the handshake, because a ticket may
-/// admit it.
+/// admit it. That ticket is a secret in the listener's address, and has nothing to do with TLS's session tickets.
 pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
     let builder =
         rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);

@@ -1,4 +1,5 @@
-//! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own share.
+//! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own
+//! share. Despite the name, the servers have no order on a ring.
 //!
 //! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest
 //! stores the identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
@@ -14,14 +15,14 @@ use dmux_wire::splitmix::finalise;
 pub struct Ring {
     own: Ipv4Addr,
     servers: BTreeSet<Ipv4Addr>,
-    /// Changes with the servers.
+    /// Changes with the servers. A host that sees another epoch inserts all its triggers again.
     pub epoch: u32,
     /// A locator of which this server is the first server. Its hosts use it for their private triggers.
     pub locator: u32,
 }
 
 impl Ring {
-    /// `epoch` must be random.
+    /// `epoch` must be random, so that it differs from that of other servers and from that before a restart.
     pub fn new(own: Ipv4Addr, epoch: u32) -> Self {
         Self { own, servers: [own].into(), epoch, locator: 0 }
     }
@@ -46,6 +47,7 @@ impl Ring {
 impl Listener for Ring {
     type Update = ();
 
+    /// The share of a lost server passes to the remaining ones, even if only this one remains.
     fn can_serve_alone(&self) -> bool {
         true
     }
@@ -57,7 +59,8 @@ impl Listener for Ring {
             self.servers.remove(&server);
         }
         self.epoch = self.epoch.wrapping_add(1);
-        // The old locator is kept if possible, because hosts have private triggers with it.
+        // The old locator is kept if possible, because hosts have private triggers with it. Otherwise the search is
+        // short: among n servers, one locator in n is this one's.
         self.locator = (self.locator..=u32::MAX).find(|locator| self.first(*locator) == self.own).unwrap_or(0);
     }
 }

@@ -18,8 +18,8 @@ use super::{HELLO, Keys, Progress};
 
 /// Length of a hello without its HMAC.
 const HELLO_LEN: usize = 1 + 8 + 8;
-/// The bits that routers with Noise set in their nonces, and refuse in those of others. The HMAC covers them, so nobody can
-/// force this handshake on two such routers (as in RFC 8446 §4.1.3).
+/// The bits that routers with Noise set in their nonces, and refuse in those of others. The HMAC covers them, so
+/// nobody can force this handshake on two such routers (as in RFC 8446 §4.1.3).
 const HAS_NOISE: u64 = 0xfff << 52;
 
 /// This router's side of the handshake with one neighbour.

@@ -33,7 +33,7 @@ const RESPONSE: u8 = 3;
 /// Length of the first byte and the counter of a sealed datagram.
 const HEADER_LEN: usize = 1 + size_of::<u64>();
 const TAG_LEN: usize = 16;
-/// Length of both Noise messages: an ephemeral key and a tag.
+/// Length of both Noise messages: an ephemeral key and a tag. A hello has the same length after its first byte.
 const MESSAGE_LEN: usize = 32 + TAG_LEN;
 /// Key exchanges a second, because anyone can forge a neighbour's address.
 const MAX_EXCHANGES: u32 = 100;
@@ -63,8 +63,8 @@ impl Keys {
         Some(datagram)
     }
 
-    /// Decrypts in place, and returns the counter and the place of the content. `None` if the datagram is forged. Keys of
-    /// Noise then leave it unchanged, so that other keys can be tried.
+    /// Decrypts in place, and returns the counter and the place of the content. `None` if the datagram is forged. Keys
+    /// of Noise then leave it unchanged, so that other keys can be tried.
     pub fn open(&self, datagram: &mut [u8]) -> Option<(u64, Range<usize>)> {
         let (counter, body) = datagram.get_mut(1..)?.split_first_chunk_mut()?;
         let counter = u64::from_be_bytes(*counter);
@@ -97,7 +97,8 @@ pub struct Initiated {
 }
 
 impl Initiated {
-    /// The new keys. `None` if the response is invalid.
+    /// The new keys. `None` if the response is invalid, which ends this handshake. So it is only for a replacement of
+    /// keys, whose response arrives within the session and cannot be forged.
     pub fn finish(mut self, response: &[u8]) -> Option<Keys> {
         self.state.read_message(response.strip_prefix(&[RESPONSE])?, &mut [0; TAG_LEN]).ok()?;
         keys(self.state)
@@ -217,6 +218,7 @@ impl Handshake {
                 Some(Progress { answer: None, keys: keys(self.initiated.take()?.state) })
             }
             SEALED => {
+                // It only proves that the initiator has the keys. Its content is dropped.
                 self.answered.as_ref()?.keys.open(&mut datagram.to_vec())?;
                 Some(Progress { answer: None, keys: Some(self.answered.take()?.keys) })
             }
@@ -231,6 +233,7 @@ impl Handshake {
         {
             return Some(answered.response.clone());
         }
+        // The own initiation may have been lost, so it is repeated for the neighbour to answer.
         if self.has_precedence
             && let Some(own) = &self.initiated
         {
