@@ -1,7 +1,8 @@
 //! Certificate chains, and the registrations that they permit.
 //!
-//! An *authority* is a root CA that the configuration trusts. [`Authorities`] verifies the chains of routers, members
-//! and endpoints against them.
+//! An *authority* is a root CA that the configuration trusts. [`Authorities`] verifies three kinds of chains against
+//! them: those of *routers*, which serve a protocol for a *provider* (a network operator); those of *members*, the
+//! servers of anycast groups; and those of *endpoints*, the stations on a gateway's LANs.
 //!
 //! All keys are Ed25519. The conventions, beyond RFC 5280:
 //!
@@ -241,8 +242,8 @@ impl Authorities {
         path.into_identity()
     }
 
-    /// Checks that the chain belongs to a router of this provider and protocol, for clients. [`ProviderId::ANY`] accepts
-    /// each certified provider.
+    /// Checks that the chain belongs to a router of this provider and protocol, for clients. [`ProviderId::ANY`]
+    /// accepts each certified provider.
     pub fn verify_router(
         &self,
         unix: Duration,
@@ -354,6 +355,7 @@ impl Authorities {
 struct VerifiedPath {
     leaf: Certificate,
     /// The certificate that the authority signed, which may be the leaf.
+    /// Only its names of providers and protocols count.
     top: Certificate,
     /// The earliest expiry in the path, seconds since the Unix epoch.
     not_after: u64,

@@ -5,7 +5,8 @@
 
 use x509_parser::certificate::X509Certificate;
 
-/// The start of the names of the sites' own authorities, whose certificates renew themselves.
+/// The prefix of the common name of a site's own CA. The agents on the machines that have joined the site renew its
+/// certificates automatically.
 pub const SITE_AUTHORITY: &str = "dmux site ";
 /// Longest lead time of a warning in seconds, because issuing certificates by hand takes some weeks.
 pub(crate) const WARN_BEFORE_S: u64 = 30 * 86_400;

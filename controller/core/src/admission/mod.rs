@@ -2,6 +2,13 @@
 //! ([`registration`](crate::registration)) and the attachment of endpoints ([`attachment`](crate::attachment)). Both
 //! receive packets from unauthenticated senders. So the cost that a sender may cause rises with what it has proven, and
 //! all state about senders is bounded.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `chain` | verification of certificate chains |
+//! | `expiry` | when to warn that a certificate expires |
+//! | `pending` | requests that wait for the cluster or the switch |
+//! | `refusal` | what a refused sender is told |
 
 pub mod chain;
 pub(crate) mod expiry;
@@ -18,12 +25,13 @@ pub(crate) use pending::PendingRequests;
 pub use refusal::Refused;
 pub(crate) use refusal::{MAX_TEXT, truncate};
 
-/// Timeout of a proposal. The replicated state shows its outcome later.
+/// Timeout of a *proposal*, a command that is submitted to the cluster. The replicated state shows its outcome later.
 pub const PROPOSAL_DEADLINE: Duration = Duration::from_secs(30);
 /// Retry time in refusals for temporary reasons.
 pub const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Guessing one of a gateway's cookies takes 2¹²⁷ attempts on average.
+/// Stateless cookies of 16 bytes, which a sender repeats to prove its source address. Guessing one takes 2¹²⁷ attempts
+/// on average.
 pub(crate) type Cookies = dmux_mechanisms::Cookies<16>;
 
 /// Identifier that connects an effect with its outcome.

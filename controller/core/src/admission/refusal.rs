@@ -21,8 +21,8 @@ pub struct Refused {
     pub(crate) code: RefusalCode,
     /// The fault and its correction, as text.
     pub(crate) text: String,
-    /// The highest rate that would be granted, bit/s, or the next valid number of a claim or message; 0 if neither is the
-    /// reason.
+    /// The value with which the request would succeed. If capacity is lacking, it is the highest rate that would be
+    /// granted, in bit/s. If the request's sequence number is stale, it is the next valid one. Otherwise it is 0.
     pub(crate) fits: u64,
     /// Time after which a retry may succeed; 0 if time alone does not help.
     pub(crate) retry_after: Duration,
@@ -71,7 +71,8 @@ impl Refused {
                 Self { fits: *fits, retry_after: retry_at.map_or(Duration::ZERO, time_until), ..new(C::NoRoom) }
             }
             R::MlisRest { retry_at } => Self { retry_after: time_until(*retry_at), ..new(C::Busy) },
-            // After any other refusal of a renewal, an endpoint would use the metalink until its lease ends.
+            // This code makes an endpoint give up its metalink at once. After any other, it would use the metalink
+            // until its lease ends.
             R::NoSuchMetalink | R::LeaseEnded { .. } | R::NoLongerAdmitted => new(C::NoSuchMetalink),
             R::NotProgrammed(_) => Self { retry_after: RETRY_AFTER, ..new(C::NotProgrammed) },
             R::Yields { until: end } => Self { retry_after: time_until(*end), ..new(C::Yields) },

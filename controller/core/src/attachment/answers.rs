@@ -1,5 +1,9 @@
 //! Answers to endpoints, and the conversions between the types of the messages and those of the replicated state.
 //!
+//! An *endpoint* is a station on one of the gateway's LANs. It requests *metalinks*, channels with a promised rate to a
+//! *metanet*, the network of one protocol and provider. The *substrate header* follows the Ethernet header, and has the
+//! MLI, the number of a metalink or of a control channel.
+//!
 //! A [`Recipient`] holds all that is needed to answer a frame, now or when the cluster has decided. The source address
 //! of a frame may be forged, so an answer may be longer than the request only if that address is proven.
 

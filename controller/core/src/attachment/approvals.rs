@@ -1,6 +1,10 @@
 //! Requests for metalinks that a metanet's owner must decide, because the metanet does not admit the endpoint
 //! automatically.
 //!
+//! A *metalink* is a channel with a promised rate between an *endpoint*, a station on one of the gateway's LANs, and a
+//! *metanet*, the network of one protocol and provider. The *metanet owner* is an application that is connected to the
+//! operator API.
+//!
 //! The endpoint repeats its `Connect` while it waits, and learns the outcome from the answer to a repetition. A *claim*
 //! is the command by which the cluster creates the metalink.
 //!
@@ -153,7 +157,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct ApprovalRequests {
     entries: BTreeMap<Owner, Entry>,
-    by_id: BTreeMap<ApprovalRequestId, Owner>,
+    holder_by_id: BTreeMap<ApprovalRequestId, Owner>,
     by_deadline: BTreeSet<(Duration, Owner)>,
     /// The number of entries for each metanet.
     of_metanet: BTreeMap<Destination, usize>,
@@ -199,7 +203,7 @@ impl ApprovalRequests {
     }
 
     fn insert(&mut self, owner: Owner, entry: Entry) {
-        self.by_id.insert(entry.request.id, owner);
+        self.holder_by_id.insert(entry.request.id, owner);
         *self.of_metanet.entry(owner.metanet).or_default() += 1;
         self.by_deadline.insert((entry.until, owner));
         self.entries.insert(owner, entry);
@@ -208,7 +212,7 @@ impl ApprovalRequests {
     /// Removes and returns a request, whatever its state.
     pub(super) fn forget(&mut self, owner: &Owner) -> Option<ApprovalRequest> {
         let Entry { request, until, .. } = self.entries.remove(owner)?;
-        self.by_id.remove(&request.id);
+        self.holder_by_id.remove(&request.id);
         self.by_deadline.remove(&(until, *owner));
         if let Some(count) = self.of_metanet.get_mut(&owner.metanet) {
             *count -= 1;
@@ -290,7 +294,7 @@ impl Attachments {
         mine: impl Fn(Destination) -> bool,
         verdict: Verdict,
     ) -> Result<Vec<Effect>, DecisionError> {
-        let owner = *self.approvals.by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
+        let owner = *self.approvals.holder_by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
         let entry = self.approvals.entries.get(&owner).ok_or(DecisionError::NoSuchWish)?;
         if !matches!(entry.state, State::Asked) || !mine(owner.metanet) {
             return Err(DecisionError::NoSuchWish);

@@ -1,15 +1,18 @@
 //! The attached endpoints: limited in number, and removed when idle.
 //!
-//! Only attached endpoints may send on the control MLI. The switch enforces that, so the caller takes the changes of
-//! this set ([`AttachedEndpoints::take_changes`]) and updates the switch's table. Nothing here is replicated.
+//! An *endpoint* is a station on one of the gateway's LANs, identified by port and MAC address. It is *attached* once
+//! it has proven that address (see `discovery`). Only attached endpoints may send on the *control MLI*, the channel on
+//! which they request *metalinks*, channels with a promised rate. The switch enforces that, so the caller takes the
+//! changes of this set ([`AttachedEndpoints::take_changes`]) and updates the switch's table. Nothing here is
+//! replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::model::{Endpoint, Fingerprint};
 
-/// Maximum number of attached endpoints. Half of the switch's table size, because endpoints that have metalinks and are
-/// not attached have entries, too.
+/// Maximum number of attached endpoints. It is half of the size of the switch's table, because endpoints that have
+/// metalinks and are not attached have entries, too.
 pub const MAX_ATTACHED: usize = 8_192;
 /// Maximum number of attached endpoints at one port. Further ones are refused, and none is evicted.
 pub const MAX_ATTACHED_PER_PORT: usize = 2_048;

@@ -1,7 +1,11 @@
 //! The CA that has certified the endpoint of each metalink, so that the removal of a CA ends its metalinks.
 //!
+//! A *metalink* is a channel with a promised rate for an *endpoint*, a station on a LAN; a *claim* is the command that
+//! creates it. The endpoint shows its certificates only when it *attaches* to the gateway.
+//!
 //! A metalink outlasts a restart of the controller, but the attachment with the endpoint's chain does not. So the
-//! cluster records the CA with the metalink. The log's format has such records from [`Level::V28`] on.
+//! cluster records the CA with the metalink. The replicated log has such records from version [`Level::V28`] of its
+//! format on.
 
 use std::collections::BTreeMap;
 

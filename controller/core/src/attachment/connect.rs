@@ -1,5 +1,9 @@
 //! `Connect`: from an endpoint's request to a provisioned metalink.
 //!
+//! A *metalink* is a channel with a promised rate between an *endpoint*, a station on one of the gateway's LANs, and a
+//! *metanet*, the network of one protocol and provider. A metanet admits some endpoints automatically; about the others
+//! its *owner*, an application, decides.
+//!
 //! ```text
 //!  Connect ──▶ claim ──▶ Effect::Propose ── committed ──▶ Effect::Await ── provisioned ──▶ Connected
 //!                └─ the metanet does not admit the endpoint ──▶ its owner decides (`approvals`); the endpoint repeats
@@ -61,7 +65,8 @@ impl Attachments {
         let owner = Owner { gateway: self.gateway, endpoint: recipient.endpoint, metanet };
         let existing = model.metalink_of(&owner);
         if let Some(metalink) = existing {
-            // The lease may have run out while this controller restarted, and only a quorum can make a new claim.
+            // Without a quorum no new claim is possible. So a request for the same rate counts as a renewal, which this
+            // gateway can grant alone, even if the lease ran out while it restarted.
             if !self.has_quorum && metalink.rate == connect.rate {
                 return self.renew(now, model, recipient, metalink.mli.0);
             }

@@ -1,4 +1,4 @@
-//! Discovery and attachment, the two exchanges on MLI 0 by which an endpoint begins to use a gateway.
+//! Discovery and attachment, the two exchanges by which an *endpoint*, a station on a LAN, begins to use a gateway.
 //!
 //! ```text
 //!  endpoint                                                gateway
@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The cookie proves that frames to the endpoint's MAC address reach it at this port. After that, the endpoint may
-//! request metalinks on the control MLI.
+//! request *metalinks*: channels with a promised rate to *metanets*, the networks of one protocol and provider each.
+//! Frames name their channel by a number, the MLI. These exchanges use MLI 0, and the later requests the *control MLI*.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -46,7 +47,7 @@ impl Attachments {
             control_mli: CONTROL_MLI,
             mtu: lan_port.mtu,
             metanets: Vec::new(),
-            // The longer encoding, because the space for metanets depends on the length of the rest.
+            // `add_metanets` sets the real value. True has the longer encoding, so the room below is not overestimated.
             more: true,
             authenticate: self.requires_certificates(model, recipient),
             cookie: self.cookies.make(now.mono, &cookie_source(recipient.endpoint)).to_vec(),

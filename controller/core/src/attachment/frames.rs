@@ -1,11 +1,13 @@
-//! The headers of the frames that the controller exchanges with endpoints.
+//! The headers of the frames that the controller exchanges with *endpoints*, the stations on its LANs. The switch
+//! *punts* their frames, that is passes them to the controller.
 //!
 //! ```text
 //!  │ Ethernet, perhaps with a VLAN tag │ substrate header, with the MLI │ length │ message │ padding │
 //! ```
 //!
-//! The MLI is 0 for discovery and attachment, or the control MLI for requests. Requests must use the *provisioned* VLAN
-//! of their port, which carries the metalinks.
+//! The MLI (metalink identifier) is the number of a channel: 0 for discovery and attachment, or the control MLI for
+//! requests. Requests must use the *provisioned* VLAN of their port, which carries the *metalinks*, the channels with a
+//! promised rate.
 
 use dmux_wire::metalink::{self, Decoded, Kind, ValueError};
 use dmux_wire::{CONTROL_MLI, Ethernet, MLI_DISCOVERY, MacAddr, PuntReason, Substrate, Vlan, ethernet};

@@ -1,8 +1,9 @@
 //! `Renew` and `Release`: lease renewal and release of metalinks.
 //!
-//! A metalink lasts until its lease ends, so its endpoint renews the lease again and again. The cluster records
-//! renewals and releases; `connect` handles its replies. Without a quorum, the gateway extends leases by itself for a
-//! short time, so that endpoints keep their metalinks.
+//! A *metalink* is a channel with a promised rate between an endpoint on a LAN and a *metanet*, the network of one
+//! protocol and provider. The MLI is its number. It lasts until its lease ends, so its endpoint renews the lease again
+//! and again. The cluster records renewals and releases; `connect` handles its replies. Without a quorum, the gateway
+//! extends leases by itself for a short time, so that endpoints keep their metalinks.
 
 use std::mem::discriminant;
 
@@ -17,10 +18,10 @@ use crate::admission::Refused;
 use crate::model::policy::PolicyEffect;
 use crate::model::{Command, Metalink, MetalinkId, Mli, Model};
 
-/// A lease is not renewed again while less than this fraction (a quarter) of it has passed; the answer is the present
-/// state. This makes repeated renewals, and renewals that confirm a notice, cheap. Endpoints renew automatically after
-/// more than a third.
-const MIN_RENEWAL_FRACTION: u64 = 4;
+/// The cluster is asked to renew a lease only after a quarter of it has passed. An earlier request is answered with the
+/// present state. That makes repetitions cheap, and also the renewals by which endpoints confirm a gateway's notice of
+/// a change. Endpoints renew automatically after more than a third.
+const RENEWAL_AGE_DIVISOR: u64 = 4;
 /// Maximum extension of a lease without a quorum, ms. The capacity stays promised meanwhile, because only this gateway
 /// ends its leases.
 const MAX_EXTENSION_MS: u64 = 60_000;
@@ -52,6 +53,7 @@ impl Attachments {
         let lease_ms = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
         // A clock that was set back must not promise more than a lease.
         metalink.until = metalink.until.min(now.unix_ms().saturating_add(lease_ms));
+        // The metanet's rules for admission may have changed since the metalink was granted.
         let by_policy = PolicyEffect::at_next_renewal(model, &metalink);
 
         if !self.has_quorum {
@@ -66,7 +68,7 @@ impl Attachments {
         }
 
         let left_ms = metalink.until.saturating_sub(now.unix_ms());
-        let is_fresh = left_ms > lease_ms - lease_ms / MIN_RENEWAL_FRACTION;
+        let is_fresh = left_ms > lease_ms - lease_ms / RENEWAL_AGE_DIVISOR;
         // A metalink yields when a long-term claim needs its capacity, and the cluster then refuses the renewal.
         let is_unchanged = !metalink.yields && by_policy == PolicyEffect::Keeps;
         if is_fresh && is_unchanged {
@@ -74,7 +76,7 @@ impl Attachments {
         }
 
         let id = metalink.id();
-        let token = self.begin(now, recipient, Mli(mli), Purpose::Renew(Box::new(metalink)))?;
+        let token = self.begin_unless_repeated(now, recipient, Mli(mli), Purpose::Renew(Box::new(metalink)))?;
         Ok(token.map(|token| Effect::Renew { token, metalink: id }).into_iter().collect())
     }
 
@@ -89,7 +91,7 @@ impl Attachments {
         match self.own_metalink(model, &recipient, Mli(mli)) {
             Ok(Some(metalink)) => {
                 let command = Command::ReleaseMetalink { at: now.unix_ms(), metalink: metalink.id() };
-                let token = self.begin(now, recipient, Mli(mli), Purpose::Release(Mli(mli)))?;
+                let token = self.begin_unless_repeated(now, recipient, Mli(mli), Purpose::Release(Mli(mli)))?;
                 Ok(token.map(|token| Effect::Propose { token, command }).into_iter().collect())
             }
             // The metalink was released before, or its lease has ended, so the request is fulfilled.
@@ -108,7 +110,13 @@ impl Attachments {
     }
 
     /// Adds a pending request; `None` if the same one is pending, because its outcome answers this one, too.
-    fn begin(&mut self, now: Now, recipient: Recipient, mli: Mli, purpose: Purpose) -> Result<Option<Token>, Dropped> {
+    fn begin_unless_repeated(
+        &mut self,
+        now: Now,
+        recipient: Recipient,
+        mli: Mli,
+        purpose: Purpose,
+    ) -> Result<Option<Token>, Dropped> {
         let subject = Subject::Mli(mli);
         let is_repeated = |pending: &Purpose| discriminant(pending) == discriminant(&purpose);
         if self.pending.redirect_answer(&recipient, subject, is_repeated)? {

@@ -6,8 +6,9 @@
 //! provider. Frames name their metalink by its number, the MLI. Two numbers are reserved: MLI 0 for discovery and
 //! attachment, and the *control MLI* for the requests of attached endpoints.
 //!
-//! [`Attachments`] is pure: it takes the time, the replicated state and a punted frame, and returns [`Effect`]s for the
-//! caller to carry out. It owns the state that is not replicated: attached endpoints and pending requests.
+//! [`Attachments`] is pure: it takes the time, the replicated state and a frame that the switch has *punted* (passed to
+//! the controller), and returns [`Effect`]s for the caller to carry out. It owns the state that is not replicated:
+//! attached endpoints and pending requests.
 //!
 //! ```text
 //!            MLI 0            Effect::Send

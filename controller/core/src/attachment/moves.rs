@@ -1,5 +1,8 @@
-//! Endpoints that move to another port of this gateway. `Connect` releases the metalink at the old port first, because its
-//! lease may hold the capacity that the new claim needs.
+//! Endpoints that move to another port of this gateway. `Connect` releases the metalink at the old port first, because
+//! its lease may hold the capacity that the new claim needs.
+//!
+//! A *metalink* is an endpoint's channel with a promised rate, and a *claim* is the request that creates it. An
+//! endpoint numbers its claims consecutively.
 //!
 //! The MAC address does not prove a move, because a station at any port can forge it. The proof is the claim's number:
 //! that of the old metalink plus one. Endpoints start their numbers at a time in µs, which other ports do not see.

@@ -1,8 +1,9 @@
 //! Notices to endpoints: unsolicited messages about changed or revoked metalinks and about changed loans.
 //!
-//! Operators and other controllers change metalinks too, and a *loan* of unused capacity changes a metalink's rate.
-//! This module keeps the state that each endpoint knows, and sends a notice when the real state differs. A notice with
-//! rate 0 says that the metalink has ended.
+//! A *metalink* is a channel with a promised rate for an *endpoint*, a station on a LAN; the MLI is its number. Not
+//! only its endpoint changes it: operators and other controllers do too, and a *loan* of unused capacity changes a
+//! metalink's rate. This module keeps the state that each endpoint knows, and sends a notice when the real state
+//! differs. A notice with rate 0 says that the metalink has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! Pending requests to the cluster or the switch: limited in number, and at most one for each metalink.
 //!
+//! An endpoint on a LAN requests a *metalink*, a channel with a promised rate, by naming the *metanet* that it should
+//! lead to. Later it names the metalink by its number, the MLI. A request waits first for the cluster to record it, and
+//! a new metalink then for the switch to be programmed.
+//!
 //! An endpoint repeats a request until it has an answer. A repetition starts nothing new: it only becomes the frame
 //! that is answered (`redirect_answer`).
 

@@ -1,9 +1,17 @@
-//! Authenticates the keepalives and deregistrations of routers.
+//! Authenticates the keepalives and deregistrations of routers. The handlers in `requests` call it first.
 //!
 //! These messages have no certificates. They are signed with the key of the router's registration, and have a rising
-//! sequence number. A router is *live* here if this gateway has received a message of its session. The message of a
-//! live router usually needs no cookie, which saves a round trip. `signature_quota` has the limits that keep forged
-//! messages cheap.
+//! sequence number. Verifying a signature is costly, and a datagram's source may be forged, so the sender may have to
+//! prove its address first:
+//!
+//! - A *cookie* is a value that the gateway has sent to the source in a *challenge*. A source that repeats it is
+//!   *proven*. So is a call of the operator API, which has a connection.
+//! - A router is *live* if this gateway has a session for it, and has received a message in that session. Its
+//!   messages usually need no cookie, which saves a round trip.
+//! - A proven source that has failed a costly check is *on probation*: it is ignored for a second, unless it is a
+//!   live router.
+//!
+//! `signature_quota` has the limits that keep forged messages cheap.
 
 use dmux_wire::control::{Domain, RouterReport, SessionBody};
 
@@ -102,7 +110,8 @@ impl Registrar {
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
         let live_session = self.sessions.get(&key).filter(|session| session.last_message_at.is_some());
         let is_live = live_session.is_some();
-        // The sequence numbers of keepalives are not replicated: only a gateway that received them can reject a replay.
+        // The sequence numbers of keepalives are not replicated, so only a gateway that has received them can recognise
+        // a replay. Any other gateway relies on the cookie.
         let last_sequence = live_session.map_or(registration.sequence, |session| session.last_sequence);
 
         let proven = if requester.is_call() {

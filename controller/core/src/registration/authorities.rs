@@ -1,8 +1,9 @@
 //! The CA that has certified each router, so that the removal of a CA ends its routers' registrations.
 //!
 //! Only the gateway at which a router registers sees its chain. So that gateway has the cluster record the CA with the
-//! registration, and a gateway that adopts the router reads the record. Without a record, a gateway has only its own
-//! notes: the chain that it has verified, or else the CA that the router names in its keepalives.
+//! registration, and a gateway that adopts the router reads the record. (A gateway *adopts* a router when anycast
+//! routing brings it the keepalives, which have no certificates.) Without a record, a gateway has only its own notes:
+//! the chain that it has verified, or else the CA that the router names in its keepalives.
 
 use super::RegistrationView;
 use super::registrar::Registrar;
@@ -24,7 +25,7 @@ impl Registrar {
             Command::RegisterSigned { at, registration, signed } => (at, registration, Some(signed)),
             _ => return command,
         };
-        // Earlier levels of the log's format have no records of CAs.
+        // `level` is the version of the replicated log's format. Earlier versions have no records of CAs.
         match self.notes.verified_authority(&registration.key) {
             Some(authority) if level >= Level::V28 => {
                 Certified::Router { registration: registration.clone(), signed: signed.cloned() }.by(authority, *at)
@@ -48,7 +49,8 @@ impl Registrar {
         authority != 0 && !self.authorities.has(authority)
     }
 
-    /// Whether the cluster should have a record of a router's CA, and has none. Provisional registrations never have one.
+    /// Whether the cluster should have a record of a router's CA, and has none. It is false while this gateway has
+    /// provisional registrations: those that it has accepted without a quorum, and that so cannot have a record.
     pub(super) fn lacks_authority(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> bool {
         self.records_authorities && !self.has_provisional && view.authority(key) == AuthorityRecord::Missing
     }

@@ -1,8 +1,14 @@
 //! Changes of a suppressed router, and moves of a router between gateways.
 //!
+//! The gateway that receives a router's keepalives *owns* its registration. When anycast routing takes them elsewhere,
+//! the new gateway *adopts* the router. `register` and `requests` ask this module whether a change or an adoption may
+//! be *proposed*, that is written to the cluster's replicated state.
+//!
 //! Each change of a registration adds to the router's flap penalty, which decays with time (RFC 2439). Above a
 //! threshold the router is *suppressed*, until the penalty has fallen low enough for *reuse*. Its registration stays
 //! meanwhile, and few writes reach the cluster:
+//!
+//! A router that *drains* asks for no new clients. Its *destination* is the protocol and provider that it serves.
 //!
 //! | suppressed router | outcome |
 //! | --- | --- |
@@ -39,7 +45,7 @@ impl Registrar {
 
     /// Sets whether no other gateway answers this one. Then this gateway's own uplink is the probable fault.
     pub fn set_cut_off(&mut self, cut_off: bool) {
-        self.is_isolated = cut_off;
+        self.is_cut_off = cut_off;
     }
 
     /// Handles the verified registration of a router that is suppressed until `until` (ms since the Unix epoch).
@@ -74,7 +80,7 @@ impl Registrar {
         // The router is this gateway's own: accept the change, and postpone it.
         if let Some(session) = live_session {
             // An expiry or a deregistration may still be under way.
-            if session.outcome_unknown || self.sessions.silent().contains(&key) {
+            if session.removal_unanswered || self.sessions.silent().contains(&key) {
                 self.refuse_unless_needed(now, view, wanted, wait)?;
                 return Ok(None);
             }
@@ -162,8 +168,8 @@ impl Registrar {
         sequence: u64,
     ) -> bool {
         let key = known.key;
-        let has_cause = self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
-        if known.gateway == self.gateway || has_cause || !view.moved_lately(&key, now.unix_ms()) {
+        let is_forced_move = self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
+        if known.gateway == self.gateway || is_forced_move || !view.moved_lately(&key, now.unix_ms()) {
             return true;
         }
 
@@ -172,9 +178,9 @@ impl Registrar {
         is_successive && view.suppressed_until(&key, now.unix_ms()).is_none()
     }
 
-    /// The command by which this gateway adopts a router of another gateway. It is excused, that is without a penalty,
-    /// if the owner does not answer, the router moved there during an outage of this gateway, or an operator's
-    /// drain has moved it.
+    /// The command by which this gateway adopts a router of another gateway. A move adds to the router's flap penalty,
+    /// unless it is *excused* because it is not the router's fault: the owner does not answer, the router moved there
+    /// during an outage of this gateway, or an operator's drain has moved it.
     pub(super) fn adopt_command(
         &self,
         now: Now,
@@ -185,11 +191,12 @@ impl Registrar {
         let since_outage = now.mono.saturating_sub(self.sessions.reception_clock.outage_end());
         let outage_end_ms = u64::try_from(now.unix.saturating_sub(since_outage).as_millis()).unwrap_or(u64::MAX);
         let left_in_outage = view.moved_at(&known.key).is_some_and(|moved_at| moved_at <= outage_end_ms);
-        let has_cause =
+        let is_forced_move =
             left_in_outage || self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
 
         let at = now.unix_ms();
-        if view.excuses() && has_cause {
+        // `excuses` is false until every controller supports `AdoptExcused`.
+        if view.excuses() && is_forced_move {
             Command::AdoptExcused { at, key: known.key, gateway: self.gateway, sequence }
         } else {
             Command::Adopt { at, key: known.key, gateway: self.gateway, sequence }

@@ -1,4 +1,5 @@
-//! Checks and refusals that the requests of routers and members share.
+//! Checks and refusals that the signed requests of routers, and of members of anycast groups, share: those about
+//! sequence numbers, signatures and source addresses.
 //!
 //! The sequence number of a request is its sender's clock, in µs since the Unix epoch. It must be higher than that of
 //! the sender's last message, which stops replays. That needs no synchronised clocks; the gateway only refuses a number
@@ -29,15 +30,16 @@ impl Registrar {
         is_registered: bool,
         sequence: u64,
     ) -> Result<(), Refused> {
-        let own_clock = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
+        let its_clock = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
         // A registered router is compared with its own last message. Without one, it is not checked.
-        if is_registered && own_clock.is_none() {
+        if is_registered && its_clock.is_none() {
             return Ok(());
         }
 
         // A new router is compared with the router that sent the latest message.
-        let router_clock = own_clock.or_else(|| self.sessions.latest_clock(now.mono));
-        // A router must exceed the number of a registration that has just ended or is at a peer, so that counts too.
+        let router_clock = its_clock.or_else(|| self.sessions.latest_clock(now.mono));
+        // A router must exceed the last number of its previous registration, which has just ended or is in a peer
+        // cluster. So that number counts as a known clock too.
         let recorded = view.ended_sequence(key, now.unix_ms()).max(view.imported_sequence(key));
         let latest_known = router_clock.max(recorded).unwrap_or(0).max(now.unix_us());
 
@@ -83,9 +85,11 @@ pub(super) fn check_sequence(now: Now, sender: Sender, have: u64, got: u64) -> R
     if got > have { Ok(()) } else { Err(stale_sequence(now, sender, have, got)) }
 }
 
-/// Refuses a message whose sequence number, the sender's clock, is not higher than the last, and names the number from
-/// which the sender may continue. The message is signed and its cookie is at most two windows old, so an older sequence
-/// number means that the sender's clock is slow.
+/// Refuses a message whose sequence number, `got`, is not higher than the sender's last one, `have`. The refusal names,
+/// in `fits`, the number from which the sender may continue.
+///
+/// The message has a cookie from this gateway, which is valid for at most two `COOKIE_WINDOW`s. If its sequence number
+/// is older than that, the cause is a slow clock, not a delay or a replay.
 pub(super) fn stale_sequence(now: Now, sender: Sender, have: u64, got: u64) -> Refused {
     // Not below this gateway's clock, because only other gateways may know the numbers of the sender's last keepalives.
     let next = have.saturating_add(1).max(now.unix_us());

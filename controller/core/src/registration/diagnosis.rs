@@ -1,5 +1,5 @@
-//! What the registrar notes about routers and members apart from their sessions: why they were refused, what routers
-//! report in their keepalives, and which certificates they have shown.
+//! What a gateway notes about the routers and the members of anycast groups that send it requests (both are *servers*
+//! here): why they were refused, what routers report in their keepalives, and which certificates they have shown.
 //!
 //! The notes are not replicated. `dmux status` shows the refusals and problems, and warns of certificates that expire
 //! soon. `authorities` uses the notes on each router's CA.
@@ -74,7 +74,7 @@ impl SenderNotes {
         }
     }
 
-    /// Records that a server has shown a valid chain. A guest is a router with the certificates of a peer.
+    /// Records that a server has shown a valid chain. A guest is a router whose CA is that of a peer cluster.
     pub(crate) fn on_verified(&mut self, now: Duration, server: Server, identity: &Identity, is_guest: bool) {
         self.refused.remove(&server);
         let Server::Router(key) = server else { return };
@@ -138,7 +138,8 @@ impl SenderNotes {
 
 #[doc(hidden)]
 impl Registrar {
-    /// Whether a router of this gateway has declared that it answers checks.
+    /// Whether a router of this gateway has declared, in its keepalives, that it supports the gateways' health checks.
+    /// This is a capability of its release. It does not say whether the router answers them at present.
     pub fn answers_checks(&self, key: &RegistrationKey) -> bool {
         self.notes.reports.get(key).is_some_and(|(_, report)| report.answers_checks)
     }
@@ -176,8 +177,9 @@ impl Registrar {
         {
             verified.warn_from
         } else if INNER_PREFIX.contains(*key.router.ip()) {
-            // The start of a chain's validity is not replicated. But the router of a joined machine registers with each
-            // new certificate, so the time of the registration stands for it. The warnings begin in the last sixth.
+            // The start of a chain's validity is not replicated. But a router with an address of `INNER_PREFIX` runs on
+            // a machine that has joined by a tunnel, and registers again with each new certificate. So the time of the
+            // registration stands for that start. The warnings begin in the last sixth.
             let lifetime = not_after.saturating_sub(registration.registered_at / 1000);
             not_after - lifetime / 6
         } else {

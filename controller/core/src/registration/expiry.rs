@@ -1,4 +1,5 @@
-//! Ends the registrations of routers whose deadline has passed. [`Registrar::tick`] calls it.
+//! Handles the routers whose deadline has passed: first avoids them, then ends their registrations. [`Registrar::tick`]
+//! calls it.
 //!
 //! Each message of a router sets its *deadline* to `expire_after_ms` later, or to the end of its certificates' validity
 //! if that is earlier.
@@ -29,7 +30,7 @@ const SUSPECT_FOR_EXPIRIES: u32 = 2;
 
 impl Registrar {
     /// Handles a router whose deadline has passed: makes it suspect, or proposes its expiry.
-    pub(super) fn expire(&mut self, now: Now, view: &dyn RegistrationView, key: RegistrationKey) -> Vec<Effect> {
+    pub(super) fn on_deadline(&mut self, now: Now, view: &dyn RegistrationView, key: RegistrationKey) -> Vec<Effect> {
         let Some(session) = self.sessions.get(&key) else { return Vec::new() };
         // After the expiry, signed messages up to this number cannot register the router again. The replicated
         // registration's number may be too low to stop a replay: a router's restart with unchanged attributes is not
@@ -44,7 +45,8 @@ impl Registrar {
             effects.push(Effect::Liveness { key, alive: false });
             // Other gateways notice a silent router by their own checks. If the router supports none, only its
             // expiry tells them, so the expiry must not wait.
-            if is_certified && self.answers_checks(&key) {
+            let supports_checks = self.answers_checks(&key);
+            if is_certified && supports_checks {
                 self.sessions.suspect(now, &key, expiry_time(view) * SUSPECT_FOR_EXPIRIES);
                 return effects;
             }
@@ -62,10 +64,11 @@ impl Registrar {
 
         // A drain of this gateway moves its routers to other gateways, so their silence here is not their fault.
         let is_network_fault = self.gateway_drains.affects(now.mono, self.gateway)
-            || self.sessions.is_excused(&key, keepalive_interval(view), self.is_isolated);
+            || self.sessions.may_be_network_fault(&key, keepalive_interval(view), self.is_cut_off);
         let at = now.unix_ms();
         // `excuses` is false until every controller supports `ExpireExcused`.
-        let command = if view.excuses() && is_network_fault && !has_expired_chain {
+        let is_excused = view.excuses() && is_network_fault && !has_expired_chain;
+        let command = if is_excused {
             Command::ExpireExcused { at, key, gateway: self.gateway, sequence }
         } else {
             Command::Expire { at, key, gateway: self.gateway, sequence }

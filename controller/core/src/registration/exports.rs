@@ -13,9 +13,9 @@ use crate::admission::{Authorities, ChainError, Refused};
 use crate::model::peering::{ClusterId, SignedRegistration};
 use crate::model::{Destination, RegistrationKey};
 
-/// Routers per second that one gateway asks to register again. Few, because a router that is refused as busy then
-/// sends no keepalives.
-pub(super) const RENEWALS_PER_SECOND: u32 = 20;
+/// Routers per second that one gateway asks to register again. They are few, because a router sends no keepalives while
+/// it registers. If the gateway were too busy to accept it, the router could expire.
+pub(super) const REREGISTRATIONS_PER_SECOND: u32 = 20;
 
 impl Registrar {
     /// Verifies a chain against this cluster's CAs, then against those of peers. Returns the router's identity and, for
@@ -46,9 +46,10 @@ impl Registrar {
         Err(own_error)
     }
 
-    /// An answer to a keepalive that makes the router register again, if the cluster lacks its signed request or the
-    /// record of its CA. The registration stays meanwhile.
-    pub(super) fn renewal_request(
+    /// The refusal to send in place of the acknowledgement of a keepalive. It makes the router register again, if the
+    /// cluster lacks its signed request or the record of its CA. The registration stays meanwhile. A router that is
+    /// suppressed for flapping is not asked, because its new registration would not be written.
+    pub(super) fn request_to_register_again(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,

@@ -1,8 +1,11 @@
-//! Keepalives that arrive here from routers that moved to another gateway recently.
+//! Detects that the keepalives of another gateway's router now arrive here steadily.
 //!
-//! When anycast routing flaps, the keepalives of a router alternate between gateways, and adopting the router each time
-//! would write to the cluster each time. So `changes` adopts such a router early only if successive keepalives arrive
-//! here.
+//! Routers send their keepalives to an anycast address. The gateway that receives them *adopts* the router from its
+//! previous *owner*, which costs a write to the cluster's replicated state. When anycast routing flaps, the keepalives
+//! alternate between gateways. So after each move a router stays with its owner for a *hold time*.
+//!
+//! `Registrar::may_adopt` ends the hold time early if two successive keepalives arrive here. A keepalive counts as
+//! successive if it comes so soon after the previous one that the router cannot have sent another in between.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +31,7 @@ impl KeepaliveRun {
     }
 }
 
-/// Last keepalive of each such router. Bounded.
+/// The current run of each router that is in its hold time at another gateway.
 #[derive(Debug, Default)]
 pub(super) struct ForeignKeepalives {
     by_key: BTreeMap<RegistrationKey, KeepaliveRun>,

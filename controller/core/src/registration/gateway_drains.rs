@@ -2,7 +2,7 @@
 //!
 //! A drained gateway withdraws its anycast routes, so its routers move to other gateways, and back after the undrain.
 //! The registrar asks [`GatewayDrains::affects`] so that it counts no flap penalty for such moves, nor for the routers'
-//! silence meanwhile.
+//! silence meanwhile. (The penalty suppresses routers that often come and go, as in RFC 2439.)
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,8 +1,14 @@
 //! The grace period of routers after an outage of the gateway's switch or controller.
 //!
-//! A router without answers doubles its pause between retries. So after an outage a live router may be silent for its
-//! longest pause. Until then it keeps its clients, unless another router can take them, because the router may also
-//! have failed during the outage. If it answers no checks either, it keeps only the clients that have no other router.
+//! A router without answers doubles its pause between retries. So after an outage a working router may send nothing for
+//! up to its longest pause, and miss its deadline. But it may also have failed during the outage. The gateway cannot
+//! tell which, so it calls such a router *unheard*, and decides by what is at stake:
+//!
+//! - If other working routers serve all its *destinations* (protocol and provider), its deadline holds as usual.
+//! - Otherwise its deadline is put off, at most to the end of the grace period.
+//!
+//! [`Registrar::tick`] applies this before it handles the deadlines. The controller also asks for the unheard routers,
+//! to judge them by its health checks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,8 +44,8 @@ impl Registrar {
         end.saturating_sub(now)
     }
 
-    /// Returns those of the `due` routers that should expire now. The others get a later deadline.
-    pub(super) fn without_grace_period(
+    /// Returns those of the `due` routers whose deadline holds. The others get a later deadline.
+    pub(super) fn apply_grace_period(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,

@@ -6,6 +6,9 @@
 //!  Joined, with a lease ◀──────────────────────── Registrar::joined ◀──────────────────────────────┘
 //! ```
 //!
+//! A cookie, from an earlier reply, proves the source address. The registrar only authenticates the request:
+//! `groups::Members` decides on it, and grants a *lease*, the time for which the membership lasts.
+//!
 //! A member renews its lease, and leaves, by the same request. The checks and limits are those of router registrations,
 //! but nothing is replicated. With direct server return (DSR), a member has the group's address itself.
 
@@ -50,7 +53,8 @@ pub struct MemberRequest {
     pub name: String,
     /// The group's IPv6 address, which the caller sets for the answer.
     pub ipv6: Option<std::net::Ipv6Addr>,
-    /// The server asks for an idle lease, and joins at this many other gateways.
+    /// The server asks for an *idle lease*: a long one, which only a group's only server gets. The number is that of
+    /// the other gateways at which it joins.
     #[doc(hidden)]
     pub idle_beside: Option<u32>,
     // `report` returns these five; see `ServerReport`.
@@ -109,8 +113,8 @@ struct VerifiedServer {
     chain_hash: u32,
     /// The sequence number of the server's last message.
     sequence: u64,
-    /// The time at which the server is forgotten. On the [listening clock](Registrar::listening_clock), like the
-    /// member's lease.
+    /// The time at which the server is forgotten. It is on the [listening clock](Registrar::listening_clock), which
+    /// stops during this gateway's outages, like the member's lease.
     until: Duration,
 }
 
@@ -298,7 +302,8 @@ impl Registrar {
         Ok(identity)
     }
 
-    /// Answers a join with the outcome of its [`Effect::Join`]: the lease, and why the gateway's checks fail, if they do.
+    /// Answers a join with the outcome of its [`Effect::Join`]: the lease, and why the gateway's checks fail, if they
+    /// do.
     #[doc(hidden)]
     pub fn joined(
         &mut self,

@@ -1,8 +1,9 @@
 //! The rates of metalinks, for the routers that queue packets to them.
 //!
-//! A gateway's meter drops what exceeds a metalink's rate. So a router asks for the rates ([`GetRates`]), and sends no
-//! faster. A metalink is named by its gateway and its number there, the MLI. Its rate is the promised one, plus a
-//! *loan* of unused capacity of its access link.
+//! A *metalink* is a channel with a promised rate between a router's network and an endpoint on a gateway's LAN. The
+//! gateway's meter drops what exceeds that rate. So a router asks for the rates ([`GetRates`]), and sends no faster. A
+//! metalink is named by its gateway and its number there, the MLI. Its rate is the promised one, plus a *loan* of
+//! unused capacity of its access link.
 
 use std::sync::Arc;
 
@@ -27,14 +28,15 @@ pub(super) struct Meters {
 }
 
 impl Registrar {
-    /// Sets the loans of this gateway's metalinks, and the bytes that their meters count for each packet from a router in
-    /// addition to its frame on the LAN.
+    /// Sets the loans of this gateway's metalinks, and the bytes that their meters count for each packet from a router
+    /// in addition to its frame on the LAN.
     #[doc(hidden)]
     pub fn set_meters(&mut self, loans: Arc<Loans>, overhead: u32) {
         self.meters = Meters { loans, overhead };
     }
 
-    /// Answers a registered router. Others get nothing, not even a refusal, because routers only ever repeat the request.
+    /// Answers a router that is registered, here or at a peer cluster. Others get nothing: a refusal would be of no
+    /// use, because a router would repeat the request all the same.
     pub(super) fn get_rates(
         &self,
         view: &dyn RegistrationView,

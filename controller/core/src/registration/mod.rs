@@ -1,4 +1,5 @@
-//! Registration of IPvN routers by datagram (IPdmux §III-A).
+//! Registration of IPvN routers by datagram (IPdmux §III-A). Such a router serves another network protocol than IPv4.
+//! It registers, and then sends keepalives, so that gateways forward the clients of its protocol to it.
 //!
 //! [`Registrar`] is pure: it takes the time, a view of the replicated state and a datagram, and returns [`Effect`]s
 //! that the caller performs. It owns the state that is not replicated: when each router's last message arrived.

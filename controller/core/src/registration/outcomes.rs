@@ -1,7 +1,11 @@
 //! The outcomes of the registrar's proposals: the cluster has committed or refused a command, or has not answered.
 //!
-//! Each proposal was stored with its [`Purpose`]. A commit updates the router's session, answers the router and writes
-//! a log line. Any other outcome becomes a refusal for the router, which retries.
+//! A *proposal* asks the cluster to apply a command to the replicated registrations. Each was stored with its
+//! [`Purpose`]. A commit updates the router's session, answers the router and writes a log line. Any other outcome
+//! becomes a refusal for the router, which retries.
+//!
+//! A *session* is this gateway's own state of a router whose keepalives it receives. To *adopt* a router is to take it
+//! over from another gateway. A router that flaps is *suppressed*, and its changes are *postponed* until that ends.
 
 use std::time::Duration;
 
@@ -29,7 +33,7 @@ impl Registrar {
         if outcome.is_err()
             && let Purpose::Expire { key, .. } | Purpose::Deregister { key, .. } = &purpose
         {
-            self.sessions.mark_outcome_unknown(key);
+            self.sessions.mark_removal_unanswered(key);
         }
 
         let refusal = refusal_of(now, &purpose, &outcome);
@@ -56,7 +60,7 @@ impl Registrar {
                 self.on_adopted(now, requester, *registration, sequence, Duration::from_millis(expire_ms.into()))
             }
             (Purpose::Move { requester, registration, wanted, due, timers }, None) => {
-                self.on_moved(now, requester, *registration, *wanted, due, timers)
+                self.on_adopted_while_suppressed(now, requester, *registration, *wanted, due, timers)
             }
             (Purpose::Deregister { requester, key, sequence }, None) => self.on_deregistered(requester, key, sequence),
         }
@@ -99,7 +103,7 @@ impl Registrar {
     }
 
     /// Opens the session of an adopted router that is suppressed until `due`. Its `wanted` attributes wait until then.
-    fn on_moved(
+    fn on_adopted_while_suppressed(
         &mut self,
         now: Now,
         requester: Requester,

@@ -22,7 +22,7 @@ use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
 use crate::model::{Registration, RegistrationKey};
 
-/// Peers that fit into a control message.
+/// The number of entries that fit into a control message.
 pub(super) const PEERS_PER_PAGE: usize = 16;
 /// Pages per second for one router, and for all.
 pub(super) const PAGES_PER_ROUTER: u32 = 32;

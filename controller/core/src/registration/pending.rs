@@ -1,6 +1,11 @@
 //! The registrar's proposals that the cluster has not answered yet.
 //!
-//! Each proposal is stored with its [`Purpose`], which holds what `outcomes` needs to answer the router afterwards.
+//! A *proposal* asks the cluster to apply a command to the replicated registrations. There is at most one for each
+//! router at a time. Each proposal is stored with its [`Purpose`], which holds what `outcomes` needs to answer the
+//! router afterwards.
+//!
+//! The gateway that receives a router's keepalives *owns* the router; another one may *adopt* it. A router that flaps
+//! is *suppressed* for a time, in which its changes are postponed.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -27,7 +32,7 @@ pub(crate) enum RequestChannel {
         /// Length of the request in bytes.
         length: usize,
     },
-    /// A call of the operator API. Its channel replaces the cookie.
+    /// A call of the operator API. Its connection proves the sender, so it needs no cookie.
     Call(CallId),
 }
 

@@ -1,5 +1,9 @@
 //! The clock that measures the silence of routers. It stops while this gateway cannot receive their messages: while the
 //! switch forwards nothing, and while the controller stalls. So such an outage expires no router.
+//!
+//! It shows the real (monotonic) time less the length of all outages. The deadlines of routers and the leases of group
+//! members are times on this clock. The controller reports regularly whether its switch forwards; a report that comes
+//! too late reveals a stall.
 
 use std::time::Duration;
 

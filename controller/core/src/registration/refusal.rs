@@ -17,7 +17,7 @@ use crate::admission::{MAX_TEXT, Refused, truncate};
 
 /// Minimum time between two refusals with the same reason to one source, and between their log lines.
 pub const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of stored sources. Above that, the source refused longest ago is removed.
+/// Maximum number of stored pairs of source and reason. Above that, the oldest is removed.
 pub const MAX_REFUSED_SOURCES: usize = 4096;
 /// Minimum time between log lines with the same reason for the same source, unless the source was accepted since.
 pub const REMIND_EVERY: Duration = Duration::from_secs(600);
@@ -117,7 +117,7 @@ impl Throttle {
         true
     }
 
-    /// Records that a proven source failed a costly check.
+    /// Records that a source failed a costly check. The caller must be sure that its address is not forged.
     pub(crate) fn put_on_probation(&mut self, now: Duration, source: SocketAddrV4) {
         self.remember(now, (source, Cause::Probation));
     }

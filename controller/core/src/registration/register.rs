@@ -7,8 +7,9 @@
 //!         challenge        a retransmission: accepted again
 //! ```
 //!
-//! The sequence number of a request is the router's clock in µs. `outcomes` answers the router when the cluster has
-//! decided on the proposal.
+//! A *challenge* carries a cookie, which the router repeats to prove its address. The sequence number of a request is
+//! the router's clock in µs. A router that flaps is *suppressed* for a time. A *proposal* asks the cluster to write the
+//! registration to the replicated state. `outcomes` answers the router when the cluster has decided on the proposal.
 
 use std::net::Ipv4Addr;
 
@@ -129,7 +130,7 @@ impl Registrar {
     ) -> Result<Vec<Effect>, Refused> {
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
         // While an expiry may be under way, the registration may already be gone.
-        let may_be_gone = self.sessions.get(&key).is_some_and(|session| session.outcome_unknown);
+        let may_be_gone = self.sessions.get(&key).is_some_and(|session| session.removal_unanswered);
         if may_be_gone || self.pending.slot_status(&key, body.sequence) == SlotStatus::OtherRequest {
             return Err(Refused::busy());
         }
@@ -206,10 +207,11 @@ impl Registrar {
         let timers = granted_timers(body, view.config().timers);
         let suppressed_until = view.suppressed_until(&key, at);
 
-        // The cluster may need the signed request for an export, or the name of the router's CA.
+        // Even with unchanged attributes, the cluster may lack the router's CA, or the signed request that it passes on
+        // to peer clusters.
         let lacks_record = view.lacks_signature(&key) || self.is_authority_unrecorded(view, &key, authority);
         let is_record_due = lacks_record && suppressed_until.is_none();
-        if !is_record_due && let Some(session) = self.settled_session(&key) {
+        if !is_record_due && let Some(session) = self.surely_registered_session(&key) {
             let equals_replicated = session.registration.has_same_attributes(&registration);
             let equals_latest = session.current().has_same_attributes(&registration);
             if equals_replicated {
@@ -234,8 +236,8 @@ impl Registrar {
             // Only the gateway differs, which does not count as a change by the router.
             self.adopt_command(now, view, known, registration.sequence)
         } else {
-            // The command has only the router's own draining. An operator's draining is decided by the state to which
-            // the command is applied.
+            // The command says only whether the router itself asks to drain. The cluster adds an operator's drain when
+            // it applies the command, because this copy of the state may lag.
             let registration = Registration { draining: body.draining.then_some(at), ..registration.clone() };
             match signed {
                 Some(signed) => Command::RegisterSigned { at, registration, signed },
@@ -251,10 +253,10 @@ impl Registrar {
     ///
     /// An earlier expiry or deregistration may still commit, or the local copy of the state may lag behind one. Only a
     /// higher sequence number overrides it, so the registration has to be proposed again in those cases.
-    fn settled_session(&self, key: &RegistrationKey) -> Option<&Session> {
+    fn surely_registered_session(&self, key: &RegistrationKey) -> Option<&Session> {
         let session = self.sessions.get(key)?;
         let may_be_gone =
-            session.outcome_unknown || session.last_message_at.is_none() || self.sessions.silent().contains(key);
+            session.removal_unanswered || session.last_message_at.is_none() || self.sessions.silent().contains(key);
         if may_be_gone { None } else { Some(session) }
     }
 }

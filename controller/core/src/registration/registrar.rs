@@ -3,6 +3,10 @@
 //! Messages enter at [`Registrar::handle`] and [`Registrar::handle_call`], time at [`Registrar::tick`], and the
 //! cluster's replies at [`Registrar::on_committed`]. Each returns [`Effect`]s. The handlers of the messages are further
 //! methods of the registrar, in the neighbouring modules.
+//!
+//! The registrar does no I/O. It reads the cluster's replicated state through a *view*, and changes it by *proposals*.
+//! It *owns* the routers whose keepalives arrive at this gateway, and has a *session* for each. A router that misses
+//! its deadline is *silent*, and is left out of the *plan*, the entries that the switch should have.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -14,7 +18,7 @@ use dmux_wire::control::{self, Kind, RefusalCode, RegisterBody, SessionBody};
 
 use super::checks::bad_body;
 use super::diagnosis::SenderNotes;
-use super::exports::RENEWALS_PER_SECOND;
+use super::exports::REREGISTRATIONS_PER_SECOND;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
 use super::members::VerifiedServers;
@@ -50,7 +54,7 @@ pub struct Registrar {
     /// The gateways that do not answer this one.
     pub(super) unreachable: BTreeSet<GatewayId>,
     /// No other gateway answers this one.
-    pub(super) is_isolated: bool,
+    pub(super) is_cut_off: bool,
     pub(super) gateway_drains: GatewayDrains,
     /// The view has registrations that the cluster has not recorded, for lack of a quorum.
     pub(super) has_provisional: bool,
@@ -78,14 +82,14 @@ impl Registrar {
             foreign_keepalives: ForeignKeepalives::default(),
             verified_servers: VerifiedServers::default(),
             unreachable: BTreeSet::new(),
-            is_isolated: false,
+            is_cut_off: false,
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             records_authorities: false,
             peer_lists: PeerLists::default(),
             meters: Meters::default(),
             notes: SenderNotes::default(),
-            renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
+            renewals: SourceLimiter::new(1, REREGISTRATIONS_PER_SECOND),
         }
     }
 
@@ -106,7 +110,8 @@ impl Registrar {
         self.has_provisional = has_provisional;
     }
 
-    /// Names registrations that have changed without a log entry.
+    /// Names registrations that have changed in the view without an entry in the replicated log, as provisional ones
+    /// do. Their sessions are compared with the view at the next call.
     #[doc(hidden)]
     pub fn recheck(&mut self, keys: impl Iterator<Item = RegistrationKey>) {
         self.sessions.unsynced.extend(keys);
@@ -246,8 +251,8 @@ impl Registrar {
         self.verified_servers.drop_expired(self.listening_clock(now.mono));
 
         let due = self.sessions.due(now.mono);
-        for key in self.without_grace_period(now, view, due) {
-            effects.extend(self.expire(now, view, key));
+        for key in self.apply_grace_period(now, view, due) {
+            effects.extend(self.on_deadline(now, view, key));
         }
         for key in self.sessions.due_changes(now.mono) {
             effects.extend(self.propose_postponed(now, view, key));
@@ -269,7 +274,7 @@ impl Registrar {
     #[doc(hidden)]
     pub fn requested(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> Option<model::Registration> {
         let Purpose::Register { registration, .. } = self.pending.get(key)? else { return None };
-        // An operator's draining is decided by the state to which the registration is applied.
+        // The cluster adds an operator's drain when it applies the registration, so it is left out here.
         let draining = if view.is_drained(key) { None } else { registration.draining };
         Some(model::Registration { draining, ..*registration.clone() })
     }

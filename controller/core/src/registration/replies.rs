@@ -14,7 +14,8 @@ use super::registrar::Registrar;
 use super::{Effect, Level, Now};
 use crate::admission::Refused;
 
-/// Refusal reasons after which a proven source gets no further signature verification for an interval.
+/// The reasons for refusals that have cost a signature verification, or may have. They put a proven source *on
+/// probation*: it gets no further verification for an interval.
 const COSTLY_REFUSALS: [RefusalCode; 12] = [
     RefusalCode::BadChain,
     RefusalCode::UnknownAuthority,
@@ -38,7 +39,8 @@ pub(super) enum Proven {
 }
 
 impl Registrar {
-    /// Tells a router that it is registered. `held_ms` is the time until its postponed change takes effect, or 0.
+    /// Tells a router that it is registered. `held_ms` is 0, unless the router is suppressed for flapping: then it is
+    /// the time until its change takes effect.
     pub(super) fn accept(
         &self,
         requester: Requester,

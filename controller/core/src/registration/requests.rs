@@ -1,8 +1,12 @@
 //! The requests of routers that are registered: keepalive and deregister.
 //!
-//! `authentication` checks both. The keepalive of a router with a session here only restarts its deadline. The
-//! keepalive of another gateway's router proposes its adoption, and a deregistration is always proposed. `outcomes`
-//! answers these two when the cluster has decided.
+//! Routers send both to an anycast address, so any gateway may receive them. `authentication` checks them first.
+//!
+//! | request | action | answer |
+//! | --- | --- | --- |
+//! | keepalive of a router that this gateway owns (has a *session* for) | restarts the router's deadline | at once |
+//! | keepalive of another gateway's router | proposes to the cluster that this gateway *adopts* it | by `outcomes` |
+//! | deregistration | proposes the removal to the cluster | by `outcomes` |
 
 use dmux_wire::control::{Deregister, DeregisterAck, Domain, Keepalive, KeepaliveAck, Kind, RefusalCode, SessionBody};
 
@@ -56,7 +60,7 @@ impl Registrar {
 
         let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into(), authority };
         // Applications that call the API may not register again by themselves.
-        let renewal = if requester.is_call() { None } else { self.renewal_request(now, view, &key) };
+        let renewal = if requester.is_call() { None } else { self.request_to_register_again(now, view, &key) };
         let mut effects = reply_effects(requester, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
         if was_silent {
             effects.push(Effect::Liveness { key, alive: true });

@@ -3,9 +3,8 @@
 //! The policy `ClosestRouter` chooses routers by these round trips. Routers report them in their keepalives, and the
 //! registrar passes on those that have changed, in batches.
 //!
-//! A report is signed like the keepalive that carries it, and as trustworthy as the router's weight: it can move
-//! clients between routers of one (protocol, provider), and between the routers that an authority allows to serve every
-//! provider.
+//! The gateway believes a router's figure, as it believes its weight: the keepalive is signed. A router that lies can
+//! only attract or repel clients that its certificate allows it to serve anyway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use crate::model::{Policy, RegistrationKey, is_news};
 
 use super::RegistrationView;
 
-/// Minimum time between two reports: at most one replicated write in that time.
+/// Minimum time between two reports to the cluster: at most one replicated write in that time.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Maximum round trips in one report. The rest wait for the next one.
 const MAX_SAMPLES: usize = 1_000;

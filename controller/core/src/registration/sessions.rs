@@ -1,7 +1,8 @@
 //! Sessions of the routers that this gateway owns: the part of a registration that is not replicated.
 //!
-//! A session has the time and the sequence number of the router's last message, and a deadline. [`Sessions`] is only
-//! the table; the registrar decides what happens at a deadline.
+//! A gateway *owns* the routers whose keepalives it receives. A session has the time and the sequence number of the
+//! router's last message, and a deadline. [`Sessions`] is only the table; the registrar decides what happens at a
+//! deadline.
 //!
 //! ```text
 //!               committed, sync               mark_silent                      end                 sync
@@ -12,6 +13,9 @@
 //!
 //! The cluster's reply to a proposal can arrive before the local copy of the replicated state has the command. The sets
 //! `unconfirmed` and `ended` bridge that time.
+//!
+//! A silent router is also *suspect* while it has time left before its expiry (see `expiry`). A router that flaps is
+//! *suppressed*; its session then holds its *postponed* change (see `changes`).
 
 mod sync;
 
@@ -43,8 +47,9 @@ pub(crate) struct Session {
     deadline: Duration,
     /// Time of the last invalid signature on a message with the router's address.
     last_forgery_at: Option<Duration>,
-    /// The outcome of a proposed deregistration or expiry is unknown: the registration may not exist any more.
-    pub(crate) outcome_unknown: bool,
+    /// The cluster has not answered a proposed deregistration or expiry in time: the registration may not exist any
+    /// more.
+    pub(crate) removal_unanswered: bool,
     /// The router is silent, but its expiry is not due yet.
     pub(crate) is_suspect: bool,
 }
@@ -68,7 +73,7 @@ impl Session {
             last_message_at,
             deadline,
             last_forgery_at: None,
-            outcome_unknown: false,
+            removal_unanswered: false,
             is_suspect: false,
         }
     }
@@ -114,11 +119,11 @@ pub(crate) struct Sessions {
     unconfirmed: BTreeMap<RegistrationKey, Duration>,
     /// The log index of the replicated state that the sessions were last compared with.
     synced: Option<u64>,
-    /// Registrations that have changed without a log entry.
+    /// Registrations that have changed in the view without a log entry, and that `sync` has not compared yet.
     pub(super) unsynced: Vec<RegistrationKey>,
     pub(super) reception_clock: ReceptionClock,
-    /// The two routers that sent the latest messages, the latest first. Two, because [`Sessions::is_excused`] compares
-    /// a router with a different one.
+    /// The two routers that sent the latest messages, the latest first. Two, because [`Sessions::may_be_network_fault`]
+    /// compares a router with a different one.
     latest_senders: [Option<(Duration, RegistrationKey)>; 2],
     silence_history: SilenceHistory,
 }
@@ -138,7 +143,7 @@ impl Sessions {
         self.get(key).map(Session::current).or_else(|| view.registration(key))
     }
 
-    /// The routers that the plan should avoid.
+    /// The routers to which the switch should send no clients.
     pub(crate) fn silent(&self) -> &BTreeSet<RegistrationKey> {
         &self.silent
     }
@@ -180,7 +185,8 @@ impl Sessions {
         self.by_key.get(key).is_some_and(|session| session.last_message_at >= Some(self.reception_clock.outage_end()))
     }
 
-    /// The registrations for which [`is_heard_since_outage`](Self::is_heard_since_outage) is true and that are not silent.
+    /// The registrations for which [`is_heard_since_outage`](Self::is_heard_since_outage) is true and that are not
+    /// silent.
     pub(crate) fn heard_since_outage(&self) -> impl Iterator<Item = &Registration> {
         self.by_key
             .iter()
@@ -204,8 +210,8 @@ impl Sessions {
     }
 
     /// Whether the network or this gateway may have caused a router's silence. `interval` is that of keepalives, and
-    /// `is_isolated` says that no other gateway answers this one.
-    pub(crate) fn is_excused(&self, key: &RegistrationKey, interval: Duration, is_isolated: bool) -> bool {
+    /// `is_cut_off` says that no other gateway answers this one.
+    pub(crate) fn may_be_network_fault(&self, key: &RegistrationKey, interval: Duration, is_cut_off: bool) -> bool {
         let Some(heard_at) = self.by_key.get(key).and_then(|session| session.last_message_at) else { return true };
         if heard_at < self.reception_clock.outage_end() {
             return true;
@@ -222,7 +228,7 @@ impl Sessions {
             // Both fell silent at about the same time.
             Some(&(other_heard_at, _)) if other_heard_at + interval >= heard_at => true,
             // There is no router to compare with.
-            _ => is_isolated,
+            _ => is_cut_off,
         }
     }
 
@@ -236,10 +242,10 @@ impl Sessions {
         }
     }
 
-    /// Marks the outcome of a proposed deregistration or expiry as unknown.
-    pub(crate) fn mark_outcome_unknown(&mut self, key: &RegistrationKey) {
+    /// Notes that the cluster has not answered a proposed deregistration or expiry.
+    pub(crate) fn mark_removal_unanswered(&mut self, key: &RegistrationKey) {
         if let Some(session) = self.by_key.get_mut(key) {
-            session.outcome_unknown = true;
+            session.removal_unanswered = true;
         }
     }
 

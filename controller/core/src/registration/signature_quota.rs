@@ -1,4 +1,5 @@
-//! Limits for signature verifications: per second, per source and in total.
+//! Limits for the registrar's signature verifications, which are its costliest work. The handlers of requests ask here
+//! before they verify. All limits are per second.
 //!
 //! | sender | limit |
 //! | --- | --- |

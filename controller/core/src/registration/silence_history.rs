@@ -1,8 +1,8 @@
 //! Intervals in which no router's message arrived. In such an interval the network path to this gateway may have
 //! failed.
 //!
-//! `Sessions::is_excused` asks whether there was such an interval since a router's last message. If so, the router's
-//! expiry costs no flap penalty.
+//! `Sessions::may_be_network_fault` asks whether there was such an interval since a router's last message. If so, the
+//! router's silence may not be its own fault, and its expiry does not count as a flap.
 
 use std::collections::VecDeque;
 use std::time::Duration;

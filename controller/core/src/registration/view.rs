@@ -2,6 +2,10 @@
 //!
 //! The registrar sees the [`Model`] only through the trait [`RegistrationView`]. Applications may implement the trait,
 //! so a new method needs a default.
+//!
+//! Terms: a router is *suppressed* while it has flapped too often (RFC 2439). Its *destination* is the protocol and
+//! provider that it serves. A *peer* is another operator's cluster; clusters *export* routers to their peers, which
+//! *import* them.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -74,7 +78,8 @@ pub trait RegistrationView {
         None
     }
 
-    /// Whether every controller supports excused expiries and adoptions, which add no penalty.
+    /// Whether the version of the log's format has the commands `ExpireExcused` and `AdoptExcused`, which add nothing
+    /// to a router's flap penalty. It is true once every controller supports them.
     fn excuses(&self) -> bool {
         false
     }
@@ -85,7 +90,7 @@ pub trait RegistrationView {
         false
     }
 
-    /// Whether a router cannot be exported until it registers again.
+    /// Whether the cluster lacks a router's signed request, and so cannot export it until it registers again.
     #[doc(hidden)]
     fn lacks_signature(&self, _: &RegistrationKey) -> bool {
         false

@@ -1,4 +1,5 @@
-//! Keeps the sessions in step with the replicated state.
+//! Keeps the sessions in step with the replicated state. This gateway should have a session for exactly those
+//! registrations that name it as their gateway.
 //!
 //! The registrar calls [`Sessions::sync`] before it handles anything. Other gateways, operators and revocations change
 //! registrations too, and this gateway learns of that only from its local copy of the state. That copy may lag behind
@@ -15,9 +16,8 @@ use crate::registration::view::expiry_time;
 use crate::registration::{APPLY_GRACE, Now, RegistrationView};
 
 impl Sessions {
-    /// Follows the replicated state. Registrations that this gateway owns but has no session for get a full expiry
-    /// time, because the gateway has restarted. Sessions of registrations that are gone or have another owner are
-    /// dropped.
+    /// Follows the replicated state. A registration of this gateway without a session, as after a restart, gets one
+    /// with a full expiry time. Sessions of registrations that are gone or have another owner are dropped.
     pub(crate) fn sync(&mut self, now: Now, view: &dyn RegistrationView, gateway: GatewayId) {
         // After `APPLY_GRACE`, the local copy counts more than the reply to a proposal.
         let overdue: Vec<_> = self
@@ -114,7 +114,7 @@ impl Sessions {
 
         // A higher sequence number overrides an expiry or deregistration that may still be under way.
         if replicated.sequence > session.registration.sequence {
-            session.outcome_unknown = false;
+            session.removal_unanswered = false;
         }
         session.registration = replicated.clone();
         session.last_sequence = session.last_sequence.max(replicated.sequence);
