@@ -1,4 +1,4 @@
-//! Number of flows of each group member, from the switch's flow cells.
+//! Counts the flows of each member (backend server) of the anycast groups, for operators and the metrics.
 //!
 //! The switch stores each flow in a *cell* of its registers ([`Cell`]), but does not count flows. So the controller
 //! reads the cells periodically, and a cell with another flow than before counts as a new flow. Flows that begin and
@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
+use super::flow::{Cell, FLOWS_PER_ADDRESS, PORT_CELLS};
 use crate::model::{GroupAddress, Transport};
 use dmux_wire::splitmix::mix;
 
@@ -44,8 +44,9 @@ pub struct CellUse {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FlowCounts {
     /// The flows by the [number](Cell::group_number) and the transport of the member's group, and by the member's
-    /// address and port in the switch ([`Share::end`](super::Share::end)). The member's group differs from the group
-    /// that the client addresses if that one has a scope or a range of ports.
+    /// address and port in the switch ([`Share::end`](super::Share::end)). The member's group may differ from the one
+    /// that the client addresses: a *scope* sends some clients to another group, and a group may serve a range of
+    /// ports.
     members: HashMap<(u16, Transport, SocketAddrV4), MemberFlows>,
     pub tcp: CellUse,
     pub udp: CellUse,
@@ -78,7 +79,7 @@ pub struct UsedCells {
 impl UsedCells {
     /// The cells that the flows of one transport protocol can use, at all source addresses of the gateway together.
     pub(super) fn cells_per_transport(&self) -> u64 {
-        let addresses = self.size as u64 / u64::from(2 * FLOWS);
+        let addresses = self.size as u64 / u64::from(2 * PORT_CELLS);
         addresses * FLOWS_PER_ADDRESS
     }
 }
@@ -97,8 +98,8 @@ impl FlowCensus {
     pub fn count(&mut self, now: Duration, clock_us: u64, used: &UsedCells) -> FlowCounts {
         let elapsed = self.at.replace(now).map_or(Duration::ZERO, |before| now.saturating_sub(before));
         let all = used.cells_per_transport();
-        let unused = CellUse { used: 0, all };
-        let mut counts = FlowCounts { elapsed, tcp: unused, udp: unused, ..FlowCounts::default() };
+        let no_use_yet = CellUse { used: 0, all };
+        let mut counts = FlowCounts { elapsed, tcp: no_use_yet, udp: no_use_yet, ..FlowCounts::default() };
 
         let mut previous = std::mem::take(&mut self.flows).into_iter().peekable();
         for &(index, cell) in &used.cells {
@@ -164,8 +165,8 @@ mod tests {
     #[test]
     fn each_flow_counts_as_new_once() {
         let (group, member): (GroupAddress, _) = (WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
-        let mut cells = vec![Cell::default(); 2 * FLOWS as usize];
-        let tcp = FLOWS as usize + 2000;
+        let mut cells = vec![Cell::default(); 2 * PORT_CELLS as usize];
+        let tcp = PORT_CELLS as usize + 2000;
         (cells[tcp], cells[tcp + 1]) = (cell(1, 1000), cell(2, 1000));
         let mut census = FlowCensus::default();
         let first = census.count(Duration::from_secs(1), SECOND, &used(&cells));
@@ -186,10 +187,10 @@ mod tests {
 
     #[test]
     fn an_ended_flow_is_new_but_neither_runs_nor_uses_a_cell() {
-        let mut cells = vec![Cell::default(); 2 * FLOWS as usize];
+        let mut cells = vec![Cell::default(); 2 * PORT_CELLS as usize];
         let mut census = FlowCensus::default();
         census.count(Duration::from_secs(1), SECOND, &used(&cells));
-        cells[FLOWS as usize + 2000] = cell(1, 1000 | super::super::flow::ENDED);
+        cells[PORT_CELLS as usize + 2000] = cell(1, 1000 | super::super::flow::ENDED);
         let counts = census.count(Duration::from_secs(11), 11 * SECOND, &used(&cells));
         let flows = counts.of(WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
         assert_eq!((flows, counts.tcp.used), (MemberFlows { running: 0, new: 1 }, 0));

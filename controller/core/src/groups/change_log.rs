@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// Log lines in a [`PERIOD`]. A server whose checks alternately fail and succeed reaches it, too.
+/// Log lines in a [`PERIOD`]. Even one server can use them up, if its checks alternately fail and succeed.
 const MAX_LINES: u32 = 20;
 const PERIOD: Duration = Duration::from_secs(60);
 

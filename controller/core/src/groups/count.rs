@@ -1,7 +1,8 @@
-//! The summary of a group's members at one gateway that other gateways receive.
+//! [`Count`]: what a gateway tells the others about its members (backend servers) of one anycast group.
 //!
 //! A gateway sends new flows to the gateways with the best members, in proportion to their number and weight. Regular
-//! members rank before backups, and backups before *silent* members: those that are overdue, failing or drained.
+//! members rank before backups, and backups before *silent* members: here that means all that should get no new flows,
+//! because their lease is overdue, their checks fail, or an operator drains them.
 //!
 //! [`Count`] is a released type with two fields, so its field `backups` also holds flags and the mean weight:
 //!
@@ -23,7 +24,7 @@ pub struct Count {
     pub backups: u32,
 }
 
-/// In `backups`: their number. More than [`MAX_MEMBERS`](super::MAX_MEMBERS).
+/// In `backups`: the mask of their number. It has room for more than [`MAX_MEMBERS`](super::MAX_MEMBERS).
 const NUMBER: u32 = (1 << WEIGHT_SHIFT) - 1;
 /// In `backups`: the mean weight, as a floating-point number with 4 bits of exponent, plus one. 0: unknown.
 const WEIGHT: u32 = ((1 << (4 + MANTISSA_BITS)) - 1) << WEIGHT_SHIFT;
@@ -32,21 +33,21 @@ const WEIGHT_SHIFT: u32 = 17;
 const MANTISSA_BITS: u32 = 9;
 /// Bits of an `f32` that the mean weight lacks.
 const DROPPED_BITS: u32 = f32::MANTISSA_DIGITS - 1 - MANTISSA_BITS;
-/// In `backups`: flows do not wait for this gateway. Those of silent members move to other members at once (shedding), and
-/// all others when the gateway stops answering.
+/// In `backups`: other gateways may move their existing flows away from these members. With [`SILENT`] they do so at
+/// once, which is called *shedding*. Without it, they do so as soon as the members' gateway stops answering.
 const MOVABLE: u32 = 1 << 30;
 /// In `backups`: all members there are silent.
 const SILENT: u32 = 1 << 31;
 
 /// The precedence of a member for new flows, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Tier {
+enum Precedence {
     Regular,
     Backup,
     Silent,
 }
 
-impl Tier {
+impl Precedence {
     fn of(share: &Share) -> Self {
         if share.silent {
             Self::Silent
@@ -68,10 +69,10 @@ impl Count {
         let mut count = Self::NONE;
         let mut silent = 0;
         for share in shares.values() {
-            match Tier::of(share) {
-                Tier::Regular => count.members += 1,
-                Tier::Backup => count.backups += 1,
-                Tier::Silent => silent += 1,
+            match Precedence::of(share) {
+                Precedence::Regular => count.members += 1,
+                Precedence::Backup => count.backups += 1,
+                Precedence::Silent => silent += 1,
             }
         }
         if count == Self::NONE { Self::only_silent(silent) } else { count }
@@ -79,8 +80,9 @@ impl Count {
 
     /// As [`of`](Self::of), with the mean weight of the members that would get new flows.
     pub(crate) fn weighted(shares: &Shares) -> Self {
-        let Some(best) = shares.values().map(Tier::of).min() else { return Self::NONE };
-        let weights = shares.values().filter(|share| Tier::of(share) == best).map(|share| f64::from(share.weight));
+        let Some(best) = shares.values().map(Precedence::of).min() else { return Self::NONE };
+        let weights =
+            shares.values().filter(|share| Precedence::of(share) == best).map(|share| f64::from(share.weight));
         let mean = weights.clone().sum::<f64>() / weights.count() as f64;
         Self::of(shares).with_mean_weight(mean as f32)
     }
@@ -162,8 +164,8 @@ impl Count {
         self.members.saturating_add(self.live_backups()).saturating_add(self.silent())
     }
 
-    /// Combines the reports of two rendezvous proxies about one gateway. The more favourable one holds, and either may
-    /// know the weight.
+    /// Combines two counts of the same gateway, as two rendezvous proxies (the gateways that collect counts) report
+    /// them. The more favourable one holds, and either may know the weight.
     pub(super) fn merge(self, other: Self) -> Self {
         let rank = |count: Self| (count.members, count.live_backups(), count.silent(), count.backups & WEIGHT);
         let (better, worse) = if rank(self) >= rank(other) { (self, other) } else { (other, self) };

@@ -12,6 +12,9 @@
 //!  until    │ flags (8) │ expiry time in ticks (24) │
 //! ```
 //!
+//! A flow hashes to two *sets* of eight adjacent cells, and the switch stores it in one of these 16. A *member* is a
+//! backend server; one with direct server return (DSR) answers its clients without the gateway.
+//!
 //! A *tick* is 2²⁰ µs of the switch's clock, about a second.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -24,12 +27,12 @@ use dmux_wire::DMUX_PORT;
 use super::tunnel_number;
 use crate::model::{GroupAddress, Transport};
 
-/// UDP cells for each address of the gateway; the TCP cells follow them.
-pub(super) const FLOWS: u32 = 1 << 16;
+/// The cells of one transport protocol at one address of the gateway: one for each port. Those of UDP come first.
+pub(super) const PORT_CELLS: u32 = 1 << 16;
 /// Those of them that flows can use, because lower ports and dmux's own are reserved.
-pub(super) const FLOWS_PER_ADDRESS: u64 = (FLOWS - FIRST_PORT as u32 - SET) as u64;
+pub(super) const FLOWS_PER_ADDRESS: u64 = (PORT_CELLS - FIRST_PORT as u32 - CELLS_PER_SET) as u64;
 /// Number of adjacent cells in which a flow may be stored.
-const SET: u32 = 8;
+const CELLS_PER_SET: u32 = 8;
 /// Lower ports are reserved for services.
 const FIRST_PORT: u16 = 1024;
 /// Flag in `flow_until`: the TCP connection is closing.
@@ -83,7 +86,7 @@ impl Flow {
         let transport_offset = self.transport_offset();
         sets.into_iter().flat_map(move |set| {
             let first = first_cell_of(set, last_address) + transport_offset;
-            first..first + SET
+            first..first + CELLS_PER_SET
         })
     }
 
@@ -99,7 +102,7 @@ impl Flow {
 
     /// The index of the first cell of the flow's transport protocol, among the cells of one address.
     fn transport_offset(&self) -> u32 {
-        if self.group.transport == Transport::Tcp { FLOWS } else { 0 }
+        if self.group.transport == Transport::Tcp { PORT_CELLS } else { 0 }
     }
 
     /// The hash that selects the member, if the client's flows are balanced separately.
@@ -147,12 +150,12 @@ impl HashFields {
 /// The index of the first UDP cell of a set. The set's number has 4 bits for the address, and then 13 for the ports.
 fn first_cell_of(set: u32, last_address: u8) -> u32 {
     let address = (set >> 13) & 0xf & u32::from(last_address);
-    let mut port = u32::from(above_reserved_ports((set * SET) as u16));
-    let has_dmux_port = port == u32::from(DMUX_PORT) / SET * SET;
+    let mut port = u32::from(above_reserved_ports((set * CELLS_PER_SET) as u16));
+    let has_dmux_port = port == u32::from(DMUX_PORT) / CELLS_PER_SET * CELLS_PER_SET;
     if has_dmux_port {
-        port += SET;
+        port += CELLS_PER_SET;
     }
-    address * 2 * FLOWS + port
+    address * 2 * PORT_CELLS + port
 }
 
 /// Moves a port that is reserved for services into the upper half of the ports.
@@ -173,8 +176,8 @@ impl Cell {
         SocketAddrV4::new(Ipv4Addr::from_bits((end >> 16) as u32), end as u16)
     }
 
-    /// The number by which the switch distinguishes the groups of a server; never 0. Two groups may share a number. Then a
-    /// server that leaves one of them keeps its flows.
+    /// The number by which the switch distinguishes the groups of a server; never 0. Two groups may share a number.
+    /// Then a server that leaves one of them keeps its flows.
     pub fn group_number(group: GroupAddress) -> u16 {
         tunnel_number(group).max(1)
     }
@@ -203,7 +206,8 @@ impl Cell {
         if left <= MAX_LIFETIME + 1 { Some(ticks(left)) } else { None }
     }
 
-    /// The expiry times of the flows at the switch's time, and of those that packets extend while they are read.
+    /// A filter for reading the cells: the range of `until` that has all flows that are unexpired at the switch's time
+    /// `now_us`. It is twice the longest lifetime, because packets extend flows while they are read.
     #[doc(hidden)]
     pub fn unexpired(now_us: u64) -> Window {
         Window {
@@ -237,14 +241,15 @@ impl Cell {
     /// The client, and the group whose address it uses. `index` is that of the cell.
     #[doc(hidden)]
     pub fn flow(&self, index: usize) -> Flow {
-        let transport = if index & FLOWS as usize == 0 { Transport::Udp } else { Transport::Tcp };
+        let transport = if index & PORT_CELLS as usize == 0 { Transport::Udp } else { Transport::Tcp };
         let client = SocketAddrV4::new(Ipv4Addr::from_bits((self.client >> 32) as u32), (self.client >> 16) as u16);
         let address = SocketAddrV4::new(Ipv4Addr::from_bits(self.group), self.client as u16);
         Flow { client, group: GroupAddress { address, transport } }
     }
 
-    /// Whether the flow's member serves it as a member of this group, which differs from the flow's own in a scope.
-    /// Programs of earlier releases do not store that group.
+    /// Whether the flow's member serves it as a member of this group. That may be another group than the client has
+    /// addressed, because a *scope* can send some clients to another group. Programs of earlier releases do not store
+    /// that group.
     #[doc(hidden)]
     pub fn is_served_by(&self, index: usize, group: GroupAddress) -> bool {
         match self.serving_group() {
@@ -253,7 +258,7 @@ impl Cell {
         }
     }
 
-    /// The [number](Self::group_number) of the group as whose member the server has the flow; `None` in programs of
+    /// The [number](Self::group_number) of the group from whose members the server was chosen; `None` in programs of
     /// earlier releases.
     pub(super) fn serving_group(&self) -> Option<u16> {
         let has_number = self.member >> MEMBER_BITS != 0;
@@ -263,7 +268,7 @@ impl Cell {
     /// The gateway's address and port for the flow in the cell with this index. `first` is its first flow address.
     #[doc(hidden)]
     pub fn source(index: usize, first: Ipv4Addr) -> SocketAddrV4 {
-        let number = index as u32 / (2 * FLOWS);
+        let number = index as u32 / (2 * PORT_CELLS);
         SocketAddrV4::new(Ipv4Addr::from_bits(first.to_bits() | number), index as u16)
     }
 }
@@ -290,7 +295,7 @@ mod tests {
             ["198.51.100.20:80/tcp", "198.51.100.21:80/tcp"].map(|a| a.parse().unwrap());
         let member = 0xcb00_7107_1f90_0000 | u64::from(Cell::group_number(other));
         let cell = Cell { client: 0x0a00_0001_1389_0050, group: 0xc633_6414, member, until: 1 };
-        let index = (3 * 2 * FLOWS + FLOWS + 2000) as usize;
+        let index = (3 * 2 * PORT_CELLS + PORT_CELLS + 2000) as usize;
         assert_eq!(cell.flow(index), Flow { client: "10.0.0.1:5001".parse().unwrap(), group: web });
         assert!(cell.is_served_by(index, other) && !cell.is_served_by(index, web), "the client is in a scope");
         assert_eq!(Cell::source(index, [203, 0, 113, 16].into()), "203.0.113.19:2000".parse().unwrap());
@@ -300,13 +305,13 @@ mod tests {
     fn flow_cells_match_the_switch() {
         let flow = |group: &str| Flow { client: "10.0.0.1:5001".parse().unwrap(), group: group.parse().unwrap() };
         let [udp, tcp] = ["198.51.100.20:80/udp", "198.51.100.20:80/tcp"].map(flow);
-        assert!(tcp.cells(15).eq(udp.cells(15).map(|cell| cell + FLOWS)));
-        assert_eq!(tcp.former_cells(), udp.former_cells().map(|cell| cell + FLOWS));
+        assert!(tcp.cells(15).eq(udp.cells(15).map(|cell| cell + PORT_CELLS)));
+        assert_eq!(tcp.former_cells(), udp.former_cells().map(|cell| cell + PORT_CELLS));
         for group in (0..2000).map(|port| flow(&format!("198.51.100.20:{}/udp", port + 1))) {
             let ports: Vec<_> = group.cells(0).collect();
-            let is_port = |&port: &u32| port < FLOWS && port >= FIRST_PORT.into() && port != u32::from(DMUX_PORT);
+            let is_port = |&port: &u32| port < PORT_CELLS && port >= FIRST_PORT.into() && port != u32::from(DMUX_PORT);
             assert!(ports.len() == 16 && ports.iter().all(is_port), "{ports:?}");
-            assert!(group.cells(15).all(|cell| cell < 32 * FLOWS));
+            assert!(group.cells(15).all(|cell| cell < 32 * PORT_CELLS));
         }
         let mut cell =
             Cell { client: 0x0a00_0001_1389_0050, group: 0xc633_6414, member: 0xcb00_7107_1f90, until: 1030 };

@@ -1,5 +1,6 @@
-//! What the controller does with the flow cells that it has read from its switch. Each cell pins one flow to a member,
-//! or to another gateway.
+//! What the controller does with the flow cells that it has read from its switch. A *cell* is an element of the
+//! switch's registers, and pins one flow of an anycast group to a member (a backend server), or to another gateway that
+//! has members.
 //!
 //! - [`UsedCells::records`] restores these members and gateways after a restart of the switch, which has kept its flows
 //!   but not its tables.
@@ -24,14 +25,16 @@ use crate::arp_icmp::{Outgoing, icmpv6};
 use crate::model::ipv6::Ipv6View;
 use crate::model::{GroupAddress, Model, Transport};
 
-/// Percentage of the TCP cells in use from which new flows begin to find none of their 16 cells free, and the percentage
-/// that is left after the idlest flows are ended.
+/// Percentage of the TCP cells in use from which new flows begin to find none of their 16 cells free, and the
+/// percentage that is left after the idlest flows are ended.
 const FULL_PERCENT: u64 = 90;
 const RELIEVED_PERCENT: u64 = 85;
 /// Flows with a packet in the last minute are never ended for others. The switch notes packets only every 15 s.
 const MIN_IDLE: Duration = Duration::from_secs(75);
 
-/// The records (`groups/records.rs`) that a switch would have for the silent members and gateways of its flows.
+/// The members and gateways that a switch's flows lead to, as *records*: the table entries from which a starting
+/// controller restores them (`groups/records.rs`). All are marked silent, so they keep their flows, and get new ones
+/// only as a last resort.
 #[derive(Debug, Default)]
 pub struct KeptRecords {
     pub members: Vec<AnyEntry>,
@@ -40,7 +43,7 @@ pub struct KeptRecords {
 
 /// How the flows of a server reach it.
 #[derive(Debug, Clone, Copy, Default)]
-struct Ways {
+struct ForwardingMethods {
     /// By direct server return (DSR), in a tunnel.
     direct: bool,
     /// With the gateway's address as their source (SNAT).
@@ -88,7 +91,8 @@ impl UsedCells {
 
     /// The TCP flows to end because the table is full, the idlest first.
     pub fn idlest(&self, clock_us: u64) -> Vec<(usize, Cell)> {
-        // The switch replaces half-open flows by itself. If they counted, a flood of forged SYNs would end real connections.
+        // The switch replaces half-open flows by itself. If they counted, a flood of forged SYNs would end real
+        // connections.
         let mut flows: Vec<_> = self.open(Some(clock_us)).copied().collect();
         flows.retain(|(index, cell)| cell.flow(*index).group.transport == Transport::Tcp && !cell.is_half_open());
         let all = self.cells_per_transport();
@@ -113,7 +117,7 @@ impl UsedCells {
         }
         let gateway_addresses: BTreeSet<_> = model.gateways().map(|gateway| gateway.unicast).collect();
 
-        let mut servers: BTreeMap<(GroupAddress, SocketAddrV4), Ways> = BTreeMap::new();
+        let mut servers: BTreeMap<(GroupAddress, SocketAddrV4), ForwardingMethods> = BTreeMap::new();
         let mut gateways = BTreeSet::new();
         for (index, cell) in self.open(clock_us).filter(|(_, cell)| !cell.is_closing()) {
             let own_group = cell.flow(*index).group;
@@ -122,9 +126,11 @@ impl UsedCells {
             let Some(group) = serving_group(own_group, with_number) else { continue };
 
             let end = cell.member();
+            // A tunnel has no port, so the cell has the group's number in its place.
             let is_tunnelled = end.port() == tunnel_number(group);
             if gateway_addresses.contains(end.ip()) {
-                // Without the group's number, the flow was only tried there.
+                // With another number, the switch has only searched there for a flow that it did not know
+                // (`search_number`). Such a flow must not keep the gateway.
                 if is_tunnelled {
                     gateways.insert((group, *end.ip()));
                 }
@@ -136,7 +142,7 @@ impl UsedCells {
         }
 
         let mut kept = KeptRecords::default();
-        for ((group, server), Ways { direct, translated }) in servers {
+        for ((group, server), ForwardingMethods { direct, translated }) in servers {
             let flags = MemberFlags { is_silent: true, was_translated: direct && translated, ..MemberFlags::default() };
             let action = records::of_member(group, server, Share { direct, ..Share::EQUAL }, flags, false);
             kept.members.extend(action.map(|action| record(group, action)));
@@ -149,8 +155,8 @@ impl UsedCells {
     }
 }
 
-/// The group that serves a flow, among those that have the number in its cell. It is the flow's own, except in a scope or
-/// a range of ports.
+/// The group that serves a flow, among those that have the number in its cell. It is the one that the client has
+/// addressed, unless a scope sends the client to another group, or the group serves a range of ports.
 fn serving_group(own: GroupAddress, with_number: &[GroupAddress]) -> Option<GroupAddress> {
     if with_number.contains(&own) {
         return Some(own);
@@ -159,7 +165,8 @@ fn serving_group(own: GroupAddress, with_number: &[GroupAddress]) -> Option<Grou
 }
 
 impl EndedFlow {
-    /// `None` for UDP, and for a connection that has not begun or is closing. An IPv6 client has its stand-in as address.
+    /// `None` for UDP, and for a connection that has not begun or is closing. For an IPv6 client, `client` is the IPv4
+    /// address that stands in for it in the switch.
     pub fn of(index: usize, cell: Cell) -> Option<Self> {
         let flow = cell.flow(index);
         if flow.group.transport != Transport::Tcp || !cell.is_established() {
@@ -170,9 +177,9 @@ impl EndedFlow {
 
     /// The frames that make both ends learn of the end. `flow_address` is the gateway's first source address of flows.
     ///
-    /// The gateway cannot send resets, because it knows no sequence numbers. But each end answers an acknowledgement outside
-    /// its window (RFC 9293, 3.10.7.4), and that answer gets a reset. A server must not keep the connection, because the next
-    /// client with this cell could continue it.
+    /// The gateway cannot send resets, because it knows no sequence numbers. But each end answers an acknowledgement
+    /// outside its window (RFC 9293, 3.10.7.4), and that answer gets a reset. A server must not keep the connection,
+    /// because the next client with this cell could continue it.
     pub fn prods(&self, model: &Model, flow_address: Ipv4Addr) -> Vec<Outgoing> {
         let group = self.cell.flow(self.index).group;
         let group_address: Option<IpAddr> = match self.client {
@@ -182,8 +189,9 @@ impl EndedFlow {
         let to_client =
             group_address.and_then(|from| acknowledgement((from, group.address.port()).into(), self.client));
 
-        // Behind a tunnel, the connection is between the client and the group's address, and has no port of the gateway.
-        // The cell then has the group's number in place of a port: inverted while another gateway is only tried.
+        // Behind a tunnel, the connection is between the client and the group's address, and has no port of the
+        // gateway. The cell then has the group's number in place of a port: inverted while the switch only searches for
+        // the flow at another gateway.
         let mut server = self.cell.member();
         let number = self.cell.serving_group().unwrap_or(Cell::group_number(group));
         if server.port() == number || server.port() == !number {
@@ -218,7 +226,7 @@ mod tests {
 
     use super::*;
     use crate::groups::flow::HALF_OPEN;
-    use crate::groups::flow::{FLOWS, FLOWS_PER_ADDRESS};
+    use crate::groups::flow::{FLOWS_PER_ADDRESS, PORT_CELLS};
     use crate::model::{Command, Group, GroupPolicy};
 
     const WEB: &str = "198.51.100.20:80/tcp";
@@ -228,7 +236,7 @@ mod tests {
     /// The switch's time, in ticks and in µs.
     const NOW: u32 = 10_000;
     const NOW_US: u64 = (NOW as u64) << TICK_BITS;
-    const FIRST_TCP_CELL: usize = FLOWS as usize + 1024;
+    const FIRST_TCP_CELL: usize = PORT_CELLS as usize + 1024;
 
     fn web() -> GroupAddress {
         WEB.parse().unwrap()
@@ -255,7 +263,7 @@ mod tests {
     }
 
     fn table(cells: impl IntoIterator<Item = Cell>) -> UsedCells {
-        UsedCells { size: 2 * FLOWS as usize, cells: (FIRST_TCP_CELL..).zip(cells).collect() }
+        UsedCells { size: 2 * PORT_CELLS as usize, cells: (FIRST_TCP_CELL..).zip(cells).collect() }
     }
 
     fn direct_end() -> SocketAddrV4 {

@@ -1,11 +1,12 @@
-//! The ingress proxy: this gateway's knowledge of the other gateways at which each group has members.
+//! The ingress proxy: this gateway's knowledge of the other gateways at which each anycast group has members (backend
+//! servers). These gateways, with their member counts, are the group's *locations*. The switch sends clients there.
 //!
 //! Each group has a few *rendezvous proxies*, gateways that collect the member counts of all gateways. This gateway
 //! asks every other gateway for the changes in its collection, and [`IngressProxy::at`] merges the answers. A proxy
 //! numbers its changes, and begins a new *era* when it may have lost some.
 //!
 //! After a restart, the locations that the switch still has are *adopted*, so that flows survive until the proxies
-//! answer.
+//! answer. `Proxies` owns this role, and passes the answers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ struct ProxyReport {
     /// The number of the last change that this gateway has.
     seen: u64,
     groups: BTreeMap<GroupAddress, MembersByGateway>,
-    /// Whether it answered the last request.
+    /// Whether its controller answered the last request.
     answers: bool,
 }
 
@@ -34,7 +35,8 @@ pub struct IngressProxy {
     reports: BTreeMap<GatewayId, ProxyReport>,
     /// The groups that the switch had when this controller started, with the gateways of their flows.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
-    /// Gateways that answer no probes. They get no reports, so their controllers may answer with outdated ones.
+    /// Gateways whose switches answer no probes. Nobody reports counts to such a gateway, so if its controller still
+    /// answers, its collection may be outdated.
     unreachable: BTreeSet<GatewayId>,
     /// The groups whose locations may have changed since the last [`take_changes`](Self::take_changes).
     changed: BTreeSet<GroupAddress>,

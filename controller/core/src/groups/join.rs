@@ -1,8 +1,10 @@
-//! The join proxy: reports the number of members that have joined at this gateway to each group's rendezvous proxies.
+//! The join proxy: the role in which a gateway reports how many members (backend servers) of each anycast group have
+//! joined at it. `Proxies` owns it.
 //!
-//! The *rendezvous proxies* of a group are a few gateways that collect these counts for all others. The first report to
-//! a proxy is complete. Later ones have only the counts that have changed by more than the proxy's *inaccuracy*, which
-//! a busy proxy raises. The caller sends the reports, and says whether they have arrived.
+//! The *rendezvous proxies* of a group are a few gateways that receive these reports, and pass the counts on to all
+//! others. The first report to a proxy is complete. Later ones have only the counts that have changed by more than the
+//! proxy's *inaccuracy*, a percentage that a busy proxy raises to get fewer reports. The caller sends the reports, and
+//! says whether they have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! The states of the members of anycast groups: what a server reports ([`ServerReport`]), what operators see
 //! ([`MemberStatus`]), and the changes for the log ([`MemberChange`]).
 //!
-//! A member stays while it renews its *lease*. With direct server return (DSR), it answers clients without the gateway.
+//! A member is a backend server that runs `dmux member`. It stays while it renews its *lease* at the gateway. With
+//! direct server return (DSR), it answers clients without the gateway.
 
 use std::fmt;
 use std::net::SocketAddrV4;
@@ -10,7 +11,8 @@ use std::time::Duration;
 use super::Share;
 use crate::model::GroupAddress;
 
-/// The lease of a group's only server, if it asks for it. Nobody could take its clients, so there is no hurry to miss it.
+/// The long lease that a group's only server gets if it asks for it. No other server could take its clients, so nothing
+/// is gained by noticing its failure quickly.
 pub const IDLE_LEASE: Duration = Duration::from_secs(45);
 
 /// Whether a member gets new flows, or the reason why it does not.
@@ -63,10 +65,11 @@ impl fmt::Display for MemberState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// The share with the operator's weight. `silent` is set only without renewals.
+    /// Its parameters for load balancing, with the weight that an operator has set, if any. Here `silent` means only
+    /// that its lease has ended.
     pub share: Share,
     pub state: MemberState,
-    /// An operator drains the member. Its state may have a further reason.
+    /// An operator drains the member. `state` may name another reason that takes precedence.
     pub is_drained: bool,
     /// An operator has ended its flows.
     pub is_closed: bool,
@@ -83,7 +86,8 @@ pub struct ServerReport {
     pub close_on_failure: Option<bool>,
     /// `dmux member` ends, and may start again.
     pub is_stopping: bool,
-    /// The server's requests for DSR get no answer. An existing member only renews its lease by this one.
+    /// A fallback request: the server's requests for DSR, which come from the group's address, get no answer, so it
+    /// sends this one from its own address. It renews the lease of an existing member, and changes nothing else.
     pub is_standby: bool,
     /// The server has joined at another gateway.
     pub has_moved: bool,

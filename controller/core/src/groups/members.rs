@@ -5,9 +5,13 @@
 //!  the switch's entries, after a restart ──▶          └─ take_events ──▶ the log
 //! ```
 //!
-//! Each member has a `Renewal` with what its server has reported. When its lease ends it becomes *silent*, and gets no
-//! new flows. After a grace time it is removed. Its [`Share`] follows from the renewal and the
-//! settings.
+//! A *member* is a backend server, which renews a *lease* to stay. Each has a `Renewal` with what its server has
+//! reported. When its lease ends it becomes *silent*, and gets no new flows. After a grace time it is removed. Its
+//! [`Share`], its parameters for load balancing, follows from the renewal and the settings. The *plan* turns the shares
+//! into entries of the switch.
+//!
+//! Leases grow with the number of members, to bound the rate of renewals. A group's only member may get a long *idle
+//! lease*. Members are not replicated: after a restart they are *restored* from the switch's entries.
 
 mod renewal;
 #[cfg(test)]
@@ -30,15 +34,16 @@ use super::{
 };
 use crate::model::{GroupAddress, MemberSettings};
 
-/// Extension of all leases for each member. It limits all members together to 2,000 renewals a second, at four renewals
-/// in a lease.
+/// The lease is this time for each member of the gateway, and at least [`SHORTEST_LEASE`]. That limits all members
+/// together to 2,000 renewals a second, at four renewals in a lease.
 const LEASE_PER_MEMBER: Duration = Duration::from_millis(2);
-/// Factor of that extension after a late renewal. At a gateway that has fallen behind, each member would otherwise fall
-/// silent and return in every lease, and the work for these changes would keep the gateway behind.
+/// After a late renewal, the gateway waits as if it had this many times as many members. At a gateway that has fallen
+/// behind, each member would otherwise fall silent and return in every lease, and the work for these changes would keep
+/// the gateway behind.
 const LATE_FACTOR: usize = 3;
 /// Minimum time between two updates of a group's plan, for each of its members, so that large groups leave time for
 /// other work.
-pub(super) const PACE: Duration = Duration::from_micros(10);
+pub(super) const UPDATE_PAUSE_PER_MEMBER: Duration = Duration::from_micros(10);
 
 /// The limit [`MAX_MEMBERS`] is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -121,7 +126,7 @@ impl Members {
         let is_late = self.renewals.get(&key).is_some_and(|renewal| now >= renewal.lease_end);
         let lease = self.lease();
         // After a late renewal, the gateway waits longer than the lease that it tells the server.
-        let patience = if is_late { lease_of(self.deadlines.len() * LATE_FACTOR) } else { lease };
+        let time_until_silent = if is_late { lease_of(self.deadlines.len() * LATE_FACTOR) } else { lease };
         let shortest = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
 
         let is_drained = self.settings_of(group, member).draining;
@@ -138,7 +143,7 @@ impl Members {
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
 
-        self.set_deadline(group, member, now + patience.max(shortest));
+        self.set_deadline(group, member, now + time_until_silent.max(shortest));
         self.update_share(group, member);
         Ok(())
     }
@@ -155,7 +160,8 @@ impl Members {
         }
     }
 
-    /// Sets whether the gateway's checks of a member fail. Then it gets new flows only if the group has no other members.
+    /// Sets whether the gateway's checks of a member fail. Then it gets new flows only if the group has no other
+    /// members.
     #[doc(hidden)]
     pub fn set_unreachable(&mut self, group: GroupAddress, member: SocketAddrV4, is_unreachable: bool) {
         if let Some(renewal) = self.renewals.get_mut(&(group, member)) {
@@ -337,7 +343,8 @@ impl Members {
                     // The server's renewal was faster than the reading of the switch.
                     renewal.merge_restored(share, flags);
                 } else if self.deadlines.len() < MAX_MEMBERS {
-                    // Only a joined machine that is its group's only member can have had an idle lease.
+                    // Only a machine that has joined by a tunnel (`INNER_PREFIX`), and that is its group's only member,
+                    // can have had an idle lease.
                     let may_be_idle = is_alone && INNER_PREFIX.contains(*member.ip());
                     self.restore(now, (group, member), Renewal::new(share, flags), lease, may_be_idle);
                 } else {
@@ -446,7 +453,7 @@ impl Members {
                 self.next_updates.remove(&group);
             } else {
                 let members = u32::try_from(shares.len()).unwrap_or(u32::MAX);
-                self.next_updates.insert(group, now.saturating_add(PACE * members));
+                self.next_updates.insert(group, now.saturating_add(UPDATE_PAUSE_PER_MEMBER * members));
             }
             changes.insert(group, shares);
         }

@@ -11,7 +11,8 @@
 //! | [`unheard_request`] | [`encode_unheard`] |
 //! | [`Poll`], a datagram between the switches | the same [`Poll`] with `news` |
 //!
-//! A gateway numbers the changes of its counts. It begins a new *era* when it may have lost some.
+//! A *member* is a backend server. It is *silent* while it should get no new flows. A gateway numbers the changes of
+//! its counts. It begins a new *era* when it may have lost some.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -38,13 +39,14 @@ pub mod peers {
 pub enum PeerRequest {
     /// Reports the gateway's members. The reply is the allowed error of its counts, in percent.
     Joined(MemberReport),
-    /// Requests the changes after this one, of this era.
+    /// Requests the changes of the collected counts that the caller lacks. It names the era, and the number of the last
+    /// change that it has.
     Follow((u64, u64)),
     /// Requests some members of a group.
     Draw(MemberQuery),
 }
 
-/// A request for some members of a group, with exceptions.
+/// A request for a random sample of up to `count` members of a group, other than those in `exclude`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberQuery {
     pub group: GroupAddress,
@@ -94,7 +96,9 @@ impl PeerRequest {
     }
 }
 
-/// The request for a gateway's routers that have sent nothing since its last outage.
+/// Asks a gateway which of its routers it cannot vouch for: those that have sent nothing since its last outage, and
+/// those of `in_doubt` that declare support for checks. `in_doubt` are the routers that have never answered the
+/// caller's checks.
 pub fn unheard_request(in_doubt: &[RegistrationKey]) -> Bytes {
     peers::Question { what: None, unheard: true, in_doubt: in_doubt.iter().copied().map(router_message).collect() }
         .encode_to_vec()

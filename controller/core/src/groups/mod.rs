@@ -15,9 +15,9 @@
 //! A silent member gets no new flows if there are other members, but keeps its existing ones, because it may only be
 //! slow. So it is with members whose health checks fail, and with those that an operator drains ([`MemberState`]).
 //!
-//! Members are not replicated ("soft state", §3.1 of the paper): a restarted controller restores them from its switch,
-//! and learns within a lease which of them are still alive. Only the operators' settings of members are replicated
-//! ([`MemberSettings`](crate::model::MemberSettings)).
+//! Members are not replicated ("soft state", §3.1 of "Towards a Global IP Anycast Service"): a restarted controller
+//! restores them from its switch, and learns within a lease which of them are still alive. Only the operators' settings
+//! of members are replicated ([`MemberSettings`](crate::model::MemberSettings)).
 //!
 //! | module | content |
 //! | --- | --- |
@@ -72,10 +72,11 @@ pub use crate::compat::groups::*;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// Minimum lease, for few members.
 pub const SHORTEST_LEASE: Duration = Duration::from_secs(3);
-/// Time for which TCP connections wait for a member or a gateway that has stopped answering. A direct connection would survive
-/// such a break, too.
+/// Time for which TCP connections wait for a member or a gateway that has stopped answering. A connection without a
+/// load balancer would survive such a break, too.
 pub(crate) const TCP_PATIENCE: Duration = Duration::from_secs(60);
-/// Time after its lease for which a silent member keeps its flows, if they are UDP, or it has stopped or closes on failure.
+/// Time after its lease for which a silent member keeps its flows, if they are UDP, or it has stopped or closes on
+/// failure.
 pub const GRACE: Duration = Duration::from_secs(7);
 /// Maximum members in one reply to a request for some.
 pub const MAX_SAMPLED_MEMBERS: usize = 64;
@@ -124,8 +125,9 @@ pub fn tunnel_number(group: GroupAddress) -> u16 {
     (crc32fast::hash(&[a, b, c, d, high, low, transport.number()]) & 0xffff) as u16
 }
 
-/// Replaces the [`tunnel_number`] in the flows that a switch only tries at another gateway, because a change of routes has
-/// brought it their packets. Such a flow may be elsewhere, so it must not wait for a gateway that has stopped answering.
+/// Replaces the [`tunnel_number`] in the flows for which a switch is *searching*: a change of routes has brought it
+/// packets of a flow that it does not know, so it tries another gateway. Such a flow may be elsewhere, so it must not
+/// wait for a gateway that has stopped answering.
 pub(crate) fn search_number(group: GroupAddress) -> u16 {
     !tunnel_number(group)
 }

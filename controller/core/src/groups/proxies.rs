@@ -1,5 +1,6 @@
-//! Exchange of group locations between gateways: learns which of them have members of anycast groups, and reports this
-//! gateway's own.
+//! Tells the gateways where each anycast group has members (backend servers), so that any of them can send clients
+//! there. A group's *locations* are the gateways with members, each with its count. [`Proxies`] does no I/O: the
+//! controller carries its reports and answers between the gateways.
 //!
 //! ```text
 //!   members here ─▶ JoinProxy ──Joined──▶ RendezvousProxy of other gateways ──News──▶ IngressProxy ─▶ where clients go
@@ -49,7 +50,7 @@ pub struct Proxies {
     /// The end of the [`STARTUP_DELAY`].
     startup_end: Duration,
     has_started_up: bool,
-    /// The members in the switch have been restored.
+    /// The members in the switch have been restored. Before that no report is sent, because it would lack them.
     is_restored: bool,
 }
 

@@ -1,8 +1,9 @@
-//! The live members that the gateways have gained in the last seconds. A server may join at the next gateway before the
-//! probes show that its own has died, because BGP can be faster.
+//! Remembers how many members (backend servers) of anycast groups the gateways have gained in the last seconds. Only
+//! *live* members count: those that can get new flows.
 //!
 //! When a gateway stops answering, `remote` counts the members that join elsewhere, to tell whether its servers have
-//! moved. This module supplies those that have joined just before.
+//! moved. But BGP can be faster than the probes, so a server may join at the next gateway before the failure is
+//! noticed. This module supplies the number of those early joins.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -38,7 +39,7 @@ impl RecentJoins {
 
     /// The members that each group has gained at all gateways other than `gateway`. Groups that have lost members are
     /// left out.
-    pub fn beside(&mut self, now: Duration, gateway: GatewayId) -> BTreeMap<GroupAddress, u32> {
+    pub fn gained_elsewhere(&mut self, now: Duration, gateway: GatewayId) -> BTreeMap<GroupAddress, u32> {
         self.forget_old(now);
 
         let mut gained: BTreeMap<GroupAddress, i64> = BTreeMap::new();

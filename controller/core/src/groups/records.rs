@@ -1,12 +1,13 @@
 //! Records: the state of a group's members and gateways, stored in the switch for the next start of the controller.
 //!
 //! A hash of each new flow selects one of its group's *buckets*, entries of the table `group_bucket` that name a member
-//! or another gateway. Members are not replicated, and buckets show neither weights nor why a member has no bucket. So
-//! each member that differs from the default has a *record*: a further entry of that table, which no hash selects. From
-//! the buckets and the records ([`read`]), a restarted controller plans the entries that the switch has already.
+//! or another gateway. A *member* is a backend server. Members are not replicated, and buckets show neither weights nor
+//! why a member has no bucket. So each member that differs from the default has a *record*: a further entry of that
+//! table, which no hash selects. From the buckets and the records ([`read`]), a restarted controller plans the entries
+//! that the switch has already.
 //!
-//! Records keep the form of release 4118787, because an upgraded controller reads that form from the switch. A separate
-//! P4 action would add a second form.
+//! A record has no P4 action of its own. It reuses `to_member_by`, as it has since release 4118787, because an upgraded
+//! controller must read the records of the previous one. The action's parameters for a second member hold the data:
 //!
 //! | parameter of `to_member_by` | member | other gateway |
 //! | --- | --- | --- |
@@ -91,7 +92,7 @@ fn record(end: SocketAddrV4, way: ForwardingMethod, bits: u32, weight: u16) -> G
     }
 }
 
-/// The union of the flags that are set.
+/// The sum of the bits whose condition is true.
 fn bits(flags: &[(u32, bool)]) -> u32 {
     flags.iter().filter(|(_, is_set)| *is_set).map(|(bit, _)| bit).sum()
 }
@@ -181,12 +182,13 @@ enum Evidence {
     Record { bits: u32, weight: u16 },
     /// It gets new flows of this gateway's clients.
     Bucket,
-    /// It only keeps its flows. Earlier releases write no records.
+    /// It has an entry that only lets it keep its flows. Earlier releases write no records, so it is taken for a
+    /// backup.
     Entry,
 }
 
 /// What one entry shows about a member or gateway.
-struct Finding {
+struct Sighting {
     group: GroupAddress,
     /// The address and port of the member or gateway in the switch.
     end: SocketAddrV4,
@@ -196,8 +198,8 @@ struct Finding {
 
 impl HeldGroup {
     /// Adds a member or gateway, unless it is known.
-    fn add(&mut self, finding: Finding) {
-        let Finding { group, end, way, evidence } = finding;
+    fn add(&mut self, sighting: Sighting) {
+        let Sighting { group, end, way, evidence } = sighting;
         let (bits, weight) = match evidence {
             Evidence::Record { bits, weight } => (bits, weight),
             Evidence::Bucket => (0, 0),
@@ -245,20 +247,20 @@ pub(super) fn read<'a>(held: impl Iterator<Item = &'a AnyEntry>) -> BTreeMap<Gro
     let held: Vec<_> = held.collect();
     let index = GroupIndex::of(&held);
 
-    let mut findings = Vec::new();
+    let mut sightings = Vec::new();
     for entry in held {
         match *entry {
-            AnyEntry::GroupBucket(key, action) => findings.extend(index.read_bucket(key, action)),
-            AnyEntry::Member(key, action) => findings.extend(index.read_member(key, action)),
+            AnyEntry::GroupBucket(key, action) => sightings.extend(index.read_bucket(key, action)),
+            AnyEntry::Member(key, action) => sightings.extend(index.read_member(key, action)),
             _ => {}
         }
     }
 
-    // The first finding about a member counts, so the most exact ones come first.
-    findings.sort_by_key(|finding| finding.evidence);
+    // The first sighting of a member counts, so the most exact ones come first.
+    sightings.sort_by_key(|sighting| sighting.evidence);
     let mut groups: BTreeMap<GroupAddress, HeldGroup> = BTreeMap::new();
-    for finding in findings {
-        groups.entry(finding.group).or_default().add(finding);
+    for sighting in sightings {
+        groups.entry(sighting.group).or_default().add(sighting);
     }
     groups
 }
@@ -288,7 +290,7 @@ impl GroupIndex {
     }
 
     /// Reads an entry of `group_bucket`: a bucket or a record.
-    fn read_bucket(&self, key: GroupBucketKey, action: GroupBucketAction) -> Option<Finding> {
+    fn read_bucket(&self, key: GroupBucketKey, action: GroupBucketAction) -> Option<Sighting> {
         let group = group_at(key.dst, key.dst_port, key.protocol)?;
         let is_selected = self.last_buckets.get(&group).is_none_or(|last| key.bucket <= *last);
         let mut evidence = if is_selected { Evidence::Bucket } else { Evidence::Entry };
@@ -306,11 +308,11 @@ impl GroupIndex {
                 (SocketAddrV4::new(dst, dst_port), way)
             }
         };
-        Some(Finding { group, end, way, evidence })
+        Some(Sighting { group, end, way, evidence })
     }
 
     /// Reads an entry of `member`, which lets a member or gateway keep its flows.
-    fn read_member(&self, key: MemberKey, action: MemberAction) -> Option<Finding> {
+    fn read_member(&self, key: MemberKey, action: MemberAction) -> Option<Sighting> {
         let groups = self.by_number.get(&key.group)?;
         // A number of two groups does not show which of them has the member.
         if groups.len() != 1 {
@@ -323,6 +325,6 @@ impl GroupIndex {
             MemberAction::KnownDirect => ForwardingMethod::Direct,
         };
         let end = SocketAddrV4::new(key.dst, key.dst_port);
-        Some(Finding { group: *groups.first()?, end, way, evidence: Evidence::Entry })
+        Some(Sighting { group: *groups.first()?, end, way, evidence: Evidence::Entry })
     }
 }

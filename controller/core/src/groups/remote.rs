@@ -1,4 +1,6 @@
-//! The member counts of other gateways that the plan uses, also while controllers are dead or cut off.
+//! Decides which member counts of other gateways this switch is programmed with, also while controllers are dead or cut
+//! off. A *member* is a backend server of an anycast group, and a group's *locations* are the gateways with members. A
+//! switch goes on forwarding without its controller, so its members may still be usable.
 //!
 //! Usually these are the counts from the *rendezvous proxies*, the gateways that collect them ([`Proxies`]). Those
 //! counts hold while this controller and the other gateway's can call each other, and the proxies agree. Otherwise this
@@ -10,7 +12,8 @@
 //! | it does not, so its members are *unchecked* | the last counts, as backups |
 //! | its switch answers a query about a group without live members | one backup |
 //!
-//! In all cases, members count as silent while checks through their gateway fail. `outages` handles the gateways
+//! A *backup* gets new flows only if there are no regular members, and a *silent* member only if there are no others at
+//! all. In all cases, members count as silent while checks through their gateway fail. `outages` handles the gateways
 //! whose switches stop answering.
 
 mod outages;
@@ -29,7 +32,7 @@ use crate::model::GroupAddress;
 
 /// Interval between polls of a gateway, and the minimum for each polled one: 100 polls a second at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const INTERVAL_PER_GATEWAY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_PER_GATEWAY: Duration = Duration::from_millis(10);
 /// Groups in the answer to a poll, which must fit a datagram.
 pub(super) const GROUPS_PER_POLL: usize = 24;
 /// Silence of a controller after which its members are unchecked. A restart is shorter, and moves no client.
@@ -51,7 +54,8 @@ pub enum Contact {
 struct KeptCounts {
     /// The gateway's members of each group.
     counts: BTreeMap<GroupAddress, Count>,
-    /// The era and the number of the last change in an answer.
+    /// The era and the number of the last change in an answer. A gateway numbers its changes, and begins a new *era*
+    /// when it may have lost some.
     seen: (u64, u64),
     /// Groups that the parts of a complete list have not named yet.
     unconfirmed: BTreeSet<GroupAddress>,
@@ -141,7 +145,7 @@ impl RemoteMembers {
         let live = live_members(count);
         let before = if live == 0 { self.own_members.remove(&group) } else { self.own_members.insert(group, live) };
         self.recent_joins.note(now, group, self.own, before.unwrap_or(0), live);
-        if self.outages.values().any(|outage| outage.members_beside.contains_key(&group)) {
+        if self.outages.values().any(|outage| outage.members_elsewhere.contains_key(&group)) {
             self.changed.insert(group);
         }
     }
@@ -231,7 +235,7 @@ impl RemoteMembers {
     }
 
     fn poll_interval(&self) -> Duration {
-        POLL_INTERVAL.max(INTERVAL_PER_GATEWAY * self.kept.len() as u32)
+        POLL_INTERVAL.max(POLL_INTERVAL_PER_GATEWAY * self.kept.len() as u32)
     }
 
     /// The gateways to poll now, each with the last known change.

@@ -1,4 +1,5 @@
-//! Rendezvous proxies: for each group, a few gateways that store at which gateways its members have joined.
+//! Rendezvous proxies: for each anycast group, a few gateways that store its *locations*: the gateways at which its
+//! members (backend servers) have joined, with their counts.
 //!
 //! Every gateway reports its member counts to a group's rendezvous proxies, as a *join proxy*. Every gateway also asks
 //! them for the changes since its last request. So a rendezvous proxy numbers its changes, and keeps each group under
@@ -21,13 +22,13 @@ pub const RENDEZVOUS_PROXIES: usize = 4;
 pub const FORGET_AFTER: Duration = Duration::from_secs(300);
 /// Maximum number of stored groups without members. They are kept for gateways that have not yet received the removal
 /// of the last member.
-const MAX_EMPTY: usize = 10_000;
+const MAX_EMPTY_GROUPS: usize = 10_000;
 /// Maximum groups in one answer.
-const MAX_NEWS: usize = 10_000;
+const MAX_GROUPS_PER_ANSWER: usize = 10_000;
 /// Messages per second up to which counts have to be exact.
-const BUSY: u32 = 100;
+const MAX_RATE_FOR_EXACT_COUNTS: u32 = 100;
 /// Messages per second from which counts may have the largest error.
-const BUSIEST: u32 = 1000;
+const RATE_OF_MAX_INACCURACY: u32 = 1000;
 /// The largest error of counts that a busy proxy allows, in percent.
 pub const MAX_INACCURACY: u32 = 50;
 
@@ -134,11 +135,11 @@ impl ReportRate {
         self.this_second += 1;
     }
 
-    /// The allowed error of counts in percent. It rises linearly from [`BUSY`] to [`BUSIEST`], so that fewer changes
-    /// are reported.
+    /// The allowed error of counts in percent. It rises linearly from [`MAX_RATE_FOR_EXACT_COUNTS`] to
+    /// [`RATE_OF_MAX_INACCURACY`], so that fewer changes are reported.
     fn inaccuracy(&self) -> u32 {
-        let rate = self.this_second.max(self.last_second).clamp(BUSY, BUSIEST);
-        MAX_INACCURACY * (rate - BUSY) / (BUSIEST - BUSY)
+        let rate = self.this_second.max(self.last_second).clamp(MAX_RATE_FOR_EXACT_COUNTS, RATE_OF_MAX_INACCURACY);
+        MAX_INACCURACY * (rate - MAX_RATE_FOR_EXACT_COUNTS) / (RATE_OF_MAX_INACCURACY - MAX_RATE_FOR_EXACT_COUNTS)
     }
 }
 
@@ -212,7 +213,7 @@ impl RendezvousProxy {
 
         if known.at.is_empty() {
             self.empty.insert(self.changes);
-            if self.empty.len() > MAX_EMPTY {
+            if self.empty.len() > MAX_EMPTY_GROUPS {
                 self.drop_empty_groups();
             }
         }
@@ -230,7 +231,7 @@ impl RendezvousProxy {
 
     /// The changes after number `seen` of an era; `None` if there are none.
     pub fn news(&self, era: u64, seen: u64) -> Option<MembershipDelta> {
-        self.first_changes(era, seen, MAX_NEWS)
+        self.first_changes(era, seen, MAX_GROUPS_PER_ANSWER)
     }
 
     /// As [`news`](Self::news), with at most `most` groups. The caller asks again for the rest.
@@ -370,7 +371,7 @@ mod tests {
     fn empty_groups_are_dropped_eventually() {
         let mut proxy = RendezvousProxy::new(9);
         let many = |port: u16| -> GroupAddress { format!("198.51.100.20:{port}/udp").parse().unwrap() };
-        let last = u16::try_from(MAX_EMPTY).unwrap() + 5;
+        let last = u16::try_from(MAX_EMPTY_GROUPS).unwrap() + 5;
         for port in 1..=last {
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), members(1))]);
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), Count::NONE)]);
@@ -381,7 +382,7 @@ mod tests {
         proxy.joined(seconds(0), GatewayId(1), false, (1..=last).map(|port| (many(port), members(1))));
         let part = proxy.news(9, 1).unwrap();
         let rest = proxy.news(part.era, part.seen).unwrap();
-        assert_eq!((part.groups.len(), rest.groups.len(), rest.all), (MAX_NEWS, 5, false));
+        assert_eq!((part.groups.len(), rest.groups.len(), rest.all), (MAX_GROUPS_PER_ANSWER, 5, false));
         assert_eq!(proxy.news(rest.era, rest.seen), None);
     }
 

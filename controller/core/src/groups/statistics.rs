@@ -1,4 +1,4 @@
-//! Figures about the groups with members at this gateway, for the metrics.
+//! Figures about the anycast groups with members (backend servers) at this gateway, for the metrics.
 //!
 //! The controller marks [`Statistics`] as outdated when a member changes or the flows have been counted, and updates it
 //! when that is due. The metrics read the latest result.
@@ -50,7 +50,8 @@ pub struct GroupStatistics {
     pub groups: BTreeMap<GroupAddress, GroupFigures>,
     /// Empty with more than [`MAX_LISTED_MEMBERS`].
     pub members: BTreeMap<(GroupAddress, SocketAddrV4), FlowFigures>,
-    /// Use of the flow cells of TCP and UDP. `None` if the switch does not show them: then no flows are known either.
+    /// How full the switch's table of flows is, for TCP and for UDP. `None` if the switch does not show them: then no
+    /// flows are known either.
     pub cells: Option<[CellUse; 2]>,
 }
 
@@ -63,7 +64,7 @@ pub struct Statistics {
     /// A member has changed since the last update.
     is_outdated: bool,
     /// The flows have been counted again since the last update.
-    is_counted: bool,
+    has_new_flow_count: bool,
 }
 
 impl Statistics {
@@ -80,7 +81,7 @@ impl Statistics {
     /// Notes that the switch's flows have been counted again.
     pub fn mark_counted(&mut self) {
         self.is_outdated = true;
-        self.is_counted = true;
+        self.has_new_flow_count = true;
     }
 
     /// Time of the next update; `None` if nothing has changed.
@@ -90,14 +91,14 @@ impl Statistics {
 
     /// Computes the figures anew. `flows` is the last count of the switch's flows, if there is one.
     pub fn update(&mut self, now: Duration, members: &[ListedMember], flows: Option<&FlowCounts>) {
-        let is_counted = std::mem::take(&mut self.is_counted);
+        let has_new_flow_count = std::mem::take(&mut self.has_new_flow_count);
         let mut statistics =
             GroupStatistics { cells: flows.map(|counts| [counts.tcp, counts.udp]), ..Default::default() };
 
         for &ListedMember { group, member, status, flows } in members {
             let flows = flows.map(|(flows, _)| flows).unwrap_or_default();
             // The new flows of a count are added to the totals only once.
-            let new = if is_counted { flows.new } else { 0 };
+            let new = if has_new_flow_count { flows.new } else { 0 };
 
             let figures = statistics.groups.entry(group).or_insert_with(|| self.initial_figures(group));
             *figures.states.entry(status.state).or_default() += 1;

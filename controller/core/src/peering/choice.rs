@@ -1,10 +1,11 @@
-//! Chooses the routers that the exporter sends to a peer: a bounded set for each destination, that is each protocol and
-//! provider. A *site* is a gateway of this cluster. A *guest* is a router with the peer's certificates that has
-//! registered here; the peer gets its guests even if their destination is not exported.
+//! Chooses the routers that the exporter sends to a *peer*, another operator's cluster: a bounded set for each
+//! destination, that is each protocol and provider. A *site* is a gateway of this cluster. A *guest* is a router with
+//! the peer's certificates that has registered here; the peer gets its guests even if their destination is not
+//! exported.
 //!
-//! The set depends on the replicated state only, so a peer that connects to another listener keeps its routers. Sites
-//! are ranked by a hash with the peer's id: a sample that is stable, the same for all destinations, and different for
-//! each peer.
+//! The set depends on the replicated state only, so a peer that connects to another controller of this cluster keeps
+//! its routers. Sites are ranked by a hash with the peer's id: a sample that is stable, the same for all destinations,
+//! and different for each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +38,8 @@ pub(super) struct Choice<'a> {
     model: &'a Model,
     peer: &'a PeerCluster,
     subscription: &'a Subscription,
-    /// Draining and suppressed routers. The peer gets both as draining, so they keep only their clients.
+    /// Draining routers, and those that are suppressed because they flap. The peer gets both as draining, so they keep
+    /// only their clients.
     leaving: BTreeMap<(Destination, GatewayId), BTreeSet<RegistrationKey>>,
 }
 
@@ -71,7 +73,8 @@ impl<'a> Choice<'a> {
     }
 
     fn is_wanted(&self, destination: Destination) -> bool {
-        // Each router is also listed under its own provider.
+        // The destination "any provider" needs no export, because each of its routers is also listed under its own
+        // provider.
         if destination.provider == ProviderId::ANY {
             return false;
         }
@@ -87,7 +90,8 @@ impl<'a> Choice<'a> {
 
         let mut ranked = Vec::new();
         let mut serving_sites = 0;
-        // Sites with draining routers only stay in the sample, and as many others join it.
+        // A site that has only draining routers is sent, but does not count towards `MAX_SITES`. So up to twice as many
+        // sites are visited.
         for gateway in sites.into_iter().take(2 * MAX_SITES) {
             let routers = self.at_site(destination, gateway);
             if routers.first().is_some_and(|best| !best.is_draining) {

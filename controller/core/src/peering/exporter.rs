@@ -17,10 +17,12 @@ use super::{HEARTBEAT, MAX_MESSAGE, Subscription, messages, wire};
 use crate::model::peering::{ClusterId, Description, PeeringRefusal, Reason};
 use crate::model::{Change, Destination, Fingerprint, Model, RegistrationKey};
 
-/// Interval of complete comparisons, because suppressions end without a change of the state.
+/// Interval of complete comparisons, because the suppression of a flapping router ends by time, without a change of the
+/// state.
 const COMPARE_ALL_EVERY: Duration = Duration::from_secs(5);
 
-/// Size of an update's items in bytes from which the next update begins. One more router still fits into a message.
+/// An update is closed when its items have this many bytes. That is half of a message, so the last item fits in any
+/// case.
 const UPDATE_BYTES: usize = MAX_MESSAGE / 2;
 
 /// The parts of an exported router that can change.

@@ -1,4 +1,5 @@
-//! The first messages of a connection, and the authentication of the other controller.
+//! The first messages of a connection between two operators' clusters, which are or want to be *peers*, and the
+//! authentication of the other controller.
 //!
 //! ```text
 //!  importer (TLS client)                                   exporter (TLS server)
@@ -7,10 +8,11 @@
 //! ```
 //!
 //! A *description* names a cluster, its addresses and its CAs. With the token of an invitation, a cluster becomes a
-//! peer. Without one, an existing peer subscribes to the exports.
+//! peer. Without one, an existing peer subscribes to the *exports*, the routers that the other cluster offers it. A
+//! cluster's *history* is a number that changes when it is restored from a backup.
 //!
-//! TLS proves only that each side has the key of its first certificate. Whose certificate that is depends on the token or
-//! the peer that the connection is for, so the chain is verified here.
+//! TLS proves only that each side has the key of its first certificate. Which CAs to trust depends on the peer or the
+//! token, which is known only from the first message. So the chain is verified here.
 
 use std::collections::BTreeSet;
 

@@ -35,7 +35,7 @@ use crate::model::{Destination, Fingerprint, MAX_GATEWAYS, MAX_REVOCATIONS, Mode
 const AUDIT_EVERY: Duration = Duration::from_secs(2);
 
 /// Maximum time for the updates of one change.
-const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+const MAX_CHANGE_DURATION: Duration = Duration::from_secs(60);
 
 /// Maximum number of items in a command, which keeps it below the log's limit.
 const MAX_ITEMS: usize = 128;
@@ -170,8 +170,8 @@ impl Importer {
             return Ok(());
         }
         let since = *self.incomplete_since.get_or_insert(now.mono);
-        if now.mono > since + CHANGE_WITHIN {
-            return Err(Reason::Quota.because(format!("a change takes more than {} s", CHANGE_WITHIN.as_secs())));
+        if now.mono > since + MAX_CHANGE_DURATION {
+            return Err(Reason::Quota.because(format!("a change takes more than {} s", MAX_CHANGE_DURATION.as_secs())));
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Importer {
         if self.incomplete_since.is_some() {
             return Step::Wait(now.mono + AUDIT_EVERY);
         }
-        // Reading stops before the budget is overdrawn this far, so a flood cannot starve the steps.
+        // Steps may overdraw the budget further than reading may, so a flood of updates cannot starve them.
         if now.mono < self.budget.credit_at() {
             return Step::Wait(self.budget.credit_at());
         }
@@ -293,7 +293,7 @@ impl Importer {
     fn import(&mut self, now: Now, model: &Model, peer: &PeerCluster, log: &mut RefusalLog) -> Option<PeeringChange> {
         if now.mono >= self.next_audit {
             self.next_audit = now.mono + AUDIT_EVERY;
-            self.uncheck_all(peer);
+            self.mark_all_unchecked(peer);
         }
 
         let mut items = Vec::new();
@@ -303,7 +303,7 @@ impl Importer {
             items.extend(self.difference(now, model, peer, export, &mut verifications, log));
         }
 
-        // Revocations and gateways make each replica settle all offers of the peer.
+        // A change of revocations or gateways costs more: each controller then examines all offers of the peer again.
         let settles_all = items.iter().any(|item| matches!(item, Item::Revocation { .. } | Item::Gateway { .. }));
         let settlement = if settles_all { Budget::SETTLEMENT } else { 0 };
         self.budget.spend(now.mono, verifications + items.len() as u32 + settlement);
@@ -315,7 +315,7 @@ impl Importer {
     }
 
     /// Marks as unchecked all that the peer exports, and all that only the replica has.
-    fn uncheck_all(&mut self, peer: &PeerCluster) {
+    fn mark_all_unchecked(&mut self, peer: &PeerCluster) {
         self.unchecked.extend(peer.revoked.difference(&self.revoked).copied().map(Export::NotRevoked));
         self.unchecked.extend(self.revoked.difference(&peer.revoked).copied().map(Export::Revoked));
 

@@ -1,4 +1,5 @@
-//! Conversions between the messages of peering and the model's types. Nothing in a message is trusted.
+//! Conversions between the protobuf messages that the clusters of different operators exchange (`wire`), and the types
+//! of the replicated state. Nothing in a message is trusted.
 //!
 //! A function named `to_…` makes a part of a message. Each of the others reads one, and refuses a value that is missing
 //! or out of range as [`malformed`].

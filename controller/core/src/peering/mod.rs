@@ -8,8 +8,9 @@
 //!      (any listener)                                   (the leader)
 //! ```
 //!
-//! Each connection begins with all exports, and the importer compares them with its replica. So restarts, elections
-//! and lost proposals need no recovery of their own.
+//! A *replica* is a controller's copy of its cluster's replicated state. Each connection begins with all exports, and
+//! the importer compares them with its replica. So restarts, elections and lost proposals need no recovery of their
+//! own.
 //!
 //! | module | content |
 //! | --- | --- |

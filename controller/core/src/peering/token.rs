@@ -1,4 +1,5 @@
-//! The token of an invitation: one line of text that the inviting operator gives to the invited one.
+//! The token of an invitation to *peer*, that is to exchange routers between two operators' clusters: one line of text
+//! that the inviting operator gives to the invited one.
 //!
 //! ```text
 //! dmux-peer-1.<base64url of the protobuf message and its CRC-32>

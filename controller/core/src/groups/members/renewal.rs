@@ -1,8 +1,13 @@
-//! One member at this gateway: what its server has reported last, and what follows from that for the plan.
+//! One member at this gateway: what its server has reported last, and what follows from that for the *plan*, the
+//! entries that the switch should have.
 //!
 //! `Members` keeps a [`Renewal`] for each member. A member has direct server return (DSR), or else its flows are
 //! *translated* (SNAT). It is *silent* when its lease has ended, and keeps its flows for a *grace* time after that. A
 //! group's only member may have a long *idle lease*.
+//!
+//! `flags` holds independent facts, several of which may be true at once. [`Renewal::state()`] names the most important
+//! one, and [`Renewal::flags()`] adds what follows from them. In the [`Share`] for the plan, `silent` has a wider
+//! meaning: the member is in any state that gets no new flows.
 
 use std::time::Duration;
 
@@ -27,17 +32,18 @@ pub(super) struct Renewal {
     pub closes_on_failure: bool,
     /// It was started with `--on-failure close`, so its flows at other gateways do not wait for this one.
     pub never_waits: bool,
-    /// It has joined only to try DSR.
+    /// Its share is from a fallback request, which a server sends while its requests for DSR get no answer.
     pub is_standby: bool,
     /// It has DSR, and is a member at other gateways of the site as well.
-    pub is_shared: bool,
+    pub is_direct_at_several_gateways: bool,
     /// The member's state after the last change. `None` until it has joined.
     pub state: Option<MemberState>,
     /// The flags for the plan after the last change.
     pub planned_flags: MemberFlags,
     /// The end of the lease that the server was told.
     pub lease_end: Duration,
-    /// With an idle lease, the time of its removal. That holds if the lease is shortened, because the server may miss it.
+    /// With an idle lease, the time of its removal if it does not renew. It stays when the gateway shortens the lease,
+    /// because the server may not receive that message.
     pub idle_removal: Option<Duration>,
     /// Set while the member is known only from the switch: the time by which a live server must have renewed.
     pub first_renewal_due: Option<Duration>,
@@ -52,7 +58,7 @@ impl Renewal {
             closes_on_failure: flags.is_shedding,
             never_waits: false,
             is_standby: false,
-            is_shared: false,
+            is_direct_at_several_gateways: false,
             state: None,
             planned_flags: flags,
             lease_end: Duration::MAX,
@@ -88,13 +94,14 @@ impl Renewal {
         let is_known = self.state.is_some();
         self.flags.is_silent = false;
         self.flags.has_moved = report.has_moved;
-        // Such a report only renews the lease of a member. It does not change its share.
+        // A fallback request, or that of a server that has moved to another gateway, only renews the lease.
         if is_known && (report.is_standby || report.has_moved) {
             return;
         }
 
         self.flags.is_stopping = report.is_stopping;
-        // A server that stops reports failing checks, for gateways of earlier releases.
+        // A server that stops also reports failing checks, so that gateways of earlier releases avoid it. That is no
+        // real failure, so the rest of its report is ignored.
         if is_known && report.is_stopping {
             return;
         }
@@ -106,7 +113,7 @@ impl Renewal {
         self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
         self.never_waits = report.close_on_failure == Some(true);
         self.is_standby = report.is_standby;
-        self.is_shared = report.is_at_several_gateways && report.share.direct;
+        self.is_direct_at_several_gateways = report.is_at_several_gateways && report.share.direct;
     }
 
     /// Adds what the switch has recorded about a member that has already renewed at this controller.
@@ -130,14 +137,15 @@ impl Renewal {
         if is_patient { TCP_GRACE } else { GRACE }
     }
 
-    /// The time from the renewal of an idle lease to its removal. A break may begin just before the next renewal.
+    /// The time from the renewal of an idle lease to its removal. A network outage may begin just before the next
+    /// renewal, and the member should survive it for as long as with a usual lease.
     pub fn idle_stay(&self, transport: Transport) -> Duration {
         IDLE_LEASE.max(IDLE_RENEWAL + SHORTEST_LEASE + self.grace(transport))
     }
 
     /// Whether its flows at other gateways need not wait for this one.
     pub fn has_movable_flows(&self) -> bool {
-        self.is_shared || self.never_waits
+        self.is_direct_at_several_gateways || self.never_waits
     }
 
     /// The share for the plan.

@@ -69,7 +69,7 @@ fn changes_of_large_groups_are_batched() {
     assert_eq!(members.lease(), seconds(20), "two thousand renewals a second");
     assert_eq!((members.next_change(), members.changes_due(seconds(0)).len()), (None, 1));
     members.join(seconds(0), group, member(1), Share::EQUAL).unwrap();
-    let due = PACE * 10_000;
+    let due = UPDATE_PAUSE_PER_MEMBER * 10_000;
     assert_eq!((members.changes_due(due / 2).len(), members.next_change()), (0, Some(due)));
     assert_eq!(members.changes_due(due)[&group].len(), 10_001);
 }

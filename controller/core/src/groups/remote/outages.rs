@@ -1,9 +1,18 @@
 //! Gateways whose switches answer no probes, and how long the TCP connections to their members wait for them.
 //!
 //! Such a gateway gets no new flows. But it may only be restarting, so it keeps its TCP connections for
-//! [`TCP_PATIENCE`], whatever the rendezvous proxies say meanwhile. Then its flows become *movable*: other members may
-//! take them. That happens already after [`RESTART_PATIENCE`] if its servers have moved, that is if as many members
-//! have joined at other gateways since as it had.
+//! [`TCP_PATIENCE`], whatever the other gateways report about its members meanwhile. Then its flows become *movable*:
+//! other members may take them. That happens already after [`RESTART_PATIENCE`] if its servers have moved, that is if
+//! as many members have joined at other gateways since as it had.
+//!
+//! ```text
+//!  no probe is answered          RESTART_PATIENCE                         TCP_PATIENCE
+//!  ────────┬─────────────────────────────┬────────────────────────────────────┬──────────▶ time
+//!          │ connections wait            │ they wait unless the servers moved │ movable
+//! ```
+//!
+//! `RemoteMembers::set_contacts` advances the outages. A *member* is a backend server of an anycast group, and a
+//! group's *locations* are the gateways with members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,9 +23,9 @@ use super::{Contact, REPORT_TIME, RemoteMembers, counts_at, live_members, silenc
 use crate::groups::{Count, MembersByGateway, TCP_PATIENCE};
 use crate::model::{GroupAddress, Transport};
 
-/// Time in which a busy gateway restarts, or a paused one resumes. Its servers move meanwhile, but their translated
-/// flows go on when it is back. It ends before TCP's retransmission at about 25 s, with which a direct flow continues
-/// elsewhere.
+/// Time in which a busy gateway restarts, or a paused one resumes. Its servers may move meanwhile, but their flows with
+/// SNAT can only continue through this gateway, so they wait. A flow with direct server return can continue through
+/// another gateway. So the time ends before TCP's retransmission at about 25 s.
 pub(super) const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A gateway whose switch answers no probes.
@@ -26,11 +35,11 @@ pub(super) struct Outage {
     /// The switch answers again since then. Its reports may take [`REPORT_TIME`] longer.
     ended: Option<Duration>,
     /// It has lasted for [`TCP_PATIENCE`].
-    is_long: bool,
+    exceeds_tcp_patience: bool,
     /// It has lasted for [`RESTART_PATIENCE`].
-    is_no_restart: bool,
+    exceeds_restart_patience: bool,
     /// The live members of these groups at all other gateways, shortly before it began.
-    pub(super) members_beside: BTreeMap<GroupAddress, u32>,
+    pub(super) members_elsewhere: BTreeMap<GroupAddress, u32>,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
     last_counts: BTreeMap<GroupAddress, Count>,
 }
@@ -39,7 +48,7 @@ impl Outage {
     /// Whether the gateway answers again, and no connection has to wait for its reports any longer.
     fn is_over(&self, now: Duration) -> bool {
         let Some(ended) = self.ended else { return false };
-        self.is_long || now >= ended + REPORT_TIME
+        self.exceeds_tcp_patience || now >= ended + REPORT_TIME
     }
 }
 
@@ -61,7 +70,7 @@ impl RemoteMembers {
             .collect();
         for (gateway, outage) in ended {
             self.changed.extend(outage.last_counts.into_keys());
-            if outage.is_long {
+            if outage.exceeds_tcp_patience {
                 self.changed.extend(self.tcp_counts_at(gateway).into_keys());
             }
         }
@@ -76,15 +85,15 @@ impl RemoteMembers {
                 Some(outage) if outage.ended.is_some() => {
                     outage.since = now;
                     outage.ended = None;
-                    outage.is_no_restart = false;
+                    outage.exceeds_restart_patience = false;
                 }
-                Some(outage) if !outage.is_long && now >= outage.since + TCP_PATIENCE => {
-                    outage.is_long = true;
+                Some(outage) if !outage.exceeds_tcp_patience && now >= outage.since + TCP_PATIENCE => {
+                    outage.exceeds_tcp_patience = true;
                     self.changed.extend(std::mem::take(&mut outage.last_counts).into_keys());
                     self.changed.extend(self.tcp_counts_at(gateway).into_keys());
                 }
-                Some(outage) if !outage.is_no_restart && now >= outage.since + RESTART_PATIENCE => {
-                    outage.is_no_restart = true;
+                Some(outage) if !outage.exceeds_restart_patience && now >= outage.since + RESTART_PATIENCE => {
+                    outage.exceeds_restart_patience = true;
                     self.changed.extend(outage.last_counts.keys());
                 }
                 Some(_) => {}
@@ -99,7 +108,7 @@ impl RemoteMembers {
                 locations.entry(gateway).or_insert(silenced(last));
             }
 
-            let is_given_up = outage.is_long || self.have_moved(gateway, outage, group, locations);
+            let is_given_up = outage.exceeds_tcp_patience || self.have_moved(gateway, outage, group, locations);
             if is_given_up
                 && group.transport == Transport::Tcp
                 && let Some(count) = locations.get_mut(&gateway)
@@ -111,18 +120,25 @@ impl RemoteMembers {
 
     fn begin_outage(&mut self, now: Duration, gateway: GatewayId) -> Outage {
         let last_counts = self.tcp_counts_at(gateway);
-        let recent = self.recent_joins.beside(now, gateway);
+        let recent = self.recent_joins.gained_elsewhere(now, gateway);
 
-        let mut members_beside = BTreeMap::new();
+        let mut members_elsewhere = BTreeMap::new();
         for &group in last_counts.keys() {
-            let present = self.members_beside(gateway, group, &self.at(group));
-            members_beside.insert(group, present.saturating_sub(recent.get(&group).copied().unwrap_or(0)));
+            let present = self.members_elsewhere(gateway, group, &self.at(group));
+            members_elsewhere.insert(group, present.saturating_sub(recent.get(&group).copied().unwrap_or(0)));
         }
-        Outage { since: now, ended: None, is_long: false, is_no_restart: false, members_beside, last_counts }
+        Outage {
+            since: now,
+            ended: None,
+            exceeds_tcp_patience: false,
+            exceeds_restart_patience: false,
+            members_elsewhere,
+            last_counts,
+        }
     }
 
     /// The live members of a group at all gateways but one. `all` are the counts of the other gateways.
-    fn members_beside(&self, gateway: GatewayId, group: GroupAddress, all: &MembersByGateway) -> u32 {
+    fn members_elsewhere(&self, gateway: GatewayId, group: GroupAddress, all: &MembersByGateway) -> u32 {
         let others = all.iter().filter(|(at, _)| **at != gateway).map(|(_, count)| live_members(*count));
         others.fold(self.own_members.get(&group).copied().unwrap_or(0), u32::saturating_add)
     }
@@ -130,9 +146,9 @@ impl RemoteMembers {
     /// Whether the servers of a gateway that does not answer have joined at others.
     fn have_moved(&self, gateway: GatewayId, outage: &Outage, group: GroupAddress, all: &MembersByGateway) -> bool {
         let Some(last) = outage.last_counts.get(&group) else { return false };
-        let Some(before) = outage.members_beside.get(&group) else { return false };
-        let arrivals = self.members_beside(gateway, group, all).saturating_sub(*before);
-        outage.ended.is_none() && outage.is_no_restart && arrivals >= last.total()
+        let Some(before) = outage.members_elsewhere.get(&group) else { return false };
+        let arrivals = self.members_elsewhere(gateway, group, all).saturating_sub(*before);
+        outage.ended.is_none() && outage.exceeds_restart_patience && arrivals >= last.total()
     }
 
     /// A gateway's counts of the TCP groups.

@@ -1,4 +1,5 @@
-//! Limits the rate of the work that one peer can cause, so that a flood from it delays nobody else.
+//! Limits the rate of the work that one peer, another operator's cluster, can cause by the routers that it exports to
+//! this one, so that a flood from it delays nobody else.
 //!
 //! The importer pays for all work in units, after it has done the work. When it has spent too much, it first stops
 //! reading the peer's messages, and a little later also stops its *steps*, which write the imports to the cluster.
@@ -23,7 +24,7 @@ pub(super) struct Budget(RateLimiter);
 impl Budget {
     /// Units of a command, so a peer causes at most 100 writes a second.
     pub const COMMAND: u32 = 20;
-    /// Further units of a command that makes each replica visit all offers of the peer.
+    /// Further units of a command that makes each controller examine all routers of the peer again.
     pub const SETTLEMENT: u32 = 200;
     /// Further units of a changed description, which may be large, too.
     pub const DESCRIPTION: u32 = 500;

@@ -1,4 +1,5 @@
-//! Collects the refusals of a peer's messages and exports, and has the cluster count them.
+//! Collects the refusals of what a peer, another operator's cluster, sends: its messages, and the routers and gateways
+//! that it *exports*, and has the cluster count them.
 //!
 //! The counts are replicated so that an operator sees them at any controller. A peer can cause refusals at any rate, so
 //! they are written in batches.
@@ -30,7 +31,8 @@ impl RefusalLog {
     }
 
     /// Returns the value of `outcome`, or counts its refusal. `last` holds the reason for which the same export was
-    /// refused last time. That reason is not counted again, because audits check each export again and again.
+    /// refused last time. That reason is not counted again, because the importer checks each export again every few
+    /// seconds.
     pub(super) fn add_once<T>(&mut self, last: &mut Option<Reason>, outcome: Result<T, PeeringRefusal>) -> Option<T> {
         match outcome {
             Ok(value) => {

@@ -1,4 +1,4 @@
-//! One router that a peer exports, and its verification.
+//! One router that a peer, another operator's cluster, exports to this one, and its verification.
 //!
 //! The importer does not take the peer's word. The peer sends the router's own signed registration with its certificate
 //! chain, and this module verifies both, as if the router had registered here. The result is an [`Offer`], the form in
