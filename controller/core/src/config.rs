@@ -5,8 +5,8 @@
 //!                                                  └─ RoutingConfig, [peering], [issuer]: later keys
 //! ```
 //!
-//! This module has the sections of [`ControllerConfig`]. Applications construct these structs, so they get no further
-//! fields.
+//! This module has the sections of [`ControllerConfig`]. Applications construct these structs, so a further field would
+//! break their code. Keys that were added after the first release are therefore in [`ConfigFile`].
 
 mod announce;
 mod builder;

@@ -1,4 +1,6 @@
-//! When this gateway announces its prefixes: a state machine of the switch's health and of draining. Pure.
+//! Decides when this gateway announces its anycast prefixes to its BGP neighbours, and so attracts clients. It is a
+//! state machine of the switch's health and of *draining*, by which an operator takes the gateway out of service. It
+//! does no I/O.
 //!
 //! ```text
 //! Starting ──healthy──▶ Announced ───drained──▶ Draining
@@ -12,8 +14,9 @@
 //! The controller sends *test frames* through the switch's pipeline, to see that it forwards (`test_frames`). A switch
 //! that may be hanging is no fault yet. The prefixes only get a low preference, which ends with its next frame.
 //!
-//! All inputs are facts about this gateway alone. Quorum, other gateways, registered routers and changes of a plan that
-//! the switch has held once are no inputs, because a fault that all sites share would withdraw the prefixes everywhere.
+//! All inputs are facts about this gateway alone. The quorum, other gateways and registered routers are no inputs. Nor
+//! is a failure to update a switch that once had all its entries. The reason is that a fault that all sites share would
+//! withdraw the prefixes everywhere.
 
 mod test_frames;
 #[cfg(test)]
@@ -35,19 +38,19 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which the prefixes are announced with a low preference before they are withdrawn, so that routers use other
 /// gateways before this one's routes are gone.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// Health that is required after a fault before the prefixes are announced again.
+/// The *hold-down*: how long a fault must be over before the prefixes are announced again.
 const HOLD_DOWN: Backoff = Backoff { min: Duration::from_secs(3), max: Duration::from_secs(60) };
-/// Health after which a fault counts as the first one again.
+/// After this long without a fault, the next one gets the shortest hold-down again.
 const STABLE_AFTER: Duration = Duration::from_secs(300);
 
 /// Facts about this gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Conditions {
-    /// This controller owns the gateway.
+    /// The cluster has recorded this controller as the one of the gateway.
     pub owns_gateway: bool,
     /// The switch is connected, and this controller is its primary.
     pub is_connected: bool,
-    /// The switch has held its whole plan since it connected. Later changes of the plan do not matter.
+    /// The switch has had all its planned entries at some time since it connected. Later changes do not matter.
     pub is_programmed: bool,
     /// A WAN port has a link, or the switch does not report links.
     pub has_link: bool,
@@ -150,7 +153,7 @@ enum Drain {
 #[derive(Debug)]
 pub struct Health {
     availability: Availability,
-    /// Health that is required before the prefixes are announced again; zero before the first fault.
+    /// The time without a fault that is required before the prefixes are announced again; zero before the first fault.
     hold_down: Duration,
     drain: Drain,
     /// `None`: no test frames are sent.
@@ -201,7 +204,8 @@ impl Health {
         }
     }
 
-    /// Whether a test frame is overdue. A call by P4Runtime then shows whether the switch is frozen, or only overloaded.
+    /// Whether a test frame is overdue. A call by P4Runtime then shows whether the switch is frozen, or only
+    /// overloaded.
     #[doc(hidden)]
     pub fn is_switch_in_doubt(&self) -> bool {
         self.test_frames.as_ref().is_some_and(TestFrames::is_in_doubt)

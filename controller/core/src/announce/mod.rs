@@ -5,6 +5,8 @@
 //!                                                                                  ▲
 //!                                                                        bfd ──────┘ the neighbour is gone
 //! ```
+//!
+//! `health` decides what to announce. The protocols, `bgp` and `bfd`, are re-exported from `dmux_controller_routing`.
 
 pub mod health;
 

@@ -1,5 +1,8 @@
-//! ICMP errors about answers of anycast group members. All gateways share the group's address, so an error may arrive
-//! at a gateway that does not have the flow. It is forwarded to the gateways with members.
+//! ICMP errors about the answers that members (backend servers) of anycast groups send to clients.
+//!
+//! Such an answer has the group's address as its source, so an error about it goes to that address. All gateways
+//! announce it, so the error may arrive at one that does not have the flow. The controller there finds the group with
+//! [`group_of_icmp_error`], and tunnels the error to the gateways with members ([`encapsulate`]).
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

@@ -1,5 +1,5 @@
 //! The ICMPv6 messages of the controller: neighbour discovery (RFC 4861), and the errors about packets that the switch
-//! has punted (RFC 4443).
+//! has *punted*, that is passed to the controller (RFC 4443).
 //!
 //! Every ICMPv6 message begins with the same eight bytes:
 //!
@@ -24,7 +24,7 @@ const MIN_MTU: u16 = 1280;
 /// The next header of a fragment.
 const FRAGMENT: u8 = 44;
 /// Length of the headers of ICMPv6 and of fragments.
-const HEADER: usize = 8;
+const HEADER_LEN: usize = 8;
 /// Offsets of fields in their headers.
 const NEXT_HEADER_AT: usize = 6;
 const ICMPV6_CHECKSUM_AT: usize = 2;
@@ -107,7 +107,8 @@ pub(crate) fn solicitation(
     frame([own_mac, to], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(own, dst, ICMPV6) }, message)
 }
 
-/// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours' caches.
+/// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours'
+/// caches.
 pub fn announcement(own_mac: MacAddr, target: Ipv6Addr) -> Option<Vec<u8>> {
     let message = discovery_message(ADVERTISEMENT, OVERRIDE, target, TARGET_MAC, own_mac);
     frame([own_mac, ALL_NODES_MAC], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(target, ALL_NODES, ICMPV6) }, message)
@@ -123,7 +124,7 @@ fn discovery_message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: Mac
 /// Reads a solicited advertisement. The switch has checked its hop limit and checksum.
 pub(crate) fn advertisement(frame: &[u8]) -> Option<Advertisement> {
     let (ip, message) = Ipv6::parse(packet(frame)?).ok()?;
-    let (&[kind, code, _, _, flags, ..], body) = message.split_first_chunk::<HEADER>()?;
+    let (&[kind, code, _, _, flags, ..], body) = message.split_first_chunk::<HEADER_LEN>()?;
     if kind != ADVERTISEMENT || code != 0 || flags & SOLICITED == 0 {
         return None;
     }
@@ -153,7 +154,7 @@ fn error_about(packet: &[u8], from: Option<Ipv6Addr>, type_and_code: [u8; 2], mt
         return None;
     }
 
-    let max_quote = usize::from(MIN_MTU) - IPV6_LEN - HEADER;
+    let max_quote = usize::from(MIN_MTU) - IPV6_LEN - HEADER_LEN;
     let quote = &packet[..packet.len().min(max_quote)];
     let checksum = [0; 2];
     let message = [&type_and_code[..], &checksum, &u32::from(mtu).to_be_bytes(), quote].concat();
@@ -187,12 +188,12 @@ pub fn quoted_source(packet: &[u8]) -> Option<(Ipv6Addr, u8, u16)> {
     }
 
     // The quote may be cut off, so it cannot be parsed as a packet.
-    let (quoted_header, mut transport_header) = message.get(HEADER..)?.split_first_chunk::<IPV6_LEN>()?;
+    let (quoted_header, mut transport_header) = message.get(HEADER_LEN..)?.split_first_chunk::<IPV6_LEN>()?;
     let mut protocol = quoted_header[NEXT_HEADER_AT];
     if protocol == FRAGMENT {
         // TCP does not fragment its segments.
         protocol = UDP;
-        transport_header = transport_header.get(HEADER..)?;
+        transport_header = transport_header.get(HEADER_LEN..)?;
     }
     let source_port = u16::from_be_bytes(*transport_header.first_chunk()?);
     // An error goes to the source of the packet that it quotes.

@@ -1,6 +1,6 @@
-//! ARP and ICMP replies to frames that the switch punted. Pure and stateless: frames in, frames out. The switch's
-//! `punt_meter` limits their rate. ARP requests for the gateway's addresses in the switch are answered there
-//! (p4src/answer.p4).
+//! ARP and ICMP replies to frames that the switch has *punted*, that is passed to the controller. Pure and stateless:
+//! frames in, frames out. The switch's `punt_meter` limits their rate. ARP requests for the gateway's addresses in the
+//! switch are answered there (p4src/answer.p4).
 
 mod group_icmp_errors;
 pub(crate) mod icmpv6;
@@ -53,7 +53,8 @@ pub enum Unanswered {
     /// The frame does not match its punt reason.
     #[error("the frame does not parse: {0}")]
     Malformed(#[from] WireError),
-    /// An ARP packet that is not a request for one of this gateway's addresses.
+    /// An ARP packet that is not a request for one of this gateway's addresses. Also a link-layer broadcast, or a
+    /// packet of another protocol, where an ICMP error or a reset was to be sent.
     #[error("the ARP packet does not request an address of this gateway")]
     NotOurs,
     /// RFC 1812 forbids a reply.

@@ -9,7 +9,7 @@ use dmux_wire::icmpv4::{Icmpv4Error, Icmpv4Message};
 use dmux_wire::internal::twin;
 use dmux_wire::{Ethernet, Ipv4, ipv4};
 
-/// The path may have changed to a larger MTU by then.
+/// Time after the last error for which an MTU is kept. The path may have changed to a larger MTU by then.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Lower bound, so that forged errors cannot reduce packets below the size that every host accepts (RFC 791).
 const MIN_MTU: u16 = 576;

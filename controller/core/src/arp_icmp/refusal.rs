@@ -1,6 +1,6 @@
 //! Answers to TCP segments and UDP datagrams that nothing receives, as a host gives them: a reset, or the ICMP error
-//! "port unreachable". Otherwise clients of a group without members, and both ends of a flow whose member has left,
-//! would wait for a timeout.
+//! "port unreachable". The switch passes such packets to the controller. Without an answer, the clients of an anycast
+//! group without servers, and both ends of a flow whose server has left, would wait for a timeout.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -30,8 +30,8 @@ pub fn refuse(frame: &[u8]) -> Result<Outgoing, Unanswered> {
 
     let parsed = Ipv4::parse(packet)?;
     let to = parsed.header.dst;
-    // This fails for packets that must get no ICMP error, such as those from a multicast address. They get no reset
-    // either.
+    // The type of this error is a placeholder, which `port_unreachable` replaces. It fails for packets that must get no
+    // ICMP error, such as those from a multicast address. They get no reset either.
     let error = icmpv4::error(to, packet, Icmpv4Error::TimeExceeded)?;
     match parsed.header.protocol {
         TCP => reset(to, parsed.header.src, parsed.payload),

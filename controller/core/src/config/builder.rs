@@ -31,7 +31,7 @@ impl ConfigBuilder {
             .set("dmux.services.1", "198.51.100.1")
     }
 
-    /// Sets the addresses for peers and operators, and that of the switch's P4Runtime server.
+    /// Sets the addresses for the other controllers and for operators, and that of the switch's P4Runtime server.
     pub fn listen(self, raft: SocketAddr, api: SocketAddr, p4runtime: SocketAddr) -> Self {
         self.set("cluster.listen", raft.to_string())
             .set("api.listen", api.to_string())
@@ -107,7 +107,8 @@ impl ConfigBuilder {
         draft.access_link(name, &ports, queue)
     }
 
-    /// Adds an access link on existing ports, with this queue, VLAN 100 for metalinks and VLAN 200 for multipoint ones.
+    /// Adds an access link on existing ports, with this queue, VLAN 100 for metalinks (channels with a promised rate)
+    /// and VLAN 200 for best effort between endpoints.
     pub fn access_link(self, name: &str, ports: &[u16], queue: u8) -> Self {
         let link = [
             ("name", name.into()),

@@ -37,7 +37,7 @@ pub struct RoutingConfig {
     pub port_addresses: BTreeMap<u16, PortAddress>,
     /// Rates of the lines behind ports in bit/s, by port number.
     pub port_rates: BTreeMap<u16, u64>,
-    /// The DSCP of packets from metalinks within their rates.
+    /// The DSCP of the packets from metalinks, the endpoints' channels with a promised rate, within those rates.
     pub metalink_dscp: Option<Dscp>,
     /// The operator has given the ports' queues their priorities, where the controller cannot see it.
     pub has_priority_queues: bool,
@@ -63,7 +63,7 @@ pub struct RoutingConfig {
 pub struct ConfigFile {
     pub controller: ControllerConfig,
     pub routing: RoutingConfig,
-    /// `None`: peers cannot connect to this controller.
+    /// `None`: peers, the clusters of other operators, cannot connect to this controller.
     pub peering: Option<PeeringConfig>,
     /// `None`: machines cannot join at this controller.
     pub issuer: Option<IssuerConfig>,

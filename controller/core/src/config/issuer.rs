@@ -1,4 +1,7 @@
 //! `[issuer]`: the listener at which machines join, and get their certificates.
+//!
+//! An invited machine connects there to become a part of this site's network. The controller then acts as a CA: it
+//! issues the machine's certificates from the site's own authorities, and renews them.
 
 use std::path::PathBuf;
 

@@ -3,6 +3,10 @@
 //! Applications construct these structs, so none of them can get a further field. Each section therefore has two:
 //! `…Config` with the keys of the first release, and `…Section`, which wraps it and adds the later key. Any further key
 //! goes into [`ConfigFile`](super::ConfigFile), which may grow.
+//!
+//! ```text
+//!  GatewaySection { first: GatewayConfig { id, name, address }, flow_addresses }
+//! ```
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};

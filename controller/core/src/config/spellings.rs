@@ -35,7 +35,7 @@ fn collect(table: &DeTable<'_>, home: Option<&str>, replacements: &mut Vec<(Rang
     for (key, value) in table {
         match value.get_ref() {
             DeValue::String(text) => {
-                if let Some(plain) = plain(key.get_ref(), text, home) {
+                if let Some(plain) = plain_form(key.get_ref(), text, home) {
                     replacements.push((value.span(), plain));
                 }
             }
@@ -51,7 +51,7 @@ fn collect(table: &DeTable<'_>, home: Option<&str>, replacements: &mut Vec<(Rang
 }
 
 /// The TOML of a string's plain form, if it has another one.
-fn plain(key: &str, text: &str, home: Option<&str>) -> Option<String> {
+fn plain_form(key: &str, text: &str, home: Option<&str>) -> Option<String> {
     let quoted = |text: String| toml::Value::String(text).to_string();
     match key {
         _ if key.ends_with("_ms") => parse_millis(text).ok().map(|ms| ms.to_string()),
@@ -59,7 +59,7 @@ fn plain(key: &str, text: &str, home: Option<&str>) -> Option<String> {
         _ if FLAGS.contains(&key) => parse_yes_or_no(text).ok().map(|is_set| is_set.to_string()),
         _ if NUMBERS.contains(&key) => text.parse::<u64>().ok().map(|number| number.to_string()),
         "listen" => text.strip_prefix("localhost:").map(|port| quoted(format!("127.0.0.1:{port}"))),
-        // A name is no path, even if it begins with `~/`.
+        // Any other string may be a path. A name is none, even if it begins with `~/`.
         "name" => None,
         _ => Some(quoted(format!("{}/{}", home?, text.strip_prefix("~/")?))),
     }

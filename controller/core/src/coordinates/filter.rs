@@ -1,6 +1,9 @@
 //! The two filters that keep a gateway's network coordinate stable (Ledlie, Gardner, Seltzer, "Network Coordinates in
 //! the Wild", NSDI 2007, §4 and §5).
 //!
+//! A *network coordinate* is a point in a space in which distances predict round trips. The `Mapper` moves it with each
+//! measurement.
+//!
 //! [`PercentileFilter`] removes outliers from the round trips before they move the coordinate. [`Publisher`] decides
 //! when the coordinate has moved enough to be written to the cluster, because every gateway plans anew after that.
 
@@ -11,17 +14,18 @@ use super::{Coordinate, DIMENSIONS};
 
 /// Window of a link's moving percentile, in samples (the paper's h).
 const LINK_WINDOW: usize = 4;
-/// The rank of the sample that counts: the lowest quarter (the paper's p = 25).
+/// The index of the sample that counts, in the sorted window. The lowest of four is the 25th percentile (the paper's
+/// p).
 const LINK_RANK: usize = 0;
 /// The published coordinate is the centroid of this many own coordinates, taken at this interval.
-const CENTROID: usize = 16;
+const CENTROID_SAMPLES: usize = 16;
 const CENTROID_EVERY: Duration = Duration::from_secs(1);
 /// A coordinate is published when it has moved by this fraction of the distance to the nearest neighbour,
 /// and by at least 1 ms.
 pub const RELATIVE_CHANGE: f64 = 0.3;
 /// The smallest move that is published, because a smaller one affects no selection.
 const MIN_CHANGE_US: f64 = 1_000.0;
-/// A coordinate is also published when its error has changed by this.
+/// A coordinate is also published when its error has changed by more than this, in thousandths.
 const ERROR_CHANGE: u16 = 150;
 /// Minimum interval between publications of one gateway.
 pub const PUBLISH_EVERY: Duration = Duration::from_secs(10);
@@ -62,7 +66,7 @@ impl Publisher {
             return;
         }
         self.next_add = now + CENTROID_EVERY;
-        if self.recent.len() == CENTROID {
+        if self.recent.len() == CENTROID_SAMPLES {
             self.recent.pop_front();
         }
         self.recent.push_back(coordinate);
@@ -70,7 +74,7 @@ impl Publisher {
 
     /// The coordinate to publish, if one is due. `nearest_us` is the distance to the nearest neighbour.
     pub fn due(&mut self, now: Duration, nearest_us: Option<u64>) -> Option<Coordinate> {
-        if now < self.next || self.recent.len() < CENTROID / 2 {
+        if now < self.next || self.recent.len() < CENTROID_SAMPLES / 2 {
             return None;
         }
 

@@ -1,4 +1,5 @@
-//! Maintains the network coordinate of this gateway, from which other gateways estimate their distance to it.
+//! Maintains the network coordinate of this gateway, a point in a space in which distances predict round trips. Other
+//! gateways estimate their distance to it from that, without probing it.
 //!
 //! The controller asks the [`Mapper`] which gateways to probe, passes it the measured round trips, and writes the
 //! coordinate to the cluster when the mapper says so. In a small cluster the mapper is not *active*: all gateways are
@@ -40,7 +41,7 @@ pub struct Mapper {
     chosen: BTreeSet<GatewayId>,
     next_choice: Duration,
     /// Number of gateways at the last choice of neighbours.
-    gateways: usize,
+    gateway_count: usize,
 }
 
 impl Mapper {
@@ -55,7 +56,7 @@ impl Mapper {
             publisher: Publisher::default(),
             chosen: BTreeSet::new(),
             next_choice: Duration::ZERO,
-            gateways: 0,
+            gateway_count: 0,
         }
     }
 
@@ -84,7 +85,7 @@ impl Mapper {
             return gateways.iter().map(|(id, _)| *id).filter(|&id| id != self.own).collect();
         }
 
-        if self.chosen.is_empty() || self.gateways != gateways.len() || now >= self.next_choice {
+        if self.chosen.is_empty() || self.gateway_count != gateways.len() || now >= self.next_choice {
             self.choose_neighbours(now, gateways);
         }
         self.chosen.clone()
@@ -92,7 +93,7 @@ impl Mapper {
 
     fn choose_neighbours(&mut self, now: Duration, gateways: &[(GatewayId, Option<Coordinate>)]) {
         self.next_choice = now + RECHOOSE;
-        self.gateways = gateways.len();
+        self.gateway_count = gateways.len();
 
         // A measured distance is better than one from the coordinates.
         let own = self.coordinate();

@@ -1,4 +1,7 @@
 //! Choice of the neighbours that a gateway probes when it does not probe all gateways.
+//!
+//! In a large cluster, each gateway measures the round trips to only 32 others, and derives its network coordinate from
+//! them. The `Mapper` calls [`choose`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,10 +9,10 @@ use std::time::Duration;
 use dmux_wire::GatewayId;
 use dmux_wire::splitmix::mix;
 
-/// Number of closest neighbours. They make short distances accurate, on which selection depends.
+/// Number of closest neighbours. They make short distances accurate, which decide the choice of the closest router.
 pub const NEAR: usize = 16;
-/// Number of random neighbours. Without them the whole map would be distorted (SIGCOMM 2004, §4.2: half near, half
-/// far).
+/// Number of random neighbours. Without them the whole map would be distorted (the Vivaldi paper, SIGCOMM 2004, §4.2:
+/// half near, half far).
 pub const RANDOM: usize = 16;
 /// Interval between choices.
 pub const RECHOOSE: Duration = Duration::from_secs(60);

@@ -13,8 +13,8 @@
 //! Ageing is left to the switch, which sees every frame: a `lan_source` entry has an idle timeout ([`AGEING_TIME`]),
 //! and the switch sends (and repeats, P4Runtime §16.4) a notification when no frame hit the entry for that long. So an
 //! active host causes no messages and no writes, and the controller needs no timers. Digests are untrusted, because a
-//! host can send frames from any address. Each access link has a fixed share of the table and of the learning rate, so
-//! that forged addresses affect that link only.
+//! host can send frames from any address. Each *access link*, that is each LAN, has a fixed share of the table and of
+//! the learning rate, so that forged addresses affect that link only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,7 +62,8 @@ pub enum LearnError {
     /// A multicast address, or zero.
     #[error("its address is not a unicast MAC address")]
     Group,
-    /// The provisioned VLAN connects to the gateway only, so it needs no learning.
+    /// The provisioned VLAN, that of the channels with a promised rate, connects to the gateway only, so it needs no
+    /// learning.
     #[error("nothing is bridged on the provisioned VLAN")]
     Provisioned,
     /// The rate limit is reached; see [`LEARN_PER_SECOND`].
@@ -163,7 +164,7 @@ impl MacTable {
     }
 
     /// Maximum addresses of one access link.
-    fn share(&self) -> usize {
+    fn capacity_per_link(&self) -> usize {
         (MAX_LEARNED_MACS / self.links.len().max(1)).max(1)
     }
 
@@ -173,7 +174,7 @@ impl MacTable {
     }
 
     fn learn_at(&mut self, now: Duration, station: LanMac, port: PortId, source: Source) -> Result<(), LearnError> {
-        let share = self.share();
+        let capacity = self.capacity_per_link();
         let links = self.links.len();
         let link =
             self.links.get_mut(&station.link).filter(|link| link.ports.contains(&port)).ok_or(LearnError::Port)?;
@@ -196,7 +197,7 @@ impl MacTable {
         // A new address at a full link evicts the one with the oldest digest.
         if let Some(known) = before {
             link.by_age.remove(&(known.last_digest, station));
-        } else if link.by_age.len() >= share
+        } else if link.by_age.len() >= capacity
             && let Some((_, oldest)) = link.by_age.pop_first()
         {
             self.known.remove(&oldest);

@@ -1,7 +1,8 @@
 //! Resolution of IPv6 next hops by neighbour discovery (RFC 4861), with the rules and times of ARP.
 //!
 //! The switch divides the flows to each prefix into a fixed number of *shares*. [`Ipv6Resolver::routes`] gives each
-//! share a next hop that works, for the plan. `neighbour` has the state machine of one next hop.
+//! share a next hop that works, for the switch's entries. `neighbour` has the state machine of one next hop. A next hop
+//! that stops answering is first *unreachable*, and some seconds later *dead*.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -25,7 +26,7 @@ pub struct Ipv6Resolver {
 }
 
 impl Ipv6Resolver {
-    /// The resolver of another configuration, with the state of the next hops that this one has, too.
+    /// A resolver for a new configuration. Next hops that both configurations have keep their state.
     #[must_use]
     pub fn with_site(&self, ports: &SiteConfig, site: Ipv6Site) -> Self {
         let mut neighbours = Vec::new();

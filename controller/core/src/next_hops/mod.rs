@@ -1,4 +1,6 @@
-//! Resolution of next hops by ARP (RFC 826), and detection of routers that no longer answer.
+//! Resolution of next hops by ARP (RFC 826), and detection of routers that no longer answer. The controller calls
+//! [`Resolver::tick`] for the requests, and passes in the replies that the switch *punts* to it. `neighbour` has the
+//! state machine of one next hop, and `ipv6` the resolver for IPv6.
 //!
 //! ```text
 //!                    answer                 no answer to 4 requests within 300 ms                  4 s more
@@ -6,8 +8,9 @@
 //!   broadcast requests         a unicast request each second          answer      broadcast requests
 //! ```
 //!
-//! The 300 ms are the default of a next hop's `arp_timeout_ms`, and [`Liveness`](dmux_mechanisms::Liveness) adds what recent answers took. Other
-//! next hops get the flows of an unreachable one, but only dead ones make a gateway withdraw its prefixes.
+//! The 300 ms are the default of a next hop's `arp_timeout_ms`, and [`Liveness`](dmux_mechanisms::Liveness) adds what
+//! recent answers took. Other next hops get the flows of an unreachable one, but only dead ones make a gateway withdraw
+//! its prefixes.
 //!
 //! Requests never end, because a lost router may return at any time. Only an answer to a pending request changes an
 //! entry, so forged announcements have no effect. A next hop that ignores unicast requests is asked by broadcast before
@@ -187,13 +190,13 @@ impl Resolver {
             }
 
             let before = neighbour.resolution();
-            let mut is_absent = false;
+            let mut has_missed_first_round = false;
             if let Some(to) = neighbour.request(now) {
                 let frame = request(neighbour.port_mac, neighbour.own, neighbour.address, to);
                 frames.push(Outgoing { egress: Egress::Port(neighbour.port), frame });
-                is_absent = neighbour.has_just_missed_first_round();
+                has_missed_first_round = neighbour.has_just_missed_first_round();
             }
-            if is_absent || before != neighbour.resolution() {
+            if has_missed_first_round || before != neighbour.resolution() {
                 self.changed.push(neighbour.status());
             }
         }

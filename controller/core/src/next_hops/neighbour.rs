@@ -13,8 +13,18 @@
 //! A reachable next hop is asked by unicast, and by broadcast if it does not answer. Another station that answers a
 //! broadcast is only a *candidate*: it replaces the held one if that stays silent.
 //!
-//! An unreachable next hop still counts as a way out of the site, so a short silence does not withdraw the gateway's
-//! anycast routes. A dead one does not count. *Dead* is no `State` of its own, but `Unreachable` with `is_dead`.
+//! Silence has two stages, so that a short one moves flows but does not withdraw the gateway's anycast routes. *Dead*
+//! is no `State` of its own, but a flag:
+//!
+//! | condition | `state` | `is_dead` | `mac` | gets flows | counts as a way out of the site |
+//! | --- | --- | --- | --- | --- | --- |
+//! | never answered | `Resolving` | any | `None` | no | no |
+//! | reachable | `Reachable` | false | held | yes | yes |
+//! | unreachable | `Unreachable` | false | the last one | as a last resort | yes |
+//! | dead | `Unreachable` | true | the last one | IPv4: as a last resort; IPv6: no | no |
+//!
+//! Independently of that, the next hop is *paused* while its port is unusable: `next_request` is `None`, nothing is
+//! asked, and the condition stays as it is.
 
 use std::time::Duration;
 
@@ -24,12 +34,12 @@ use dmux_wire::MacAddr;
 
 use super::{ANSWER_TIMEOUT, REQUEST_INTERVAL, State, is_unicast};
 
-/// Requests within the time after which a next hop is unreachable.
-const ROUND: u8 = 4;
+/// A *round* is the requests that fit into the timeout after which a next hop is unreachable.
+const REQUESTS_PER_ROUND: u8 = 4;
 /// The first requests of a round go to the held MAC address only.
 const UNICAST_REQUESTS: u8 = 2;
 /// Requests after which a next hop that has never answered is absent. Those after the first round are a second apart.
-const ABSENT_AFTER: u8 = ROUND + 4;
+const ABSENT_AFTER: u8 = REQUESTS_PER_ROUND + 4;
 /// Time for which a next hop is unreachable before it counts as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(4);
 
@@ -38,6 +48,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(4);
 pub enum Contact {
     /// The time of its last answer.
     AnsweredAt(Duration),
+    /// It has not answered yet, and it is too early for a verdict.
     Awaited,
     /// It has been asked for seconds, and has never answered.
     Absent,
@@ -72,7 +83,8 @@ pub(super) struct Neighbour<A> {
     pub next_call: Option<Duration>,
     /// Times the silence since the first unanswered request, and allows a margin for what recent answers took.
     liveness: Liveness,
-    /// The verdict is kept, because a silence is forgotten while the port is unusable.
+    /// Set by a long silence, and cleared only by an answer. It is not derived from `liveness`, because a pause resets
+    /// that.
     is_dead: bool,
     /// Requests since the last answer.
     unanswered: u8,
@@ -80,9 +92,11 @@ pub(super) struct Neighbour<A> {
     next_request: Option<Duration>,
     /// A different station that answered a broadcast. It replaces the held one if that stays silent.
     candidate: Option<MacAddr>,
+    /// Two stations have answered for the address, and the caller was told. That happens only once.
     is_duplicate_reported: bool,
 }
 
+/// The silences after which a next hop is unreachable ("suspect") and dead.
 fn patience(timeout: Duration) -> Patience {
     Patience { suspect_after: timeout, dead_after: timeout + DEAD_AFTER }
 }
@@ -101,7 +115,7 @@ impl<A: Clone> Neighbour<A> {
             since: Duration::ZERO,
             answered_at: None,
             next_call: None,
-            liveness: Liveness::new(patience(ANSWER_TIMEOUT * u32::from(ROUND))),
+            liveness: Liveness::new(patience(ANSWER_TIMEOUT * u32::from(REQUESTS_PER_ROUND))),
             is_dead: false,
             unanswered: 0,
             next_request: None,
@@ -129,12 +143,12 @@ impl<A: Clone> Neighbour<A> {
 
     /// Whether it may still answer its first requests.
     pub fn is_resolving(&self) -> bool {
-        self.state == State::Resolving && self.next_request.is_some() && self.unanswered <= ROUND
+        self.state == State::Resolving && self.next_request.is_some() && self.unanswered <= REQUESTS_PER_ROUND
     }
 
     /// Whether it has never answered, and the request that was just sent is the first after a whole round.
     pub fn has_just_missed_first_round(&self) -> bool {
-        self.state == State::Resolving && self.unanswered == ROUND + 1
+        self.state == State::Resolving && self.unanswered == REQUESTS_PER_ROUND + 1
     }
 
     /// What the requests of this process have shown.
@@ -213,7 +227,7 @@ impl<A: Clone> Neighbour<A> {
         self.unanswered = self.unanswered.saturating_add(1);
         self.liveness.asked(now);
 
-        let pause = if self.unanswered <= ROUND || self.may_be_alive() {
+        let pause = if self.unanswered <= REQUESTS_PER_ROUND || self.may_be_alive() {
             self.liveness.retry_interval(now, Backoff { min: self.answer_timeout(), max: REQUEST_INTERVAL })
         } else {
             REQUEST_INTERVAL
@@ -228,7 +242,7 @@ impl<A: Clone> Neighbour<A> {
 
     /// The least time for an answer before a request is repeated.
     fn answer_timeout(&self) -> Duration {
-        self.liveness.patience.suspect_after / u32::from(ROUND)
+        self.liveness.patience.suspect_after / u32::from(REQUESTS_PER_ROUND)
     }
 
     /// Handles a well-formed reply from the next hop's address to this gateway.

@@ -1,5 +1,5 @@
-//! The packets by which a gateway checks the members of anycast groups, and the replies to them. The controller sends
-//! them through its switch, and the switch punts the replies.
+//! The packets by which a gateway checks the members (backend servers) of anycast groups, and the replies to them. The
+//! controller sends them through its switch, and the switch *punts* the replies, that is passes them to the controller.
 //!
 //! | function | packet | reply |
 //! | --- | --- | --- |
@@ -8,7 +8,7 @@
 //! | [`through_gateway`] | a client's SYN in the tunnel to another gateway | that of the member there |
 //! | [`query`] | asks another gateway's switch whether a group has a member | the same packet |
 //! | [`ExpiringSyn`] | tests the IPv6 tunnel to another gateway | an acknowledgement by that controller |
-//! | [`sweep`] | makes this switch visit some of its flow cells | the same packet |
+//! | [`sweep`] | makes this switch clear expired flows from some cells of its flow table | the same packet |
 //!
 //! A *nonce* is a random number that connects a check with its reply. [`CheckReply::parse`] reads the replies.
 
@@ -28,14 +28,15 @@ use crate::model::{GroupAddress, Transport};
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
 /// Source of the checks over IPv6 (`CHECK_NETWORK` of p4src/arch/v1model/ipv6/types.p4).
 pub(crate) const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
-/// The checks of a tunnel to another gateway come from this network (RFC 9780), with the sender's IPv4 address at the end.
+/// The checks of a tunnel to another gateway come from this network (RFC 9780), with the sender's IPv4 address at the
+/// end.
 const TUNNEL_CHECK_NETWORK: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 1, 0, 0, 0, 0);
 /// IP protocol number of IP in IP.
-const TUNNEL: u8 = 4;
+const IP_IN_IP: u8 = 4;
 /// The receive window in checks by TCP.
 const WINDOW: u16 = 64_240;
 /// Length of a UDP header, and of an ICMP header.
-const SHORT_HEADER: usize = 8;
+const UDP_OR_ICMP_HEADER: usize = 8;
 /// Offset of the sequence number in a TCP header.
 const TCP_SEQUENCE_AT: usize = 4;
 /// The ICMP type "destination unreachable".
@@ -44,9 +45,10 @@ const ICMP_UNREACHABLE: u8 = 3;
 /// Identifications of tunnels with a query and with its answer (p4src/arch/v1model/second_chance.p4).
 pub const QUERY: u16 = 0x8100;
 pub const ANSWER: u16 = 0x8200;
-/// Flow cells in a set, and sets of a transport at one address.
-const SET: u64 = 8;
-const SETS: u64 = (1 << 16) / SET;
+/// The switch's flow table has a *cell* for each port of the gateway. One packet visits a *set* of adjacent cells.
+/// These are the cells in a set, and the sets of one transport protocol at one address.
+const CELLS_PER_SET: u64 = 8;
+const SETS: u64 = (1 << 16) / CELLS_PER_SET;
 
 /// An IPv4 packet with a TCP segment from [`CHECK_PORT`].
 fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u16) -> Result<Vec<u8>, WireError> {
@@ -56,7 +58,8 @@ fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u16) -> Resul
     Ipv4::new(from, *to.ip(), TCP).packet(&segment)
 }
 
-/// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server return.
+/// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server
+/// return.
 pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
     routed(from, segment(from, to, nonce, Tcp::SYN)?, tunnel_to)
 }
@@ -69,12 +72,12 @@ pub fn reset(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv
 /// The frame of a packet, in a tunnel from `from` if `tunnel_to` is given.
 fn routed(from: Ipv4Addr, mut packet: Vec<u8>, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
     if let Some(member) = tunnel_to {
-        packet = Ipv4::new(from, member, TUNNEL).packet(&packet)?;
+        packet = Ipv4::new(from, member, IP_IN_IP).packet(&packet)?;
     }
     Ok(Outgoing::routed(&packet))
 }
 
-/// The ends of a tunnel that carries IPv6 to a direct member.
+/// The ends of a tunnel that carries IPv6 to a member with direct server return.
 #[derive(Debug, Clone, Copy)]
 pub struct Ipv6Tunnel {
     pub gateway: Ipv4Addr,
@@ -122,8 +125,8 @@ fn ipv6_segment(ip: Ipv6, dst_port: u16, sequence: u32, flags: u16) -> Result<Ve
     Ok(packet)
 }
 
-/// A check of the tunnel that carries IPv6 to another gateway: a client's SYN, whose hop limit ends in that gateway's switch.
-/// So it goes to the controller there, and to no member.
+/// A check of the tunnel that carries IPv6 to another gateway: a client's SYN, whose hop limit ends in that gateway's
+/// switch. So it goes to the controller there, and to no member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpiringSyn {
     /// The address of the gateway that sends it.
@@ -173,8 +176,8 @@ fn tunnelled_answer(protocol: u8, payload: &[u8]) -> Option<(Ipv6Addr, Tcp)> {
     Some((header.src, Tcp::parse(segment).ok()?.header))
 }
 
-/// A client's SYN to a group, in the tunnel between two gateways, and its reset. The reset ends the flow even if no answer
-/// comes, so that the next check gets the member of a new client.
+/// A client's SYN to a group, in the tunnel between two gateways, and its reset. The reset ends the flow even if no
+/// answer comes, so that the next check gets the member of a new client.
 pub fn through_gateway(
     [own, gateway]: [Ipv4Addr; 2],
     from: Ipv4Addr,
@@ -196,7 +199,7 @@ pub fn query([own, gateway]: [Ipv4Addr; 2], group: GroupAddress, nonce: u32) -> 
             packet.to_vec()
         }
     };
-    Ok(Outgoing::routed(&Ipv4 { identification: QUERY, ..Ipv4::new(own, gateway, TUNNEL) }.packet(&packet)?))
+    Ok(Outgoing::routed(&Ipv4 { identification: QUERY, ..Ipv4::new(own, gateway, IP_IN_IP) }.packet(&packet)?))
 }
 
 /// The packet that sweeps a set of flow cells. Consecutive steps reach all sets of these flow addresses.
@@ -209,7 +212,7 @@ pub fn sweep(addresses: Ipv4Prefix, step: u64) -> Result<Outgoing, WireError> {
 
     let address = Ipv4Addr::from_bits(addresses.address().to_bits() + address_number as u32);
     // The last port of a set is neither 0 nor one of dmux.
-    let to = SocketAddrV4::new(address, (set * SET + SET - 1) as u16);
+    let to = SocketAddrV4::new(address, (set * CELLS_PER_SET + CELLS_PER_SET - 1) as u16);
     if is_udp { question(address, to, &[]) } else { syn(address, to, 0, None) }
 }
 
@@ -245,19 +248,19 @@ impl<'a> CheckReply<'a> {
         let transport = Transport::numbered(query.header.protocol)?;
         let address = SocketAddrV4::new(query.header.dst, Ports::of(query.payload)?.dst);
         // The nonce is the sequence number of TCP, or the payload of UDP.
-        let nonce_at = if transport == Transport::Tcp { TCP_SEQUENCE_AT } else { SHORT_HEADER };
+        let nonce_at = if transport == Transport::Tcp { TCP_SEQUENCE_AT } else { UDP_OR_ICMP_HEADER };
         let nonce = query.payload.get(nonce_at..)?.first_chunk()?;
         Some(Self::HasMember { gateway, group: GroupAddress { address, transport }, nonce: u32::from_be_bytes(*nonce) })
     }
 
     fn of_icmp(message: &'a [u8]) -> Option<Self> {
-        let ([icmp_type, ..], quoted) = message.split_first_chunk::<SHORT_HEADER>()?;
+        let ([icmp_type, ..], quoted) = message.split_first_chunk::<UDP_OR_ICMP_HEADER>()?;
         if *icmp_type != ICMP_UNREACHABLE {
             return None;
         }
         let (quoted, _) = Ipv4::parse_header(quoted).ok()?;
         let ports = Ports::of(quoted.payload)?;
-        let payload = quoted.payload.get(SHORT_HEADER..).unwrap_or_default();
+        let payload = quoted.payload.get(UDP_OR_ICMP_HEADER..).unwrap_or_default();
         Some(Self::Undeliverable { from_port: ports.src, to: SocketAddrV4::new(quoted.header.dst, ports.dst), payload })
     }
 
@@ -277,7 +280,7 @@ impl<'a> CheckReply<'a> {
         if packet.header.protocol == ipv4::ICMP {
             return Self::of_icmp(packet.payload);
         }
-        if packet.header.protocol == TUNNEL {
+        if packet.header.protocol == IP_IN_IP {
             return Self::has_member(packet.header.src, packet.payload);
         }
         if let Some((_, answer)) = tunnelled_answer(packet.header.protocol, packet.payload) {

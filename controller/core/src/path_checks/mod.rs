@@ -1,9 +1,10 @@
-//! Checks of routers and members on the path that clients take (PIAS §3.2, §3.6.1).
+//! Checks of routers and members on the path that clients take ("Towards a Global IP Anycast Service", §3.2 and
+//! §3.6.1).
 //!
-//! A *target* is a router or a member. [`PathChecks`] only decides when to check it; the caller makes the frames.
-//! Missing answers to clients and ICMP errors are *suspicions*. A suspicion only starts a *series* of up to four
-//! checks, so forged errors and one-way protocols move no client. All checks of a series have one nonce, which their
-//! answers repeat.
+//! A *target* is a router, or a member (backend server) of an anycast group. [`PathChecks`] only decides when to check
+//! it; the caller makes the frames. Missing answers to clients and ICMP errors are *suspicions*. A suspicion only
+//! starts a *series* of up to four checks, so forged errors and one-way protocols move no client. All checks of a
+//! series have one nonce, which their answers repeat.
 //!
 //! ```text
 //!   Up ─ suspicion, routine ─▶ Checking ⇄ SelfTest ─ four misses, or a refusal ─▶ Down
@@ -11,11 +12,12 @@
 //!    └────────── answer ──────────┴───────────────────────────────────────────────┘
 //! ```
 //!
-//! A self-test is a frame through this gateway's own switch. One follows the second check, and proves that it has left.
-//! Another one queues behind any answer before the verdict. So a stalled switch or controller accuses no target.
+//! A self-test is a frame through this gateway's own switch. One follows the second check, and its return proves that
+//! the checks have left the switch. Another one precedes the verdict: any answer that waits in the switch arrives
+//! before it. So a stalled switch or controller accuses no target.
 //!
-//! A series lasts longer by what [recent answers](ResponseTime) took. An answer that comes after the verdict still counts,
-//! and makes the next series wait for as long.
+//! A series lasts for a fixed *patience*, plus a *margin* for what [recent answers](ResponseTime) took. An answer that
+//! comes after the verdict still counts, and makes the next series wait for as long.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -38,7 +40,7 @@ use dmux_mechanisms::{Attempts, RateLimiter, ResponseTime};
 use dmux_wire::splitmix::mix;
 
 /// Unanswered checks after which a target has failed.
-const CHECKS: u32 = 4;
+const CHECKS_PER_SERIES: u32 = 4;
 /// Duration of a series on a path without delay: in general, and after an error from the target's address.
 const PATIENCE: Duration = Duration::from_millis(280);
 const PATIENCE_AFTER_ERROR: Duration = Duration::from_millis(60);
@@ -50,20 +52,21 @@ const MAX_UNNUMBERED_WAIT: Duration = Duration::from_secs(3);
 const JITTER: Duration = Duration::from_millis(5);
 /// Time for which errors get the general patience after an answer has refuted one, because they may be forged.
 const DOUBT_ERRORS_FOR: Duration = Duration::from_mins(10);
-/// A later self-test proves nothing, and the series is repeated.
+/// A self-test that returns later than this proves nothing, and the series is repeated.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// Minimum time between the starts of two series.
 const SERIES_INTERVAL: Duration = Duration::from_millis(50);
 /// The same for a target that need not answer checks, and never has.
-const MUTE_INTERVAL: Duration = Duration::from_secs(30);
+const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between checks of a failed target, and of one whose round trip has changed.
-const RETURN_INTERVAL: Duration = Duration::from_millis(250);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Indices of the queues. Routine checks of many targets must not delay a series.
-const SERIES: usize = 0;
-const ROUTINE: usize = 1;
+const SERIES_QUEUE: usize = 0;
+const ROUTINE_QUEUE: usize = 1;
 /// Mean time between two checks of all series: 500 a second.
 const SERIES_SPACING: Duration = Duration::from_millis(2);
-/// The bits of a nonce that identify its target. The others number the series.
+/// The lower 24 bits of a nonce are random, and identify its target. The upper 8 number the target's series, so adding
+/// `TARGET_BITS + 1` gives the next nonce.
 const TARGET_BITS: u32 = (1 << 24) - 1;
 /// Checks of a queue that may be sent together.
 const BURST: u32 = 50;
@@ -102,7 +105,7 @@ pub struct CheckPolicy {
     pub routine: Duration,
     /// Mean time between two routine checks of all targets, including failed ones.
     pub routine_spacing: Duration,
-    /// Whether a target that has never answered can fail. Routers of earlier releases answer no checks.
+    /// Whether a target that has never answered can fail. Routers of earlier releases do not support checks.
     pub must_answer: bool,
 }
 
@@ -121,7 +124,7 @@ enum State {
 impl State {
     /// The index of the queue in which a target in this state waits.
     fn queue(self) -> usize {
-        if matches!(self, Self::Up | Self::Down { .. }) { ROUTINE } else { SERIES }
+        if matches!(self, Self::Up | Self::Down { .. }) { ROUTINE_QUEUE } else { SERIES_QUEUE }
     }
 }
 
@@ -173,7 +176,7 @@ impl Target {
     fn pause(&self, now: Duration, cause: Suspicion) -> Duration {
         let patience = if cause == Suspicion::Error { PATIENCE_AFTER_ERROR } else { PATIENCE };
         let margin = if self.response_time.mean().is_some() { self.response_time.margin(now) } else { FIRST_MARGIN };
-        (patience + margin) / CHECKS
+        (patience + margin) / CHECKS_PER_SERIES
     }
 }
 
@@ -184,7 +187,8 @@ pub struct PathChecks<K> {
     targets: BTreeMap<K, Target>,
     /// The targets by the [`TARGET_BITS`] of their nonces.
     by_nonce: BTreeMap<u32, K>,
-    /// The targets by the time of their next step: in [`SERIES`] and in [`ROUTINE`], each with its rate limit.
+    /// The targets by the time of their next step: in [`SERIES_QUEUE`] and in [`ROUTINE_QUEUE`], each with its rate
+    /// limit.
     queues: [BTreeSet<(Duration, K)>; 2],
     limiters: [RateLimiter; 2],
     failed: BTreeSet<K>,
@@ -232,7 +236,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             doubts_errors_until: Duration::ZERO,
             must_answer: self.policy.must_answer,
         };
-        self.queues[ROUTINE].insert((now, key));
+        self.queues[ROUTINE_QUEUE].insert((now, key));
         self.by_nonce.insert(nonce & TARGET_BITS, key);
         self.targets.insert(key, target);
     }
@@ -293,7 +297,8 @@ impl<K: Ord + Copy> PathChecks<K> {
         self.owner_of(nonce).filter(|key| self.targets.get(key).is_some_and(|target| target.nonce == nonce))
     }
 
-    /// The nonces of a target's latest checks and of those before, if the check that was due last repeats an unanswered one.
+    /// The nonces of a target's latest checks and of those before, if the check that was due last repeats an unanswered
+    /// one.
     pub fn repeated_nonces(&self, key: &K) -> Option<[u32; 2]> {
         let target = self.targets.get(key)?;
         match target.state {
@@ -378,7 +383,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             }
             _ => {}
         }
-        let next_check = if is_rtt_known { target.routine } else { RETURN_INTERVAL };
+        let next_check = if is_rtt_known { target.routine } else { RECHECK_INTERVAL };
         self.set_state(key, State::Up, now + next_check);
     }
 
@@ -393,7 +398,7 @@ impl<K: Ord + Copy> PathChecks<K> {
     /// Handles the return of a self-test.
     pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
         let mut waiting = Vec::new();
-        for &(due, key) in &self.queues[SERIES] {
+        for &(due, key) in &self.queues[SERIES_QUEUE] {
             if now < due
                 && let Some(target) = self.targets.get(&key)
                 && let State::SelfTest { cause, sent, nonce: awaited } = target.state
@@ -404,7 +409,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
 
         for (key, cause, sent, pause) in waiting {
-            if sent == CHECKS {
+            if sent == CHECKS_PER_SERIES {
                 // The switch works, and any answer would have arrived before the self-test.
                 self.fail(now, key, Failure::Silent);
             } else {
@@ -440,7 +445,7 @@ impl<K: Ord + Copy> PathChecks<K> {
 
         frames.extend(self_test.map(Outbound::SelfTest));
         let next = |queue: usize| self.queues[queue].first().map(|(due, _)| self.available_at(queue).max(*due));
-        (frames, [SERIES, ROUTINE].into_iter().filter_map(next).min())
+        (frames, [SERIES_QUEUE, ROUTINE_QUEUE].into_iter().filter_map(next).min())
     }
 
     /// Advances a target that is due. Returns the nonce if it gets a check. All targets of one tick share `self_test`.
@@ -452,15 +457,15 @@ impl<K: Ord + Copy> PathChecks<K> {
             State::Checking { cause, sent } => (cause, sent),
             state @ State::Down { .. } => {
                 let nonce = target.nonce;
-                self.set_state(key, state, now + RETURN_INTERVAL);
+                self.set_state(key, state, now + RECHECK_INTERVAL);
                 return Some(nonce);
             }
         };
 
-        let may_stay_mute = !target.must_answer && !target.has_answered;
-        if sent == CHECKS && may_stay_mute {
-            target.next_series = now + MUTE_INTERVAL;
-            self.set_state(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
+        let may_lack_support = !target.must_answer && !target.has_answered;
+        if sent == CHECKS_PER_SERIES && may_lack_support {
+            target.next_series = now + UNSUPPORTED_INTERVAL;
+            self.set_state(key, State::Up, now + UNSUPPORTED_INTERVAL.max(self.policy.routine));
             return None;
         }
 
@@ -472,8 +477,8 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
 
         // One self-test follows the second check, and another one precedes the verdict.
-        let needs_self_test = sent == 1 || sent == CHECKS;
-        let (check, sent) = if sent < CHECKS { (Some(target.nonce), sent + 1) } else { (None, sent) };
+        let needs_self_test = sent == 1 || sent == CHECKS_PER_SERIES;
+        let (check, sent) = if sent < CHECKS_PER_SERIES { (Some(target.nonce), sent + 1) } else { (None, sent) };
         if needs_self_test {
             let nonce = *self_test.get_or_insert_with(|| self.new_nonce());
             self.set_state(key, State::SelfTest { cause, sent, nonce }, now + SELF_TEST_TIMEOUT);
@@ -487,7 +492,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         if let Some(target) = self.targets.get_mut(&key) {
             target.take_next_nonce(now, Purpose::Return);
         }
-        self.set_state(key, State::Down { failure, since: now }, now + RETURN_INTERVAL);
+        self.set_state(key, State::Down { failure, since: now }, now + RECHECK_INTERVAL);
     }
 
     /// Sets a target's state and the time of its next step.

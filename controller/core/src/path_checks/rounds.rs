@@ -1,12 +1,15 @@
 //! Checks of the routers whose keepalives this gateway does not receive.
 //!
-//! A router's own gateway reports its failure through the cluster. That fails without a quorum on either side, and
-//! while that gateway's controller is down. So each gateway also sends a check to the routers that it uses, once per
-//! keepalive interval. The checks go in rounds, and verdicts change only between rounds: routers behind one broken path
-//! fail and return together, and so keep their shares of the clients.
+//! A router's own gateway, the one that receives its keepalives, reports its failure through the cluster. The report
+//! does not arrive if either gateway lacks a quorum, or while that gateway's controller is down. So each gateway also
+//! sends a check to the routers that it uses, once per keepalive interval. The checks go in rounds, and verdicts change
+//! only between rounds: routers behind one broken path fail and return together, and so keep their shares of the
+//! clients.
 //!
-//! Routers of earlier releases answer no checks. So a router that has never answered fails only if its gateway cannot
-//! vouch for it: that needs a quorum, and a keepalive of such a release since that gateway's last outage.
+//! Routers of earlier releases do not support checks, so a router that has never answered may be healthy. It is *in
+//! doubt*, and the caller asks the router's own gateway. That gateway *vouches* for it if it would have reported a
+//! failure: there is a quorum, and since its last outage it has received a keepalive that declares no support for
+//! checks. Vouching resets the router's misses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

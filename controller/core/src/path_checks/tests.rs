@@ -78,7 +78,7 @@ fn a_silent_target_fails_after_its_patience_and_returns_with_one_answer() {
         assert_eq!(rig.time_to_fail(suspicion), patience + MARGIN);
         assert_eq!(rig.checks.take_changes(), [0].into());
         rig.round_trip = Some(ms(2));
-        rig.run(RETURN_INTERVAL + ms(2));
+        rig.run(RECHECK_INTERVAL + ms(2));
         assert_eq!((rig.checks.failure(&0), rig.checks.take_changes()), (None, [0].into()));
     }
 }
@@ -173,7 +173,7 @@ fn a_target_that_has_never_answered_fails_only_if_it_must_answer() {
             rig.run(ms(100));
         }
         assert_eq!(rig.has_failed, must_answer);
-        assert!(must_answer || rig.sent == CHECKS as usize, "{} checks", rig.sent);
+        assert!(must_answer || rig.sent == CHECKS_PER_SERIES as usize, "{} checks", rig.sent);
     }
 }
 

@@ -1,5 +1,6 @@
-//! Suspicions about routers, from the switch's counters of their packets in both directions. Counters cost the packets
-//! nothing, and every switch can be asked for them.
+//! Finds the routers that may have failed, from the switch's counters of their packets in both directions. Counting
+//! does not slow the packets, and every kind of switch supports it. The controller reads the counters at the
+//! [`Traffic::interval`].
 //!
 //! A router that has got packets from clients, and has returned none, may have failed. The caller then checks it.
 

@@ -1,5 +1,6 @@
-//! Whether the tunnels deliver by which a gateway sends the clients of groups to other gateways. Probes cannot show that,
-//! because they are UDP, and a firewall decides about each IP protocol by itself.
+//! Checks the tunnels in which a gateway sends the clients of anycast groups to other gateways. The probes between
+//! gateways cannot show that a tunnel works, because they are UDP, and a firewall decides about each IP protocol by
+//! itself.
 //!
 //! ```text
 //!   IPv4 in IPv4:  query ─────────────────────▶ switch ──▶ returns it in a tunnel
@@ -19,10 +20,11 @@ use dmux_wire::splitmix::mix;
 use crate::model::GroupAddress;
 
 /// Time from an answer to the next check. An unanswered check is repeated with each call.
-const INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time from a due check to its answer: the wait for the next round, and the round trip of a slow line.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Longer than a frozen controller takes to be noticed, because its silence is no fault of the tunnel.
+/// The silence after which a tunnel is failing. It is longer than it takes to notice that the other controller is
+/// frozen, because that is no fault of the tunnel.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_secs(14));
 
 /// What a tunnel carries.
@@ -110,12 +112,13 @@ impl TunnelChecks {
 
     /// Returns the checks that are due for the tunnels that are in use. Call it once a second.
     ///
-    /// `is_excused`: the silence of a tunnel has another explanation at present.
+    /// `has_other_cause`: whether a missing answer has a known cause at present, such as an overloaded switch or an
+    /// unreachable gateway. The tunnel's silence so far is then forgotten.
     pub fn round(
         &mut self,
         now: Duration,
         in_use: &BTreeMap<Tunnel, GroupAddress>,
-        is_excused: impl Fn(Tunnel) -> bool,
+        has_other_cause: impl Fn(Tunnel) -> bool,
     ) -> Vec<TunnelCheck> {
         self.tunnels.retain(|tunnel, _| in_use.contains_key(tunnel));
 
@@ -126,10 +129,10 @@ impl TunnelChecks {
                 // The lower half of a mixed number.
                 Checked { nonce: self.seed as u32, answered_at: None, liveness: Liveness::new(PATIENCE) }
             });
-            if is_excused(tunnel) {
+            if has_other_cause(tunnel) {
                 checked.liveness.suspend();
             }
-            if checked.answered_at.is_none_or(|at| now >= at + INTERVAL) {
+            if checked.answered_at.is_none_or(|at| now >= at + CHECK_INTERVAL) {
                 checked.liveness.asked(now);
                 checks.push(TunnelCheck { tunnel, group, nonce: checked.nonce });
             }
@@ -156,7 +159,7 @@ impl TunnelChecks {
     pub fn delivers_to(&self, now: Duration, to: GatewayId) -> bool {
         let tunnels = [Encapsulation::Ipv4, Encapsulation::Ipv6].map(|carries| Tunnel { to, carries });
         let mut answers = tunnels.iter().filter_map(|tunnel| self.tunnels.get(tunnel)?.answered_at);
-        answers.any(|at| now <= at + INTERVAL + ANSWER_WITHIN)
+        answers.any(|at| now <= at + CHECK_INTERVAL + ANSWER_WITHIN)
     }
 
     /// What the checks have shown of each tunnel.
@@ -175,12 +178,12 @@ mod tests {
     struct Rig {
         checks: TunnelChecks,
         now: Duration,
-        is_excused: bool,
+        has_other_cause: bool,
     }
 
     impl Rig {
         fn new() -> Self {
-            Self { checks: TunnelChecks::new(1), now: Duration::ZERO, is_excused: false }
+            Self { checks: TunnelChecks::new(1), now: Duration::ZERO, has_other_cause: false }
         }
 
         /// Runs rounds without answers, and returns their checks.
@@ -188,7 +191,7 @@ mod tests {
             let in_use = [(TUNNEL, "198.51.100.20:80/tcp".parse().unwrap())].into();
             let mut sent = Vec::new();
             for _ in 0..time.as_secs() {
-                sent.extend(self.checks.round(self.now, &in_use, |_| self.is_excused));
+                sent.extend(self.checks.round(self.now, &in_use, |_| self.has_other_cause));
                 self.now += SECOND;
             }
             sent
@@ -219,7 +222,7 @@ mod tests {
         rig.run(SECOND);
         rig.checks.on_delivered(rig.now, TUNNEL);
 
-        assert_eq!(rig.run(INTERVAL), []);
+        assert_eq!(rig.run(CHECK_INTERVAL), []);
         assert_eq!(rig.run(SECOND).len(), 1);
         assert!(rig.checks.delivers_to(rig.now, TUNNEL.to));
 
@@ -229,7 +232,7 @@ mod tests {
 
     #[test]
     fn an_excused_silence_is_no_failure() {
-        let mut rig = Rig { is_excused: true, ..Rig::new() };
+        let mut rig = Rig { has_other_cause: true, ..Rig::new() };
         rig.run(3 * PATIENCE.dead_after);
         assert_eq!(rig.delivery(), Delivery::Awaited);
     }

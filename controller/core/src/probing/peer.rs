@@ -8,9 +8,12 @@
 //!      └─────────────────────────────────────────┘
 //! ```
 //!
-//! A probe is *overdue* when its allowance has passed. If a later probe was answered, it only adds to the path's loss.
-//! Otherwise it is a *miss*. A miss counts fully only if another gateway has replied meanwhile, as a *reference* that
-//! this gateway's own link works.
+//! A probe is *overdue* when its *allowance*, the time that recent replies suggest, has passed. If a later probe was
+//! answered, it only adds to the path's loss. Otherwise it is a *miss*. A miss counts fully only if another gateway has
+//! replied meanwhile, as a *reference* that this gateway's own link works.
+//!
+//! The *distance* is the smoothed round trip plus a penalty for loss. Gateways prefer the routers at the closest
+//! gateways.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -76,8 +79,8 @@ pub(super) struct Peer {
     /// As this controller measures it, with its own delays and those of its switch.
     response_time: ResponseTime,
     /// Minimum round trip of the current window, and the end of the window.
-    window: Option<Duration>,
-    window_ends: Duration,
+    window_minimum: Option<Duration>,
+    window_end: Duration,
     /// The smoothed round trip between the switches.
     smoothed: Duration,
     samples: u32,
@@ -107,8 +110,8 @@ impl Peer {
             unanswered_since: None,
             outstanding: VecDeque::new(),
             response_time: ResponseTime::default(),
-            window: None,
-            window_ends: Duration::ZERO,
+            window_minimum: None,
+            window_end: Duration::ZERO,
             smoothed: Duration::ZERO,
             samples: 0,
             loss: Loss::default(),
@@ -207,10 +210,10 @@ impl Peer {
         self.unanswered_since = self.unanswered_since.map(|since| since + late);
     }
 
-    /// Counts the probes that have timed out. `others` is when a different peer last replied. Returns whether the peer
-    /// has become unreachable, or its distance has changed.
-    pub fn expire_probes(&mut self, now: Duration, schedule: ProbeSchedule, others: Option<Duration>) -> bool {
-        let Overdue { lost, has_missed } = self.mark_overdue(now, schedule.interval, others);
+    /// Counts the probes that have timed out. `other_heard_at` is when a different peer last replied. Returns whether
+    /// the peer has become unreachable, or its distance has changed.
+    pub fn expire_probes(&mut self, now: Duration, schedule: ProbeSchedule, other_heard_at: Option<Duration>) -> bool {
+        let Overdue { lost, has_missed } = self.mark_overdue(now, schedule.interval, other_heard_at);
         if !self.reachable {
             if has_missed {
                 self.recovery_replies = 0;
@@ -229,7 +232,7 @@ impl Peer {
     }
 
     /// Marks the probes whose deadline has passed, and counts the misses among them.
-    fn mark_overdue(&mut self, now: Duration, interval: Duration, others: Option<Duration>) -> Overdue {
+    fn mark_overdue(&mut self, now: Duration, interval: Duration, other_heard_at: Option<Duration>) -> Overdue {
         let misses_before = (self.missed, self.missed_without_reference);
         let mut lost = 0;
         for sent in self.outstanding.iter_mut().filter(|sent| !sent.overdue && sent.deadline <= now) {
@@ -238,7 +241,7 @@ impl Peer {
                 continue;
             }
 
-            let has_reference = others.is_some_and(|heard| heard + interval > sent.at);
+            let has_reference = other_heard_at.is_some_and(|heard| heard + interval > sent.at);
             if sent.answered_later {
                 lost += 1;
             } else if has_reference {
@@ -329,19 +332,19 @@ impl Peer {
     /// Smooths the minimum of each window, because queues only ever increase a round trip. The window also gives
     /// frequently probed peers the same smoothing time as all others.
     fn smooth(&mut self, now: Duration, sample: Duration, window: Duration) {
-        let least = self.window.map_or(sample, |least| least.min(sample));
+        let least = self.window_minimum.map_or(sample, |least| least.min(sample));
         self.samples = self.samples.saturating_add(1);
         if self.samples <= MIN_SAMPLES {
             // The minimum of the first samples, which include start-up delays.
             self.smoothed = least;
-            self.window = (self.samples < MIN_SAMPLES).then_some(least);
-            self.window_ends = now + window;
-        } else if now >= self.window_ends {
+            self.window_minimum = (self.samples < MIN_SAMPLES).then_some(least);
+            self.window_end = now + window;
+        } else if now >= self.window_end {
             self.smoothed = smoothed_rtt(self.smoothed, least);
-            self.window = None;
-            self.window_ends = now + window;
+            self.window_minimum = None;
+            self.window_end = now + window;
         } else {
-            self.window = Some(least);
+            self.window_minimum = Some(least);
         }
     }
 

@@ -36,8 +36,8 @@ pub struct Prober {
     due: Option<Duration>,
     limiter: RateLimiter,
     /// Factor by which all intervals are stretched to respect the rate limit, in thousandths; at least 1000.
-    stretch: u32,
-    /// Counts changes of the data for selection.
+    stretch_permille: u32,
+    /// Rises with each change of a distance or a reachability, after which the caller selects routers anew.
     version: u64,
 }
 
@@ -53,7 +53,7 @@ impl Prober {
             next_report: Duration::ZERO,
             due: None,
             limiter: RateLimiter::default(),
-            stretch: 1000,
+            stretch_permille: 1000,
             version: 0,
         }
     }
@@ -170,12 +170,14 @@ impl Prober {
             self.version += 1;
         }
 
-        // Nobody watches an unreachable peer, so the further replies of its return would take seconds.
+        // It takes several replies to become reachable again. An unreachable peer is not watched, so at its usual
+        // interval they would take seconds.
         if !peer.is_reachable() {
             peer.next_probe = peer.next_probe.min(now + self.timers.watch_interval);
         }
 
-        // The first reply after all peers were silent: replies from other peers may follow at once.
+        // This is the first reply after all peers were silent, so this gateway's own link has probably returned. The
+        // other peers get time for their replies, which may follow at once.
         let silence = last_reply.map_or(Duration::ZERO, |at| now.saturating_sub(at));
         if silence > 3 * self.timers.watch_interval + MIN_ALLOWANCE {
             for peer in self.peers.values_mut() {
@@ -250,7 +252,7 @@ impl Prober {
         let interval = if watched { self.timers.watch_interval } else { self.timers.interval };
         let misses = if watched { self.timers.watch_misses } else { self.timers.misses };
         ProbeSchedule {
-            interval: interval.saturating_mul(self.stretch) / 1000,
+            interval: interval.saturating_mul(self.stretch_permille) / 1000,
             misses,
             isolation_timeout: self.isolation_timeout,
         }
@@ -264,7 +266,7 @@ impl Prober {
         let rate = |peers: usize, interval: Duration| peers as f64 / interval.as_secs_f64().max(1e-3);
         let wanted = rate(watched + references, self.timers.watch_interval) + rate(slow, self.timers.interval);
         let stretch = (wanted / f64::from(self.timers.per_second.max(1))).max(1.0);
-        self.stretch = (stretch * 1000.0).ceil() as u32;
+        self.stretch_permille = (stretch * 1000.0).ceil() as u32;
     }
 
     /// Handles a late call: replies could not be read since the call was due.

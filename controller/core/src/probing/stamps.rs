@@ -1,7 +1,8 @@
 //! Time stamps of an answered probe.
 //!
-//! The switches stamp a probe on its way, so the round trip has none of the controllers' delays. Each difference is
-//! between stamps of the same switch, so the clocks need not agree.
+//! A probe goes from this gateway's switch, the *origin*, to another gateway's, which *reflects* it. Both stamp it, so
+//! the round trip has none of the controllers' delays. Each difference is between stamps of the same switch, so the
+//! clocks need not agree.
 
 use std::time::Duration;
 

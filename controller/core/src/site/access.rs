@@ -1,4 +1,4 @@
-//! Access links: the ports of a site that form one access LAN, and its VLANs for the substrate ("Network Access in a
+//! Access links: the ports of a site that form one access LAN, and its two VLANs ("Network Access in a
 //! Diversified Internet", 3.2).
 //!
 //! A *metalink* is a channel with a promised rate between an endpoint on such a LAN and a *metanet*, the network of one
@@ -19,7 +19,8 @@ const MAX_VID: u16 = 4094;
 const MIN_MTU: u16 = 68;
 /// The highest priority code point and egress queue.
 const MAX_PRIORITY: u8 = 7;
-/// The shim and the origin header, which precede a client's packet on its way to a protocol router.
+/// The headers that dmux puts in front of a client's packet on its way to a router of its protocol: the *shim*, and the
+/// header with the packet's origin.
 const ROUTER_HEADERS: u16 = (SHIM_LEN + ORIGIN_LEN) as u16;
 /// The further headers of a packet to a router that has no metalink.
 const IPV4_AND_UDP: u16 = 20 + 8;
@@ -47,7 +48,7 @@ pub struct AccessLan {
     pub mtu: u16,
 }
 
-/// The Ethernet MTU minus the substrate header.
+/// The Ethernet MTU minus the substrate header, which has the number of a frame's metalink.
 fn default_mtu() -> u16 {
     1_496
 }
@@ -83,8 +84,9 @@ pub(crate) struct LanPort {
 }
 
 impl SiteConfig {
-    /// The longest metaframe of a host that fits a router's metalink on this LAN, and the uplinks. These are the next
-    /// hops of the widest route, which is the default route if there is one.
+    /// The longest metaframe that a host can send to a router, wherever the router is. With dmux's headers it must fit
+    /// a metalink on this LAN, and with those of a tunnel also the uplinks. The uplinks are the next hops of the route
+    /// with the shortest prefix, which is the default route if there is one.
     fn routed_mtu(&self, lan: &AccessLan) -> u16 {
         let on_lan = lan.mtu.saturating_sub(ROUTER_HEADERS);
         let Some(widest) = self.routes.iter().min_by_key(|route| route.prefix.length()) else { return on_lan };

@@ -1,10 +1,10 @@
-//! The lines behind a site's ports: the rates at which their queues have to form in the gateway, and the promises that
-//! depend on it.
+//! Calculates how fast the gateway may send at each port, and how much of that it may promise to endpoints.
 //!
 //! A *line* is the link behind a port, which may be slower than the port. A *metalink* is a channel with a promised
 //! rate. Priorities keep that promise only where the queue forms, so the gateway sends no faster than the line carries.
 //!
-//! An uplink that metalinks use is divided as follows. A class may use what the others leave, except the kernel's part.
+//! An uplink that metalinks use is divided as follows. *Vital* packets are those that keep the gateway working, such as
+//! ARP and probes. A class may use what the others leave, except the kernel's part.
 //!
 //! ```text
 //!   │◀──────────────── metalinks: 75 % ────────────────▶│ their headers │ best effort │ vital │ kernel │
@@ -24,10 +24,11 @@ pub(crate) const MIN_LINE_RATE: u64 = 100_000;
 /// The part of any line in which vital packets precede metalinks: ARP, neighbour discovery, probes and all that the
 /// controller sends through its switch. It is limited, because strangers can cause such packets.
 pub const VITAL_PERCENT: u32 = 5;
-/// The part of an uplink that best-effort packets get in any case, also beside metalinks that are full of short packets.
+/// The part of an uplink that best-effort packets get in any case, also beside metalinks that are full of short
+/// packets.
 pub const BEST_EFFORT_PERCENT: u32 = 10;
-/// The part of an uplink that a software switch leaves idle. The kernel sends BFD, BGP and Raft beside the switch, and on
-/// a line that the switch fills they would wait in a queue that knows no priorities.
+/// The part of an uplink that a software switch leaves idle. The kernel sends BFD, BGP and Raft beside the switch, and
+/// on a line that the switch fills they would wait in a queue that knows no priorities.
 const KERNEL_PERCENT: u32 = 2;
 /// The part of an uplink that is promised to metalinks.
 const METALINK_PERCENT: u32 = 75;
@@ -35,13 +36,14 @@ const METALINK_PERCENT: u32 = 75;
 /// 24 of Ethernet's preamble, check sequence and gap.
 const TUNNEL_GROWTH: u32 = 60;
 /// The shortest average frame with which all metalinks get their rates at once.
-const COVERED_FRAME: u32 = 576;
+const MIN_AVERAGE_FRAME: u32 = 576;
+// The metalinks' part, with the growth by their headers, must fit beside the other parts.
 const _: () = assert!(
-    METALINK_PERCENT * (COVERED_FRAME + TUNNEL_GROWTH)
-        <= (100 - VITAL_PERCENT - BEST_EFFORT_PERCENT - KERNEL_PERCENT) * COVERED_FRAME
+    METALINK_PERCENT * (MIN_AVERAGE_FRAME + TUNNEL_GROWTH)
+        <= (100 - VITAL_PERCENT - BEST_EFFORT_PERCENT - KERNEL_PERCENT) * MIN_AVERAGE_FRAME
 );
-/// What a line must carry for its metalinks, in percent of their rates. Vital packets take up to 5 % of it. Each frame also
-/// takes 24 bytes that its rate does not count, which is 4 % of [`COVERED_FRAME`].
+/// What a line must carry for its metalinks, in percent of their rates. Vital packets take up to 5 % of it. Each frame
+/// also takes 24 bytes that its rate does not count, which is 4 % of [`MIN_AVERAGE_FRAME`].
 const LINE_PERCENT_OF_RATES: u64 = 110;
 /// The handle of the queueing discipline of `dmux site queues`, without the port's number.
 const QDISC_HANDLES: u16 = 0xd000;
@@ -71,7 +73,7 @@ pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gatew
         }
         let line = lines.entry(port).or_default();
         line.promised = line.promised.saturating_add(metalink.rate);
-        // The last metalink of a port sets the rate for all of them.
+        // This is calculated anew for each metalink, so the final value is that for the sum of all.
         line.rate = model.access_link(&metalink.link).map(|link| lan_rate(link, line.promised));
         all = all.saturating_add(metalink.rate);
     }
@@ -87,10 +89,10 @@ pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gatew
     lines
 }
 
-/// The rate of a LAN's port that has none configured, at which metalinks have `promised` in all. The capacity is all that the
-/// LAN is known to carry, so the rate is higher only as far as the metalinks need that.
+/// The rate of a LAN's port that has none configured, at which metalinks have `promised` in all. The capacity is all
+/// that the LAN is known to carry, so the rate is higher only as far as the metalinks need that.
 fn lan_rate(link: &AccessLink, promised: u64) -> u64 {
-    // Loans may fill the capacity.
+    // If the link lends its unused capacity to metalinks, they may fill all of it.
     let of_metalinks = if link.lend_unused { link.capacity } else { promised };
     needed_line_rate(of_metalinks).max(link.capacity).max(MIN_LINE_RATE)
 }
@@ -101,16 +103,17 @@ pub fn needed_line_rate(rates: u64) -> u64 {
 }
 
 /// The maximum sum of the rates of a site's metalinks; `None` if no uplink has a known rate. `rates` are the configured
-/// ones and `speeds` those that the switch reports, by port. All are in bit/s. The slowest uplink counts, because routes
-/// may move all metalinks to it.
+/// ones and `speeds` those that the switch reports, by port. All are in bit/s. The slowest uplink counts, because
+/// routes may move all metalinks to it.
 pub fn uplink_capacity(site: &SiteConfig, rates: &BTreeMap<u16, u64>, speeds: &BTreeMap<u16, u64>) -> Option<u64> {
     let uplinks = site.ports.iter().filter(|port| port.role == PortRole::Wan);
     let slowest = uplinks.flat_map(|port| [rates.get(&port.number), speeds.get(&port.number)]).flatten().min()?;
     Some(slowest / 100 * u64::from(METALINK_PERCENT))
 }
 
-/// The queue of vital packets. It is just below the queues of metalinks, so vital packets precede those only within their
-/// reserve. `None` if metalinks use the queues 0 and 1, which leaves no queue between them and best effort in queue 0.
+/// The queue of vital packets. It is just below the queues of metalinks, so vital packets precede those only within
+/// their reserve. `None` if metalinks use the queues 0 and 1, which leaves no queue between them and best effort in
+/// queue 0.
 pub(crate) fn vital_queue(site: &SiteConfig) -> Option<u8> {
     if site.access_links.is_empty() {
         return Some(Priority8::MAX - 1);

@@ -1,4 +1,5 @@
-//! The site configuration: ports, next hops, routes. A TOML file that an operator writes.
+//! The site configuration: ports, next hops, routes. An operator writes it in TOML, usually as the section `[site]` of
+//! the controller's file.
 //!
 //! ```toml
 //! [[ports]]
@@ -27,6 +28,10 @@
 //! [punt_rates]                      # optional; what is not named keeps its default
 //! arp = { per_second = 500, burst = 100 }
 //! ```
+//!
+//! An *access link* is a LAN on which endpoints get *metalinks*, channels with a promised rate; a *metaframe* is a
+//! packet on one. To *punt* a packet is to pass it from the switch to the controller. A *cell* is an entry of the
+//! switch's table `nexthop`.
 
 mod access;
 pub(crate) mod ipv6;

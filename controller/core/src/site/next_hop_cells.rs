@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A route names one cell or one group ([`Target`]). When a next hop fails, only the contents of its cells in groups
-//! change. The plan writes the cells, and `SiteConfig::check` counts them.
+//! change. The planner turns the cells into table entries, and `SiteConfig::check` counts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -37,7 +37,8 @@ impl From<PuntRate> for MeterRate {
     }
 }
 
-/// For each access port, with separate meters, so that a flood at one port does not affect the others.
+/// The frames by which endpoints discover a gateway. Each access port has its own meter, so that a flood at one port
+/// does not affect the others.
 pub const DISCOVERY_RATE: PuntRate = rate(200, 100);
 
 /// Echo requests that the switch answers itself. They cause no load on the controller, but with a forged source the
@@ -58,7 +59,8 @@ pub(crate) const LATER_PUNT_RATES: [(PuntReason, PuntRate); 3] = [
 ];
 
 /// Default limits of a site, besides `LATER_PUNT_RATES`. Registrations have the highest, because they are the
-/// controller's main work. Errors that any sender can cause and whose reply hardly matters (no route, TTL) have low ones.
+/// controller's main work. Errors that any sender can cause and whose reply hardly matters (no route, TTL) have low
+/// ones.
 pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
     (PuntReason::Control, rate(5_000, 1_000)),
     (PuntReason::Arp, rate(200, 50)),
@@ -74,10 +76,11 @@ pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
 /// Burst time of a metalink: its burst size is its rate times this, and at least `MIN_BURST`. It covers the time
 /// for which a busy machine stalls an endpoint or a software switch. Frames arrive in a burst after a stall.
 pub const METALINK_BURST: Duration = Duration::from_millis(50);
-/// Sixteen frames of the usual MTU, with the headers of a router's tunnel. A router on the LAN queues its clients' packets
-/// only after the meter, so on a slow metalink TCP's initial window and that queue must pass. Two jumbo frames fit, too.
+/// The smallest burst of a metalink, in bytes: sixteen frames of the usual MTU, with the headers of a router's tunnel.
+/// A router on the LAN queues its clients' packets only after the meter, so on a slow metalink TCP's initial window and
+/// that queue must pass. Two jumbo frames fit, too.
 const MIN_BURST: u64 = 16 * 1_554;
-/// Limit of an endpoint's control MLI: about a dozen messages a second.
+/// Limit, in bytes, of the channel on which an endpoint requests its metalinks: about a dozen messages a second.
 pub const CONTROL_RATE: MeterRate = MeterRate { per_second: 16_000, burst: 16_000 };
 
 /// A token bucket of a table entry, in bytes (metalinks) or frames (discovery). Committed and peak rate are equal, so a

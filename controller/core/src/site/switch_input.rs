@@ -1,8 +1,13 @@
-//! The kernel's queue in front of a slow switch, such as BMv2. `dmux site queues` makes it, and `dmux status` checks it.
+//! The kernel's queue in front of a slow switch, such as BMv2. `dmux site queues` makes it, and `dmux status` checks
+//! it.
 //!
 //! BMv2 takes the frames of all ports in their order of arrival, and needs about the same time for each. If more arrive
-//! than it can forward, those of metalinks wait and are lost like all others. So the kernel passes it only as many frames
-//! as it can forward, by their priority.
+//! than it can forward, those of *metalinks*, the channels with a promised rate, wait and are lost like all others. So
+//! the kernel passes it only as many frames as it can forward, by their priority.
+//!
+//! The queue is Linux's HTB, which limits bytes and not packets. So each frame is charged a large overhead
+//! ([`FRAME_COST`]), beside which its own length hardly matters. This module has the arithmetic between packet rates
+//! and HTB's rates.
 
 use std::ops::RangeInclusive;
 
@@ -18,8 +23,8 @@ pub const FIRST_METALINK_CLASS: u16 = 0x100;
 /// Bytes that HTB adds to each frame. HTB limits only bytes, but with this overhead all frames cost about the same.
 pub const FRAME_COST: u16 = 65_000;
 
-/// The part of the packets that control frames get in any case. Otherwise metalinks with short packets could starve ARP,
-/// and the controller would declare its next hops dead.
+/// The part of the packets that control frames get in any case. Otherwise metalinks with short packets could starve
+/// ARP, and the controller would declare its next hops dead.
 const CONTROL_PERCENT: u64 = 10;
 /// The part that best effort gets in any case. The excess of a metalink is dropped only behind this queue, and would
 /// otherwise stop all tunnels.
@@ -83,14 +88,15 @@ impl PacketRate {
         self.htb_rate() * BEST_EFFORT_PERCENT / 100
     }
 
-    /// The highest capacity of all access links together, in bit/s. Beyond it, not even full frames in both directions fit
-    /// beside control frames.
+    /// The highest capacity of all access links together, in bit/s. Beyond it, not even full frames in both directions
+    /// fit beside control frames.
     pub fn max_capacity(self) -> u64 {
         let packets_of_metalinks = u64::from(self.0) * (100 - CONTROL_PERCENT) / 100;
         packets_of_metalinks * CAPACITY_FRAME_BYTES * 8 / 2
     }
 
-    /// The highest sum of the metalinks' rates that TCP can fill in both directions at once, beside any other traffic, in bit/s.
+    /// The highest sum of the metalinks' rates that TCP can fill in both directions at once, beside any other traffic,
+    /// in bit/s.
     pub fn max_leased(self) -> u64 {
         let packets_of_metalinks = u64::from(self.0) * (100 - CONTROL_PERCENT - BEST_EFFORT_PERCENT) / 100;
         let rate = packets_of_metalinks * METALINK_FRAME_BYTES * 8 / PACKETS_OF_TCP_BOTH_WAYS;

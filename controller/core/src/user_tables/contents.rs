@@ -1,9 +1,15 @@
 //! What a switch has of the users' entries, in a form that can be compared.
+//!
+//! Users may add tables and meters to the switch's P4 program, and have dmux fill them. To find what to write, the
+//! controller reads each [`Target`] from the switch, and adds the answers to [`Contents`]. Switches spell the same
+//! entry differently, so both the read and the wanted entries are brought into one form ([`comparable`]).
+//!
+//! `EntityBody` is the enum inside P4Runtime's message `Entity`: a table entry, a meter's cell, or a multicast group.
 
 use std::collections::BTreeMap;
 
 use dmux_p4rt::bytestring;
-use dmux_p4rt::p4::v1::entity::Entity as Kind;
+use dmux_p4rt::p4::v1::entity::Entity as EntityBody;
 use dmux_p4rt::p4::v1::field_match::FieldMatchType;
 use dmux_p4rt::p4::v1::packet_replication_engine_entry::Type as ReplicationType;
 use dmux_p4rt::p4::v1::replica::PortKind;
@@ -13,10 +19,10 @@ use prost::Message;
 use super::program::{Program, USER_MULTICAST_GROUPS, multicast_group};
 use crate::model::user_entries::{EntryKey, Replica, Resource};
 
-/// The object of one program that a [`Resource`] names.
+/// An object of one P4 program, by its id. A [`Resource`] is the same object by its name.
 ///
-/// In the order of writing: an entry may refer to a group or a meter, and a default that denies must not precede the
-/// entries that permit.
+/// The variants are in the order of writing: an entry may refer to a group or a meter, and a default that denies must
+/// not precede the entries that permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     MulticastGroups,
@@ -78,7 +84,7 @@ pub(super) struct EncodedKey(Vec<u8>);
 
 impl EncodedKey {
     /// The key of an entity in its [`comparable`] form.
-    pub(super) fn of(comparable: &Kind) -> Self {
+    pub(super) fn of(comparable: &EntityBody) -> Self {
         Self(Entity::from(key_of(comparable)).encode_to_vec())
     }
 }
@@ -86,7 +92,7 @@ impl EncodedKey {
 /// An entity that a switch has.
 #[derive(Debug)]
 pub(super) struct Held {
-    pub entity: Kind,
+    pub entity: EntityBody,
     pub counter: Option<CounterData>,
 }
 
@@ -100,7 +106,7 @@ impl Contents {
         let held = self.0.entry(target).or_default();
         for read in answer.into_iter().filter_map(|entity| entity.entity) {
             let counter = match &read {
-                Kind::TableEntry(entry) => entry.counter_data,
+                EntityBody::TableEntry(entry) => entry.counter_data,
                 _ => None,
             };
             if let Some(entity) = comparable(target, read) {
@@ -111,16 +117,18 @@ impl Contents {
 }
 
 /// The entity with its key alone.
-pub(super) fn key_of(entity: &Kind) -> Kind {
+pub(super) fn key_of(entity: &EntityBody) -> EntityBody {
     match entity {
-        Kind::TableEntry(entry) => Kind::TableEntry(TableEntry { action: None, meter_config: None, ..entry.clone() }),
-        Kind::MeterEntry(cell) => Kind::MeterEntry(v1::MeterEntry { config: None, ..*cell }),
+        EntityBody::TableEntry(entry) => {
+            EntityBody::TableEntry(TableEntry { action: None, meter_config: None, ..entry.clone() })
+        }
+        EntityBody::MeterEntry(cell) => EntityBody::MeterEntry(v1::MeterEntry { config: None, ..*cell }),
         other => multicast_group(group_in(other).map_or(0, |group| group.multicast_group_id), &[]),
     }
 }
 
-fn group_in(entity: &Kind) -> Option<&v1::MulticastGroupEntry> {
-    let Kind::PacketReplicationEngineEntry(entry) = entity else { return None };
+fn group_in(entity: &EntityBody) -> Option<&v1::MulticastGroupEntry> {
+    let EntityBody::PacketReplicationEngineEntry(entry) = entity else { return None };
     match entry.r#type.as_ref()? {
         ReplicationType::MulticastGroupEntry(group) => Some(group),
         ReplicationType::CloneSessionEntry(_) => None,
@@ -128,17 +136,17 @@ fn group_in(entity: &Kind) -> Option<&v1::MulticastGroupEntry> {
 }
 
 /// The entity in the one form that is equal for all switches. `None` if it is not a content of the target.
-pub(super) fn comparable(target: Target, entity: Kind) -> Option<Kind> {
+pub(super) fn comparable(target: Target, entity: EntityBody) -> Option<EntityBody> {
     match (target, entity) {
         // Some switches add the default entry to the answer about a whole table.
-        (Target::Table { .. }, Kind::TableEntry(entry)) if !entry.is_default_action && !entry.is_const => {
-            Some(Kind::TableEntry(comparable_entry(entry)))
+        (Target::Table { .. }, EntityBody::TableEntry(entry)) if !entry.is_default_action && !entry.is_const => {
+            Some(EntityBody::TableEntry(comparable_entry(entry)))
         }
-        (Target::DefaultAction { .. }, Kind::TableEntry(entry)) if entry.is_default_action => {
-            Some(Kind::TableEntry(TableEntry { meter_config: None, ..comparable_entry(entry) }))
+        (Target::DefaultAction { .. }, EntityBody::TableEntry(entry)) if entry.is_default_action => {
+            Some(EntityBody::TableEntry(TableEntry { meter_config: None, ..comparable_entry(entry) }))
         }
-        (Target::Meter { .. }, Kind::MeterEntry(cell)) if cell.config.is_some() => {
-            Some(Kind::MeterEntry(v1::MeterEntry { counter_data: None, ..cell }))
+        (Target::Meter { .. }, EntityBody::MeterEntry(cell)) if cell.config.is_some() => {
+            Some(EntityBody::MeterEntry(v1::MeterEntry { counter_data: None, ..cell }))
         }
         (Target::MulticastGroups, entity) => {
             let group = group_in(&entity).filter(|group| USER_MULTICAST_GROUPS.contains(&group.multicast_group_id))?;

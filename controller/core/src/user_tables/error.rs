@@ -1,17 +1,18 @@
-//! The reasons why a program cannot take an entry.
+//! The reasons why the switch's P4 program cannot take an entry that a user has written for one of its tables, meters
+//! or multicast groups. `program` finds them. Each text is for that user, and says how to correct the entry.
 
 use thiserror::Error;
 
 use super::program::USER_MULTICAST_GROUPS;
 use super::value::ValueError;
 
-/// Maximum number of names that a message offers.
-const MAX_OFFERED: usize = 12;
+/// Maximum number of names that a message lists.
+const MAX_LISTED: usize = 12;
 
 /// The reason why a program cannot take an entry. Lists of names are those that the program has in that place.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum EntryError {
-    #[error("the program has no {kind} {name:?}; {}", offer_own(kind, known))]
+    #[error("the program has no {kind} {name:?}; {}", list_users_names(kind, known))]
     NotInProgram { kind: &'static str, name: String, known: Vec<String> },
     #[error(
         "{kind} {name} belongs to dmux, which fills it from its own settings; add a {kind} of your own to the program"
@@ -23,7 +24,7 @@ pub enum EntryError {
         last = USER_MULTICAST_GROUPS.end()
     )]
     ReservedGroup(u32),
-    #[error("{owner} has no {kind} {name:?}; {}", offer(known))]
+    #[error("{owner} has no {kind} {name:?}; {}", list_names(known))]
     UnknownName { owner: String, kind: &'static str, name: String, known: Vec<String> },
     #[error("{kind} {name} is given twice; remove one")]
     Repeated { kind: &'static str, name: String },
@@ -35,7 +36,7 @@ pub enum EntryError {
     NeedsPriority(String),
     #[error("table {0} has no ternary, range or optional field, so its entries have no priority; omit it")]
     HasNoPriority(String),
-    #[error("the entry needs an action; {}", offer(known))]
+    #[error("the entry needs an action; {}", list_names(known))]
     NeedsAction { known: Vec<String> },
     #[error("the program does not allow action {action} {place} of table {table}; take another action")]
     ActionNotAllowed { table: String, action: String, place: &'static str },
@@ -63,18 +64,20 @@ pub enum EntryError {
     SameKey,
 }
 
-fn offer(known: &[String]) -> String {
+/// The end of a message: the names that the user could have meant.
+fn list_names(known: &[String]) -> String {
     match known.len() {
         0 => "it has none".to_owned(),
-        1..=MAX_OFFERED => format!("it has {}", known.join(", ")),
-        _ => format!("it has {} and others", known[..MAX_OFFERED].join(", ")),
+        1..=MAX_LISTED => format!("it has {}", known.join(", ")),
+        _ => format!("it has {} and others", known[..MAX_LISTED].join(", ")),
     }
 }
 
-fn offer_own(kind: &str, known: &[String]) -> String {
+/// The same for tables or meters, with the likely reasons why the user's own is missing.
+fn list_users_names(kind: &str, known: &[String]) -> String {
     let removed = format!("the compiler removes a {kind} that the program never uses");
     if known.is_empty() {
         return format!("it has no {kind}s but dmux's, so name your compiled program in `switch.pipeline`; {removed}");
     }
-    format!("besides dmux's, {}; {removed}", offer(known))
+    format!("besides dmux's, {}; {removed}", list_names(known))
 }

@@ -1,5 +1,8 @@
 //! Translates the entries of users' tables for one P4 program, and compares them with a switch. Pure.
 //!
+//! Users may add tables and meters to the switch's P4 program, and have dmux fill them. The cluster stores the entries
+//! by name, because the gateways' programs may differ.
+//!
 //! ```text
 //!   a command or a file ─▶ UserEntry ─▶ Program::check ─▶ the replicated state (model/user_entries.rs)
 //!                                                            │ in each controller, for its own program

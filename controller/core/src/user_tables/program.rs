@@ -1,14 +1,17 @@
-//! Checks an entry against a program's P4Info, and translates it to P4Runtime.
+//! Checks a user's entry against a program's P4Info, and translates it to P4Runtime.
 //!
 //! Users may fill the tables, meters and multicast groups that dmux does not use itself. An entry is stored under its
 //! *resource*, such as its table, and its *slot*: the key as a text that is the same for all its spellings. So two
 //! entries that the switch would take for the same one have the same slot.
+//!
+//! P4Runtime calls all that can be written an *entity*. `EntityBody` is the enum inside its message `Entity`: a table
+//! entry, a meter's cell, or a multicast group.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use dmux_p4rt::P4Info;
-use dmux_p4rt::p4::v1::entity::Entity as Kind;
+use dmux_p4rt::p4::v1::entity::Entity as EntityBody;
 use dmux_p4rt::p4::v1::packet_replication_engine_entry::Type as ReplicationType;
 use dmux_p4rt::p4::v1::replica::PortKind;
 use dmux_p4rt::p4::v1::{self, table_action};
@@ -48,7 +51,7 @@ pub struct CheckedKey {
     /// See [`EntryId::slot`](crate::model::user_entries::EntryId::slot).
     pub slot: String,
     /// The entity with its key alone.
-    entity: Kind,
+    entity: EntityBody,
 }
 
 /// An entry that a program can take.
@@ -58,7 +61,7 @@ pub struct CheckedEntry {
     pub entry: UserEntry,
     pub resource: Resource,
     pub slot: String,
-    pub(super) entity: Kind,
+    pub(super) entity: EntityBody,
 }
 
 /// A P4 program, as far as users may fill it.
@@ -111,7 +114,7 @@ impl<'a> Program<'a> {
         let mut entry = UserEntry { key, action: None, rates: None, replicas: Vec::new() };
 
         match (&entry.key, &mut entity) {
-            (EntryKey::Table { table, .. } | EntryKey::DefaultAction { table }, Kind::TableEntry(encoded)) => {
+            (EntryKey::Table { table, .. } | EntryKey::DefaultAction { table }, EntityBody::TableEntry(encoded)) => {
                 let table = self.table(table)?;
                 let (call, action) = self.action(table, written.action.as_ref(), encoded.is_default_action)?;
                 entry.action = Some(call);
@@ -121,7 +124,7 @@ impl<'a> Program<'a> {
                     encoded.meter_config = written.rates.map(meter_config).transpose()?;
                 }
             }
-            (_, Kind::MeterEntry(cell)) => {
+            (_, EntityBody::MeterEntry(cell)) => {
                 entry.rates = written.rates;
                 cell.config = Some(meter_config(written.rates.ok_or(EntryError::NeedsRates)?)?);
             }
@@ -240,7 +243,7 @@ fn table_key(table: &Table, matches: &NamedValues, priority: u32) -> Result<Chec
     }
 
     let key = EntryKey::Table { table: name(), matches, priority };
-    Ok(CheckedKey { key, resource: Resource::Table(name()), slot, entity: Kind::TableEntry(entry) })
+    Ok(CheckedKey { key, resource: Resource::Table(name()), slot, entity: EntityBody::TableEntry(entry) })
 }
 
 fn default_key(table: &Table) -> Result<CheckedKey, EntryError> {
@@ -268,7 +271,7 @@ fn cell_key(meter: &Meter, index: u32) -> Result<CheckedKey, EntryError> {
         key: EntryKey::MeterCell { meter: meter.name.clone(), index },
         resource: Resource::Meter(meter.name.clone()),
         slot: format!("{index:08x}"),
-        entity: Kind::MeterEntry(cell),
+        entity: EntityBody::MeterEntry(cell),
     })
 }
 
@@ -364,13 +367,13 @@ fn refuse_unused_parts(written: &UserEntry, used: &UserEntry) -> Result<(), Entr
 }
 
 /// The default entry of a table, without an action.
-pub(super) fn default_entry(table_id: u32) -> Kind {
-    Kind::TableEntry(v1::TableEntry { table_id, is_default_action: true, ..Default::default() })
+pub(super) fn default_entry(table_id: u32) -> EntityBody {
+    EntityBody::TableEntry(v1::TableEntry { table_id, is_default_action: true, ..Default::default() })
 }
 
 /// The entity of a multicast group with these replicas.
 #[expect(deprecated, reason = "switches of P4Runtime 1.3 and before support port numbers only")]
-pub(super) fn multicast_group(id: u32, replicas: &[Replica]) -> Kind {
+pub(super) fn multicast_group(id: u32, replicas: &[Replica]) -> EntityBody {
     let encode = |replica: &Replica| v1::Replica {
         port_kind: Some(PortKind::EgressPort(replica.port)),
         instance: replica.instance,
@@ -379,5 +382,5 @@ pub(super) fn multicast_group(id: u32, replicas: &[Replica]) -> Kind {
     let replicas = replicas.iter().map(encode).collect();
     let group = v1::MulticastGroupEntry { multicast_group_id: id, replicas, ..Default::default() };
     let r#type = Some(ReplicationType::MulticastGroupEntry(group));
-    Kind::PacketReplicationEngineEntry(v1::PacketReplicationEngineEntry { r#type })
+    EntityBody::PacketReplicationEngineEntry(v1::PacketReplicationEngineEntry { r#type })
 }

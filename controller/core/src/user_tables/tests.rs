@@ -2,7 +2,7 @@ use std::net::Ipv4Addr;
 use std::sync::LazyLock;
 
 use dmux_p4rt::P4Info;
-use dmux_p4rt::p4::v1::entity::Entity as Kind;
+use dmux_p4rt::p4::v1::entity::Entity as EntityBody;
 use dmux_p4rt::p4::v1::field_match::FieldMatchType;
 use dmux_p4rt::p4::v1::{Entity, update};
 use dmux_p4rt::p4info::MatchKind;
@@ -258,7 +258,7 @@ mod switch {
     }
 
     /// The updates from the entries `old` to those of the model. The switch's answers are changed by `alter`.
-    fn updates(old: &[UserEntry], model: &Model, alter: fn(&mut Kind)) -> Vec<Vec<PlannedUpdate>> {
+    fn updates(old: &[UserEntry], model: &Model, alter: fn(&mut EntityBody)) -> Vec<Vec<PlannedUpdate>> {
         let wanted = translated(&Wanted::default(), model, all_kinds());
         let mut contents = Contents::default();
         for target in wanted.targets() {
@@ -281,7 +281,7 @@ mod switch {
     fn an_answer_with_padded_values_in_another_order_needs_no_update() {
         let entries = [entry("by_address", "src_low=1 dst=::2", 0, "require src=::3 hop_limit=64")];
         let steps = updates(&entries, &with(&entries), |entity| {
-            let Kind::TableEntry(entry) = entity else { unreachable!() };
+            let EntityBody::TableEntry(entry) = entity else { unreachable!() };
             entry.r#match.reverse();
             for field in &mut entry.r#match {
                 let Some(FieldMatchType::Exact(exact)) = &mut field.field_match_type else { unreachable!() };

@@ -1,4 +1,5 @@
-//! Entries as text, for messages and for the audit log.
+//! The entries that users write for their own tables, meters and multicast groups, as text for messages and for the
+//! audit log. A *replica* is one copy of a multicast packet, written `PORT` or `PORT:INSTANCE`.
 
 use std::fmt;
 use std::str::FromStr;

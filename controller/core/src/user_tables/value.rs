@@ -1,4 +1,8 @@
 //! Values and patterns as users write them, checked against the width and the match kind of a field.
+//!
+//! `program` calls this for each field and parameter of a user's table entry. A *pattern* is what a field matches: `V`,
+//! `V/LENGTH`, `V&&&MASK` or `LOW..HIGH`. An entry's *slot* is the text under which the cluster stores it, which must
+//! be the same for all spellings of its key.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

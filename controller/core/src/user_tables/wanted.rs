@@ -1,14 +1,18 @@
 //! What one switch should have of the users' entries, and the updates that lead there.
 //!
-//! A *resource* is a table, its default action, a meter, or the multicast groups, by name. A *target* is the same
-//! object in one program, by id. The controller copies the changed resources ([`Untranslated`]), translates them
-//! ([`Wanted`]), reads their targets from the switch, and writes [`Wanted::updates`].
+//! Users may add tables and meters to the switch's P4 program, and have dmux fill them. A *resource* is a table, its
+//! default action, a meter, or the multicast groups, by name. A *target* is the same object in one program, by id. The
+//! controller copies the changed resources ([`Untranslated`]), translates them ([`Wanted`]), reads their targets from
+//! the switch, and writes [`Wanted::updates`].
+//!
+//! dmux *owns* a target only while users have entries in it, and leaves all others alone. When the last entry is
+//! removed, the resource stays a *leftover* until the switch is cleared. A *revision* is the log index of a change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dmux_p4rt::client::{delete, insert, modify};
-use dmux_p4rt::p4::v1::entity::Entity as Kind;
+use dmux_p4rt::p4::v1::entity::Entity as EntityBody;
 use dmux_p4rt::p4::v1::{self, CounterData};
 use dmux_wire::GatewayId;
 
@@ -36,10 +40,10 @@ pub struct PlannedUpdate {
 /// The entries of one resource at one gateway, translated for its program.
 #[derive(Debug, Default)]
 struct Translation {
-    /// That of the resource. 0 if it has no entries at any gateway.
+    /// The revision of the resource. 0 if it has no entries at any gateway.
     revision: u64,
     target: Option<Target>,
-    entities: BTreeMap<EncodedKey, (EntryId, Kind)>,
+    entities: BTreeMap<EncodedKey, (EntryId, EntityBody)>,
     unfit: BTreeMap<EntryId, EntryError>,
 }
 
@@ -105,13 +109,13 @@ impl Translation {
 }
 
 /// The update that takes an entry's rates away. BMv2 keeps them when the entry is modified without any, against §9.1.7.
-fn meter_reset(before: Option<&Kind>, after: &Kind) -> Option<v1::Update> {
-    let (Some(Kind::TableEntry(before)), Kind::TableEntry(after)) = (before, after) else { return None };
+fn meter_reset(before: Option<&EntityBody>, after: &EntityBody) -> Option<v1::Update> {
+    let (Some(EntityBody::TableEntry(before)), EntityBody::TableEntry(after)) = (before, after) else { return None };
     if before.meter_config.is_none() || after.meter_config.is_some() {
         return None;
     }
     let table_entry = Some(v1::TableEntry { action: None, ..after.clone() });
-    Some(modify(Kind::DirectMeterEntry(v1::DirectMeterEntry { table_entry, ..Default::default() })))
+    Some(modify(EntityBody::DirectMeterEntry(v1::DirectMeterEntry { table_entry, ..Default::default() })))
 }
 
 /// What has changed for one gateway, copied from the replicated state, so that the translation needs no lock.
@@ -240,8 +244,8 @@ impl Wanted {
 
     /// The updates that make the targets that were read match, in steps. A switch may reorder the updates of one step.
     ///
-    /// Removals come last, so that a replaced rule of an access list leaves no gap. Only a table without room for the old
-    /// and the new entries together is cleared first.
+    /// Removals come last, so that a replaced rule of an access list leaves no gap. Only a table without room for the
+    /// old and the new entries together is cleared first.
     pub fn updates(&self, contents: &Contents) -> Vec<Vec<PlannedUpdate>> {
         let mut steps = Vec::new();
         let mut last_steps = Vec::new();

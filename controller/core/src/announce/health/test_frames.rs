@@ -1,11 +1,15 @@
-//! Frames that the controller sends into the switch's pipeline, which returns them. They tell three switches apart that all
-//! keep their connection:
+//! Frames that the controller sends into the switch's pipeline, which returns them. A switch can fail and still keep
+//! its P4Runtime connection. The frames, and a P4Runtime call when one is overdue, tell three such cases apart:
 //!
 //! | switch | test frames | P4Runtime |
 //! | --- | --- | --- |
 //! | overloaded | late, or missing for a while | answers |
 //! | frozen | missing | silent |
 //! | with a stuck pipeline | missing for good | answers |
+//!
+//! Two timers judge the switch, each as alive, suspect or dead, and the worse verdict counts. `Health` lowers the
+//! preference of the gateway's routes for a suspect switch, and withdraws them for a dead one. Any frame that the
+//! switch *punts* (passes to the controller) counts as a sign of life.
 
 use std::time::Duration;
 
@@ -14,13 +18,14 @@ use dmux_mechanisms::{Attempts, Liveness, Patience, Verdict};
 /// Interval of test frames at a gateway that announces prefixes, and the time for which one is awaited.
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// Silence of the whole switch.
-const FROZEN: Patience = Patience { suspect_after: Duration::from_millis(300), dead_after: Duration::from_secs(3) };
+const FROZEN_AFTER: Patience =
+    Patience { suspect_after: Duration::from_millis(300), dead_after: Duration::from_secs(3) };
 /// Silence of its pipeline. The input queue of a flooded BMv2 holds seconds of packets.
-const STUCK: Patience = Patience { suspect_after: Duration::from_secs(3), dead_after: Duration::from_secs(10) };
+const STUCK_AFTER: Patience = Patience { suspect_after: Duration::from_secs(3), dead_after: Duration::from_secs(10) };
 /// A frame that takes this much longer than the quickest one has waited in a queue.
-const LATE: Duration = Duration::from_millis(100);
+const LATE_MARGIN: Duration = Duration::from_millis(100);
 /// Late frames in a row that show an overload. One may have waited for this process instead.
-const LATE_IN_OVERLOAD: u32 = 2;
+const LATE_FRAMES_FOR_OVERLOAD: u32 = 2;
 
 /// What has arrived since the last call of [`TestFrames::tick`].
 #[derive(Debug, Default)]
@@ -76,8 +81,8 @@ impl TestFrames {
             is_awaited: false,
             quickest: None,
             late_in_row: 0,
-            switch: Liveness::new(FROZEN),
-            pipeline: Liveness::new(STUCK),
+            switch: Liveness::new(FROZEN_AFTER),
+            pipeline: Liveness::new(STUCK_AFTER),
             verdict: Verdict::Alive,
             silent_for: Duration::ZERO,
             lost: 0,
@@ -118,7 +123,7 @@ impl TestFrames {
         let round_trip = self.in_flight.take(sequence.into()).map_or(Duration::MAX, |frame| now - frame.sent_at);
         let quickest = self.quickest.map_or(round_trip, |before| before.min(round_trip));
         self.quickest = Some(quickest);
-        self.late_in_row = if round_trip - quickest > LATE { self.late_in_row.saturating_add(1) } else { 0 };
+        self.late_in_row = if round_trip - quickest > LATE_MARGIN { self.late_in_row.saturating_add(1) } else { 0 };
     }
 
     fn frame_if_due(&mut self, now: Duration) -> Option<u32> {
@@ -175,9 +180,10 @@ impl TestFrames {
         self.silent_for >= INTERVAL
     }
 
-    /// Whether the last frames were late, or the pipeline has sent nothing at all for as long as makes a frozen switch suspect.
+    /// Whether the last frames were late, or the pipeline has sent nothing at all for as long as makes a frozen switch
+    /// suspect.
     pub fn is_overloaded(&self) -> bool {
-        self.late_in_row >= LATE_IN_OVERLOAD || self.silent_for >= FROZEN.suspect_after
+        self.late_in_row >= LATE_FRAMES_FOR_OVERLOAD || self.silent_for >= FROZEN_AFTER.suspect_after
     }
 
     /// The frames that were lost since the start.
