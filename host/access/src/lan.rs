@@ -1,5 +1,7 @@
 //! An [`EndpointCore`] on its access LAN: IO, the clock, and rate limits of the metalinks.
 
+mod checks;
+
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -235,65 +237,6 @@ impl Lan {
         if let Some(mtu) = self.port.state().and_then(|state| state.mtu) {
             self.core.set_interface_mtu(mtu);
         }
-    }
-
-    /// Records a metaframe of a connection.
-    fn on_metaframe(&mut self, n: usize) {
-        if self.checks != Checks::Periodic {
-            self.answers[n].received();
-            return;
-        }
-
-        // One frame must do for all connections, because a copy of each frame would undo the gain of the kernel's path.
-        self.answers.iter_mut().for_each(AnswerTimeout::received);
-        self.sample_metalinks(false);
-    }
-
-    /// Begins or ends to receive copies of the frames that the kernel moves.
-    fn sample_metalinks(&self, is_on: bool) {
-        if let Some(interface) = self.port.interface()
-            && let Err(error) = interface.sample_metalinks(is_on)
-        {
-            tracing::debug!(%error, "cannot change the packet filter");
-        }
-    }
-
-    /// Advances the checks, and keeps the metalinks that are of use although no controller renews them.
-    fn follow_checks(&mut self, now: Duration) {
-        for n in 0..self.answers.len() {
-            // A yielding lease is not renewed, so only a packet can answer its check.
-            let is_unanswered = self.core.awaits_renewal(n) || self.held(n).is_some_and(|held| held.yields);
-            self.should_probe |= self.answers[n].advance(now, is_unanswered);
-            if self.port.has_carrier() && !self.is_silent(n) {
-                self.core.keep(now, n);
-            }
-        }
-    }
-
-    /// Renews the metalinks for which `is_due` holds at the next tick, to learn whether the gateway answers.
-    fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
-        let now = self.started.elapsed();
-        let mut has_begun = false;
-        for (n, answers) in self.answers.iter_mut().enumerate() {
-            if is_due(answers) {
-                answers.checked(now);
-                self.core.check_one(now, n);
-                has_begun = true;
-            }
-            if self.checks == Checks::Periodic {
-                answers.may_have_sent(now);
-            }
-        }
-
-        if has_begun && self.checks == Checks::Periodic {
-            self.sample_metalinks(true);
-        }
-    }
-
-    /// Whether a connection should leave its metalink: the port has no carrier, or nothing answers.
-    pub fn is_silent(&self, n: usize) -> bool {
-        let could_leave = self.checks != Checks::WithoutTunnel && self.held(n).is_some();
-        could_leave && (!self.port.has_carrier() || self.answers[n].is_silent())
     }
 
     /// The reason why a connection has no working metalink, if there is one.

@@ -26,8 +26,9 @@ impl Tunnel {
     /// Encrypts packets, if the router supports it. Only for IPv6, because packets of other protocols may look like
     /// encrypted ones.
     #[must_use]
-    pub fn encrypted(self, encryption: ClientEncryption) -> Self {
-        Self { encryption: Some(Box::new(encryption.0)), ..self }
+    pub fn encrypted(mut self, encryption: ClientEncryption) -> Self {
+        self.encryption = Some(Box::new(encryption.0));
+        self
     }
 
     /// Encrypts packets, each after its shim, and sends them over the current path. On a metalink they precede all data.

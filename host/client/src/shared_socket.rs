@@ -15,8 +15,9 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::local_end::Local;
 use super::program::{Port, Program};
-use super::{Local, Programs, Tunnel, TunnelConfig};
+use super::{Programs, Tunnel, TunnelConfig};
 
 const MAX_PROGRAMS: usize = 256;
 /// Interval at which the tunnel of a further program checks whether that still runs.

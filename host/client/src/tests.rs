@@ -1,4 +1,7 @@
+use std::time::Duration;
+
 use dmux_lab_hosts::loopback::free_address;
+use dmux_wire::{ProviderId, Shim, ShimKind};
 use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
 use tokio::time::timeout;

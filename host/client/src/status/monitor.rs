@@ -1,0 +1,250 @@
+//! Collects the status of a client.
+
+mod diagnosis;
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use dmux_host_access::MetalinkProblem;
+use dmux_host_base::advertisement::{self, RouterNotice};
+use dmux_host_base::gateway_check::{Finding, GatewayCheck};
+use dmux_host_base::status::{PathStatistics, StatusRequests};
+use dmux_host_encryption::EncryptionStatus;
+use dmux_netdev::ipv6_state;
+use dmux_wire::{ProtocolId, ProviderId};
+use tokio::sync::oneshot;
+use tracing::field::display;
+
+use super::{ClientStatus, InboundStatus};
+
+/// Number of times that the address is looked up after an advertisement, because it may be configured late.
+const ADDRESS_LOOKUPS: u8 = 20;
+
+/// Collects the status of a client.
+#[derive(Debug)]
+pub(crate) struct ClientMonitor {
+    requests: StatusRequests<ClientStatus>,
+    service: SocketAddr,
+    protocol: ProtocolId,
+    provider: ProviderId,
+    device: Option<String>,
+    /// Whether routers of the protocol return probes and configure addresses, as those of IPv6.
+    is_probed: bool,
+    path: PathStatistics,
+    gateway: GatewayCheck,
+    /// Length of a silence that is logged as soon as its cause is found.
+    unreported: Option<Duration>,
+    /// Time of the first new port after the last answer. Until then, a NAT may drop the packets of one port only.
+    new_port: Option<Duration>,
+    inbound: InboundStatus,
+    /// Interface of the LAN behind this host.
+    lan: Option<String>,
+    /// The last router advertisement.
+    notice: RouterNotice,
+    encryption: Option<EncryptionStatus>,
+    /// Reason why client and router cannot agree on encryption, if no packets pass because of it.
+    encryption_problem: Option<String>,
+    metalink_problem: Option<MetalinkProblem>,
+    /// Whether the device has the path's MTU.
+    has_path_mtu: bool,
+    /// Remaining lookups of the address after an advertisement.
+    lookups: u8,
+    /// The address in the log.
+    logged: Option<Ipv6Addr>,
+}
+
+impl ClientMonitor {
+    /// `device`: name of the TUN device, if there is one. `is_probed`: whether the client sends probes for the path MTU.
+    pub(crate) fn new(
+        service: SocketAddrV4,
+        protocol: ProtocolId,
+        provider: ProviderId,
+        device: Option<String>,
+        is_probed: bool,
+    ) -> Self {
+        Self {
+            requests: StatusRequests::default(),
+            service: service.into(),
+            protocol,
+            provider,
+            device,
+            is_probed,
+            path: PathStatistics::default(),
+            gateway: GatewayCheck::new(service),
+            unreported: None,
+            new_port: Some(Duration::ZERO),
+            inbound: InboundStatus::default(),
+            lan: None,
+            notice: RouterNotice::default(),
+            encryption: None,
+            encryption_problem: None,
+            metalink_problem: None,
+            has_path_mtu: false,
+            lookups: 0,
+            logged: None,
+        }
+    }
+
+    /// Answers these requests.
+    pub(crate) fn answer_requests(&mut self, requests: StatusRequests<ClientStatus>) {
+        self.requests = requests;
+    }
+
+    /// Records that only answers and connections to these ports are accepted.
+    pub(crate) fn filters_inbound(&mut self, open: Vec<String>) {
+        self.inbound = InboundStatus { filtered: true, open };
+    }
+
+    pub(crate) fn device(&self) -> Option<&String> {
+        self.device.as_ref()
+    }
+
+    pub(crate) fn set_service(&mut self, service: SocketAddr) {
+        self.service = service;
+        self.gateway = GatewayCheck::new(service);
+    }
+
+    /// Records that this interface gets addresses, too.
+    pub(crate) fn serves_lan(&mut self, interface: &str) {
+        self.lan = Some(interface.to_owned());
+    }
+
+    /// The next request for the status. Cancel safe.
+    pub(crate) async fn request(&mut self) -> oneshot::Sender<ClientStatus> {
+        self.requests.next().await
+    }
+
+    /// Sets the state of the encryption, for the next answer.
+    pub(crate) fn encrypts(&mut self, encryption: Option<EncryptionStatus>) {
+        self.encryption = encryption;
+    }
+
+    /// Sets the reason why encryption, or its absence, lets no packets pass, for the next answer.
+    pub(crate) fn set_encryption_problem(&mut self, problem: Option<String>) {
+        self.encryption_problem = problem;
+    }
+
+    /// Sets the reason why there is no working metalink, for the next answer.
+    pub(crate) fn set_metalink_problem(&mut self, problem: Option<MetalinkProblem>) {
+        self.metalink_problem = problem;
+    }
+
+    /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
+    #[must_use]
+    pub(crate) fn answer(&mut self, now: Duration, metalink: bool, request: oneshot::Sender<ClientStatus>) -> bool {
+        let finding = self.path.is_unanswered().then(|| self.find(now, metalink)).flatten();
+        let status = self.status(now, metalink, finding);
+        let should_probe = status.is_measuring && !self.path.is_probing(now);
+        // The command that requested it may have ended.
+        let _ = request.send(status);
+        should_probe
+    }
+
+    /// Records probes that are sent together, by their lengths.
+    pub(crate) fn probed(&mut self, now: Duration, lengths: &[u16]) {
+        self.path.probed(now, lengths);
+    }
+
+    /// Records repetitions of the last probes.
+    pub(crate) fn repeated(&mut self, now: Duration, lengths: &[u16]) {
+        self.path.repeated(now, lengths);
+    }
+
+    /// Records that packets leave from another port.
+    pub(crate) fn port_changed(&mut self, now: Duration) {
+        self.new_port.get_or_insert(now);
+    }
+
+    /// Records a router solicitation, or a keepalive that the router answers.
+    pub(crate) fn solicited(&mut self, now: Duration) {
+        self.path.expect_answer(now);
+    }
+
+    /// The smoothed round-trip time of probes; zero before the first measurement.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.path.round_trip()
+    }
+
+    /// Records that a received packet is a probe.
+    pub(crate) fn returned(&mut self, now: Duration, length: usize) {
+        self.path.returned(now, u16::try_from(length).unwrap_or(u16::MAX));
+    }
+
+    /// Records that packets take another path from now on.
+    pub(crate) fn path_changed(&mut self) {
+        self.path.path_changed();
+    }
+
+    /// Records that the device has the path's MTU.
+    pub(crate) fn fits_path(&mut self) {
+        self.has_path_mtu = true;
+    }
+
+    /// Records a packet from the other end. Router advertisements may change the address.
+    pub(crate) fn received(&mut self, now: Duration, packet: &[u8]) {
+        self.path.answered(now);
+        self.gateway.end();
+        self.new_port = None;
+        self.unreported = None;
+        if self.is_probed
+            && let Some(notice) = advertisement::parse(packet)
+        {
+            (self.notice, self.lookups) = (notice, ADDRESS_LOOKUPS);
+        }
+    }
+
+    /// Logs the address, the router and the MTU once they are known, and after each change of the address.
+    pub(crate) fn log_address(&mut self) {
+        if self.lookups == 0 || !self.has_path_mtu {
+            return;
+        }
+        self.lookups -= 1;
+        let Some(name) = &self.device else { return };
+        let Some(address) = ipv6_state::address(name) else { return };
+        self.lookups = 0;
+        if self.logged.replace(address) != Some(address) {
+            let (router, mtu) = (self.notice.router.map(display), ipv6_state::mtu(name));
+            tracing::info!(%address, router, mtu, device = name, "IPv6 is configured");
+        }
+    }
+
+    /// `finding`: where unanswered packets end, as far as that is known.
+    fn status(&self, now: Duration, metalink: bool, finding: Option<Finding>) -> ClientStatus {
+        let path = self.path.report(now);
+        let name = self.device.as_deref();
+        let address = name.and_then(ipv6_state::address);
+        let is_measuring = self.is_probed && self.path.is_outdated(now) || path.silent && finding.is_none();
+        let problem = match name {
+            // With other protocols, only the keepalives of a program with events expect an answer.
+            _ if !self.is_probed && !path.silent => None,
+            _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
+            _ if path.silent => Some(self.silence_cause(metalink, &finding.unwrap_or(Finding::NoGateway))),
+            Some(name) => self.device_problem(name, address.is_some(), path.last_answer_ms.is_some()),
+            None => None,
+        };
+        ClientStatus {
+            device: self.device.clone(),
+            protocol: self.protocol.0,
+            provider: self.provider.0,
+            service: if let SocketAddr::V4(service) = self.service {
+                service
+            } else {
+                SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)
+            },
+            ipv6_service: Some(self.service).filter(SocketAddr::is_ipv6),
+            metalink,
+            metalink_problem: self.metalink_problem.as_ref().map(MetalinkProblem::to_string),
+            address,
+            router: self.notice.router,
+            mtu: name.and_then(ipv6_state::mtu),
+            encryption: self.encryption.clone(),
+            inbound: name.map(|_| self.inbound.clone()),
+            path,
+            problem,
+            is_measuring,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Finds the reason why a client does not work.
+
+use std::time::Duration;
+
+use dmux_host_base::gateway_check::Finding;
+use dmux_netdev::ipv6_state;
+use dmux_wire::ProviderId;
+
+use super::ClientMonitor;
+
+/// Time for the answer to the first packets from a new port.
+const NEW_PORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl ClientMonitor {
+    /// Logs a silence that has lasted so long, with its cause. Called at each solicitation of an unreachable router,
+    /// because it takes some seconds to find the cause.
+    pub(crate) fn log_silence(&mut self, now: Duration, metalink: bool, lasting: Option<Duration>) {
+        self.unreported = lasting.or(self.unreported);
+        if let Some(lasting) = self.unreported
+            && let Some(finding) = self.find(now, metalink)
+            && (finding != Finding::OldPort || self.encryption_problem.is_some())
+        {
+            self.unreported = None;
+            let cause = self.encryption_problem.clone().unwrap_or_else(|| self.silence_cause(metalink, &finding));
+            tracing::warn!(?lasting, "no answers, so IPv6 has no route here until a router answers: {cause}");
+        }
+    }
+
+    /// Where unanswered packets end; `None` until that is known.
+    pub(super) fn find(&mut self, now: Duration, metalink: bool) -> Option<Finding> {
+        // The check of the gateway would take the tunnel.
+        if metalink {
+            return Some(Finding::NoRouter);
+        }
+        let has_tried_new_port = self.new_port.is_some_and(|since| now >= since + NEW_PORT_TIMEOUT);
+        match self.gateway.poll(now)? {
+            Finding::NoRouter if !has_tried_new_port => Some(Finding::OldPort),
+            finding => Some(finding),
+        }
+    }
+
+    /// Cause and remedy of a silence. The metalink's problem comes first, because a host on an access LAN needs no tunnel.
+    pub(super) fn silence_cause(&self, metalink: bool, finding: &Finding) -> String {
+        match &self.metalink_problem {
+            Some(problem) if metalink || *finding == Finding::NoRoute => problem.to_string(),
+            _ => self.path_cause(finding),
+        }
+    }
+
+    /// Cause and remedy of a silence on the path in use.
+    fn path_cause(&self, finding: &Finding) -> String {
+        let Self { service, protocol, .. } = self;
+        if let Some(problem) = finding.path_problem(*service, "--service") {
+            return problem;
+        }
+        match finding {
+            Finding::OldPort => {
+                "a gateway answers, but no router so far; the client tries another UDP port next".into()
+            }
+            _ => {
+                let provider = match self.provider {
+                    ProviderId::ANY => String::new(),
+                    provider => format!(" and provider {provider}"),
+                };
+                // The keys may be those of a router that has restarted without encryption.
+                let needs_encryption = self.encryption.as_ref().is_some_and(|state| state.required);
+                let encryption = if needs_encryption { " with the encryption that this client requires" } else { "" };
+                format!(
+                    "a gateway answers, but no router of protocol {protocol}{provider}{encryption}; the network's operator \
+                     sees the routers in `dmux get routers`"
+                )
+            }
+        }
+    }
+
+    /// The fault in this host's configuration, if there is one.
+    pub(super) fn device_problem(&self, name: &str, has_address: bool, is_answered: bool) -> Option<String> {
+        if self.notice.has_duplicate {
+            Some(
+                "another machine has the same /etc/machine-id, as copied images do, and takes packets of this one; on one of \
+                 them, run `rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux \
+                 client`"
+                    .into(),
+            )
+        } else if ipv6_state::is_up(name) == Some(false) {
+            Some(format!("the device is down; `ip link set {name} up` restores its address and routes"))
+        } else if !has_address && ipv6_state::is_ipv6_disabled(name) {
+            Some(format!("IPv6 is disabled on the device; `sysctl -w net.ipv6.conf.{name}.disable_ipv6=0` enables it"))
+        } else if !has_address && is_answered {
+            Some("a router answers, and the device has no address yet".into())
+        } else {
+            self.lan.as_deref().and_then(lan_problem)
+        }
+    }
+}
+
+/// The reason why the interface of a LAN has no addresses, if there is one.
+fn lan_problem(interface: &str) -> Option<String> {
+    match ipv6_state::is_up(interface) {
+        None => Some(format!("--lan {interface}: there is no such interface; `ip link` lists all")),
+        Some(false) => Some(format!("the LAN's interface is down; run `ip link set {interface} up`")),
+        Some(true) => ipv6_state::is_ipv6_disabled(interface).then(|| {
+            format!("IPv6 is disabled on the LAN; `sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0` enables it")
+        }),
+    }
+}
