@@ -1,17 +1,22 @@
 //! Addresses and routes of the client's device, from router advertisements (RFC 4862), independent of the host's
 //! settings for its other interfaces.
 //!
+//! `ipv6.rs` passes each advertisement to [`Autoconfiguration`], which returns the [`Change`]s that `kernel_config.rs`
+//! then makes in the kernel. The device gets one address in each advertised /64, and these routes:
+//!
 //! | route | purpose |
 //! | --- | --- |
 //! | default | new connections, if the host has no other IPv6 connectivity |
 //! | default, from the client's own prefix | its connections, also when the network gets IPv6 |
 //! | configured prefixes | sites that are preferred here |
 //!
-//! All of them are withdrawn while the router is unreachable, so that programs use IPv4 at once.
+//! All of them are withdrawn while the router is unreachable, so that applications use IPv4 at once.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::time::Duration;
+
+use dmux_wire::ndp::Prefix;
 
 use super::router_advertisements::RouterAdvertisement;
 use super::stable_address::stable_address;
@@ -43,6 +48,7 @@ pub(super) enum Change {
         address: Ipv6Addr,
         valid_s: u32,
         preferred_s: u32,
+        /// Whether the address was not assigned before. Only the log depends on this.
         is_new: bool,
     },
     RemoveAddress(Ipv6Addr),
@@ -61,7 +67,7 @@ struct Assigned {
     preferred_until: Duration,
 }
 
-/// The device's configuration. Pure.
+/// The configuration that the device should have. It does no IO, and gets the time from its caller.
 #[derive(Debug)]
 pub(super) struct Autoconfiguration {
     /// Secret of the stable addresses.
@@ -79,6 +85,7 @@ pub(super) struct Autoconfiguration {
 }
 
 impl Autoconfiguration {
+    /// A device without addresses. `prefixes` are routed to it once it has one.
     pub(super) fn new(secret: Ipv6Addr, prefixes: Vec<(Ipv6Addr, u8)>) -> Self {
         Self {
             secret,
@@ -99,52 +106,64 @@ impl Autoconfiguration {
     /// Handles an advertisement. Existing addresses and routes are set again, because another program may have removed
     /// them.
     pub(super) fn advertised(&mut self, now: Duration, advertisement: &RouterAdvertisement) -> Vec<Change> {
-        let mut changes: Vec<_> = advertisement.mtu.map(Change::SetMtu).into_iter().collect();
-        self.mtu = advertisement.mtu.or(self.mtu);
+        let mut changes = Vec::new();
+        if let Some(mtu) = advertisement.mtu {
+            self.mtu = Some(mtu);
+            changes.push(Change::SetMtu(mtu));
+        }
+
+        // The kernel removes expired addresses by itself.
         self.assigned.retain(|assigned| assigned.valid_until > now);
         for prefix in &advertisement.prefixes {
-            let network = prefix.address;
-            if network.is_unicast_link_local() || network.is_multicast() || network.to_bits() >> 64 == 0 {
-                continue;
+            if may_hold_addresses(prefix.address) {
+                changes.extend(self.update_address(now, prefix));
             }
-            let address = stable_address(self.secret, network);
-            let at = self.assigned.iter().position(|assigned| assigned.address == address);
-            // A router withdraws an address by a lifetime of 0. Advertisements come through the tunnel only, so the
-            // two hours that RFC 4862 §5.5.3 adds against forged ones protect nothing.
-            if prefix.valid_s == 0 {
-                if let Some(at) = at {
-                    self.assigned.remove(at);
-                    changes.push(Change::RemoveAddress(address));
-                }
-                continue;
-            }
-            let valid_s = prefix.valid_s;
-            let preferred_s = prefix.preferred_s.min(valid_s);
-            let after = |seconds: u32| now + Duration::from_secs(seconds.into());
-            let assigned = Assigned { address, valid_until: after(valid_s), preferred_until: after(preferred_s) };
-            match at {
-                Some(at) => self.assigned[at] = assigned,
-                None if self.assigned.len() < MAX_ADDRESSES => self.assigned.push(assigned),
-                None => continue,
-            }
-            changes.push(Change::SetAddress { address, valid_s, preferred_s, is_new: at.is_none() });
         }
-        self.router_until = now + Duration::from_secs(advertisement.lifetime_s.into());
+
+        self.router_until = now + seconds(advertisement.lifetime_s.into());
         changes.extend(self.routes.iter().copied().map(Change::AddRoute));
         changes
     }
 
+    /// Assigns, renews or removes the device's address in an advertised prefix. Returns the change, if there is one.
+    fn update_address(&mut self, now: Duration, prefix: &Prefix) -> Option<Change> {
+        let address = stable_address(self.secret, prefix.address);
+        let position = self.assigned.iter().position(|assigned| assigned.address == address);
+
+        // A router withdraws an address by a lifetime of 0. Advertisements come through the tunnel only, so the
+        // two hours that RFC 4862 §5.5.3 adds against forged ones protect nothing.
+        if prefix.valid_s == 0 {
+            let position = position?;
+            self.assigned.remove(position);
+            return Some(Change::RemoveAddress(address));
+        }
+
+        let valid_s = prefix.valid_s;
+        let preferred_s = prefix.preferred_s.min(valid_s);
+        let assigned =
+            Assigned { address, valid_until: now + seconds(valid_s), preferred_until: now + seconds(preferred_s) };
+        match position {
+            Some(position) => self.assigned[position] = assigned,
+            None if self.assigned.len() < MAX_ADDRESSES => self.assigned.push(assigned),
+            None => return None,
+        }
+        Some(Change::SetAddress { address, valid_s, preferred_s, is_new: position.is_none() })
+    }
+
     /// All that the kernel should have: the addresses with their remaining lifetimes, the routes, and at last the MTU.
     pub(super) fn current(&self, now: Duration) -> Vec<Change> {
-        let left = |until: Duration| u32::try_from(until.saturating_sub(now).as_secs()).unwrap_or(u32::MAX);
-        let valid = self.assigned.iter().filter(|assigned| left(assigned.valid_until) > 0);
-        let addresses = valid.map(|assigned| Change::SetAddress {
-            address: assigned.address,
-            valid_s: left(assigned.valid_until),
-            preferred_s: left(assigned.preferred_until),
-            is_new: false,
-        });
-        addresses.chain(self.routes.iter().copied().map(Change::AddRoute)).chain(self.mtu.map(Change::SetMtu)).collect()
+        let mut changes = Vec::new();
+        for assigned in &self.assigned {
+            let valid_s = seconds_left(now, assigned.valid_until);
+            let preferred_s = seconds_left(now, assigned.preferred_until);
+            if valid_s > 0 {
+                changes.push(Change::SetAddress { address: assigned.address, valid_s, preferred_s, is_new: false });
+            }
+        }
+
+        changes.extend(self.routes.iter().copied().map(Change::AddRoute));
+        changes.extend(self.mtu.map(Change::SetMtu));
+        changes
     }
 
     /// Whether there is an address. Until then, only an advertisement shows that the router serves this client, because
@@ -153,35 +172,64 @@ impl Autoconfiguration {
         self.assigned.iter().any(|assigned| now < assigned.valid_until)
     }
 
-    /// The changes of routes that are due.
+    /// Returns the routes to remove and to add, given whether the router is reachable.
     pub(super) fn update_routes(&mut self, now: Duration, is_reachable: bool) -> Vec<Change> {
-        let wanted = if is_reachable && now < self.router_until { self.routes_at(now) } else { BTreeSet::new() };
-        let removed = self.routes.difference(&wanted).copied().map(Change::RemoveRoute);
-        let changes = removed.chain(wanted.difference(&self.routes).copied().map(Change::AddRoute)).collect();
+        let is_usable = is_reachable && now < self.router_until && self.has_address(now);
+        let wanted = if is_usable { self.wanted_routes(now) } else { BTreeSet::new() };
+
+        let mut changes = Vec::new();
+        changes.extend(self.routes.difference(&wanted).copied().map(Change::RemoveRoute));
+        changes.extend(wanted.difference(&self.routes).copied().map(Change::AddRoute));
         self.routes = wanted;
         changes
     }
 
-    fn routes_at(&self, now: Duration) -> BTreeSet<Route> {
-        let own = self.assigned.iter().filter(|assigned| assigned.valid_until > now).map(|assigned| assigned.address);
-        let sources: Vec<_> = own.map(|own| Ipv6Addr::from_bits(own.to_bits() >> 64 << 64)).collect();
-        if sources.is_empty() {
-            return BTreeSet::new();
+    /// The routes of a device that has an address and a working router.
+    fn wanted_routes(&self, now: Duration) -> BTreeSet<Route> {
+        let mut routes = BTreeSet::new();
+        for prefix in &self.prefixes {
+            routes.insert(Route { destination: *prefix, source: None, metric: PREFIX_METRIC });
         }
-        let prefixes =
-            self.prefixes.iter().map(|prefix| Route { destination: *prefix, source: None, metric: PREFIX_METRIC });
-        let default = |source| Route { destination: (Ipv6Addr::UNSPECIFIED, 0), source, metric: DEFAULT_METRIC };
-        // Linux looks up a second time with a source address when there is no route without one. So with a default
-        // route from the client's prefix, all destinations would be routed here.
-        let defaults = [None].into_iter().chain(sources.into_iter().map(Some)).map(default);
-        prefixes.chain(defaults.filter(|_| self.has_default_route)).collect()
+
+        // The default routes by source are left out, too. Linux looks up a second time with a source address when there
+        // is no route without one, so they would draw all destinations here.
+        if !self.has_default_route {
+            return routes;
+        }
+
+        let default = Route { destination: (Ipv6Addr::UNSPECIFIED, 0), source: None, metric: DEFAULT_METRIC };
+        routes.insert(default);
+        for assigned in &self.assigned {
+            if assigned.valid_until > now {
+                routes.insert(Route { source: Some(client_prefix_of(assigned.address)), ..default });
+            }
+        }
+        routes
     }
+}
+
+/// The /64 that contains an address.
+pub(super) fn client_prefix_of(address: Ipv6Addr) -> Ipv6Addr {
+    let mask = u128::MAX << (Ipv6Addr::BITS - u32::from(CLIENT_PREFIX));
+    Ipv6Addr::from_bits(address.to_bits() & mask)
+}
+
+/// Whether a client may have an address in this /64. Link-local and multicast prefixes and `::/64` have other uses.
+fn may_hold_addresses(prefix: Ipv6Addr) -> bool {
+    !prefix.is_unicast_link_local() && !prefix.is_multicast() && !client_prefix_of(prefix).is_unspecified()
+}
+
+fn seconds(lifetime_s: u32) -> Duration {
+    Duration::from_secs(lifetime_s.into())
+}
+
+/// The whole seconds from `now` until `end`.
+fn seconds_left(now: Duration, end: Duration) -> u32 {
+    u32::try_from(end.saturating_sub(now).as_secs()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use dmux_wire::ndp::Prefix;
-
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);

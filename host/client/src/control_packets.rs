@@ -1,42 +1,65 @@
-//! The client's own packets: router solicitations, and probes of the path MTU.
+//! The packets that the client sends on its own account, when the run loop finds them due: router solicitations and
+//! answers to the IPv6 router, and probes of the path MTU.
+//!
+//! A *probe* is a padded packet that the router echoes. The longest probe that returns gives the path MTU.
 
 use std::io;
+use std::time::Duration;
+
+use dmux_host_base::narrow;
 
 use super::Tunnel;
 
 impl Tunnel {
     /// Sends router solicitations and answers to the router that are due. Returns whether the router has become
     /// unreachable.
-    pub(super) async fn send_control_packets(&mut self, shim: &[u8]) -> io::Result<bool> {
+    pub(super) async fn send_control_packets(&mut self) -> io::Result<bool> {
         let Some(ipv6) = &mut self.ipv6 else { return Ok(false) };
         let was_reachable = ipv6.is_reachable();
         let now = self.started.elapsed();
         if ipv6.is_solicitation_due(now) {
             self.monitor.solicited(now);
         }
-        let packets = ipv6.control_packets(now, |error| self.programs.send(error));
-        let is_lost = was_reachable && !ipv6.is_reachable();
-        self.programs.flush();
+
+        // If the router is lost now, the applications' pending connections get ICMPv6 errors.
+        let packets = ipv6.control_packets(now, |icmp_error| self.local_end.send(icmp_error));
+        let has_lost_router = was_reachable && !ipv6.is_reachable();
+        self.local_end.flush();
+
         for packet in packets {
-            let packet = [shim, &packet].concat();
-            self.send(&packet, packet.len()).await?;
+            self.send_control(&packet).await?;
         }
-        Ok(is_lost)
+        Ok(has_lost_router)
     }
 
-    /// Sends the MTU probes that are due, and reports a smaller path MTU to the router.
-    pub(super) async fn send_mtu_probes(&mut self, shim: &[u8]) -> io::Result<()> {
-        self.fit_path();
+    /// Sends the MTU probes that are due, and reports a smaller path MTU to the IPv6 router.
+    pub(super) async fn send_mtu_probes(&mut self) -> io::Result<()> {
+        self.adopt_path_mtu();
+
         let now = self.started.elapsed();
-        let parts = self.path.as_mut().zip(self.ipv6.as_ref());
-        if let Some(report) = parts.and_then(|(path, ipv6)| path.report(now, ipv6.link_local())) {
-            let packet = [shim, &report].concat();
-            self.send(&packet, packet.len()).await?;
+        if let Some(path_mtu) = &mut self.path_mtu
+            && let Some(ipv6) = &self.ipv6
+            && let Some(report) = path_mtu.report(now, ipv6.link_local())
+        {
+            self.send_control(&report).await?;
         }
-        let Some(path) = &mut self.path else { return Ok(()) };
-        path.set_round_trip(self.monitor.round_trip());
-        let is_repetition = path.is_probing();
-        let lengths = path.lengths(now);
+
+        for length in self.take_due_probes(now) {
+            // IPv6 routers echo packets of zeros. In other protocols, those could be data, so their probes have a
+            // marker.
+            let probe = if self.ipv6.is_some() { vec![0; length.into()] } else { narrow::probe(length.into()) };
+            self.send_control(&probe).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the lengths of the probes that are due, and records them as sent.
+    fn take_due_probes(&mut self, now: Duration) -> Vec<u16> {
+        let Some(path_mtu) = &mut self.path_mtu else { return Vec::new() };
+        path_mtu.set_round_trip(self.monitor.round_trip());
+        let is_repetition = path_mtu.is_probing();
+        let lengths = path_mtu.lengths(now);
+
         if is_repetition {
             self.monitor.repeated(now, &lengths);
         } else {
@@ -45,18 +68,14 @@ impl Tunnel {
                 ipv6.probed(now);
             }
         }
-        for length in lengths {
-            let probe =
-                if self.ipv6.is_some() { vec![0; length.into()] } else { dmux_host_base::narrow::probe(length.into()) };
-            let packet = [shim, &probe].concat();
-            self.send(&packet, packet.len()).await?;
-        }
-        Ok(())
+        lengths
     }
 
-    pub(super) fn fit_path(&mut self) {
-        if let Some(longest) = self.path.as_ref().and_then(|path| path.passes(self.started.elapsed())) {
-            self.programs.reduce_mtu(longest.into());
+    /// Limits the applications' packets to the path MTU, once the probes have found it.
+    pub(super) fn adopt_path_mtu(&mut self) {
+        let Some(path_mtu) = &self.path_mtu else { return };
+        if let Some(mtu) = path_mtu.passes(self.started.elapsed()) {
+            self.local_end.reduce_mtu(mtu.into());
             self.monitor.fits_path();
         }
     }

@@ -1,55 +1,58 @@
-//! The choice between the IPv4 and IPv6 addresses of the service. A client begins with IPv4, which has more room, and
-//! changes the family when it has no route, or nothing comes back.
+//! The choice between the IPv4 and IPv6 addresses of the service, to which the tunnel sends.
+//!
+//! A client begins with IPv4, whose shorter header leaves more room. It changes the family when it has no route, or
+//! when nothing comes back (`paths.rs`). On a network with only IPv6, it reaches an IPv4 service through the network's
+//! NAT64.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use dmux_netdev::kernel::any_for;
+use dmux_host_base::nearest;
+use dmux_kernel::link::Uplink;
+use dmux_kernel::netlink::Netlink;
+use dmux_netdev::kernel::{Ipv6Uplink, any_for};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use super::Tunnel;
 use super::network_monitor::NetworkMonitor;
 
-/// A name with only this IPv4 address, so that its IPv6 address shows the prefix of a NAT64 (RFC 7050).
-const IPV4_ONLY: (&str, [u8; 4]) = ("ipv4only.arpa", [192, 0, 0, 170]);
-const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
-/// The bytes of an IPv6 address that hold an IPv4 address, for each length of the prefix (RFC 6052 §2.2).
-const PLACES: [[usize; 4]; 6] =
+/// A name that has no IPv6 address. If DNS returns one, it was made for a NAT64, and shows its prefix (RFC 7050).
+const IPV4_ONLY_NAME: &str = "ipv4only.arpa";
+/// The IPv4 address of [`IPV4_ONLY_NAME`].
+const IPV4_ONLY_ADDRESS: [u8; 4] = [192, 0, 0, 170];
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The offsets at which an IPv6 address embeds an IPv4 address, for NAT64 prefixes of 96, 64, 56, 48, 40 and 32 bits
+/// (RFC 6052 §2.2).
+const EMBEDDING_OFFSETS: [[usize; 4]; 6] =
     [[12, 13, 14, 15], [9, 10, 11, 12], [7, 9, 10, 11], [6, 7, 9, 10], [5, 6, 7, 9], [4, 5, 6, 7]];
 
-fn has_route(to: SocketAddr) -> bool {
-    UdpSocket::bind(any_for(to)).and_then(|socket| socket.connect(to)).is_ok()
+/// The IP version of the tunnel's own datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Family {
+    Ipv4,
+    Ipv6,
 }
 
-/// An address behind the NAT64 that gives `sample` to [`IPV4_ONLY`].
-fn synthesised(sample: Ipv6Addr, address: Ipv4Addr) -> Option<Ipv6Addr> {
-    let mut bytes = sample.octets();
-    let places = PLACES.iter().find(|places| places.map(|at| bytes[at]) == IPV4_ONLY.1)?;
-    places.iter().zip(address.octets()).for_each(|(at, byte)| bytes[*at] = byte);
-    Some(bytes.into())
-}
-
-async fn through_nat64(all: &[SocketAddr]) -> Vec<SocketAddr> {
-    let found = tokio::time::timeout(RESOLVE_WITHIN, tokio::net::lookup_host((IPV4_ONLY.0, 0))).await;
-    let samples: Vec<_> = found.into_iter().flatten().flatten().collect();
-    let translated = |service: &SocketAddr| {
-        samples.iter().find_map(|sample| match (sample.ip(), service.ip()) {
-            (IpAddr::V6(sample), IpAddr::V4(address)) => Some((synthesised(sample, address)?, service.port()).into()),
-            _ => None,
-        })
-    };
-    all.iter().filter_map(translated).collect()
+impl Family {
+    fn of(address: SocketAddr) -> Self {
+        if address.is_ipv4() { Self::Ipv4 } else { Self::Ipv6 }
+    }
 }
 
 impl Tunnel {
-    /// Uses these service addresses of either family in place of the configured one. Of several sites with one address, it
-    /// uses the nearest.
+    /// Uses these service addresses of either family in place of the configured one. Of several sites with one address,
+    /// it uses the nearest.
     pub async fn with_services(mut self, all: Vec<SocketAddr>) -> io::Result<Self> {
         self.services = all;
-        if !self.try_family(false).await? && !self.try_family(true).await? {
-            let is_ipv6 = self.services.iter().all(SocketAddr::is_ipv6);
-            self.send_to(self.services_of(is_ipv6)).await?;
+        if self.try_family(Family::Ipv4).await? || self.try_family(Family::Ipv6).await? {
+            return Ok(self);
         }
+
+        // The client starts without a route, too, because one may appear later.
+        let family = if self.services.iter().all(SocketAddr::is_ipv6) { Family::Ipv6 } else { Family::Ipv4 };
+        self.use_nearest_of(self.services_of(family)).await?;
         Ok(self)
     }
 
@@ -58,49 +61,103 @@ impl Tunnel {
         self.service
     }
 
-    fn services_of(&self, is_ipv6: bool) -> Vec<SocketAddr> {
-        self.services.iter().copied().filter(|service| service.is_ipv6() == is_ipv6).collect()
+    /// Changes to the family that is not in use, if it has a route. Returns whether that has succeeded.
+    pub(super) async fn try_other_family(&mut self) -> bool {
+        let other = if self.service.is_ipv4() { Family::Ipv6 } else { Family::Ipv4 };
+        self.try_family(other).await.unwrap_or(false)
     }
 
-    /// Changes to a family if it has a route.
-    pub(super) async fn try_family(&mut self, is_ipv6: bool) -> io::Result<bool> {
-        let mut all = self.services_of(is_ipv6);
-        let has_any_route = |all: &[SocketAddr]| all.iter().copied().any(has_route);
-        if is_ipv6 && all.is_empty() && !has_any_route(&self.services) && self.has_other_ipv6() {
-            all = through_nat64(&self.services).await;
+    /// Whether the tunnel's own datagrams cannot leave this host.
+    pub(super) fn has_lost_its_route(&self) -> bool {
+        !has_route(self.service) || self.is_routed_into_tunnel(self.service)
+    }
+
+    /// Changes to a family if it has a route. Returns whether it has one.
+    async fn try_family(&mut self, family: Family) -> io::Result<bool> {
+        let mut candidates = self.services_of(family);
+        let lacks_ipv6_service = family == Family::Ipv6 && candidates.is_empty();
+        if lacks_ipv6_service && !has_any_route(&self.services) && self.has_ipv6_uplink() {
+            candidates = through_nat64(&self.services).await;
         }
-        all.retain(|service| !self.is_inside(*service));
-        if !has_any_route(&all) {
+
+        candidates.retain(|service| !self.is_routed_into_tunnel(*service));
+        if !has_any_route(&candidates) {
             return Ok(false);
         }
-        self.send_to(all).await.map(|()| true)
+        self.use_nearest_of(candidates).await?;
+        Ok(true)
     }
 
-    fn has_other_ipv6(&self) -> bool {
-        dmux_netdev::kernel::Ipv6Uplink::find().is_some_and(|uplink| self.monitor.device() != Some(&uplink.interface))
+    fn services_of(&self, family: Family) -> Vec<SocketAddr> {
+        self.services.iter().copied().filter(|service| Family::of(*service) == family).collect()
+    }
+
+    /// Whether this host has IPv6 by another interface than the tunnel's device.
+    fn has_ipv6_uplink(&self) -> bool {
+        Ipv6Uplink::find().is_some_and(|uplink| self.monitor.device() != Some(&uplink.interface))
     }
 
     /// Whether the route to an IPv6 address leads into this tunnel itself.
-    fn is_inside(&self, service: SocketAddr) -> bool {
-        let uplink =
-            || dmux_kernel::link::Uplink::to(&dmux_kernel::netlink::Netlink::for_routing().ok()?, service.ip());
-        service.is_ipv6() && uplink().is_some_and(|uplink| self.monitor.device() == Some(&uplink.link.name))
+    fn is_routed_into_tunnel(&self, service: SocketAddr) -> bool {
+        if service.is_ipv4() {
+            return false;
+        }
+        let Ok(netlink) = Netlink::for_routing() else { return false };
+        let Some(uplink) = Uplink::to(&netlink, service.ip()) else { return false };
+        self.monitor.device() == Some(&uplink.link.name)
     }
 
-    /// Whether the tunnel's own datagrams cannot leave.
-    pub(super) fn has_lost_its_route(&self) -> bool {
-        !has_route(self.service) || self.is_inside(self.service)
-    }
+    /// Sends to the nearest of these addresses from now on, from a new socket of their family.
+    async fn use_nearest_of(&mut self, services: Vec<SocketAddr>) -> io::Result<()> {
+        *self.nearest = nearest::follow(services).await?;
+        let service = *self.nearest.borrow();
 
-    async fn send_to(&mut self, all: Vec<SocketAddr>) -> io::Result<()> {
-        *self.nearest = dmux_host_base::nearest::follow(all).await?;
-        let first = *self.nearest.borrow();
-        self.transport.rebind(first).await?;
-        self.network = NetworkMonitor::open(first.ip()).ok();
-        self.service = first;
-        self.monitor.set_service(first);
+        self.transport.rebind(service).await?;
+        self.network = NetworkMonitor::open(service.ip()).ok();
+        self.service = service;
+        self.monitor.set_service(service);
         Ok(())
     }
+}
+
+/// Whether the kernel has a route to an address. Connecting a UDP socket looks it up, and sends nothing.
+fn has_route(to: SocketAddr) -> bool {
+    UdpSocket::bind(any_for(to)).and_then(|socket| socket.connect(to)).is_ok()
+}
+
+fn has_any_route(addresses: &[SocketAddr]) -> bool {
+    addresses.iter().copied().any(has_route)
+}
+
+/// The IPv6 addresses by which the network's NAT64 reaches these IPv4 services; none if there is no NAT64.
+async fn through_nat64(services: &[SocketAddr]) -> Vec<SocketAddr> {
+    let Ok(Ok(resolved)) = timeout(DNS_TIMEOUT, lookup_host((IPV4_ONLY_NAME, 0))).await else { return Vec::new() };
+    let mut samples = Vec::new();
+    for address in resolved {
+        if let IpAddr::V6(sample) = address.ip() {
+            samples.push(sample);
+        }
+    }
+
+    let mut translated = Vec::new();
+    for service in services {
+        if let IpAddr::V4(ipv4) = service.ip()
+            && let Some(ipv6) = samples.iter().find_map(|sample| synthesised(*sample, ipv4))
+        {
+            translated.push(SocketAddr::from((ipv6, service.port())));
+        }
+    }
+    translated
+}
+
+/// Puts `address` in the place of [`IPV4_ONLY_ADDRESS`] in `sample`; `None` if the sample does not embed that.
+fn synthesised(sample: Ipv6Addr, address: Ipv4Addr) -> Option<Ipv6Addr> {
+    let mut bytes = sample.octets();
+    let offsets = EMBEDDING_OFFSETS.into_iter().find(|offsets| offsets.map(|at| bytes[at]) == IPV4_ONLY_ADDRESS)?;
+    for (at, byte) in offsets.into_iter().zip(address.octets()) {
+        bytes[at] = byte;
+    }
+    Some(bytes.into())
 }
 
 #[cfg(test)]

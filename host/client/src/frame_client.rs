@@ -1,4 +1,8 @@
 //! A client on a frame link: sends packets of an IPvN protocol to the service address and receives the answers.
+//!
+//! It serves labs and `dmux ping`. A *frame link* carries Ethernet frames in UDP datagrams to a port of a software
+//! switch, so this client needs no interface and no privilege. It builds each frame itself, and can play many hosts at
+//! once.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -14,8 +18,9 @@ use dmux_wire::{MacAddr, ProtocolId, ProviderId, Shim, ShimKind};
 pub struct ClientConfig {
     /// Link to the gateway's switch.
     pub link: LinkSpec,
-    /// Ethernet address.
+    /// The client's MAC address.
     pub mac: MacAddr,
+    /// The MAC address to which the client sends all frames.
     pub gateway_mac: MacAddr,
     /// First IPv4 address.
     pub address: Ipv4Addr,

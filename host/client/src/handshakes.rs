@@ -1,7 +1,9 @@
 //! TCP handshakes that wait for a router that does not answer.
 //!
-//! Without a route, new connections fail at once, and programs use IPv4. Those that have started before would wait for
-//! up to two minutes, because the kernel only retransmits. An ICMPv6 error ends them, too.
+//! Without a route, new connections fail at once, and applications use IPv4. Those that have started before would wait
+//! for up to two minutes, because the kernel only retransmits. An ICMPv6 error ends them, too.
+//!
+//! So `ipv6.rs` keeps each SYN here until something comes back, and answers it with an error when the router is lost.
 
 use dmux_wire::Ipv6;
 use dmux_wire::internal::icmpv6_error::Icmpv6Error;
@@ -17,7 +19,7 @@ pub(super) struct PendingHandshakes {
 }
 
 impl PendingHandshakes {
-    /// Handles a packet of the host's programs.
+    /// Handles a packet of the host's applications.
     pub(super) fn sent(&mut self, packet: &[u8]) {
         if self.packets.len() < MAX_HANDSHAKES && opens_ipv6_connection(packet) {
             self.packets.push(packet.to_vec());

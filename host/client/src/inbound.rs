@@ -1,9 +1,8 @@
 //! `--inbound no`: the kernel accepts only answers and connections to open ports, as home routers do (RFC 6092).
 //!
-//! The rules use connection tracking. So they also cover a LAN behind this host, and connections survive a restart of the
-//! client.
+//! The rules use connection tracking. So they also cover a LAN behind this host, and connections survive a restart of
+//! the client. [`InboundFilter`] installs them in nftables, and [`OpenPorts`] is one value of `--open`.
 
-use std::ffi::c_int;
 use std::fmt;
 use std::io;
 use std::net::Ipv6Addr;
@@ -11,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use dmux_nftables::{Expression, Hook, Match, OwnedRule, Rule};
+use dmux_wire::ipv4::{TCP, UDP};
 
 /// Bits of `ct state`: `NF_CT_STATE_BIT` of linux/netfilter/nf_conntrack_common.h.
 const STATE_ESTABLISHED: u32 = 2;
@@ -20,6 +20,10 @@ const STATE_NEW: u32 = 8;
 const DESTINATION_PORT: Expression<'_> = Expression::TransportHeader { offset: 2, length: 2 };
 /// The lower half of `daddr` of `struct ipv6hdr`.
 const DESTINATION_IDENTIFIER: Expression<'_> = Expression::NetworkHeader { offset: 32, length: 8 };
+
+/// The errors for the two parts of [`OpenPorts`].
+const PORTS_HELP: &str = "write ports and their protocol, as 22/tcp or 60000-61000/udp";
+const HOST_HELP: &str = "write the host as the second half of its address, because the prefix may change: 443/tcp@::5";
 
 /// Maximum number of [`OpenPorts`], because all rules are one netlink datagram.
 #[doc(hidden)]
@@ -42,10 +46,22 @@ enum Protocol {
 }
 
 impl Protocol {
-    fn name_and_number(self) -> (&'static str, c_int) {
+    fn from_name(name: &str) -> Option<Self> {
+        [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.name() == name)
+    }
+
+    fn name(self) -> &'static str {
         match self {
-            Self::Tcp => ("tcp", libc::IPPROTO_TCP),
-            Self::Udp => ("udp", libc::IPPROTO_UDP),
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+
+    /// The IP protocol number.
+    fn number(self) -> u8 {
+        match self {
+            Self::Tcp => TCP,
+            Self::Udp => UDP,
         }
     }
 }
@@ -56,17 +72,21 @@ impl OpenPorts {
         self.host.is_some()
     }
 
-    /// `ct state new meta l4proto PROTOCOL th dport PORTS`, the destination, and `accept`.
+    /// The rule that opens the ports: `ct state new meta l4proto PROTOCOL th dport PORTS`, the destination, and
+    /// `accept`.
     fn rule(&self, device: &str) -> Rule {
-        let protocol = [self.protocol.name_and_number().1 as u8];
+        let protocol = [self.protocol.number()];
         let first = self.ports.start().to_be_bytes();
         let last = self.ports.end().to_be_bytes();
+
+        // A host of the LAN is matched by its interface identifier, and this host by the kernel's type of the address.
         let identifier = self.host.map(u64::to_be_bytes);
         let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
         let (destination, expected) = match &identifier {
             Some(identifier) => (DESTINATION_IDENTIFIER, &identifier[..]),
             None => (Expression::DestinationType, &local[..]),
         };
+
         let matches = [
             Expression::Meta(libc::NFT_META_L4PROTO),
             Expression::Compare(libc::NFT_CMP_EQ, &protocol),
@@ -84,26 +104,36 @@ impl FromStr for OpenPorts {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || "write ports and their protocol, as 22/tcp or 60000-61000/udp".to_owned();
-        let (ports, host) = text.split_once('@').map_or((text, None), |(ports, host)| (ports, Some(host)));
-        let (ports, protocol) = ports.split_once('/').ok_or_else(bad)?;
-        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-        let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(bad);
-        let ports = port(first)?..=port(last)?;
-        let mut protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
-        let protocol = protocols.find(|known| known.name_and_number().0 == protocol).ok_or_else(bad)?;
-        if ports.is_empty() {
-            return Err(bad());
-        }
-        Ok(Self { ports, protocol, host: host.map(parse_identifier).transpose()? })
+        let (ports, host) = match text.split_once('@') {
+            Some((ports, host)) => (ports, Some(host)),
+            None => (text, None),
+        };
+        let (ports, protocol) = parse_ports(ports).ok_or(PORTS_HELP)?;
+        let host = match host {
+            Some(host) => Some(parse_identifier(host).ok_or(HOST_HELP)?),
+            None => None,
+        };
+        Ok(Self { ports, protocol, host })
     }
 }
 
-fn parse_identifier(text: &str) -> Result<u64, String> {
-    let identifier = text.parse::<Ipv6Addr>().ok().and_then(|address| u64::try_from(address.to_bits()).ok());
-    identifier.filter(|identifier| *identifier > 0).ok_or_else(|| {
-        "write the host as the second half of its address, because the prefix may change: 443/tcp@::5".to_owned()
-    })
+/// Parses `22/tcp` or `60000-61000/udp`.
+fn parse_ports(text: &str) -> Option<(RangeInclusive<u16>, Protocol)> {
+    let (range, protocol) = text.split_once('/')?;
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
+    if first == 0 || first > last {
+        return None;
+    }
+    Some((first..=last, Protocol::from_name(protocol)?))
+}
+
+/// Parses an interface identifier, which is written as an IPv6 address whose upper half is zero.
+fn parse_identifier(text: &str) -> Option<u64> {
+    let address: Ipv6Addr = text.parse().ok()?;
+    let identifier = u64::try_from(address.to_bits()).ok()?;
+    if identifier == 0 { None } else { Some(identifier) }
 }
 
 impl fmt::Display for OpenPorts {
@@ -112,12 +142,15 @@ impl fmt::Display for OpenPorts {
         if self.ports.start() != self.ports.end() {
             write!(f, "-{}", self.ports.end())?;
         }
-        write!(f, "/{}", self.protocol.name_and_number().0)?;
-        self.host.map_or(Ok(()), |host| write!(f, "@{}", Ipv6Addr::from_bits(host.into())))
+        write!(f, "/{}", self.protocol.name())?;
+        if let Some(host) = self.host {
+            write!(f, "@{}", Ipv6Addr::from_bits(host.into()))?;
+        }
+        Ok(())
     }
 }
 
-/// The rules, as long as this exists.
+/// The installed rules. The kernel removes them when this is dropped.
 #[derive(Debug)]
 pub(super) struct InboundFilter {
     _rules: OwnedRule,

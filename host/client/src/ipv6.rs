@@ -2,6 +2,14 @@
 //!
 //! The client does this in place of the kernel, because it then works whatever the host's IPv6 settings and firewall
 //! are, and because the client sees whether answers come back.
+//!
+//! The tunnel shows its packets to an [`Ipv6Client`], which joins these parts:
+//!
+//! ```text
+//!  received packet ─┬─▶ advertisement ──▶ Autoconfiguration ── addresses, routes ──▶ KernelConfig
+//!                   │                            ▲ routes only while reachable
+//!                   └─▶ any packet ─────▶ Reachability ──▶ solicitations; errors for PendingHandshakes
+//! ```
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,7 +23,7 @@ use super::autoconf::Autoconfiguration;
 use super::handshakes::PendingHandshakes;
 use super::kernel_config::{self, KernelConfig};
 use super::reachability::Reachability;
-use super::router_advertisements::{self, RouterMessage, solicitation};
+use super::router_advertisements::{self, RouterAdvertisement, RouterMessage, solicitation};
 use super::routes::IpPrefix;
 use super::stable_address::{device_secret, stable_address};
 
@@ -34,8 +42,8 @@ pub(super) struct Ipv6Client {
     reachability: Reachability,
     handshakes: PendingHandshakes,
     kernel: KernelConfig,
-    /// Answers to the router.
-    answers: Vec<Vec<u8>>,
+    /// Packets for the router that are due at once: answers to its identification requests, and offers of ECN.
+    outgoing: Vec<Vec<u8>>,
     /// Whether another machine uses this one's identity. Reported once.
     has_duplicate: bool,
     /// Whether the last advertisement on this path said that the router passes congestion marks on.
@@ -55,7 +63,7 @@ impl Ipv6Client {
     ) -> io::Result<Self> {
         let secret = device_secret(&config.name, identity);
         kernel_config::prepare(&config.name, secret)?;
-        // Advertisements are the client's, not the kernel's.
+        // The kernel must ignore advertisements, because the client handles them.
         device.up(Settings {
             sysctls: vec![Sysctl::NO_ADVERTISEMENTS, Sysctl::IPV6_ON],
             address,
@@ -64,7 +72,8 @@ impl Ipv6Client {
 
         let index =
             index_of(&config.name).and_then(|index| u32::try_from(index).ok()).ok_or(io::ErrorKind::NotFound)?;
-        // Both are the same address, unless the kernel refuses the secret.
+        // The kernel's link-local address is the one that follows from the secret, unless the kernel has refused the
+        // secret.
         let link_local = kernel_config::link_local_address(&config.name);
         Ok(Self {
             link_local: link_local.unwrap_or_else(|| stable_address(secret, LINK_LOCAL)),
@@ -72,7 +81,7 @@ impl Ipv6Client {
             reachability: Reachability::new(Duration::ZERO),
             handshakes: PendingHandshakes::default(),
             kernel: KernelConfig::open(&config.name, index, config.mtu)?,
-            answers: Vec::new(),
+            outgoing: Vec::new(),
             has_duplicate: false,
             router_takes_ecn: false,
             next_ecn_offer: Duration::ZERO,
@@ -106,7 +115,7 @@ impl Ipv6Client {
 
     /// Time of the next call of [`control_packets`](Self::control_packets).
     pub(super) fn due(&self) -> Duration {
-        if self.answers.is_empty() { self.reachability.due() } else { Duration::ZERO }
+        if self.outgoing.is_empty() { self.reachability.due() } else { Duration::ZERO }
     }
 
     /// Whether [`control_packets`](Self::control_packets) has a solicitation now.
@@ -114,7 +123,7 @@ impl Ipv6Client {
         now >= self.reachability.due()
     }
 
-    /// Handles a packet of the host's programs.
+    /// Handles a packet of the host's applications.
     pub(super) fn sent(&mut self, now: Duration, packet: &[u8]) {
         self.reachability.sent(now);
         self.handshakes.sent(packet);
@@ -133,46 +142,57 @@ impl Ipv6Client {
     /// Handles a packet from the network. Returns whether it is for the kernel.
     pub(super) fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
         let message = router_advertisements::parse(packet, self.link_local);
-        let advertises = matches!(message, Some(RouterMessage::Advertisement(_)));
-        let is_served = advertises || self.configuration.has_address(now);
-        let returns = is_served && self.reachability.received(now, message.is_some());
+        let is_from_router = message.is_some();
+        let is_advertisement = matches!(message, Some(RouterMessage::Advertisement(_)));
+
+        // Before the device has an address, only an advertisement shows that a router serves this client.
+        let is_served = is_advertisement || self.configuration.has_address(now);
+        let mut has_become_reachable = false;
+        if is_served {
+            has_become_reachable = self.reachability.received(now, is_from_router);
+        }
         self.handshakes.clear();
-        let is_for_kernel = message.is_none();
-        if returns {
+        if has_become_reachable {
             tracing::info!("a router answers");
         }
+
         match message {
-            Some(RouterMessage::Advertisement(advertisement)) => {
-                if advertisement.has_duplicate && !std::mem::replace(&mut self.has_duplicate, true) {
-                    tracing::warn!(
-                        "another machine takes the address from this one, and both lose packets: probably they have \
-                         the same /etc/machine-id, as copied images do; on one, run `rm -f /etc/machine-id \
-                         /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux client`"
-                    );
-                }
-                self.follow_ecn(now, advertisement.takes_ecn);
-                self.kernel.apply(&self.configuration.advertised(now, &advertisement));
-            }
-            Some(RouterMessage::Identification(answer)) => self.answers.push(answer),
+            Some(RouterMessage::Advertisement(advertisement)) => self.on_advertisement(now, &advertisement),
+            Some(RouterMessage::Identification(answer)) => self.outgoing.push(answer),
             None => {}
         }
-        if returns || advertises {
+        if has_become_reachable || is_advertisement {
             self.kernel.apply(&self.configuration.update_routes(now, true));
         }
-        is_for_kernel
+        !is_from_router
     }
 
-    /// Follows an advertisement. One without ECN may come from a router that has never had this client's solicitation, because
-    /// it has restarted, or has found the client by a keepalive. So the client sends one.
+    fn on_advertisement(&mut self, now: Duration, advertisement: &RouterAdvertisement) {
+        if advertisement.has_duplicate && !self.has_duplicate {
+            self.has_duplicate = true;
+            tracing::warn!(
+                "another machine takes the address from this one, and both lose packets: probably they have \
+                 the same /etc/machine-id, as copied images do; on one, run `rm -f /etc/machine-id \
+                 /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux client`"
+            );
+        }
+
+        self.follow_ecn(now, advertisement.takes_ecn);
+        self.kernel.apply(&self.configuration.advertised(now, advertisement));
+    }
+
+    /// Follows what an advertisement says about ECN. The client offers ECN in its solicitations, and a router may never
+    /// have had one, because it has restarted, or has found the client by a keepalive. So the client repeats the offer.
     fn follow_ecn(&mut self, now: Duration, router_takes_ecn: bool) {
         self.router_takes_ecn = router_takes_ecn;
         if !router_takes_ecn && now >= self.next_ecn_offer {
             self.next_ecn_offer = now + ECN_OFFER_INTERVAL;
-            self.answers.push(solicitation(self.link_local));
+            self.outgoing.push(solicitation(self.link_local));
         }
     }
 
-    /// Restores addresses and routes that are missing in the kernel. `removes_routes`: whether it has reported that.
+    /// Restores addresses and routes that are missing in the kernel. `removes_routes` is true if the kernel has
+    /// reported the removal of a route.
     pub(super) fn restore(&self, now: Duration, removes_routes: bool) {
         self.kernel.restore(&self.configuration.current(now), removes_routes);
     }
@@ -185,18 +205,22 @@ impl Ipv6Client {
     }
 
     /// Packets to the router that are due. If the router has become unreachable, withdraws the routes to the device and
-    /// passes errors for the programs to `fail`.
-    pub(super) fn control_packets(&mut self, now: Duration, mut fail: impl FnMut(&[u8])) -> Vec<Vec<u8>> {
-        let mut packets = std::mem::take(&mut self.answers);
+    /// passes ICMPv6 errors for the applications' pending connections to `send_to_kernel`.
+    pub(super) fn control_packets(&mut self, now: Duration, mut send_to_kernel: impl FnMut(&[u8])) -> Vec<Vec<u8>> {
+        let mut packets = std::mem::take(&mut self.outgoing);
         let was_reachable = self.reachability.is_reachable();
         if self.reachability.solicits(now) {
             packets.push(solicitation(self.link_local));
         }
+
         let is_reachable = self.reachability.is_reachable();
         if was_reachable && !is_reachable {
-            self.handshakes.fail().iter().for_each(|error| fail(error));
+            for icmp_error in self.handshakes.fail() {
+                send_to_kernel(&icmp_error);
+            }
         }
-        // Also ends the routes of a router whose lifetime has passed.
+
+        // This also ends the routes of a router whose lifetime has passed.
         self.kernel.apply(&self.configuration.update_routes(now, is_reachable));
         packets
     }

@@ -1,4 +1,7 @@
-//! Applies addresses, routes and settings to the client's device (rtnetlink(7)).
+//! Applies addresses, routes and settings to the client's device (rtnetlink(7) and /proc/sys).
+//!
+//! `autoconf.rs` decides on each [`Change`], and `ipv6.rs` passes it to [`KernelConfig`]. The free functions prepare
+//! the device before it is up.
 
 use std::fs;
 use std::io;
@@ -34,7 +37,9 @@ pub(super) fn prepare(device: &str, secret: Ipv6Addr) -> io::Result<()> {
             tracing::debug!(%error, name, "cannot change the kernel's IPv6 settings of the device");
         }
     }
-    if fs::read_to_string(setting(device, "disable_ipv6")).is_ok_and(|disabled| disabled.trim() == "1") {
+
+    let is_disabled = fs::read_to_string(setting(device, "disable_ipv6")).is_ok_and(|value| value.trim() == "1");
+    if is_disabled {
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "IPv6 is disabled for new interfaces, and /proc/sys cannot be written to enable it for this one: run \
@@ -44,6 +49,7 @@ pub(super) fn prepare(device: &str, secret: Ipv6Addr) -> io::Result<()> {
     Ok(())
 }
 
+/// The path of an IPv6 sysctl of a device.
 fn setting(device: &str, name: &str) -> String {
     format!("/proc/sys/net/ipv6/conf/{device}/{name}")
 }
@@ -55,12 +61,17 @@ pub(super) fn link_local_address(device: &str) -> Option<Ipv6Addr> {
 
 /// Parses /proc/net/if_inet6: address, interface index, prefix length, scope, flags, interface.
 fn parse_addresses(addresses: &str, device: &str) -> Option<Ipv6Addr> {
-    addresses.lines().find_map(|line| {
+    for line in addresses.lines() {
         let columns: Vec<_> = line.split_whitespace().collect();
-        let [address, _, _, _, _, interface] = columns[..] else { return None };
-        let address = Ipv6Addr::from_bits(u128::from_str_radix(address, 16).ok()?);
-        (interface == device && address.is_unicast_link_local()).then_some(address)
-    })
+        let [address, _index, _length, _scope, _flags, interface] = columns[..] else { continue };
+        let Ok(bits) = u128::from_str_radix(address, 16) else { continue };
+
+        let address = Ipv6Addr::from_bits(bits);
+        if interface == device && address.is_unicast_link_local() {
+            return Some(address);
+        }
+    }
+    None
 }
 
 /// The device in the kernel.
@@ -69,7 +80,9 @@ pub(super) struct KernelConfig {
     socket: Netlink,
     device: String,
     index: u32,
+    /// The configured MTU of the device, which no advertisement may exceed.
     mtu: u32,
+    /// The LAN behind this host, whose interface gets addresses, too.
     lan: Option<Lan>,
 }
 
@@ -91,6 +104,7 @@ impl KernelConfig {
         if !Link::get(&self.socket, self.index).is_some_and(|link| link.is_up) {
             return;
         }
+
         let mut is_restored = false;
         for change in current {
             if let Some(lan) = &self.lan {
@@ -104,16 +118,18 @@ impl KernelConfig {
                 Change::SetMtu(_) => is_restored,
                 Change::RemoveAddress(_) | Change::RemoveRoute(_) => false,
             };
-            if may_be_missing && self.change(change).is_ok() {
+            if may_be_missing && self.perform(change).is_ok() {
                 is_restored = true;
             }
         }
+
         if is_restored {
             tracing::info!(device = self.device, "addresses or routes were removed from the device, and are restored");
         }
     }
 
-    fn change(&self, change: &Change) -> io::Result<()> {
+    /// Makes one change on the device.
+    fn perform(&self, change: &Change) -> io::Result<()> {
         let Self { socket, index, .. } = self;
         match *change {
             Change::SetAddress { address, valid_s, preferred_s, .. } => {
@@ -135,36 +151,45 @@ impl KernelConfig {
             if let Some(lan) = &self.lan {
                 lan.apply(&self.socket, change);
             }
-            let result = self.change(change);
-            let device = &self.device;
-            match (change, result) {
-                (Change::SetAddress { address, is_new: true, .. }, Ok(())) => {
-                    tracing::debug!(%address, device, "the router has assigned an IPv6 address");
-                }
-                (Change::RemoveAddress(address), Ok(())) => {
-                    tracing::info!(%address, device, "the router has withdrawn an IPv6 address");
-                }
-                (_, Ok(())) => {}
-                (change, Err(error)) if is_done(change, &error) => {}
-                // The device is down. It is restored when it is up again.
-                (_, Err(error)) if error.raw_os_error() == Some(libc::ENETDOWN) => {}
-                (Change::SetMtu(mtu), Err(error)) => {
-                    tracing::debug!(%error, mtu, device, "cannot set the IPv6 MTU of the device");
-                }
-                (Change::AddRoute(Route { source: Some(_), .. }), Err(error))
-                    if error.raw_os_error() == Some(libc::EINVAL) =>
-                {
-                    tracing::warn!(
-                        device,
-                        "this kernel has no routes by source address (CONFIG_IPV6_SUBTREES): connections end when \
-                         the network gets IPv6 of its own"
-                    );
-                }
-                (change, Err(error)) => {
-                    tracing::warn!(%error, ?change, device, "the kernel refuses a change of the IPv6 configuration");
-                }
+            match self.perform(change) {
+                Ok(()) => log_success(&self.device, change),
+                Err(error) => log_refusal(&self.device, change, &error),
             }
         }
+    }
+}
+
+/// Logs a new or a withdrawn address.
+fn log_success(device: &str, change: &Change) {
+    match change {
+        Change::SetAddress { address, is_new: true, .. } => {
+            tracing::debug!(%address, device, "the router has assigned an IPv6 address");
+        }
+        Change::RemoveAddress(address) => {
+            tracing::info!(%address, device, "the router has withdrawn an IPv6 address");
+        }
+        _ => {}
+    }
+}
+
+/// Logs the kernel's refusal of a change, unless it is harmless.
+fn log_refusal(device: &str, change: &Change, error: &io::Error) {
+    // A device that is down is restored when it is up again.
+    let is_down = error.raw_os_error() == Some(libc::ENETDOWN);
+    if is_down || is_done(change, error) {
+        return;
+    }
+
+    match change {
+        Change::SetMtu(mtu) => tracing::debug!(%error, mtu, device, "cannot set the IPv6 MTU of the device"),
+        Change::AddRoute(Route { source: Some(_), .. }) if error.raw_os_error() == Some(libc::EINVAL) => {
+            tracing::warn!(
+                device,
+                "this kernel has no routes by source address (CONFIG_IPV6_SUBTREES): connections end when \
+                 the network gets IPv6 of its own"
+            );
+        }
+        _ => tracing::warn!(%error, ?change, device, "the kernel refuses a change of the IPv6 configuration"),
     }
 }
 

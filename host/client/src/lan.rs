@@ -1,10 +1,12 @@
 //! `--lan`: an address from the client's /64 on a LAN behind this host.
 //!
-//! It has the lifetimes of the device's address, which programs such as dnsmasq copy into their router advertisements.
+//! It has the lifetimes of the device's address, which daemons such as dnsmasq copy into their router advertisements.
 //! So the LAN's hosts get addresses, and lose them when the router withdraws the prefix.
 //!
 //! The device's own address is in the LAN's prefix, too, so the LAN's hosts look for it there. The kernel answers their
 //! neighbour solicitations only for addresses of that interface, which therefore gets a copy.
+//!
+//! `kernel_config.rs` passes each change of the tunnel's device to [`Lan`], too.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -14,7 +16,7 @@ use dmux_kernel::link::{Link, index_of};
 use dmux_kernel::netlink::{IfExists, Netlink};
 use dmux_kernel::prefix::Prefix;
 
-use super::autoconf::{CLIENT_PREFIX, Change};
+use super::autoconf::{CLIENT_PREFIX, Change, client_prefix_of};
 
 /// The interface of the LAN.
 #[derive(Debug)]
@@ -23,6 +25,7 @@ pub(super) struct Lan {
 }
 
 impl Lan {
+    /// The interface is looked up by its name at each change, so it may appear later.
     pub(super) fn new(interface: &str) -> Self {
         Self { interface: interface.to_owned() }
     }
@@ -31,8 +34,8 @@ impl Lan {
         index_of(&self.interface).map(i32::cast_unsigned)
     }
 
-    /// Applies a change of the device's addresses again if the LAN lacks them, or may lack the route that the kernel adds
-    /// with them.
+    /// Applies a change of the device's addresses again if the LAN lacks them, or may lack the route that the kernel
+    /// adds with them.
     pub(super) fn restore(&self, socket: &Netlink, change: &Change, removes_routes: bool) {
         let Change::SetAddress { address, .. } = *change else { return };
         let Some(index) = self.index() else { return };
@@ -93,7 +96,7 @@ struct LanAddresses {
 
 impl LanAddresses {
     fn new(device: Ipv6Addr, lifetimes: Option<Lifetimes>, index: u32) -> Self {
-        let first_address = Ipv6Addr::from_bits(device.to_bits() >> 64 << 64 | 1);
+        let first_address = Ipv6Addr::from_bits(client_prefix_of(device).to_bits() + 1);
         let first = Assignment {
             lifetimes,
             // The LAN's hosts have longer interface identifiers.

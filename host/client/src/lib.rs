@@ -1,20 +1,35 @@
-//! A client for the programs of this machine: packets that the kernel routes to a TUN device are tunnelled to the
-//! service address, and packets that a gateway delivers come out of the device.
+//! The client, `dmux client`. It tunnels the packets of this machine's applications to the *service address* of a dmux
+//! network. There the nearest gateway passes them to a *protocol router*, the daemon that serves their protocol.
 //!
 //! ```text
-//!  programs ── kernel ── TUN device ──▶ shim, UDP ──▶ service address ──▶ router
-//!                             ▲                                             │
-//!                             └──────── from the service address only ◀─────┘
+//!  applications ── kernel ── TUN device ──▶ shim, UDP ──▶ service address ──▶ router
+//!                                 ▲                                             │
+//!                                 └──────── from the service address only ◀─────┘
 //! ```
 //!
-//! With IPv6, the client configures the device from router advertisements. Programs with a protocol that the kernel does
-//! not support use a socket in place of the device.
+//! The *shim* is the header that names a packet's protocol and provider. With IPv6, the client configures the device
+//! from router advertisements. Applications with a protocol that the kernel does not support use a socket in place of
+//! the device.
 //!
-//! On an access LAN that offers the metanet, packets use a metalink while there is one. The client receives on both
-//! paths all the time, so a change loses no packets in flight.
+//! On an access LAN, packets use a *metalink* while there is one: a link with a reserved rate to the LAN's gateway. The
+//! client receives on both paths all the time, so a change loses no packets in flight.
+//!
+//! | subject | modules |
+//! | --- | --- |
+//! | the state of a [`Tunnel`], and its task | `tunnel`, `run_loop` |
+//! | the way of a packet | `send`, `receive`, `datagrams`, `encryption`, `control_packets` |
+//! | the applications' side | `local_end`, `program`, `shared_socket`, `routes`, `inbound` |
+//! | the choice of a path | `paths`, `metalink`, `families`, `port_changes`, `network_monitor` |
+//! | IPv6: the router | `ipv6`, `router_advertisements`, `reachability`, `handshakes` |
+//! | IPv6: addresses and routes | `autoconf`, `stable_address`, `kernel_config`, `lan` |
+//! | `dmux client status` | [`status`] |
+//! | a simple client for labs | [`frame_client`] |
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
 
 mod autoconf;
 mod control_packets;
+mod datagrams;
 mod encryption;
 mod families;
 pub mod frame_client;
@@ -34,6 +49,7 @@ mod receive;
 mod router_advertisements;
 mod routes;
 mod run_loop;
+mod send;
 mod shared_socket;
 mod stable_address;
 pub mod status;

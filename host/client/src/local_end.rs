@@ -1,7 +1,8 @@
-//! The local end of a client's tunnel: a TUN device, or a UDP socket for a program.
+//! The local end of a client's tunnel, at which this machine's applications send and receive: a TUN device, or a socket
+//! for one application. The run loop reads and writes both kinds through [`LocalEnd`].
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
 use dmux_wire::ProtocolId;
@@ -27,14 +28,16 @@ pub enum Programs {
     Socket(SocketAddr),
 }
 
+/// The opened device or socket.
 #[derive(Debug)]
-pub(super) enum Local {
+pub(super) enum LocalEnd {
     Device(Device),
     Socket(Program),
 }
 
-impl Local {
-    /// With IPv6, also returns the configuration of the device. Must be called within a tokio runtime.
+impl LocalEnd {
+    /// Creates the device or binds the socket. A device for IPv6 comes with the [`Ipv6Client`] that configures it,
+    /// whose addresses follow from `identity` or else from the machine id. Must be called within a tokio runtime.
     pub(super) async fn open(
         programs: &Programs,
         protocol: ProtocolId,
@@ -42,8 +45,10 @@ impl Local {
     ) -> io::Result<(Self, Option<Ipv6Client>)> {
         let (config, address, routes) = match programs {
             Programs::Kernel { device, address, routes } => (device, address, routes),
-            Programs::Socket(at) => {
-                return Ok((Self::Socket(Program::new(Port::Socket(SharedSocket::bind(*at).await?.into()))), None));
+            Programs::Socket(address) => {
+                let socket = SharedSocket::bind(*address).await?;
+                let program = Program::new(Port::Socket(Box::new(socket)));
+                return Ok((Self::Socket(program), None));
             }
         };
         if protocol == IPV6 {
@@ -58,9 +63,13 @@ impl Local {
             return Ok((Self::Device(device), Some(ipv6)));
         }
 
-        // With IPv6 the kernel would send router solicitations, which are packets of another protocol.
-        let ipv6 = address.map(|(own, _)| if own.is_ipv4() { Sysctl::IPV6_OFF } else { Sysctl::IPV6_ON });
-        device.up(Settings { sysctls: ipv6.into_iter().collect(), address, routes })?;
+        // On a device with an IPv4 address, the kernel's router solicitations would be packets of another protocol.
+        let sysctls = match address {
+            Some((IpAddr::V4(_), _)) => vec![Sysctl::IPV6_OFF],
+            Some((IpAddr::V6(_), _)) => vec![Sysctl::IPV6_ON],
+            None => Vec::new(),
+        };
+        device.up(Settings { sysctls, address, routes })?;
         Ok((Self::Device(device), None))
     }
 
@@ -75,7 +84,7 @@ impl Local {
         }
     }
 
-    /// Passes a packet to the programs, at [`flush`](Self::flush) at the latest.
+    /// Passes a packet to the applications, at [`flush`](Self::flush) at the latest.
     pub(super) fn send(&mut self, packet: &[u8]) {
         match self {
             Self::Device(device) => device.send(packet),
@@ -83,17 +92,19 @@ impl Local {
         }
     }
 
+    /// The application on the socket; `None` for a device.
     pub(super) fn program(&mut self) -> Option<&mut Program> {
         if let Self::Socket(program) = self { Some(program) } else { None }
     }
 
+    /// Writes the packets that the device has held back to merge them.
     pub(super) fn flush(&mut self) {
         if let Self::Device(device) = self {
             device.flush();
         }
     }
 
-    /// Reduces the device's MTU for a while.
+    /// Adapts to a path that carries packets of at most `longest` bytes. A device reduces its MTU for a while.
     pub(super) fn reduce_mtu(&mut self, longest: usize) {
         match self {
             Self::Device(device) => device.reduce_mtu(longest),

@@ -1,4 +1,8 @@
 //! The metalink that carries a client's packets while its access LAN offers one.
+//!
+//! A *metalink* is a link with a reserved rate between this host and the LAN's gateway, held by a lease. [`Lan`] finds
+//! the gateway, renews leases and queues packets, for any number of metalinks. [`Metalink`] narrows it to the one that
+//! a tunnel uses, for `paths.rs` and `send.rs`. Each `tell` below receives the LAN's events.
 
 use std::io;
 use std::time::Duration;
@@ -25,11 +29,12 @@ impl Metalink {
         Self { lan: Lan::new(core, port, Checks::WhenUnanswered) }
     }
 
-    /// See [`Lan::renewed_by`].
+    /// Uses renewed credentials from this channel.
     pub(super) fn renewed_by(&mut self, credentials: watch::Receiver<Credentials>) {
         self.lan.renewed_by(credentials);
     }
 
+    /// Starts to look for the gateway.
     pub(super) async fn start(&mut self, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
         self.lan.start(tell).await
     }
@@ -46,16 +51,20 @@ impl Metalink {
 
     /// Waits until [`proceed`](Self::proceed) has something to do. May be cancelled without loss.
     pub(super) async fn wait(&mut self) -> io::Result<WakeReason> {
-        let left_at = self.lan.held(CONNECTION).map(|held| held.until.saturating_sub(MARGIN));
+        // The wait also ends when the lease enters its margin, so that the run loop changes to the tunnel in time.
+        let usable_until = self.lan.held(CONNECTION).map(|held| held.until.saturating_sub(MARGIN));
         let now = self.lan.elapsed();
-        let wait = left_at.filter(|at| *at > now).map_or(Duration::MAX, |at| at.saturating_sub(now));
-        timeout(wait, self.lan.wait()).await.unwrap_or(Ok(WakeReason::Due))
+        let limit = match usable_until {
+            Some(until) if until > now => until.saturating_sub(now),
+            _ => Duration::MAX,
+        };
+        timeout(limit, self.lan.wait()).await.unwrap_or(Ok(WakeReason::Due))
     }
 
-    /// The received packet.
+    /// The packet that has ended the wait, if it has arrived over the metalink.
     pub(super) fn delivered(&self, woken: &WakeReason) -> Option<&[u8]> {
-        let (_, packet) = self.lan.delivered(woken).filter(|(n, _)| *n == CONNECTION)?;
-        Some(packet)
+        let (connection, packet) = self.lan.delivered(woken)?;
+        if connection == CONNECTION { Some(packet) } else { None }
     }
 
     /// Handles what [`wait`](Self::wait) returned. Call it after each wait.
@@ -72,7 +81,8 @@ impl Metalink {
         self.lan.set_checks(if has_tunnel { Checks::WhenUnanswered } else { Checks::WithoutTunnel });
     }
 
-    /// See [`Lan::take_probe`].
+    /// Whether the client should send a packet that its router answers, to test the metalink. True once for each
+    /// occasion.
     pub(super) fn take_probe(&mut self) -> bool {
         self.lan.take_probe()
     }
@@ -96,12 +106,12 @@ impl Metalink {
         }
     }
 
-    /// See [`Lan::send_queued`].
+    /// Sends the queued packets that the rate allows now. `finish` encrypts data, or drops it by returning `None`.
     pub(super) async fn send_queued(&mut self, finish: impl FnMut(Vec<u8>) -> Option<Vec<u8>>) -> io::Result<()> {
         self.lan.send_queued(finish).await
     }
 
-    /// Packets of the programs that were queued when the metalink ended. They are not encrypted yet.
+    /// Packets of the applications that were queued when the metalink ended. They are not encrypted yet.
     pub(super) fn take_undelivered(&mut self) -> Vec<Vec<u8>> {
         self.lan.take_undelivered().into_iter().map(|(_, packet)| packet).collect()
     }

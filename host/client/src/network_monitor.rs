@@ -1,5 +1,7 @@
-//! Changes of this host's links, addresses and routes: it has moved to another network, a cable is back, a VPN has started,
-//! or another program has removed what the client configured.
+//! Changes of this host's links, addresses and routes: it has moved to another network, a link is back, a VPN has
+//! started, or another process has removed what the client configured.
+//!
+//! The run loop waits for them. The *uplink* is the way by which the kernel sends to the service address.
 
 use std::io;
 use std::net::IpAddr;
@@ -10,12 +12,13 @@ use dmux_kernel::netlink::Netlink;
 use dmux_netdev::rtnetlink::Notifications;
 use tokio::time::{Instant, sleep_until};
 
+/// The kinds of netlink notifications that matter.
 const GROUPS: libc::c_int = libc::RTMGRP_LINK
     | libc::RTMGRP_IPV4_IFADDR
     | libc::RTMGRP_IPV4_ROUTE
     | libc::RTMGRP_IPV6_IFADDR
     | libc::RTMGRP_IPV6_ROUTE;
-/// Minimum interval of changes. It bounds the work beside a routing daemon, or a program that removes each repair.
+/// Minimum interval of changes. It bounds the work beside a routing daemon, or a process that removes each repair.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Any change of the kernel's configuration.
@@ -33,14 +36,14 @@ pub(super) struct NetworkMonitor {
     notifications: Notifications,
     queries: Netlink,
     service: IpAddr,
-    /// `None` without a route.
+    /// The uplink at the last change; `None` without a route.
     uplink: Option<Uplink>,
     /// Earliest time of the next change.
     pause: Option<Instant>,
 }
 
 impl NetworkMonitor {
-    /// Must be called within a tokio runtime.
+    /// Watches the uplink to this service address. Must be called within a tokio runtime.
     pub(super) fn open(service: IpAddr) -> io::Result<Self> {
         let notifications = Notifications::subscribe(GROUPS)?;
         let queries = Netlink::for_routing()?;
@@ -56,6 +59,7 @@ impl NetworkMonitor {
         }
         let batch = self.notifications.next().await;
         self.pause = Some(Instant::now() + MIN_INTERVAL);
+
         let uplink = Uplink::to(&self.queries, self.service);
         let has_new_uplink = uplink != self.uplink && uplink.as_ref().is_some_and(|uplink| uplink.link.has_carrier);
         self.uplink = uplink;

@@ -2,6 +2,8 @@
 //!
 //! A NAT or firewall decides about a flow at its first packet. If it decides wrongly, for example while its rules are
 //! reloaded, the client's solicitations keep that entry alive for ever. Another port is another flow.
+//!
+//! `paths.rs` asks [`PortChanges`] while the router is unreachable. Each datagram from the service resets it.
 
 use std::time::Duration;
 
@@ -13,19 +15,27 @@ const INTERVAL: Backoff = Backoff { min: Duration::from_secs(3), max: Duration::
 /// The schedule of changes since the last datagram from the service address. Pure.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PortChanges {
-    /// Start and length of the current interval.
-    interval: Option<(Duration, Duration)>,
+    /// The wait for the next change; `None` before the first call of [`Self::is_due`].
+    wait: Option<Wait>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    since: Duration,
+    length: Duration,
 }
 
 impl PortChanges {
-    /// Whether to change the port now. Called at each solicitation of an unreachable router.
+    /// Whether to change the port now. If so, the next wait begins, which is longer. Called at each solicitation of an
+    /// unreachable router.
     pub(super) fn is_due(&mut self, now: Duration) -> bool {
-        let (since, interval) = *self.interval.get_or_insert((now, INTERVAL.min));
-        let is_due = now >= since + interval;
-        if is_due {
-            self.interval = Some((now, INTERVAL.after(interval)));
+        let wait = self.wait.get_or_insert(Wait { since: now, length: INTERVAL.min });
+        if now < wait.since + wait.length {
+            return false;
         }
-        is_due
+
+        *wait = Wait { since: now, length: INTERVAL.after(wait.length) };
+        true
     }
 }
 

@@ -1,4 +1,14 @@
-//! The program of `dmux client --socket`, with its events.
+//! The application of `dmux client --socket`, which exchanges packets of its own protocol with the client, one in each
+//! datagram. [`Program`] is the client's state for it, and `program/tunnel.rs` connects that to the run loop.
+//!
+//! The router answers on the path of the last packet, so it must hear from the client after each change of the path:
+//!
+//! - For a plain application, the client repeats the application's last packet.
+//! - For an application *with events*, the client sends keepalives, which the router answers with a *ticket* that names
+//!   the path. From the tickets, the client derives events for the application, such as "no router answers".
+//!
+//! With events, the client also handles a path with a low MTU, which it calls the path's *width*: it splits each longer
+//! packet into two *halves*, and the router joins them ([`dmux_host_base::narrow`]).
 
 mod tunnel;
 
@@ -12,104 +22,128 @@ use dmux_overlay::pipe::Pipe;
 
 use super::shared_socket::SharedSocket;
 
-/// Time after a change of the path in which a program without events may send a packet itself.
+/// Time after a change of the path in which an application without events may send a packet itself.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
 /// The means by which the router learns the host's new path.
 #[derive(Debug)]
 enum Recovery {
-    /// The program's last packet is repeated at this time, because the program does not learn of the change.
-    Repetition(Option<Duration>),
-    /// The program gets events.
+    /// The application's last packet is repeated, because the application does not learn of the change.
+    Repetition { due: Option<Duration> },
+    /// The client sends keepalives, and the application gets events.
     Events(TicketHolder),
 }
 
+/// The connection to the application.
 #[derive(Debug)]
 pub(super) enum Port {
+    /// The client's UDP socket.
     Socket(Box<SharedSocket>),
+    /// A channel within this process.
     Pipe(Pipe),
 }
 
+/// The client's state for one application.
 #[derive(Debug)]
 pub(super) struct Program {
-    pub port: Port,
-    /// The last packet of a program without events.
-    last: Vec<u8>,
+    pub(super) port: Port,
+    /// The last packet of an application without events.
+    last_packet: Vec<u8>,
     recovery: Recovery,
+    /// The path's MTU. Below the full width, each packet gets a header, and long ones are split.
     width: Width,
+    /// Splits packets for the router, and joins those from the router.
     halves: Halves<()>,
     /// Packets and halves for the router.
     outgoing: VecDeque<Vec<u8>>,
 }
 
 impl Program {
-    pub fn new(port: Port) -> Self {
+    /// An application without events, on a path of full width.
+    pub(super) fn new(port: Port) -> Self {
         Self {
             port,
-            last: Vec::new(),
-            recovery: Recovery::Repetition(None),
+            last_packet: Vec::new(),
+            recovery: Recovery::Repetition { due: None },
             width: Width::FULL,
             halves: Halves::new(0),
             outgoing: VecDeque::new(),
         }
     }
 
-    pub fn tickets(&self) -> Option<&TicketHolder> {
+    /// The state of the keepalives; `None` for an application without events.
+    pub(super) fn tickets(&self) -> Option<&TicketHolder> {
         if let Recovery::Events(tickets) = &self.recovery { Some(tickets) } else { None }
     }
 
-    /// Waits for packets, which have one length except for the last. There are none if a further program has come. Cancel safe.
-    pub async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
+    /// Whether the application gets events.
+    pub(super) fn has_events(&self) -> bool {
+        self.tickets().is_some()
+    }
+
+    /// Waits for packets, and passes a batch to `each`: all have one length, except that the last may be shorter.
+    /// Returns without packets if a further application has appeared on the socket. Cancel safe.
+    pub(super) async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
         while self.outgoing.is_empty() {
             let datagram = match &mut self.port {
                 Port::Socket(socket) => socket.receive().await,
                 Port::Pipe(pipe) => Some(pipe.receive().await),
             };
             let Some(datagram) = datagram else { return };
-            self.take(datagram);
+            self.enqueue(datagram);
+
+            // What already waits in a pipe can join the batch.
             while let Port::Pipe(pipe) = &mut self.port
                 && let Some(datagram) = pipe.try_receive()
             {
-                self.take(datagram);
+                self.enqueue(datagram);
             }
         }
 
-        let length = self.outgoing[0].len();
-        while let Some(packet) = self.outgoing.pop_front_if(|packet| packet.len() <= length) {
+        let first_length = self.outgoing[0].len();
+        while let Some(packet) = self.outgoing.pop_front_if(|packet| packet.len() <= first_length) {
             each(&packet);
-            if packet.len() < length {
+            if packet.len() < first_length {
                 break;
             }
         }
     }
 
-    fn take(&mut self, packet: Vec<u8>) {
+    /// Queues a packet of the application for the router.
+    fn enqueue(&mut self, packet: Vec<u8>) {
+        // An application that has just started gets the present state as its first event.
         if let Port::Socket(socket) = &mut self.port
-            && std::mem::take(&mut socket.is_new)
+            && socket.take_new_program()
         {
-            self.last.clear();
+            self.last_packet.clear();
             self.report(self.tickets().and_then(TicketHolder::state));
         }
+
         match &mut self.recovery {
-            Recovery::Repetition(due) if !packet.is_empty() => {
+            // This packet shows the router the path, so no repetition is needed.
+            Recovery::Repetition { due } if !packet.is_empty() => {
                 *due = None;
-                self.last.clone_from(&packet);
+                self.last_packet.clone_from(&packet);
             }
+            // The empty datagram only tells the client where the application is.
             Recovery::Events(_) if packet.is_empty() => return,
             _ => {}
         }
-        if self.width == Width::FULL {
+
+        if self.has_full_width() {
             self.outgoing.push_back(packet);
         } else {
             self.outgoing.extend(self.halves.wrap(self.width, &packet));
         }
     }
 
-    /// Passes a packet to the program. It gets none before it has sent a datagram.
-    pub fn send(&self, packet: &[u8]) {
-        self.send_datagram(if self.tickets().is_some() { host::packet_datagram(packet) } else { packet.to_vec() });
+    /// Passes a packet to the application. It gets none before it has sent a datagram.
+    pub(super) fn send(&self, packet: &[u8]) {
+        let datagram = if self.has_events() { host::packet_datagram(packet) } else { packet.to_vec() };
+        self.send_datagram(datagram);
     }
 
+    /// Passes an event to the application, if there is one.
     fn report(&self, event: Option<Event>) {
         if let Some(event) = event {
             self.send_datagram(host::event_datagram(event));
@@ -123,51 +157,78 @@ impl Program {
         }
     }
 
-    /// Whether an empty keepalive has the return path of the program's packets.
-    pub(crate) fn has_full_width(&self) -> bool {
+    /// Whether packets are sent as they are, without the header that tells the router the width.
+    pub(super) fn has_full_width(&self) -> bool {
         self.width == Width::FULL
     }
 
-    pub fn set_mtu(&mut self, longest: usize) {
+    /// Splits packets above `longest` bytes from now on, if the router can join them.
+    pub(super) fn set_mtu(&mut self, longest: usize) {
         let width = Width::fitting(longest);
         match &mut self.recovery {
             Recovery::Events(tickets) if tickets.takes_halves() => {
-                if std::mem::replace(&mut self.width, width) != width {
-                    tracing::info!(
-                        mtu = width.longest(),
-                        "the path MTU has changed; longer packets are sent in halves"
-                    );
-                    tickets.path_changed(Duration::ZERO);
+                if self.width == width {
+                    return;
                 }
+                self.width = width;
+                tracing::info!(mtu = width.longest(), "the path MTU has changed; longer packets are sent in halves");
+                // The width is a part of the path that a ticket names, so a keepalive is due at once.
+                tickets.path_changed(Duration::ZERO);
             }
             _ => tracing::debug!(longest, "a packet of the program exceeds the path MTU"),
         }
     }
 
-    pub fn path_changed(&mut self, now: Duration) {
+    /// Schedules the packet from which the router learns the new path.
+    pub(super) fn path_changed(&mut self, now: Duration) {
         match &mut self.recovery {
-            Recovery::Repetition(due) => *due = Some(now + REPEAT_AFTER).filter(|_| !self.last.is_empty()),
+            Recovery::Repetition { due } if self.last_packet.is_empty() => *due = None,
+            Recovery::Repetition { due } => *due = Some(now + REPEAT_AFTER),
             Recovery::Events(tickets) => tickets.path_changed(now),
         }
     }
 
     /// Time of the next keepalive or repetition.
-    pub fn due(&self) -> Option<Duration> {
+    pub(super) fn due(&self) -> Option<Duration> {
         match &self.recovery {
-            Recovery::Repetition(due) => *due,
+            Recovery::Repetition { due } => *due,
             Recovery::Events(tickets) => Some(tickets.due()),
         }
     }
 
-    /// Handles a packet from the router. Returns whether it was a keepalive, which is not for the program.
-    pub fn takes_keepalive(&mut self, now: Duration, packet: &[u8]) -> bool {
+    /// Returns the packet that is [`due`](Self::due): the application's last one, or a keepalive.
+    fn take_due_packet(&mut self, now: Duration) -> Vec<u8> {
+        let tickets = match &mut self.recovery {
+            Recovery::Repetition { due } => {
+                *due = None;
+                return self.last_packet.clone();
+            }
+            Recovery::Events(tickets) => tickets,
+        };
+
+        let (keepalive, loss_of_router) = tickets.request(now);
+        self.report(loss_of_router);
+
+        // The router that replaces a lost one may be of an earlier release, which cannot unwrap a packet.
+        let packet = keepalive.packet();
+        if self.has_full_width() || loss_of_router.is_some() {
+            return packet;
+        }
+        self.halves.wrap(self.width, &packet).concat()
+    }
+
+    /// Handles a packet from the router if it is a keepalive, which is not for the application. Returns whether it was
+    /// one.
+    fn intercept_keepalive(&mut self, now: Duration, packet: &[u8]) -> bool {
         let Recovery::Events(tickets) = &mut self.recovery else { return false };
-        let keepalive = Keepalive::parse(packet);
-        // A request returns if the program behind a router of an earlier release echoes it.
-        if let Some(Keepalive::Answer(ticket)) = keepalive {
+        let Some(keepalive) = Keepalive::parse(packet) else { return false };
+
+        // The client's own request is ignored. It returns if the application behind a router of an earlier release
+        // echoes it.
+        if let Keepalive::Answer(ticket) = keepalive {
             let event = tickets.answered(now, ticket);
             self.report(event);
         }
-        keepalive.is_some()
+        true
     }
 }

@@ -1,5 +1,8 @@
 //! Router reachability: whether packets come back from the IPv6 router.
 //!
+//! `ipv6.rs` reports each sent and received packet here, and asks when to send a router solicitation, which a working
+//! router always answers. A router that has answered slowly before gets a margin of time.
+//!
 //! ```text
 //!              a packet was sent, and nothing came back             no answer for 2.5 s and the margin
 //!  reachable ───────────────────────────────────────▶ soliciting ──────────────────────────────────────▶ unreachable
@@ -20,10 +23,11 @@ const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 const REPEAT_AFTER: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(1) };
 /// Time without any packet before a solicitation, on an idle host.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval of solicitations to an unreachable router, as a fraction of the time without an answer ...
-const RETRY_FRACTION: u32 = 128;
-/// ... within these bounds.
-const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// An unreachable router is solicited at intervals of the time without an answer divided by this, within the bounds
+/// below.
+const RETRY_DIVISOR: u32 = 128;
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reachability of the router. Pure.
 #[derive(Debug)]
@@ -33,7 +37,9 @@ pub(super) struct Reachability {
     received: Duration,
     /// Time of the next solicitation.
     due: Duration,
+    /// Measures for how long solicitations have been unanswered.
     router: Liveness,
+    /// The present value of [`ANSWER_TIMEOUT`].
     answer_timeout: Duration,
 }
 
@@ -63,11 +69,16 @@ impl Reachability {
         self.due
     }
 
-    /// Handles a packet of the host's programs.
+    /// Handles a packet of the host's applications: a solicitation follows unless something comes back in time.
     pub(super) fn sent(&mut self, now: Duration) {
-        if self.is_reachable && self.router.silent_for(now).is_none() {
+        if self.is_reachable && !self.is_soliciting(now) {
             self.due = self.due.min(now + self.answer_timeout);
         }
+    }
+
+    /// Whether a solicitation waits for its answer.
+    fn is_soliciting(&self, now: Duration) -> bool {
+        self.router.silent_for(now).is_some()
     }
 
     /// Handles a packet from the network. `by_router`: from the router itself, not from a host behind it. Returns
@@ -93,19 +104,23 @@ impl Reachability {
         if now < self.due {
             return false;
         }
-        // The first solicitation of a silence may have been due at any earlier time.
-        if self.router.silent_for(now).is_some() {
+
+        // A late call, as after a pause of this process, is not held against the router. The first solicitation of a
+        // silence is exempt, because it may have been due at any earlier time.
+        if self.is_soliciting(now) {
             self.router.woke(now, self.due);
         }
         self.router.asked(now);
-        self.is_reachable &= self.router.verdict(now) != Verdict::Dead;
+        if self.router.verdict(now) == Verdict::Dead {
+            self.is_reachable = false;
+        }
 
         if self.is_reachable {
             let repetition = now + self.router.retry_interval(now, REPEAT_AFTER);
             self.due = self.router.deadline(now).map_or(repetition, |deadline| deadline.min(repetition));
         } else {
-            let (shortest, longest) = RETRY_INTERVALS;
-            self.due = now + (now.saturating_sub(self.received) / RETRY_FRACTION).clamp(shortest, longest);
+            let outage = now.saturating_sub(self.received);
+            self.due = now + (outage / RETRY_DIVISOR).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
         }
         true
     }

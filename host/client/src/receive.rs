@@ -1,62 +1,117 @@
-//! The way of a packet from the router to the applications.
+//! The way of a packet from the router to the applications. The run loop calls it for each datagram of the UDP socket,
+//! and `paths.rs` for each packet of the metalink.
+//!
+//! ```text
+//!  UDP socket ──▶ check source and shim ─┬─▶ decrypt ──▶ apply the ECN mark ──▶ dispatch ─┬─▶ applications
+//!  metalink ─────────────────────────────┘                                                └─▶ the client itself
+//! ```
+//!
+//! The client itself takes router advertisements, answers to keepalives, and its echoed probes of the path MTU.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dmux_host_base::ecn::{Ecn, decapsulate};
 use dmux_host_base::path_mtu::MIN_PROBE;
 use dmux_host_base::transport::Transport;
 use dmux_wire::{Shim, ShimKind};
 
-use super::Tunnel;
-use super::ipv6::Ipv6Client;
 use super::port_changes::PortChanges;
+use super::{IPV6, Tunnel};
 
 impl Tunnel {
-    /// Handles a packet for this machine.
-    pub(super) fn take(&mut self, now: Duration, packet: &[u8]) {
-        self.monitor.received(now, packet);
-        if self.takes_for_program(now, packet) {
+    /// Handles a datagram of the UDP socket. Only the service may deliver packets, and only those of the tunnel's
+    /// protocol.
+    pub(super) fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
+        let Ok((shim, packet)) = Shim::parse(datagram) else {
+            self.counters.strange += 1;
+            return;
+        };
+        let is_expected = from == self.service && shim.kind == ShimKind::Deliver && shim.protocol == self.shim.protocol;
+        if !is_expected {
+            self.counters.strange += 1;
             return;
         }
-        let was_reachable = self.ipv6.as_ref().is_none_or(Ipv6Client::is_reachable);
-        let is_for_programs = self.ipv6.as_mut().is_none_or(|ipv6| ipv6.received(now, packet));
-        // The path may be another one after an outage, during which the probes have backed off.
-        let has_returned = !was_reachable && self.ipv6.as_ref().is_some_and(Ipv6Client::is_reachable);
-        if has_returned && let Some(path) = &mut self.path {
-            path.probe_now(now);
+
+        // The present UDP port works.
+        self.port_changes = PortChanges::default();
+        let outer_ecn = self.transport.received_ecn().unwrap_or_default();
+        self.on_router_packet(now, packet, outer_ecn);
+    }
+
+    /// Handles a packet from the router, which may be encrypted. `outer_ecn` is the ECN field of its datagram.
+    pub(super) fn on_router_packet(&mut self, now: Duration, packet: &[u8], outer_ecn: Ecn) {
+        // The session is taken out for a moment, because the decrypted packet borrows from it.
+        let Some(mut encryption) = self.encryption.take() else {
+            // An IPv6 router may answer the query whether it requires encryption, and that answer ends here. Packets of
+            // other protocols may only look like it.
+            let is_ordinary = self.ipv6.is_none() || self.requirement.received(now, packet);
+            if is_ordinary {
+                self.on_clear_packet(now, packet, outer_ecn);
+            }
+            return;
+        };
+
+        if let Some(packet) = encryption.received(now, packet) {
+            self.on_clear_packet(now, packet, outer_ecn);
         }
-        if self.ipv6.is_some() && packet.len() >= MIN_PROBE.into() && packet.iter().all(|byte| *byte == 0) {
-            self.probe_returned(now, packet.len());
-        } else if is_for_programs {
+        self.encryption = Some(encryption);
+    }
+
+    /// Copies a congestion mark of the datagram into an IPv6 packet, or drops a packet that cannot carry it (RFC 6040).
+    fn on_clear_packet(&mut self, now: Duration, packet: &[u8], outer_ecn: Ecn) {
+        let outer_ecn = if self.shim.protocol == IPV6 { outer_ecn } else { Ecn::NotEct };
+        if let Some(packet) = decapsulate(packet, outer_ecn) {
+            self.dispatch(now, &packet);
+        }
+    }
+
+    /// Passes a packet to the part of the client that it is meant for, or else to the applications.
+    fn dispatch(&mut self, now: Duration, packet: &[u8]) {
+        self.monitor.received(now, packet);
+        if self.intercept_for_program(now, packet) {
+            return;
+        }
+        let Some(ipv6) = &mut self.ipv6 else {
+            self.pass_to_programs(now, packet);
+            return;
+        };
+
+        let was_reachable = ipv6.is_reachable();
+        let is_for_kernel = ipv6.received(now, packet);
+        // The path may be another one after an outage, during which the probes have backed off.
+        let has_returned = !was_reachable && ipv6.is_reachable();
+        if has_returned && let Some(path_mtu) = &mut self.path_mtu {
+            path_mtu.probe_now(now);
+        }
+
+        if is_ipv6_mtu_probe(packet) {
+            self.on_probe_returned(now, packet.len());
+        } else if is_for_kernel {
             self.pass_to_programs(now, packet);
         }
     }
 
-    pub(super) fn probe_returned(&mut self, now: Duration, length: usize) {
-        if let Some(path) = &mut self.path {
-            path.returned(length);
-            self.fit_path();
+    /// Handles the router's echo of an MTU probe of this length.
+    pub(super) fn on_probe_returned(&mut self, now: Duration, length: usize) {
+        if let Some(path_mtu) = &mut self.path_mtu {
+            path_mtu.returned(length);
+            self.adopt_path_mtu();
         }
         self.monitor.returned(now, length);
     }
 
+    /// Counts a packet, and writes it to the device or the socket.
     pub(super) fn pass_to_programs(&mut self, now: Duration, packet: &[u8]) {
-        if let Some(path) = &mut self.path {
-            path.carried(now, packet.len());
+        if let Some(path_mtu) = &mut self.path_mtu {
+            path_mtu.carried(now, packet.len());
         }
-        self.carried.delivered += 1;
-        self.programs.send(packet);
+        self.counters.delivered += 1;
+        self.local_end.send(packet);
     }
+}
 
-    pub(super) fn deliver(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
-        match Shim::parse(datagram) {
-            Ok((shim, packet))
-                if from == self.service && (shim.kind, shim.protocol) == (ShimKind::Deliver, self.shim.protocol) =>
-            {
-                self.port_changes = PortChanges::default();
-                self.arrived(now, packet, self.transport.received_ecn().unwrap_or_default());
-            }
-            _ => self.carried.strange += 1,
-        }
-    }
+/// Whether a packet in a tunnel of IPv6 is an MTU probe. A probe consists of zeros, so it is never a valid IPv6 packet.
+fn is_ipv6_mtu_probe(packet: &[u8]) -> bool {
+    packet.len() >= MIN_PROBE.into() && packet.iter().all(|byte| *byte == 0)
 }

@@ -1,8 +1,13 @@
-//! The client's side of router discovery (RFC 4861) and of the router's identification requests.
+//! The messages between the client and its IPv6 router. `ipv6.rs` passes each received packet to [`parse`].
 //!
-//! The client answers them itself, so neither depends on the host's IPv6 settings or firewall.
+//! - The client sends a router [`solicitation`], and the router answers with an advertisement (RFC 4861).
+//! - A router that does not know a client sends an *identification request*: an echo request from its link-local
+//!   address. The answer shows the client's link-local address, by which the router identifies it.
+//!
+//! The client handles both itself, so neither depends on the host's IPv6 settings or firewall.
 
 use std::net::Ipv6Addr;
+use std::ops::Range;
 
 use dmux_host_base::advertisement::DUPLICATE_OPTION;
 use dmux_host_base::ecn::ECN_OPTION;
@@ -14,20 +19,51 @@ use dmux_wire::ndp::Prefix;
 /// Hop limit of these messages. Routers decrement it, so it proves that a message comes from the link itself.
 const ON_LINK: u8 = 255;
 const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
+/// Offset of the source address in the IPv6 header.
+const SOURCE_AT: usize = 8;
+
+/// ICMPv6 types.
 const SOLICITATION: u8 = 133;
 const ADVERTISEMENT: u8 = 134;
-/// Length of an advertisement before its options.
+/// The place of the checksum in an ICMPv6 message.
+const CHECKSUM: Range<usize> = 2..4;
+/// Lengths of the messages before their options.
+const SOLICITATION_LEN: usize = 8;
 const ADVERTISEMENT_LEN: usize = 16;
-const PREFIX: u8 = 3;
-const PREFIX_LEN: u8 = 64;
-/// Hosts configure addresses in the prefix (SLAAC).
-const AUTONOMOUS: u8 = 0x40;
-const MTU: u8 = 5;
-/// An option that routers ignore here (RFC 3971 §5.3.2).
-const NONCE: u8 = 14;
-/// Length of the nonce in units of 8 bytes. With it, a solicitation is as long as its answer, so forged ones amplify
-/// nothing.
-const NONCE_UNITS: u8 = 10;
+/// Offset of the router's lifetime in an advertisement (RFC 4861 §4.2).
+const ROUTER_LIFETIME_AT: usize = 6;
+
+/// An option begins with its type and its length. The length counts units of this many bytes (RFC 4861 §4.6).
+const OPTION_UNIT: usize = 8;
+
+/// The option "prefix information" (RFC 4861 §4.6.2).
+mod prefix_option {
+    pub(super) const TYPE: u8 = 3;
+    pub(super) const UNITS: u8 = 4;
+    pub(super) const PREFIX_LENGTH_AT: usize = 2;
+    pub(super) const FLAGS_AT: usize = 3;
+    pub(super) const VALID_LIFETIME_AT: usize = 4;
+    pub(super) const PREFERRED_LIFETIME_AT: usize = 8;
+    pub(super) const PREFIX_AT: usize = 16;
+    /// The flag that lets hosts configure addresses in the prefix (SLAAC).
+    pub(super) const AUTONOMOUS: u8 = 0x40;
+    /// The only prefix length with which they can.
+    pub(super) const SLAAC_PREFIX_LENGTH: u8 = 64;
+}
+
+/// The option "MTU" (RFC 4861 §4.6.4).
+mod mtu_option {
+    pub(super) const TYPE: u8 = 5;
+    pub(super) const UNITS: u8 = 1;
+    pub(super) const MTU_AT: usize = 4;
+}
+
+/// The option "nonce" (RFC 3971 §5.3.2). Routers ignore it here, so it serves as padding.
+mod nonce_option {
+    pub(super) const TYPE: u8 = 14;
+    /// With this length, a solicitation is as long as its answer, so forged ones amplify nothing.
+    pub(super) const UNITS: u8 = 10;
+}
 
 /// The contents of a router advertisement.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,60 +88,105 @@ pub(super) enum RouterMessage {
     Identification(Vec<u8>),
 }
 
-/// Parses a packet with a link-local source. `None`: the packet is for the kernel.
+/// Parses a message of the router; `None` if the packet is for the kernel. `link_local` is the client's address.
 pub(super) fn parse(packet: &[u8], link_local: Ipv6Addr) -> Option<RouterMessage> {
-    // Most packets have another source.
-    if packet.get(8..10).is_none_or(|upper| upper[0] != 0xfe || upper[1] & 0xc0 != 0x80) {
+    // Each received packet comes here, and few are from the router, so the source is checked before the header is
+    // parsed.
+    let source = Ipv6Addr::from(field_at::<16>(packet, SOURCE_AT)?);
+    if !source.is_unicast_link_local() {
         return None;
     }
-    let (header, body) = Ipv6::parse(packet).ok().filter(|(header, _)| header.next_header == ICMPV6)?;
+    let (header, message) = Ipv6::parse(packet).ok()?;
+    if header.next_header != ICMPV6 {
+        return None;
+    }
+
     if let Some(answer) = echo_answer(packet, Some(link_local)) {
         return Some(RouterMessage::Identification(answer));
     }
-    let sum = Sum::default().pseudo_v6(header.src, header.dst, ICMPV6, body.len() as u32).bytes(body).finish();
-    let is_whole = header.hop_limit == ON_LINK && sum == 0;
-    advertisement(body).filter(|_| is_whole).map(RouterMessage::Advertisement)
-}
 
-fn advertisement(body: &[u8]) -> Option<RouterAdvertisement> {
-    let (fixed, mut options) = body.split_at_checked(ADVERTISEMENT_LEN)?;
-    if fixed[..2] != [ADVERTISEMENT, 0] {
+    let is_valid = header.hop_limit == ON_LINK && icmpv6_checksum(header.src, header.dst, message) == 0;
+    if !is_valid {
         return None;
     }
-    let lifetime_s = u16::from_be_bytes([fixed[6], fixed[7]]);
-    let (mut mtu, mut prefixes, mut has_duplicate) = (None, Vec::new(), false);
-    let mut takes_ecn = false;
-    while let [kind, units, ..] = *options {
-        // A length of 0 makes the message invalid (RFC 4861 §4.6).
-        let (option, rest) = options.split_at_checked(8 * usize::from(units)).filter(|_| units > 0)?;
-        let word = |at: usize| option.get(at..)?.first_chunk().map(|word| u32::from_be_bytes(*word));
-        match (kind, units) {
-            (MTU, 1) => mtu = word(4),
-            (PREFIX, 4) if option[2] == PREFIX_LEN && option[3] & AUTONOMOUS != 0 => {
-                let address = Ipv6Addr::from(*option[16..].first_chunk::<16>()?);
-                prefixes.push(Prefix { address, valid_s: word(4)?, preferred_s: word(8)? });
-            }
-            _ if option == ECN_OPTION => takes_ecn = true,
-            _ => has_duplicate |= option == DUPLICATE_OPTION,
-        }
-        options = rest;
+    advertisement(message).map(RouterMessage::Advertisement)
+}
+
+/// Parses an ICMPv6 message; `None` unless it is a well-formed advertisement.
+fn advertisement(message: &[u8]) -> Option<RouterAdvertisement> {
+    let (header, mut options) = message.split_at_checked(ADVERTISEMENT_LEN)?;
+    let [icmp_type, code] = field_at(header, 0)?;
+    if icmp_type != ADVERTISEMENT || code != 0 {
+        return None;
     }
-    Some(RouterAdvertisement { lifetime_s, mtu, prefixes, has_duplicate, takes_ecn })
+
+    let lifetime_s = u16::from_be_bytes(field_at(header, ROUTER_LIFETIME_AT)?);
+    let mut parsed =
+        RouterAdvertisement { lifetime_s, mtu: None, prefixes: Vec::new(), has_duplicate: false, takes_ecn: false };
+    while let [option_type, units, ..] = *options {
+        // A length of 0 makes the message invalid (RFC 4861 §4.6).
+        if units == 0 {
+            return None;
+        }
+        let (option, rest) = options.split_at_checked(OPTION_UNIT * usize::from(units))?;
+        options = rest;
+
+        match (option_type, units) {
+            (mtu_option::TYPE, mtu_option::UNITS) => {
+                parsed.mtu = field_at(option, mtu_option::MTU_AT).map(u32::from_be_bytes);
+            }
+            (prefix_option::TYPE, prefix_option::UNITS) => parsed.prefixes.extend(slaac_prefix(option)),
+            // These two options are dmux's own, and have fixed contents.
+            _ if option == ECN_OPTION => parsed.takes_ecn = true,
+            _ if option == DUPLICATE_OPTION => parsed.has_duplicate = true,
+            _ => {}
+        }
+    }
+    Some(parsed)
+}
+
+/// The prefix of a "prefix information" option; `None` unless hosts may configure addresses in it.
+fn slaac_prefix(option: &[u8]) -> Option<Prefix> {
+    let [length] = field_at(option, prefix_option::PREFIX_LENGTH_AT)?;
+    let [flags] = field_at(option, prefix_option::FLAGS_AT)?;
+    if length != prefix_option::SLAAC_PREFIX_LENGTH || flags & prefix_option::AUTONOMOUS == 0 {
+        return None;
+    }
+
+    Some(Prefix {
+        address: Ipv6Addr::from(field_at::<16>(option, prefix_option::PREFIX_AT)?),
+        valid_s: u32::from_be_bytes(field_at(option, prefix_option::VALID_LIFETIME_AT)?),
+        preferred_s: u32::from_be_bytes(field_at(option, prefix_option::PREFERRED_LIFETIME_AT)?),
+    })
+}
+
+/// The `N` bytes at an offset; `None` if `bytes` ends before them.
+fn field_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
+}
+
+/// The checksum of an ICMPv6 message. It is 0 for a message that already has the right one.
+fn icmpv6_checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
+    Sum::default().pseudo_v6(source, destination, ICMPV6, message.len() as u32).bytes(message).finish()
 }
 
 /// A router solicitation from the client's link-local address, by which the router identifies the client. The router
 /// answers each with an advertisement.
 pub(super) fn solicitation(link_local: Ipv6Addr) -> Vec<u8> {
-    let mut body = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0, NONCE, NONCE_UNITS];
-    body.resize(8 + 8 * usize::from(NONCE_UNITS), 0);
-    body.extend(ECN_OPTION);
-    let sum = Sum::default().pseudo_v6(link_local, ALL_ROUTERS, ICMPV6, body.len() as u32).bytes(&body).finish();
-    body[2..4].copy_from_slice(&sum.to_be_bytes());
-    let mut packet = Vec::with_capacity(IPV6_LEN + body.len());
+    let mut message = vec![SOLICITATION];
+    message.resize(SOLICITATION_LEN, 0);
+    message.extend([nonce_option::TYPE, nonce_option::UNITS]);
+    message.resize(SOLICITATION_LEN + OPTION_UNIT * usize::from(nonce_option::UNITS), 0);
+    // This option offers to pass congestion marks on.
+    message.extend(ECN_OPTION);
+    let checksum = icmpv6_checksum(link_local, ALL_ROUTERS, &message);
+    message[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+
+    let mut packet = Vec::with_capacity(IPV6_LEN + message.len());
     let header = Ipv6 { hop_limit: ON_LINK, ..Ipv6::new(link_local, ALL_ROUTERS, ICMPV6) };
     // Only a payload beyond 65,535 bytes would fail.
-    let _ = header.emit(body.len(), &mut packet);
-    packet.extend(body);
+    let _ = header.emit(message.len(), &mut packet);
+    packet.extend(message);
     packet
 }
 

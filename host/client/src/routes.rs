@@ -1,7 +1,7 @@
-//! Addresses and routes of a device, as users write them.
+//! Addresses and routes of a device, as users write them in the options of `dmux client`.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 /// An IP address with a prefix length: an interface address with its network, or a route.
@@ -15,13 +15,27 @@ pub struct IpPrefix {
 impl IpPrefix {
     /// Whether an address is in the prefix.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (own, other, bits) = match (self.address, address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits().into(), other.to_bits().into(), 32),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), 128),
+        let (differing_bits, address_bits) = match (self.address, address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => (u128::from(own.to_bits() ^ other.to_bits()), Ipv4Addr::BITS),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits(), Ipv6Addr::BITS),
             _ => return false,
         };
-        let differs: u128 = own ^ other;
-        differs.checked_shr(bits - u32::from(self.length)).is_none_or(|above| above == 0)
+
+        // Only the host bits may differ. The shift overflows for `::/0`, which contains all addresses.
+        let host_bits = address_bits - u32::from(self.length);
+        differing_bits.checked_shr(host_bits).unwrap_or(0) == 0
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (address, length) = text.split_once('/')?;
+        let address: IpAddr = address.parse().ok()?;
+        let length: u8 = length.parse().ok()?;
+
+        let max_length = if address.is_ipv4() { Ipv4Addr::BITS } else { Ipv6Addr::BITS };
+        if u32::from(length) > max_length {
+            return None;
+        }
+        Some(Self { address, length })
     }
 }
 
@@ -29,12 +43,9 @@ impl FromStr for IpPrefix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad =
-            || format!("{text:?}: write an address and the length of its prefix, as 10.7.0.2/16 or 2001:db8::/32");
-        let (address, length) = text.split_once('/').ok_or_else(bad)?;
-        let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let length = length.parse().map_err(|_| bad())?;
-        if length > if address.is_ipv4() { 32 } else { 128 } { Err(bad()) } else { Ok(Self { address, length }) }
+        Self::parse(text).ok_or_else(|| {
+            format!("{text:?}: write an address and the length of its prefix, as 10.7.0.2/16 or 2001:db8::/32")
+        })
     }
 }
 

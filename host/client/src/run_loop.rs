@@ -1,8 +1,22 @@
-//! The run loop of a client.
+//! The run loop of a client: [`Tunnel::run`] waits for the next thing that happens, and calls the module that handles
+//! it.
+//!
+//! ```text
+//!  ┌─▶ has the path changed? ── yes ──▶ restart probes, send a keepalive ──┐
+//!  │        │ no                                                           │
+//!  │        ▼                                                              │
+//!  │   wait for a `Wakeup` ──▶ handle it, and perhaps send ────────────────┤
+//!  └───────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! A *keepalive* is a shim without a packet. It keeps the mapping of a NAT alive, and the router learns from it on
+//! which path to answer the client.
 
 use std::future::Future;
 use std::io;
-use std::pin::pin;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use dmux_host_access::{Event, WakeReason};
@@ -11,19 +25,82 @@ use dmux_host_base::path_mtu::PathMtuDiscovery;
 use dmux_host_base::silence_reports::Silence;
 use dmux_host_encryption::SecureClient;
 use dmux_mechanisms::Backoff;
-use dmux_wire::SHIM_LEN;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
+use super::datagrams::{DatagramBuffer, Datagrams};
 use super::ipv6::Ipv6Client;
 use super::metalink::Metalink;
 use super::network_monitor::{NetworkChange, NetworkMonitor};
-use super::port_changes::PortChanges;
+use super::status::ClientStatus;
 use super::{PacketCounters, Tunnel};
 
 /// Interval of keepalives on an idle tunnel. NAT mappings expire, some after 30 s.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval of keepalives while no packet has come back, because the router may have just started.
 const EARLY_KEEPALIVES: Backoff = Backoff { min: Duration::from_millis(100), max: KEEPALIVE_INTERVAL };
+
+/// What has ended the loop's wait.
+enum Wakeup {
+    /// The local end was read. Its packets, if any, are in [`LoopState::outgoing`].
+    LocalEnd,
+    /// A datagram has arrived, and is in this range of [`LoopState::incoming`].
+    Datagram {
+        from: SocketAddr,
+        range: Range<usize>,
+    },
+    /// Another site of the service has become the nearest.
+    NearestSite,
+    /// This host's links, addresses or routes have changed.
+    Network(NetworkChange),
+    /// A router solicitation or an answer to the IPv6 router is due.
+    ControlPacketsDue,
+    /// Something has happened on the access LAN.
+    AccessLan(io::Result<WakeReason>),
+    /// `dmux client status` waits for an answer.
+    StatusRequest(oneshot::Sender<ClientStatus>),
+    KeepaliveDue,
+    MtuProbesDue,
+    /// A message of the encryption's handshake is due.
+    HandshakeDue,
+    /// A packet on behalf of the application on the socket is due.
+    ProgramDue,
+    Stop,
+}
+
+/// The buffers and timers that only the run loop needs.
+struct LoopState {
+    /// The applications' packets of this round.
+    outgoing: DatagramBuffer,
+    /// The buffer for a datagram from the service.
+    incoming: Vec<u8>,
+    /// Time of the last data or keepalive. The next keepalive is due `keepalive_interval` later.
+    last_sent: Instant,
+    keepalive_interval: Duration,
+    /// Decides when to log that no router answers.
+    silence: Silence,
+    /// Whether the service address or this host's uplink has changed in the last round.
+    has_moved: bool,
+}
+
+impl LoopState {
+    fn new(now: Duration) -> Self {
+        Self {
+            outgoing: DatagramBuffer::default(),
+            incoming: vec![0; MAX_FRAME],
+            last_sent: Instant::now(),
+            keepalive_interval: EARLY_KEEPALIVES.min,
+            silence: Silence::new(now),
+            has_moved: false,
+        }
+    }
+
+    /// Records that something has come back, on either path.
+    fn on_received(&mut self, now: Duration) {
+        self.keepalive_interval = KEEPALIVE_INTERVAL;
+        self.silence = Silence::reported(now);
+    }
+}
 
 impl Tunnel {
     /// Carries packets until `stop`, then releases the metalink. `tell` receives events of the access LAN, with the
@@ -34,185 +111,199 @@ impl Tunnel {
         mut tell: impl FnMut(Duration, &Event),
     ) -> io::Result<PacketCounters> {
         let mut stop = pin!(stop);
-        let mut shim = Vec::with_capacity(SHIM_LEN);
-        self.shim.emit(&mut shim);
-        let (mut out, mut back) = (Vec::new(), vec![0; MAX_FRAME]);
-        let (mut quiet_since, mut patience) = (Instant::now(), EARLY_KEEPALIVES.min);
-        let mut silence = Silence::new(self.started.elapsed());
-        let mut has_moved = false;
+        let mut state = LoopState::new(self.started.elapsed());
         self.update_fallback();
         if let Some(metalink) = &mut self.metalink {
             metalink.start(&mut tell).await?;
         }
+
         loop {
-            out.clear();
+            state.outgoing.clear();
             self.monitor.log_address();
             self.probe_metalink();
-            let changes =
-                self.select_path(&shim).await? | std::mem::take(&mut has_moved) | self.has_changed_encryption();
-            // Length of each datagram except the last, which may be shorter.
-            let mut length = SHIM_LEN;
-            let each = |packet: &[u8]| {
-                if out.is_empty() {
-                    length += packet.len();
-                }
-                out.extend_from_slice(&shim);
-                out.extend_from_slice(packet);
-                self.carried.sent += 1;
-            };
-            // Send a keepalive at once: the router learns the client's return path from it.
-            if changes {
-                patience = EARLY_KEEPALIVES.min;
-                self.monitor.path_changed();
-                let now = self.started.elapsed();
-                if let Some(path) = &mut self.path {
-                    path.restart(now);
-                }
-                if let Some(ipv6) = &mut self.ipv6 {
-                    ipv6.path_changed(now);
-                }
-                if let Some(program) = self.programs.program() {
-                    program.path_changed(now);
-                }
-            } else {
-                let program_due = self.programs.program().and_then(|program| program.due());
-                let control_due = self.ipv6.as_ref().map(Ipv6Client::due);
-                tokio::select! {
-                    received = self.programs.receive(each) => received?,
-                    received = self.transport.receive_from(&mut back) => {
-                        let mut received = Some(received?);
-                        let now = self.started.elapsed();
-                        while let Some((path, at)) = received {
-                            self.deliver(now, path.remote, &back[at]);
-                            received = self.transport.next_from(&mut back);
-                        }
-                        patience = KEEPALIVE_INTERVAL;
-                        silence = Silence::reported(now);
-                        self.programs.flush();
-                        continue;
-                    }
-                    Ok(()) = self.nearest.changed() => {
-                        self.service = *self.nearest.borrow();
-                        self.monitor.set_service(self.service);
-                        self.renew_encryption();
-                        has_moved = true;
-                        continue;
-                    }
-                    change = network_change(self.network.as_mut()) => {
-                        let has_new_family = self.has_lost_its_route() && self.try_family(self.service.is_ipv4()).await.unwrap_or(false);
-                        has_moved = self.on_network_change(NetworkChange { has_new_uplink: change.has_new_uplink || has_new_family, ..change });
-                        continue;
-                    }
-                    () = until(self.started, control_due) => {
-                        self.change_port().await;
-                        if self.send_control_packets(&shim).await? {
-                            // Due at once, because the router has not answered for longer than a first report waits.
-                            silence = Silence::new(self.ipv6.as_ref().map(Ipv6Client::received_at).unwrap_or_default());
-                        }
-                        if self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable()) {
-                            self.report(&mut silence);
-                        }
-                        continue;
-                    }
-                    woken = on_lan(self.metalink.as_mut()) => {
-                        if self.on_lan_woken(woken, &mut tell).await {
-                            patience = KEEPALIVE_INTERVAL;
-                            silence = Silence::reported(self.started.elapsed());
-                        }
-                        continue;
-                    }
-                    request = self.monitor.request() => {
-                        let now = self.started.elapsed();
-                        self.report_encryption(now);
-                        self.report_metalink();
-                        if self.monitor.answer(now, self.uses_metalink, request) && let Some(path) = &mut self.path {
-                            path.probe_now(now);
-                        }
-                        continue;
-                    }
-                    () = sleep_until(quiet_since + patience) => patience = EARLY_KEEPALIVES.after(patience),
-                    () = until(self.started, self.path.as_ref().map(PathMtuDiscovery::due)) => {
-                        self.send_mtu_probes(&shim).await?;
-                        continue;
-                    }
-                    () = until(self.started, self.encryption.as_deref().map(SecureClient::due)) => {
-                        self.send_handshake(&shim).await?;
-                        continue;
-                    }
-                    () = until(self.started, program_due) => {
-                        self.send_for_program(&shim).await?;
-                        continue;
-                    }
-                    () = &mut stop => break,
-                }
+
+            let has_other_path = self.select_path().await?;
+            let has_moved = std::mem::take(&mut state.has_moved);
+            let has_other_encryption = self.take_encryption_change();
+            if has_other_path || has_moved || has_other_encryption {
+                state.keepalive_interval = EARLY_KEEPALIVES.min;
+                self.on_path_changed();
+                // The keepalive goes at once, because the router learns the client's return path from it.
+                self.send_data_or_keepalive(&mut state, &mut tell).await?;
+                continue;
             }
-            quiet_since = Instant::now();
-            if out.is_empty() {
-                self.serve_further_program();
-                if self.programs.program().is_some_and(|program| !program.has_full_width()) {
-                    continue;
+
+            match self.wait(&mut state, stop.as_mut()).await? {
+                Wakeup::LocalEnd => self.send_data_or_keepalive(&mut state, &mut tell).await?,
+                Wakeup::Datagram { from, range } => self.receive_datagrams(&mut state, from, range),
+                Wakeup::NearestSite => {
+                    self.follow_nearest_site();
+                    state.has_moved = true;
                 }
-                self.send(&shim, SHIM_LEN).await?;
-            } else {
-                let now = self.started.elapsed();
-                if let Some(ipv6) = &mut self.ipv6 {
-                    // Packets of one read are of one stream.
-                    ipv6.sent(now, &out[SHIM_LEN..length]);
+                Wakeup::Network(change) => state.has_moved = self.on_network_change(change).await,
+                Wakeup::ControlPacketsDue => self.on_control_packets_due(&mut state.silence).await?,
+                Wakeup::AccessLan(woken) => {
+                    let has_received = self.on_lan_woken(woken, &mut tell).await;
+                    if has_received {
+                        state.on_received(self.started.elapsed());
+                    }
                 }
-                if let Some(path) = &mut self.path {
-                    path.carried(now, length - SHIM_LEN);
+                Wakeup::StatusRequest(request) => self.answer_status_request(request),
+                Wakeup::KeepaliveDue => {
+                    state.keepalive_interval = EARLY_KEEPALIVES.after(state.keepalive_interval);
+                    self.send_data_or_keepalive(&mut state, &mut tell).await?;
                 }
-                self.send_data(&out, length).await?;
+                Wakeup::MtuProbesDue => self.send_mtu_probes().await?,
+                Wakeup::HandshakeDue => self.send_handshake().await?,
+                Wakeup::ProgramDue => self.send_for_program().await?,
+                Wakeup::Stop => break,
             }
-            // The metalink's deadlines are checked here, too, because under load there may be no idle moment.
-            self.on_lan_woken(Ok(WakeReason::Due), &mut tell).await;
         }
+
         if let Some(metalink) = self.metalink
             && let Err(error) = metalink.leave(&mut tell).await
         {
             tracing::debug!(%error, "cannot release the metalink; it ends with its lease");
         }
-        Ok(self.carried)
+        Ok(self.counters)
     }
 
-    /// Reports that no router answers, if a report is due. With other protocols than IPv6, silence may be normal.
-    fn report(&mut self, silence: &mut Silence) {
+    /// Waits for all sources of work at once. Each of them is cancel safe, so those that lose the race lose nothing.
+    async fn wait(&mut self, state: &mut LoopState, stop: Pin<&mut impl Future<Output = ()>>) -> io::Result<Wakeup> {
+        let program_due = self.local_end.program().and_then(|program| program.due());
+        let control_due = self.ipv6.as_ref().map(Ipv6Client::due);
+        let probes_due = self.path_mtu.as_ref().map(PathMtuDiscovery::due);
+        let handshake_due = self.encryption.as_deref().map(SecureClient::due);
+        let collect = |packet: &[u8]| {
+            state.outgoing.push(&self.shim_bytes, packet);
+            self.counters.sent += 1;
+        };
+
+        let wakeup = tokio::select! {
+            received = self.local_end.receive(collect) => {
+                received?;
+                Wakeup::LocalEnd
+            }
+            received = self.transport.receive_from(&mut state.incoming) => {
+                let (path, range) = received?;
+                Wakeup::Datagram { from: path.remote, range }
+            }
+            Ok(()) = self.nearest.changed() => Wakeup::NearestSite,
+            change = wait_for_network(self.network.as_mut()) => Wakeup::Network(change),
+            () = wait_until(self.started, control_due) => Wakeup::ControlPacketsDue,
+            woken = wait_for_lan(self.metalink.as_mut()) => Wakeup::AccessLan(woken),
+            request = self.monitor.next_request() => Wakeup::StatusRequest(request),
+            () = sleep_until(state.last_sent + state.keepalive_interval) => Wakeup::KeepaliveDue,
+            () = wait_until(self.started, probes_due) => Wakeup::MtuProbesDue,
+            () = wait_until(self.started, handshake_due) => Wakeup::HandshakeDue,
+            () = wait_until(self.started, program_due) => Wakeup::ProgramDue,
+            () = stop => Wakeup::Stop,
+        };
+        Ok(wakeup)
+    }
+
+    /// Sends the applications' packets of this round, or a keepalive if there are none.
+    async fn send_data_or_keepalive(
+        &mut self,
+        state: &mut LoopState,
+        tell: &mut impl FnMut(Duration, &Event),
+    ) -> io::Result<()> {
+        state.last_sent = Instant::now();
+        if let Some(datagrams) = state.outgoing.datagrams() {
+            self.record_outgoing(datagrams);
+            self.send_data(datagrams).await?;
+        } else {
+            // A read of the socket ends without packets when a further application has appeared.
+            self.serve_further_program();
+            // While packets are sent in halves, an empty keepalive would give the router another return path than
+            // theirs.
+            if self.local_end.program().is_some_and(|program| !program.has_full_width()) {
+                return Ok(());
+            }
+            self.send_control(&[]).await?;
+        }
+
+        // The metalink's deadlines are checked here, too, because under load there may be no idle moment.
+        self.on_lan_woken(Ok(WakeReason::Due), tell).await;
+        Ok(())
+    }
+
+    /// Shows outgoing data to the parts that watch the path. The first packet stands for all, because the packets of
+    /// one read belong to one stream.
+    fn record_outgoing(&mut self, datagrams: Datagrams<'_>) {
+        let now = self.started.elapsed();
+        let packet = datagrams.first_packet();
+        if let Some(ipv6) = &mut self.ipv6 {
+            ipv6.sent(now, packet);
+        }
+        if let Some(path_mtu) = &mut self.path_mtu {
+            path_mtu.carried(now, packet.len());
+        }
+    }
+
+    /// Handles a datagram, and the further ones that the same system call has read.
+    fn receive_datagrams(&mut self, state: &mut LoopState, from: SocketAddr, range: Range<usize>) {
+        let now = self.started.elapsed();
+        self.on_datagram(now, from, &state.incoming[range]);
+        while let Some((path, range)) = self.transport.next_from(&mut state.incoming) {
+            self.on_datagram(now, path.remote, &state.incoming[range]);
+        }
+
+        state.on_received(now);
+        self.local_end.flush();
+    }
+
+    /// Solicits or answers the IPv6 router, and logs it if the router is unreachable.
+    async fn on_control_packets_due(&mut self, silence: &mut Silence) -> io::Result<()> {
+        self.change_port_if_due().await;
+
+        let has_lost_router = self.send_control_packets().await?;
+        if has_lost_router {
+            // The silence counts from the last packet, so its first report is due at once.
+            let last_received = self.ipv6.as_ref().map(Ipv6Client::received_at).unwrap_or_default();
+            *silence = Silence::new(last_received);
+        }
+
+        if self.is_ipv6_router_unreachable() {
+            let now = self.started.elapsed();
+            self.report_encryption(now);
+            self.report_metalink();
+            self.monitor.log_silence(now, self.uses_metalink, silence.report(now));
+        }
+        Ok(())
+    }
+
+    /// Answers with the present status, and probes the path if the last measurement is too old.
+    fn answer_status_request(&mut self, request: oneshot::Sender<ClientStatus>) {
         let now = self.started.elapsed();
         self.report_encryption(now);
         self.report_metalink();
-        self.monitor.log_silence(now, self.uses_metalink, silence.report(now));
-    }
 
-    /// Restores the device's configuration. Returns whether packets take another path.
-    fn on_network_change(&mut self, change: NetworkChange) -> bool {
-        self.update_fallback();
-        if let Some(ipv6) = &self.ipv6 {
-            ipv6.restore(self.started.elapsed(), change.removes_routes);
+        let should_probe = self.monitor.answer(now, self.uses_metalink, request);
+        if should_probe && let Some(path_mtu) = &mut self.path_mtu {
+            path_mtu.probe_now(now);
         }
-        if change.has_new_uplink {
-            self.port_changes = PortChanges::default();
-            self.renew_encryption();
-        }
-        change.has_new_uplink
     }
 }
 
-async fn on_lan(metalink: Option<&mut Metalink>) -> io::Result<WakeReason> {
+/// Waits for the access LAN; for ever if there is none.
+async fn wait_for_lan(metalink: Option<&mut Metalink>) -> io::Result<WakeReason> {
     match metalink {
         Some(metalink) => metalink.wait().await,
         None => std::future::pending().await,
     }
 }
 
-async fn network_change(network: Option<&mut NetworkMonitor>) -> NetworkChange {
+/// Waits for a change of this host's network; for ever if the kernel reports none.
+async fn wait_for_network(network: Option<&mut NetworkMonitor>) -> NetworkChange {
     match network {
         Some(network) => network.changed().await,
         None => std::future::pending().await,
     }
 }
 
-/// Waits until `due` after `started`.
-async fn until(started: Instant, due: Option<Duration>) {
+/// Waits until `due` after `started`; for ever if nothing is due.
+async fn wait_until(started: Instant, due: Option<Duration>) {
     match due {
         Some(due) => sleep_until(started + due).await,
         None => std::future::pending().await,

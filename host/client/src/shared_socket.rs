@@ -1,8 +1,18 @@
-//! The socket of `dmux client --socket`. Each further program on it gets a tunnel of its own, and so its own return path.
+//! The UDP socket of `dmux client --socket`, which several applications may use at once.
+//!
+//! The first application uses the client's own tunnel. Each further one gets a tunnel of its own in another task, and
+//! so its own UDP port, by which the router tells the applications apart.
+//!
+//! ```text
+//!  first application ───┬─ socket ─┬──────────── the client's tunnel ──▶ service
+//!  further application ─┘          └─ pipe ───── a further tunnel ─────▶ service
+//! ```
+//!
+//! An application counts as running while the kernel lists its UDP socket.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,71 +24,106 @@ use dmux_overlay::socket::log_loss;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, interval_at};
 
-use super::local_end::Local;
+use super::local_end::LocalEnd;
 use super::program::{Port, Program};
 use super::{Programs, Tunnel, TunnelConfig};
 
+/// Maximum number of further applications.
 const MAX_PROGRAMS: usize = 256;
-/// Interval at which the tunnel of a further program checks whether that still runs.
+/// Interval at which the tunnel of a further application checks whether the application still runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The socket, and the applications that use it.
 #[derive(Debug)]
 pub(super) struct SharedSocket {
     socket: Arc<UdpSocket>,
+    /// The address to which the socket is bound.
     local: SocketAddr,
     buffer: Vec<u8>,
-    /// The program that uses the client's own tunnel.
+    /// The application that uses the client's own tunnel.
     first: Option<SocketAddr>,
-    /// Whether that is another one than before. The caller clears it.
-    pub is_new: bool,
-    others: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>>,
-    /// A program that lacks its tunnel, with its first datagram.
-    waiting: Option<(SocketAddr, Vec<u8>)>,
+    /// Whether `first` has changed since [`Self::take_new_program`].
+    has_new_first: bool,
+    /// The further applications, each with the pipe into its tunnel. The pipe closes when that tunnel ends.
+    further: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>>,
+    waiting: Option<Newcomer>,
+    /// The tasks of the further tunnels, which end with this socket.
     tunnels: JoinSet<io::Result<()>>,
 }
 
+/// A further application that has no tunnel yet.
+#[derive(Debug)]
+struct Newcomer {
+    address: SocketAddr,
+    first_datagram: Vec<u8>,
+}
+
 impl SharedSocket {
-    pub async fn bind(at: SocketAddr) -> io::Result<Self> {
-        let socket = UdpSocket::bind(at).await?;
+    pub(super) async fn bind(address: SocketAddr) -> io::Result<Self> {
+        let socket = UdpSocket::bind(address).await?;
         enlarge_receive_buffer(&socket);
         Ok(Self {
             local: socket.local_addr()?,
             socket: socket.into(),
             buffer: vec![0; MAX_FRAME],
             first: None,
-            is_new: false,
-            others: HashMap::new(),
+            has_new_first: false,
+            further: HashMap::new(),
             waiting: None,
             tunnels: JoinSet::new(),
         })
     }
 
-    /// A datagram of the first program, or `None` if [`Tunnel::serve_further_program`] is due. Cancel safe.
-    pub async fn receive(&mut self) -> Option<Vec<u8>> {
+    /// Waits for a datagram of the first application, and meanwhile passes those of the others to their tunnels.
+    /// Returns `None` if a further application has appeared, for which the caller must call
+    /// [`Tunnel::serve_further_program`]. Cancel safe.
+    pub(super) async fn receive(&mut self) -> Option<Vec<u8>> {
         loop {
             // The error is an ICMP "port unreachable" for an earlier packet.
             let Ok((length, from)) = self.socket.recv_from(&mut self.buffer).await else { continue };
             let datagram = self.buffer[..length].to_vec();
-            if let Some(other) = self.others.get(&from).filter(|other| !other.is_closed()) {
-                drop(other.try_send(datagram));
+
+            if let Some(pipe) = self.further.get(&from)
+                && !pipe.is_closed()
+            {
+                // A full pipe drops the datagram, as a full socket would.
+                drop(pipe.try_send(datagram));
                 continue;
             }
+            if self.first == Some(from) {
+                return Some(datagram);
+            }
 
-            let runs = |program| is_listed(program, self.local.port());
-            if self.first.is_some_and(|first| first != from && runs(first)) {
-                self.waiting = Some((from, datagram));
+            // An unknown application takes over the client's own tunnel, unless the first one still runs.
+            let is_first_running = self.first.is_some_and(|first| is_listed(first, self.local.port()));
+            if is_first_running {
+                self.waiting = Some(Newcomer { address: from, first_datagram: datagram });
                 return None;
             }
-            self.is_new |= self.first.replace(from) != Some(from);
+            self.first = Some(from);
+            self.has_new_first = true;
             return Some(datagram);
         }
     }
 
-    pub fn send(&self, datagram: &[u8]) {
+    /// Whether another application has become the first one since the last call.
+    pub(super) fn take_new_program(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_first)
+    }
+
+    /// Sends a datagram to the first application, if there is one.
+    pub(super) fn send(&self, datagram: &[u8]) {
         if let Some(program) = self.first {
             log_loss(self.socket.try_send_to(datagram, program));
         }
+    }
+
+    /// Forgets the further applications whose tunnels have ended.
+    fn remove_ended_tunnels(&mut self) {
+        while self.tunnels.try_join_next().is_some() {}
+        self.further.retain(|_, pipe| !pipe.is_closed());
     }
 }
 
@@ -86,57 +131,62 @@ impl Tunnel {
     /// Accepts only the datagrams of the program at this address. Returns the address to which it sends.
     #[doc(hidden)]
     pub async fn connect_program(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let Some(Program { port: Port::Socket(shared), .. }) = self.programs.program() else {
+        let Some(Program { port: Port::Socket(shared), .. }) = self.local_end.program() else {
             return Err(io::ErrorKind::Unsupported.into());
         };
         shared.socket.connect(address).await?;
         shared.socket.local_addr()
     }
 
-    /// Starts the tunnel of a program that waits for one.
+    /// Starts the tunnel of a further application, if one waits for it.
     pub(super) fn serve_further_program(&mut self) {
-        let Some(program) = self.programs.program() else { return };
-        let has_events = program.tickets().is_some();
+        let Some(program) = self.local_end.program() else { return };
+        let has_events = program.has_events();
         let Port::Socket(shared) = &mut program.port else { return };
-        let Some((address, datagram)) = shared.waiting.take() else { return };
+        let Some(Newcomer { address, first_datagram }) = shared.waiting.take() else { return };
 
-        while shared.tunnels.try_join_next().is_some() {}
-        shared.others.retain(|_, other| !other.is_closed());
-        if shared.others.len() >= MAX_PROGRAMS {
-            return tracing::warn!(%address, "a program is not served: a client has at most {MAX_PROGRAMS}");
+        shared.remove_ended_tunnels();
+        if shared.further.len() >= MAX_PROGRAMS {
+            tracing::warn!(%address, "a program is not served: a client has at most {MAX_PROGRAMS}");
+            return;
         }
-        let (near, far) = Pipe::pair();
-        near.send(datagram);
-        shared.others.insert(address, near.sender.clone());
+
+        let (socket_end, tunnel_end) = Pipe::pair();
+        socket_end.send(first_datagram);
+        shared.further.insert(address, socket_end.sender.clone());
+        // The new tunnel runs this future as its signal to stop, so it ends when the application has exited.
+        let until_exit = pass_answers(socket_end, shared.socket.clone(), address, shared.local.port());
 
         let config = TunnelConfig {
             programs: Programs::Socket(shared.local),
-            service: std::net::SocketAddrV4::new(0.into(), 0),
+            // `with_services` replaces this address.
+            service: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0),
             protocol: self.shim.protocol,
             provider: self.shim.provider,
         };
         let services = self.services.clone();
-        let answers = pass_answers(near, shared.socket.clone(), address, shared.local.port());
         shared.tunnels.spawn(async move {
-            let tunnel = Self::with_local(&config, Local::Socket(Program::new(Port::Pipe(far))), None)
-                .await?
-                .with_services(services)
-                .await?;
-            let tunnel = if has_events { tunnel.with_events() } else { tunnel };
-            tunnel.run(answers, |_, _| {}).await.map(drop)
+            let local_end = LocalEnd::Socket(Program::new(Port::Pipe(tunnel_end)));
+            let mut tunnel = Self::with_local_end(&config, local_end, None).await?.with_services(services).await?;
+            if has_events {
+                tunnel = tunnel.with_events();
+            }
+            tunnel.run(until_exit, |_, _| {}).await.map(drop)
         });
     }
 }
 
-/// Passes datagrams to a program until it has ended.
+/// Passes the datagrams of a further tunnel to its application. Returns when the application has exited.
 async fn pass_answers(mut pipe: Pipe, socket: Arc<UdpSocket>, program: SocketAddr, own_port: u16) {
-    let mut checks = tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
+    let mut checks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         tokio::select! {
             datagram = pipe.receive() => log_loss(socket.try_send_to(&datagram, program)),
-            _ = checks.tick() => if !is_listed(program, own_port) {
-                return;
-            },
+            _ = checks.tick() => {
+                if !is_listed(program, own_port) {
+                    return;
+                }
+            }
         }
     }
 }

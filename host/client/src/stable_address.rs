@@ -2,6 +2,9 @@
 //!
 //! They equal those that Linux derives from the same secret, so clients keep the addresses and prefixes that they have
 //! had since the kernel configured them. The router identifies a client by its link-local address.
+//!
+//! `ipv6.rs` gets the [`device_secret`] once, and `autoconf.rs` derives a [`stable_address`] for each advertised
+//! prefix.
 
 use std::fs;
 use std::net::Ipv6Addr;
@@ -11,7 +14,9 @@ use std::os::unix::fs::MetadataExt;
 const ALL_USERS: &str = " 4294967295";
 /// Offset of the prefix in the hashed block, after the secret. The rest is the device's hardware address, which a TUN
 /// device lacks, and a number of collisions.
-const PREFIX: usize = 16;
+const PREFIX_AT: usize = 16;
+/// Length of a /64 prefix, and of the interface identifier after it, in bytes.
+const HALF_LEN: usize = 8;
 /// Initial state of SHA-1 (RFC 3174 §6.1).
 const INITIAL: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
 
@@ -30,36 +35,51 @@ pub(super) fn device_secret(device: &str, identity: Option<&str>) -> Ipv6Addr {
 
 /// Inode of this process's network namespace, or 0 in the machine's initial one.
 fn own_network() -> u64 {
-    let network = |process| fs::metadata(format!("/proc/{process}/ns/net")).map(|network| network.ino()).ok();
-    let is_own = match (network("self"), network("1")) {
-        (own, machine @ Some(_)) => own == machine,
+    let own = network_namespace_of("self");
+    let is_initial = match network_namespace_of("1") {
+        Some(initial) => own == Some(initial),
         // PID 1's namespace may be unreadable. Only the initial user namespace has all users.
-        (_, None) => fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.trim().ends_with(ALL_USERS)),
+        None => fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.trim().ends_with(ALL_USERS)),
     };
-    if is_own { 0 } else { network("self").unwrap_or_default() }
+    if is_initial { 0 } else { own.unwrap_or_default() }
 }
 
+/// Inode of the network namespace of a process, given by its name in /proc.
+fn network_namespace_of(process: &str) -> Option<u64> {
+    let namespace = fs::metadata(format!("/proc/{process}/ns/net")).ok()?;
+    Some(namespace.ino())
+}
+
+/// Combines the three parts of a secret; `None` unless the machine id is a hexadecimal number other than 0.
 fn secret(device: &str, machine_id: &str, network: u64) -> Option<Ipv6Addr> {
-    let number = u128::from_str_radix(machine_id.trim(), 16).ok().filter(|number| *number != 0)?;
-    let name = device.bytes().fold(0, |name: u128, byte| name << 8 | u128::from(byte));
-    Some(Ipv6Addr::from_bits(number ^ name ^ u128::from(network) << 64))
+    let machine = u128::from_str_radix(machine_id.trim(), 16).ok()?;
+    if machine == 0 {
+        return None;
+    }
+
+    // The name is read as a big-endian number. It has at most 15 bytes, so it fits.
+    let name = device.bytes().fold(0, |name: u128, byte| (name << 8) | u128::from(byte));
+    Some(Ipv6Addr::from_bits(machine ^ name ^ (u128::from(network) << 64)))
 }
 
 /// The device's address in the /64 of `prefix`. Reserved identifiers (RFC 5453) are not excluded, because the
 /// probability is 2⁻³².
 pub(super) fn stable_address(secret: Ipv6Addr, prefix: Ipv6Addr) -> Ipv6Addr {
     let mut block = [0; 64];
-    block[..PREFIX].copy_from_slice(&secret.octets());
-    block[PREFIX..PREFIX + 8].copy_from_slice(&prefix.octets()[..8]);
+    block[..PREFIX_AT].copy_from_slice(&secret.octets());
+    block[PREFIX_AT..PREFIX_AT + HALF_LEN].copy_from_slice(&prefix.octets()[..HALF_LEN]);
+
     // Linux uses the state after this block, without SHA-1's padding, and in native byte order.
     let [first, second, ..] = sha1_block(&block);
+    let identifier = [first.to_ne_bytes(), second.to_ne_bytes()];
+
     let mut address = prefix.octets();
-    address[8..12].copy_from_slice(&first.to_ne_bytes());
-    address[12..].copy_from_slice(&second.to_ne_bytes());
+    address[HALF_LEN..].copy_from_slice(identifier.as_flattened());
     address.into()
 }
 
-/// SHA-1's state after the first block (RFC 3174 §6.1).
+/// SHA-1's state after the first block, with the names and constants of RFC 3174 §5 and §6.1. Libraries only return the
+/// digest of a padded message.
 fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
     let mut words = [0; 80];
     for (word, bytes) in words.iter_mut().zip(block.as_chunks::<4>().0) {
@@ -68,6 +88,7 @@ fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
     for n in 16..words.len() {
         words[n] = u32::rotate_left(words[n - 3] ^ words[n - 8] ^ words[n - 14] ^ words[n - 16], 1);
     }
+
     let mut state = INITIAL;
     for (n, word) in words.into_iter().enumerate() {
         let [a, b, c, d, e] = state;

@@ -1,4 +1,6 @@
-//! The status of a client, fed by its run loop.
+//! The status of a client, as `dmux client status` shows it. The daemon sends it to that command as JSON.
+//!
+//! The private module `monitor` collects it from the run loop.
 
 mod monitor;
 
@@ -45,7 +47,7 @@ pub struct ClientStatus {
     pub path: PathReport,
     /// Reason why the client does not work.
     pub problem: Option<String>,
-    /// A measurement has begun.
+    /// Whether a measurement is under way, so that a later request gets a better answer.
     #[serde(skip)]
     is_measuring: bool,
 }

@@ -1,7 +1,11 @@
-//! The state of a client's tunnel, and the methods that set it up.
+//! The state of a client's [`Tunnel`], and the methods by which a daemon sets it up before [`Tunnel::run`].
+//!
+//! One task owns the tunnel. Its methods are spread over the modules by their jobs, starting from `run_loop.rs`. Those
+//! modules count time as a `Duration` since the tunnel was opened.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::panic::AssertUnwindSafe;
 
 use dmux_host_access::{AccessPort, EndpointCore};
 use dmux_host_base::credentials::Credentials;
@@ -10,14 +14,14 @@ use dmux_host_base::status::StatusRequests;
 use dmux_host_base::udp::BatchedUdp;
 use dmux_host_encryption::{RequirementQuery, SecureClient};
 use dmux_kernel::link::index_of;
-use dmux_wire::{ProtocolId, ProviderId, Shim, ShimKind};
+use dmux_wire::{ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::IPV6;
 use super::inbound::{InboundFilter, OpenPorts};
 use super::ipv6::Ipv6Client;
-use super::local_end::{Local, Programs};
+use super::local_end::{LocalEnd, Programs};
 use super::metalink::Metalink;
 use super::network_monitor::NetworkMonitor;
 use super::port_changes::PortChanges;
@@ -39,9 +43,11 @@ pub struct TunnelConfig {
 /// Packet counters of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PacketCounters {
+    /// Packets that the applications have sent.
     pub sent: u64,
     /// Number of sent packets that used a metalink.
     pub by_metalink: u64,
+    /// Packets that were passed to the applications.
     pub delivered: u64,
     /// Datagrams from another source than the service address, or of another protocol.
     pub strange: u64,
@@ -50,34 +56,44 @@ pub struct PacketCounters {
 /// A client's tunnel. Its device ends with it.
 #[derive(Debug)]
 pub struct Tunnel {
-    pub(super) programs: Local,
+    /// The device or the socket by which the applications send and receive.
+    pub(super) local_end: LocalEnd,
+    /// The UDP socket towards the service.
     pub(super) transport: BatchedUdp,
-    /// The addresses of the service, and the one in use.
+    /// All addresses of the service, of both IP families.
     pub(super) services: Vec<SocketAddr>,
+    /// The address of the service that is in use.
     pub(super) service: SocketAddr,
-    /// Later values of `service`.
-    pub(super) nearest: std::panic::AssertUnwindSafe<watch::Receiver<SocketAddr>>,
+    /// Announces a new value for `service` when another site has become the nearest. The wrapper keeps `Tunnel` unwind
+    /// safe.
+    pub(super) nearest: AssertUnwindSafe<watch::Receiver<SocketAddr>>,
+    /// The header before each packet in the tunnel.
     pub(super) shim: Shim,
-    /// The access LAN, if configured.
+    /// The encoded `shim`.
+    pub(super) shim_bytes: Vec<u8>,
+    /// The access LAN, if one is configured and has not failed.
     pub(super) metalink: Option<Metalink>,
-    /// Whether packets use the metalink.
+    /// Whether packets use the metalink in place of the UDP socket.
     pub(super) uses_metalink: bool,
     /// Path MTU discovery, if the protocol's routers echo probes.
-    pub(super) path: Option<PathMtuDiscovery>,
-    /// Configuration of the device, with IPv6.
+    pub(super) path_mtu: Option<PathMtuDiscovery>,
+    /// Router discovery and the configuration of the device, if the device carries IPv6.
     pub(super) ipv6: Option<Ipv6Client>,
     /// Drops connections from outside, as long as it exists.
     _inbound: Option<InboundFilter>,
-    /// `None` if the kernel reports no changes.
+    /// Watches this host's links and routes; `None` if the kernel reports no changes.
     pub(super) network: Option<NetworkMonitor>,
+    /// Decides when to try another UDP port while the router does not answer.
     pub(super) port_changes: PortChanges,
-    /// `None`: packets are in the clear.
+    /// The session with the router; `None` if encryption is off.
     pub(super) encryption: Option<Box<SecureClient>>,
     /// Finds out whether the router requires the encryption that this client lacks.
     pub(super) requirement: RequirementQuery,
+    /// Collects what `dmux client status` shows.
     pub(super) monitor: ClientMonitor,
+    /// The origin of the tunnel's clock.
     pub(super) started: Instant,
-    pub(super) carried: PacketCounters,
+    pub(super) counters: PacketCounters,
 }
 
 impl Tunnel {
@@ -86,48 +102,60 @@ impl Tunnel {
         Self::open_as(config, None).await
     }
 
-    /// As [`open`](Self::open). The IPv6 addresses follow from `identity`, 32 hexadecimal digits, in place of the machine id.
+    /// As [`open`](Self::open). The IPv6 addresses follow from `identity`, 32 hexadecimal digits, in place of the
+    /// machine id.
     #[doc(hidden)]
     pub async fn open_as(config: &TunnelConfig, identity: Option<&str>) -> io::Result<Self> {
-        let (programs, ipv6) = Local::open(&config.programs, config.protocol, identity).await?;
-        Self::with_local(config, programs, ipv6).await
+        let (local_end, ipv6) = LocalEnd::open(&config.programs, config.protocol, identity).await?;
+        Self::with_local_end(config, local_end, ipv6).await
     }
 
-    pub(super) async fn with_local(
+    /// Binds the UDP socket of a tunnel whose local end is already open.
+    pub(super) async fn with_local_end(
         config: &TunnelConfig,
-        programs: Local,
+        local_end: LocalEnd,
         ipv6: Option<Ipv6Client>,
     ) -> io::Result<Self> {
-        // Unspecified, so that the kernel selects the source address for each route.
-        let transport = BatchedUdp::bind(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)).await?;
-        let transport = match &config.programs {
-            Programs::Kernel { device, .. } if !device.offload => transport.one_by_one(),
-            _ => transport,
-        };
-        let shim = Shim::new(ShimKind::Data, config.protocol, config.provider);
-        let path = match &config.programs {
-            Programs::Kernel { device, .. } if config.protocol == IPV6 => Some(PathMtuDiscovery::new(device.mtu)),
-            _ => None,
-        };
-        let network = NetworkMonitor::open((*config.service.ip()).into())
-            .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's links and routes"))
-            .ok();
+        let TunnelConfig { service, protocol, provider, .. } = *config;
         let device = match &config.programs {
-            Programs::Kernel { device, .. } => Some(device.name.clone()),
+            Programs::Kernel { device, .. } => Some(device),
             Programs::Socket(_) => None,
         };
-        let TunnelConfig { service, protocol, provider, .. } = *config;
-        let monitor = ClientMonitor::new(service, protocol, provider, device, path.is_some());
+
+        // The address is unspecified, so that the kernel selects the source address for each route.
+        let mut transport = BatchedUdp::bind(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)).await?;
+        if device.is_some_and(|device| !device.offload) {
+            transport = transport.one_by_one();
+        }
+
+        let shim = Shim::new(ShimKind::Data, protocol, provider);
+        let mut shim_bytes = Vec::with_capacity(SHIM_LEN);
+        shim.emit(&mut shim_bytes);
+
+        // All routers of IPv6 echo probes. Routers of other protocols say so later, in the answer to a keepalive.
+        let path_mtu = match device {
+            Some(device) if protocol == IPV6 => Some(PathMtuDiscovery::new(device.mtu)),
+            _ => None,
+        };
+        let network = NetworkMonitor::open((*service.ip()).into())
+            .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's links and routes"))
+            .ok();
+        let device_name = device.map(|device| device.name.clone());
+        let monitor = ClientMonitor::new(service, protocol, provider, device_name, path_mtu.is_some());
+        // With a single service address, nothing is ever sent on this channel.
+        let (_, nearest) = watch::channel(service.into());
+
         Ok(Self {
-            programs,
+            local_end,
             transport,
             services: vec![service.into()],
             service: service.into(),
-            nearest: std::panic::AssertUnwindSafe(watch::channel(service.into()).1),
+            nearest: AssertUnwindSafe(nearest),
             shim,
+            shim_bytes,
             metalink: None,
             uses_metalink: false,
-            path,
+            path_mtu,
             ipv6,
             _inbound: None,
             network,
@@ -136,7 +164,7 @@ impl Tunnel {
             requirement: RequirementQuery::default(),
             monitor,
             started: Instant::now(),
-            carried: PacketCounters::default(),
+            counters: PacketCounters::default(),
         })
     }
 
@@ -170,7 +198,10 @@ impl Tunnel {
     /// As [`without_inbound_connections`](Self::without_inbound_connections), but accepts connections to these ports.
     #[doc(hidden)]
     pub fn with_open_ports(mut self, device: &str, open: &[OpenPorts]) -> io::Result<Self> {
-        index_of(device).ok_or(io::ErrorKind::NotFound)?;
+        if index_of(device).is_none() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+
         self._inbound = Some(InboundFilter::new(device, open)?);
         self.monitor.filters_inbound(open.iter().map(OpenPorts::to_string).collect());
         Ok(self)
@@ -196,5 +227,11 @@ impl Tunnel {
     pub fn answering(mut self, requests: StatusRequests<ClientStatus>) -> Self {
         self.monitor.answer_requests(requests);
         self
+    }
+
+    /// Whether the IPv6 router counts as unreachable. Always false with other protocols, for which silence may be
+    /// normal.
+    pub(super) fn is_ipv6_router_unreachable(&self) -> bool {
+        self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable())
     }
 }

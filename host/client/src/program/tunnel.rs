@@ -1,4 +1,8 @@
-//! The steps of a [`Tunnel`] that serves an application on a socket.
+//! The steps of a [`Tunnel`] that serves an application on a socket or a pipe, called by `receive.rs` and the run loop.
+//!
+//! For an application *with events*, the client exchanges keepalives with the router, and tells the application when
+//! the path or the router changes. If the router supports it, the client also probes the path MTU, and both sides split
+//! longer packets into *halves*.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +13,7 @@ use dmux_host_base::tickets::TicketHolder;
 use dmux_overlay::pipe::Pipe;
 
 use super::{Port, Program, Recovery};
-use crate::local_end::Local;
+use crate::local_end::LocalEnd;
 use crate::{DEFAULT_MTU, Tunnel, TunnelConfig};
 
 impl Tunnel {
@@ -17,7 +21,7 @@ impl Tunnel {
     #[doc(hidden)]
     #[must_use]
     pub fn with_events(mut self) -> Self {
-        if let Local::Socket(program) = &mut self.programs {
+        if let LocalEnd::Socket(program) = &mut self.local_end {
             program.recovery = Recovery::Events(TicketHolder::default());
         }
         self
@@ -26,59 +30,62 @@ impl Tunnel {
     /// A tunnel with events for a program in this process, which gets the pipe. The address of its socket is ignored.
     #[doc(hidden)]
     pub async fn piped(config: &TunnelConfig, offload: bool) -> io::Result<(Self, Pipe)> {
-        let (near, far) = Pipe::pair();
-        let mut tunnel =
-            Self::with_local(config, Local::Socket(Program::new(Port::Pipe(near))), None).await?.with_events();
+        let (tunnel_end, program_end) = Pipe::pair();
+        let local_end = LocalEnd::Socket(Program::new(Port::Pipe(tunnel_end)));
+        let mut tunnel = Self::with_local_end(config, local_end, None).await?.with_events();
         if !offload {
             tunnel.transport = tunnel.transport.one_by_one();
         }
-        Ok((tunnel, far))
+        Ok((tunnel, program_end))
     }
 
-    /// Handles a packet from the router. Returns whether it was the tunnel's own: a keepalive, a probe or a half.
-    pub(crate) fn takes_for_program(&mut self, now: Duration, packet: &[u8]) -> bool {
-        let Some(program) = self.programs.program().filter(|program| program.tickets().is_some()) else { return false };
+    /// Handles a packet from the router if it is a keepalive, a probe or a wrapped packet for an application with
+    /// events. Returns false for all other packets, which the caller passes on as they are.
+    pub(crate) fn intercept_for_program(&mut self, now: Duration, packet: &[u8]) -> bool {
+        let Some(program) = self.local_end.program() else { return false };
+        if !program.has_events() {
+            return false;
+        }
+
         match program.halves.receive(now, (), packet) {
-            Unwrapped::Plain if program.takes_keepalive(now, packet) => self.follow_router(),
-            Unwrapped::Plain => return false,
-            Unwrapped::Packet(_, packet) => self.pass_to_programs(now, &packet),
-            Unwrapped::Probe => self.probe_returned(now, packet.len()),
+            Unwrapped::Plain => {
+                if !program.intercept_keepalive(now, packet) {
+                    return false;
+                }
+                self.adapt_to_router();
+            }
+            Unwrapped::Packet(_, whole) => self.pass_to_programs(now, &whole),
+            Unwrapped::Probe => self.on_probe_returned(now, packet.len()),
+            // For example, a half that waits for the other half.
             Unwrapped::Nothing => {}
         }
         true
     }
 
-    /// Probes the path only while its router takes halves, because the next one may be of an earlier release.
-    fn follow_router(&mut self) {
-        let Some(program) = self.programs.program() else { return };
+    /// Probes the path and splits packets only while the router supports that, because the next router may be of an
+    /// earlier release.
+    fn adapt_to_router(&mut self) {
+        let Some(program) = self.local_end.program() else { return };
         if program.tickets().is_some_and(TicketHolder::takes_halves) {
-            self.path.get_or_insert_with(|| PathMtuDiscovery::new(DEFAULT_MTU));
+            self.path_mtu.get_or_insert_with(|| PathMtuDiscovery::new(DEFAULT_MTU));
         } else {
             program.width = Width::FULL;
-            self.path = None;
+            self.path_mtu = None;
         }
     }
 
-    /// Sends the keepalive or the repetition that is due.
-    pub(crate) async fn send_for_program(&mut self, shim: &[u8]) -> io::Result<()> {
+    /// Sends the keepalive that is due or, for an application without events, repeats its last packet.
+    pub(crate) async fn send_for_program(&mut self) -> io::Result<()> {
         let now = self.started.elapsed();
-        let Local::Socket(program) = &mut self.programs else { return Ok(()) };
-        let datagram = match &mut program.recovery {
-            Recovery::Repetition(due) => {
-                *due = None;
-                [shim, &program.last].concat()
-            }
-            Recovery::Events(tickets) => {
-                let (request, event) = tickets.request(now);
-                program.report(event);
-                self.monitor.solicited(now);
-                let request = request.packet();
-                let is_plain = program.has_full_width() || event.is_some();
-                [shim, &if is_plain { request } else { program.halves.wrap(program.width, &request).concat() }].concat()
-            }
-        };
-        self.follow_router();
-        self.change_port().await;
-        self.send(&datagram, datagram.len()).await
+        let Some(program) = self.local_end.program() else { return Ok(()) };
+        let packet = program.take_due_packet(now);
+        if program.has_events() {
+            self.monitor.solicited(now);
+        }
+
+        // An unanswered keepalive may just have shown that the router is lost.
+        self.adapt_to_router();
+        self.change_port_if_due().await;
+        self.send_control(&packet).await
     }
 }

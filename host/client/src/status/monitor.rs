@@ -1,4 +1,11 @@
 //! Collects the status of a client.
+//!
+//! The tunnel tells the [`ClientMonitor`] what it sends and receives. The monitor answers the requests of
+//! `dmux client status` from that, and logs the device's address. `monitor/diagnosis.rs` finds the reason why a client
+//! does not work.
+//!
+//! A *probe* is a packet that the router echoes. The client sends probes to find the path MTU, and the monitor takes
+//! the round-trip time and the loss from them.
 
 mod diagnosis;
 
@@ -27,15 +34,18 @@ pub(crate) struct ClientMonitor {
     service: SocketAddr,
     protocol: ProtocolId,
     provider: ProviderId,
+    /// Name of the TUN device; `None` with a socket.
     device: Option<String>,
     /// Whether routers of the protocol return probes and configure addresses, as those of IPv6.
     is_probed: bool,
+    /// Round-trip time and loss of the probes.
     path: PathStatistics,
-    gateway: GatewayCheck,
+    /// Tests whether a gateway is reached, while the router does not answer.
+    gateway_check: GatewayCheck,
     /// Length of a silence that is logged as soon as its cause is found.
-    unreported: Option<Duration>,
+    unreported_silence: Option<Duration>,
     /// Time of the first new port after the last answer. Until then, a NAT may drop the packets of one port only.
-    new_port: Option<Duration>,
+    new_port_since: Option<Duration>,
     inbound: InboundStatus,
     /// Interface of the LAN behind this host.
     lan: Option<String>,
@@ -45,16 +55,17 @@ pub(crate) struct ClientMonitor {
     /// Reason why client and router cannot agree on encryption, if no packets pass because of it.
     encryption_problem: Option<String>,
     metalink_problem: Option<MetalinkProblem>,
-    /// Whether the device has the path's MTU.
+    /// Whether the device has the path's MTU. The log line with the address waits for that, because it shows the MTU.
     has_path_mtu: bool,
     /// Remaining lookups of the address after an advertisement.
-    lookups: u8,
+    address_lookups: u8,
     /// The address in the log.
-    logged: Option<Ipv6Addr>,
+    logged_address: Option<Ipv6Addr>,
 }
 
 impl ClientMonitor {
-    /// `device`: name of the TUN device, if there is one. `is_probed`: whether the client sends probes for the path MTU.
+    /// `device`: name of the TUN device, if there is one. `is_probed`: whether the client sends probes for the path
+    /// MTU.
     pub(crate) fn new(
         service: SocketAddrV4,
         protocol: ProtocolId,
@@ -70,9 +81,9 @@ impl ClientMonitor {
             device,
             is_probed,
             path: PathStatistics::default(),
-            gateway: GatewayCheck::new(service),
-            unreported: None,
-            new_port: Some(Duration::ZERO),
+            gateway_check: GatewayCheck::new(service),
+            unreported_silence: None,
+            new_port_since: Some(Duration::ZERO),
             inbound: InboundStatus::default(),
             lan: None,
             notice: RouterNotice::default(),
@@ -80,8 +91,8 @@ impl ClientMonitor {
             encryption_problem: None,
             metalink_problem: None,
             has_path_mtu: false,
-            lookups: 0,
-            logged: None,
+            address_lookups: 0,
+            logged_address: None,
         }
     }
 
@@ -95,13 +106,15 @@ impl ClientMonitor {
         self.inbound = InboundStatus { filtered: true, open };
     }
 
+    /// Name of the TUN device, if there is one.
     pub(crate) fn device(&self) -> Option<&String> {
         self.device.as_ref()
     }
 
+    /// Records that packets go to another service address.
     pub(crate) fn set_service(&mut self, service: SocketAddr) {
         self.service = service;
-        self.gateway = GatewayCheck::new(service);
+        self.gateway_check = GatewayCheck::new(service);
     }
 
     /// Records that this interface gets addresses, too.
@@ -110,12 +123,12 @@ impl ClientMonitor {
     }
 
     /// The next request for the status. Cancel safe.
-    pub(crate) async fn request(&mut self) -> oneshot::Sender<ClientStatus> {
+    pub(crate) async fn next_request(&mut self) -> oneshot::Sender<ClientStatus> {
         self.requests.next().await
     }
 
     /// Sets the state of the encryption, for the next answer.
-    pub(crate) fn encrypts(&mut self, encryption: Option<EncryptionStatus>) {
+    pub(crate) fn set_encryption(&mut self, encryption: Option<EncryptionStatus>) {
         self.encryption = encryption;
     }
 
@@ -131,11 +144,17 @@ impl ClientMonitor {
 
     /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
     #[must_use]
-    pub(crate) fn answer(&mut self, now: Duration, metalink: bool, request: oneshot::Sender<ClientStatus>) -> bool {
-        let finding = self.path.is_unanswered().then(|| self.find(now, metalink)).flatten();
-        let status = self.status(now, metalink, finding);
+    pub(crate) fn answer(
+        &mut self,
+        now: Duration,
+        uses_metalink: bool,
+        request: oneshot::Sender<ClientStatus>,
+    ) -> bool {
+        let finding = if self.path.is_unanswered() { self.find(now, uses_metalink) } else { None };
+        let status = self.status(now, uses_metalink, finding);
         let should_probe = status.is_measuring && !self.path.is_probing(now);
-        // The command that requested it may have ended.
+
+        // The command that requested it may have exited.
         let _ = request.send(status);
         should_probe
     }
@@ -152,7 +171,7 @@ impl ClientMonitor {
 
     /// Records that packets leave from another port.
     pub(crate) fn port_changed(&mut self, now: Duration) {
-        self.new_port.get_or_insert(now);
+        self.new_port_since.get_or_insert(now);
     }
 
     /// Records a router solicitation, or a keepalive that the router answers.
@@ -183,56 +202,59 @@ impl ClientMonitor {
     /// Records a packet from the other end. Router advertisements may change the address.
     pub(crate) fn received(&mut self, now: Duration, packet: &[u8]) {
         self.path.answered(now);
-        self.gateway.end();
-        self.new_port = None;
-        self.unreported = None;
+        self.gateway_check.end();
+        self.new_port_since = None;
+        self.unreported_silence = None;
+
         if self.is_probed
             && let Some(notice) = advertisement::parse(packet)
         {
-            (self.notice, self.lookups) = (notice, ADDRESS_LOOKUPS);
+            self.notice = notice;
+            self.address_lookups = ADDRESS_LOOKUPS;
         }
     }
 
     /// Logs the address, the router and the MTU once they are known, and after each change of the address.
     pub(crate) fn log_address(&mut self) {
-        if self.lookups == 0 || !self.has_path_mtu {
+        if self.address_lookups == 0 || !self.has_path_mtu {
             return;
         }
-        self.lookups -= 1;
+
+        self.address_lookups -= 1;
         let Some(name) = &self.device else { return };
         let Some(address) = ipv6_state::address(name) else { return };
-        self.lookups = 0;
-        if self.logged.replace(address) != Some(address) {
-            let (router, mtu) = (self.notice.router.map(display), ipv6_state::mtu(name));
-            tracing::info!(%address, router, mtu, device = name, "IPv6 is configured");
+        self.address_lookups = 0;
+        if self.logged_address == Some(address) {
+            return;
         }
+
+        self.logged_address = Some(address);
+        let router = self.notice.router.map(display);
+        let mtu = ipv6_state::mtu(name);
+        tracing::info!(%address, router, mtu, device = name, "IPv6 is configured");
     }
 
-    /// `finding`: where unanswered packets end, as far as that is known.
-    fn status(&self, now: Duration, metalink: bool, finding: Option<Finding>) -> ClientStatus {
+    /// The present status. `finding` says where unanswered packets end, as far as that is known.
+    fn status(&self, now: Duration, uses_metalink: bool, finding: Option<Finding>) -> ClientStatus {
         let path = self.path.report(now);
         let name = self.device.as_deref();
         let address = name.and_then(ipv6_state::address);
-        let is_measuring = self.is_probed && self.path.is_outdated(now) || path.silent && finding.is_none();
-        let problem = match name {
-            // With other protocols, only the keepalives of a program with events expect an answer.
-            _ if !self.is_probed && !path.silent => None,
-            _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
-            _ if path.silent => Some(self.silence_cause(metalink, &finding.unwrap_or(Finding::NoGateway))),
-            Some(name) => self.device_problem(name, address.is_some(), path.last_answer_ms.is_some()),
-            None => None,
+
+        let needs_probes = self.is_probed && self.path.is_outdated(now);
+        let awaits_cause_of_silence = path.silent && finding.is_none();
+        let problem = self.problem(&path, uses_metalink, finding, address.is_some());
+
+        let (service, ipv6_service) = match self.service {
+            SocketAddr::V4(service) => (service, None),
+            SocketAddr::V6(_) => (SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0), Some(self.service)),
         };
         ClientStatus {
             device: self.device.clone(),
             protocol: self.protocol.0,
             provider: self.provider.0,
-            service: if let SocketAddr::V4(service) = self.service {
-                service
-            } else {
-                SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)
-            },
-            ipv6_service: Some(self.service).filter(SocketAddr::is_ipv6),
-            metalink,
+            service,
+            ipv6_service,
+            metalink: uses_metalink,
             metalink_problem: self.metalink_problem.as_ref().map(MetalinkProblem::to_string),
             address,
             router: self.notice.router,
@@ -241,7 +263,7 @@ impl ClientMonitor {
             inbound: name.map(|_| self.inbound.clone()),
             path,
             problem,
-            is_measuring,
+            is_measuring: needs_probes || awaits_cause_of_silence,
         }
     }
 }

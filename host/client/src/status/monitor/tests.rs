@@ -69,7 +69,7 @@ fn a_silent_router_may_lack_the_encryption_that_the_client_requires() {
     [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
     for required in [true, false] {
         let state = dmux_host_encryption::SecureClient::new(required, None, 1).unwrap().status();
-        monitor.encrypts(Some(state.clone()));
+        monitor.set_encryption(Some(state.clone()));
         for (finding, blames_router) in [(Finding::NoRouter, true), (Finding::NoGateway, false)] {
             let status = monitor.status(Duration::from_secs(60), false, Some(finding));
             assert_eq!(status.problem.unwrap().contains("encryption"), required && blames_router);
