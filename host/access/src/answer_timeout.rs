@@ -1,7 +1,9 @@
-//! Detection of a metalink that carries nothing any more, long before its lease ends.
+//! Detection of a metalink that carries nothing any more, long before its lease ends. `lan/checks.rs` keeps an
+//! [`AnswerTimeout`] for each metalink.
 //!
 //! Packets without an answer only start a check, because a stream may be unidirectional: the endpoint renews the lease.
-//! If the gateway does not answer that, only its controller may be away, so the user is asked to make its router answer.
+//! If the gateway does not answer that, only its controller may be away, so the daemon is asked to make its router
+//! answer.
 //!
 //! ```text
 //!          check             no answer              no answer
@@ -9,6 +11,9 @@
 //!     ▲              │                       │                     │
 //!     └──────────────┴── a packet, or an answer of the gateway ────┘
 //! ```
+//!
+//! [`Liveness`] times the last three states. Its verdict is `Alive` until the router is probed, then `Suspect`, then
+//! `Dead`.
 
 use std::time::Duration;
 
@@ -18,10 +23,11 @@ use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
 const CHECK_INTERVAL: Backoff = Backoff { min: Duration::from_millis(300), max: Duration::from_secs(20) };
 /// Time for the gateway's answer to a check, before the router is probed.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
-/// Further time for the answer of either, before the metalink counts as silent. It grows with each false alarm, because the
-/// router may be far away.
+/// Further time for the answer of either, before the metalink counts as silent. It grows with each false alarm, because
+/// the router may be far away.
 const PROBE_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(4) };
 
+/// The times from the start of a check until `Probing` and `Silent`.
 fn patience(false_alarms: u32) -> Patience {
     Patience { suspect_after: CHECK_TIMEOUT, dead_after: CHECK_TIMEOUT + PROBE_TIMEOUT.nth(false_alarms) }
 }
@@ -31,11 +37,13 @@ fn patience(false_alarms: u32) -> Patience {
 pub(super) struct AnswerTimeout {
     /// Suspect while the router is probed, and dead while the metalink is silent.
     metalink: Liveness,
+    /// The verdict at the last call of [`Self::advance`].
     verdict: Verdict,
     /// The time at which the verdict changes.
     verdict_due: Option<Duration>,
     /// Time of the first packet that was sent after the last received one, and after the last check.
     since: Option<Duration>,
+    /// Time from `since` to the next check. It grows with each check, until a packet arrives.
     interval: Duration,
     /// Silences that a packet has ended since the gateway last answered.
     false_alarms: u32,
@@ -55,6 +63,7 @@ impl Default for AnswerTimeout {
 }
 
 impl AnswerTimeout {
+    /// Records a sent packet. A check follows unless something comes back in time.
     pub(super) fn sent(&mut self, now: Duration) {
         self.since.get_or_insert(now);
     }
@@ -65,9 +74,9 @@ impl AnswerTimeout {
         self.sent(now);
     }
 
-    /// Records a packet. It shows that the switch forwards, even while its controller is away.
+    /// Records a received packet. It shows that the switch forwards, even while its controller is away.
     pub(super) fn received(&mut self) {
-        let false_alarms = self.false_alarms.saturating_add(self.is_silent().into());
+        let false_alarms = if self.is_silent() { self.false_alarms.saturating_add(1) } else { self.false_alarms };
         self.metalink.suspend();
         *self = Self { false_alarms, metalink: self.metalink, ..Self::default() };
     }
@@ -101,12 +110,13 @@ impl AnswerTimeout {
             self.metalink.answered_any(now);
         }
 
-        let before = std::mem::replace(&mut self.verdict, self.metalink.verdict(now));
+        let before = self.verdict;
+        self.verdict = self.metalink.verdict(now);
         self.verdict_due = self.metalink.deadline(now);
-        matches!(
-            (before, self.verdict),
-            (Verdict::Alive, Verdict::Suspect | Verdict::Dead) | (Verdict::Dead, Verdict::Alive)
-        )
+
+        let has_timed_out = before == Verdict::Alive && matches!(self.verdict, Verdict::Suspect | Verdict::Dead);
+        let has_recovered = before == Verdict::Dead && self.verdict == Verdict::Alive;
+        has_timed_out || has_recovered
     }
 
     /// Whether neither the gateway nor a router has answered since a check.

@@ -1,5 +1,6 @@
-//! The numbers of a connection's claims. The gateway refuses a number that is not higher than the last one, so that a late
-//! or replayed claim has no effect.
+//! The numbers of a connection's *claims*, its requests for a metalink (`connection.rs`).
+//!
+//! The gateway refuses a number that is not higher than the last one, so that a late or replayed claim has no effect.
 
 use std::time::Duration;
 
@@ -10,12 +11,14 @@ pub(super) struct ClaimNumbers {
     pending: Option<u64>,
     /// The highest number that was used, also by an earlier run.
     highest: u64,
-    /// The number after that of the last metalink. It proves to the gateway that the endpoint has moved to another port.
+    /// The number after that of the last metalink. It proves to the gateway that the endpoint has moved to another
+    /// port.
     successor: Option<u64>,
 }
 
 impl ClaimNumbers {
-    /// Number of the pending claim. Without a successor it is the time in µs, so that it rises across restarts.
+    /// The number of the pending claim, which is chosen now if there is none. Without a successor it is the Unix time
+    /// in µs, so that it rises across restarts.
     pub(super) fn pending(&mut self, unix: Duration) -> u64 {
         let time = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
         let next = self.successor.unwrap_or(time.max(self.highest.saturating_add(1)));

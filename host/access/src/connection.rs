@@ -1,4 +1,17 @@
-//! State machine of one metalink: its requests, and the effects of their answers.
+//! The state of an endpoint for one metanet. A [`Connection`] claims a *metalink* (a link with a reserved rate) at the
+//! gateway, renews its lease, and releases it at the end. `core.rs` drives one for each metanet.
+//!
+//! A connection has at most one request in flight. This file sends it, and `connection/answers.rs` handles the answer.
+//!
+//! ```text
+//!            ── a request is due ──▶
+//!  Resting                             Requesting(Connect, Renew or Release) ── released ──▶ Over
+//!            ◀───── the answer ──────
+//! ```
+//!
+//! A *claim* is a `Connect` request. A *check* is an early renewal, which shows whether the gateway still has the
+//! metalink. A metalink *yields* when the gateway needs its capacity for a long-term claim: it lasts until its lease
+//! ends, but is not renewed.
 
 mod answers;
 
@@ -11,13 +24,12 @@ use super::claim_numbers::ClaimNumbers;
 use super::request::{MAX_TRANSMISSIONS, RandomSource, Request};
 use super::{Action, ActiveMetalink, EndReason, Event, MetalinkRequest, Now, RetryPolicy, frames};
 
-/// ... and an unanswered one is repeated at least every (remaining lease) / `RENEWALS`.
+/// An unanswered renewal is repeated at least every (remaining lease) / `RENEWALS`.
 const RENEWALS: u32 = 12;
 /// Minimum interval between renewals, regardless of leases and notices.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// Unanswered transmissions of a check after which the gateway counts as lost.
 const CHECK_TRANSMISSIONS: u32 = 2;
-
 /// Time for which a working metalink is kept after each step in which its renewal is unanswered.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -25,22 +37,31 @@ const GRACE: Duration = Duration::from_secs(10);
 pub(super) struct StepContext<'a> {
     pub(super) now: Now,
     pub(super) timers: &'a RetryPolicy,
-    pub(super) dice: &'a mut RandomSource,
+    pub(super) random: &'a mut RandomSource,
     /// The gateway that requests go to.
     pub(super) gateway: &'a Offer,
+    /// The endpoint's own address.
     pub(super) mac: MacAddr,
+    /// Receives the frames to send and the events to report.
     pub(super) out: &'a mut Vec<Action>,
+}
+
+impl StepContext<'_> {
+    /// Reports an event to the user of the endpoint.
+    fn report(&mut self, event: Event) {
+        self.out.push(Action::Tell(event));
+    }
 }
 
 /// State of a connection's gateway, as far as the connection has learned it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GatewayState {
     /// The gateway answers.
-    Fine,
+    Responsive,
     /// The gateway does not answer.
     Silent,
-    /// The gateway has no attachment of this endpoint (`NotAttached`).
-    Unknown,
+    /// The gateway has no attachment of this endpoint.
+    NotAttached,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,18 +71,19 @@ enum RequestKind {
     Release,
 }
 
+/// The progress of the requests.
 #[derive(Debug)]
 enum Step {
-    /// Until the next request.
-    Resting {
-        until: Duration,
-    },
-    Asking(RequestKind, Request),
-    /// No further requests.
+    /// No request is in flight, and the next one is due at `until`.
+    Resting { until: Duration },
+    /// This request is repeated until it is answered.
+    Requesting(RequestKind, Request),
+    /// The endpoint has left, and sends no further requests.
     Over,
 }
 
 /// Signs since the last answer that the gateway has forgotten the metalink, as after a restore from a backup.
+/// If the gateway then refuses a renewal, the connection claims a new metalink at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     None,
@@ -81,25 +103,28 @@ struct Abandoned {
     until: Duration,
 }
 
-/// A requested metalink.
+/// A requested metalink, whether or not the gateway has granted it.
 #[derive(Debug)]
 pub(super) struct Connection {
     wanted: MetalinkRequest,
+    /// The metalink, while the connection has one.
     held: Option<ActiveMetalink>,
     step: Step,
     claims: ClaimNumbers,
     abandoned: Option<Abandoned>,
     /// Time at which the last renewal was first sent.
-    renewed: Duration,
-    /// Consecutive refusals that will pass, for the back-off.
+    last_renewal: Duration,
+    /// Consecutive refusals for temporary reasons, for the back-off.
     failures: u32,
     /// Refusals whose cause the endpoint has tried to remove since its last metalink or its last report.
     remedies: u32,
-    leaving: bool,
+    /// Whether the endpoint is stopping, so that the connection releases its metalink and claims no other.
+    is_leaving: bool,
     doubt: Doubt,
 }
 
 impl Connection {
+    /// A connection whose first claim is due at once.
     pub(super) fn new(wanted: MetalinkRequest) -> Self {
         Self {
             wanted,
@@ -107,10 +132,10 @@ impl Connection {
             step: Step::Resting { until: Duration::ZERO },
             claims: ClaimNumbers::default(),
             abandoned: None,
-            renewed: Duration::ZERO,
+            last_renewal: Duration::ZERO,
             failures: 0,
             remedies: 0,
-            leaving: false,
+            is_leaving: false,
             doubt: Doubt::None,
         }
     }
@@ -119,49 +144,62 @@ impl Connection {
         self.wanted.metanet
     }
 
+    /// The metalink, while the connection has one.
     pub(super) fn held(&self) -> Option<&ActiveMetalink> {
         self.held.as_ref()
     }
 
+    /// Whether the connection may send requests. One with a metalink renews it even if the gateway seems to have
+    /// dropped the endpoint's attachment.
+    pub(super) fn may_request(&self, is_attached: bool) -> bool {
+        is_attached || self.held.is_some()
+    }
+
+    /// Whether the connection has nothing more to do after [`leave`](Self::leave).
     pub(super) fn is_over(&self) -> bool {
         matches!(self.step, Step::Over)
     }
 
     /// Whether the gateway may hold a metalink for this connection: an active one, or one that is being requested.
     pub(super) fn may_have_metalink(&self) -> bool {
-        self.held.is_some() || matches!(self.step, Step::Asking(RequestKind::Connect, _))
+        self.held.is_some() || self.is_claiming()
+    }
+
+    fn is_claiming(&self) -> bool {
+        matches!(self.step, Step::Requesting(RequestKind::Connect, _))
     }
 
     /// Time of the next request or repetition.
     pub(super) fn due(&self) -> Option<Duration> {
         match &self.step {
             Step::Resting { until } => Some(*until),
-            Step::Asking(_, request) => Some(request.due),
+            Step::Requesting(_, request) => Some(request.due),
             Step::Over => None,
         }
     }
 
     /// Whether the pending request has this nonce.
     pub(super) fn awaits(&self, nonce: u64) -> bool {
-        matches!(&self.step, Step::Asking(_, request) if request.nonce == nonce)
+        matches!(&self.step, Step::Requesting(_, request) if request.nonce == nonce)
     }
 
     /// Time at which the pending request was first sent, if it had to be repeated.
     pub(super) fn unanswered(&self) -> Option<Duration> {
         match &self.step {
-            Step::Asking(_, request) if request.sent > 1 => Some(request.first_sent),
+            Step::Requesting(_, request) if request.transmissions > 1 => Some(request.first_sent),
             _ => None,
         }
     }
 
     /// Renews the metalink as soon as possible, because the gateway may have dropped it.
     pub(super) fn check(&mut self, now: Duration) {
-        if self.leaving || self.held.is_none_or(|held| held.yields) {
+        if self.is_leaving || self.held.is_none_or(|held| held.yields) {
             return;
         }
 
         if let Step::Resting { until } = &mut self.step {
-            *until = now.max(self.renewed + PAUSE).min(*until);
+            let earliest = now.max(self.last_renewal + MIN_PAUSE);
+            *until = earliest.min(*until);
         }
         if self.doubt == Doubt::None {
             self.doubt = Doubt::Checking;
@@ -175,11 +213,11 @@ impl Connection {
 
     /// Whether the gateway owes the answer to a renewal or a check.
     pub(super) fn awaits_renewal(&self) -> bool {
-        self.is_checking() || matches!(self.step, Step::Asking(RequestKind::Renew, _))
+        self.is_checking() || matches!(self.step, Step::Requesting(RequestKind::Renew, _))
     }
 
     /// Keeps the metalink beyond its lease if its renewal is unanswered. Only a controller removes a metalink from the
-    /// switch, and the switch accepts an MLI only from its owner, so this harms no other endpoint.
+    /// switch, and the switch accepts a metalink's frames only from its owner, so this harms no other endpoint.
     pub(super) fn keep(&mut self, now: Duration) {
         let is_unanswered = self.awaits_renewal() && self.unanswered().is_some();
         let Some(held) = &mut self.held else { return };
@@ -190,32 +228,37 @@ impl Connection {
         }
     }
 
-    /// Asks at once, because the endpoint may be on another LAN or at another port.
-    pub(super) fn reconnect(&mut self, desk: &mut StepContext<'_>) {
-        self.failures = 0;
-        self.remedies = 0;
+    /// Renews or claims the metalink at once, because the endpoint may be on another LAN or at another port.
+    pub(super) fn reconnect(&mut self, context: &mut StepContext<'_>) {
+        self.forget_refusals();
         if self.held.is_some() {
             self.doubt = Doubt::Checking;
-            self.send(desk, RequestKind::Renew);
+            self.send(context, RequestKind::Renew);
         } else if let Step::Resting { until } = &mut self.step {
-            *until = desk.now.mono;
+            *until = context.now.mono;
         }
     }
 
-    /// Drops the metalink, because the endpoint gives up the MAC address of `desk`.
-    pub(super) fn abandon(&mut self, desk: &mut StepContext<'_>) {
+    /// Restarts the back-off, and allows new remedies.
+    fn forget_refusals(&mut self) {
+        self.failures = 0;
+        self.remedies = 0;
+    }
+
+    /// Drops the metalink, because the endpoint gives up the MAC address of `context`.
+    pub(super) fn abandon(&mut self, context: &mut StepContext<'_>) {
         if let Some(held) = &self.held {
             let kind = Kind::Release(Release { mli: held.mli });
-            let release = frames::request(desk.gateway, desk.mac, desk.dice.nonce(), &kind);
+            let release = frames::request(context.gateway, context.mac, context.random.nonce(), &kind);
             self.abandoned = Some(Abandoned { release, until: held.until });
         }
-        self.moved(desk.now, desk.out);
+        self.moved(context.now, context.out);
     }
 
     /// Ends the metalink if its lease has expired.
-    pub(super) fn expire(&mut self, now: Now, timers: &RetryPolicy, dice: &mut RandomSource, out: &mut Vec<Action>) {
+    pub(super) fn expire(&mut self, now: Now, timers: &RetryPolicy, random: &mut RandomSource, out: &mut Vec<Action>) {
         if self.held.as_ref().is_some_and(|held| held.until <= now.mono) {
-            let pause = dice.jittered(timers.first_retry);
+            let pause = random.jittered(timers.first_retry);
             self.end_metalink(EndReason::LeaseEnded, now.mono + pause, out);
         }
     }
@@ -231,77 +274,85 @@ impl Connection {
             out.push(Action::Tell(Event::Gone { held, why }));
         }
         self.doubt = Doubt::None;
-        self.step = if self.leaving { Step::Over } else { Step::Resting { until: again } };
+        self.step = if self.is_leaving { Step::Over } else { Step::Resting { until: again } };
     }
 
-    /// Sends what is due, while attached or with an active metalink.
-    pub(super) fn tick(&mut self, desk: &mut StepContext<'_>) -> GatewayState {
-        let now = desk.now.mono;
+    /// Sends or repeats the request that is due. Returns `Silent` if it has been repeated too often.
+    pub(super) fn tick(&mut self, context: &mut StepContext<'_>) -> GatewayState {
+        let now = context.now.mono;
         match &mut self.step {
-            Step::Resting { until } if *until <= now => self.ask(desk),
-            Step::Asking(_, request) if request.due <= now => {
-                request.repeat(now, desk.timers, desk.dice, desk.out);
+            Step::Resting { until } if *until <= now => self.request_next(context),
+            Step::Requesting(_, request) if request.due <= now => {
+                request.repeat(now, context.timers, context.random, context.out);
+
                 // A switch that has forgotten the endpoint drops its renewals, so only a discovery gets an answer.
-                if request.sent > MAX_TRANSMISSIONS || request.sent > CHECK_TRANSMISSIONS && self.is_checking() {
+                let transmissions = request.transmissions;
+                let limit = if self.is_checking() { CHECK_TRANSMISSIONS } else { MAX_TRANSMISSIONS };
+                if transmissions > limit {
                     return GatewayState::Silent;
                 }
             }
             _ => {}
         }
-        GatewayState::Fine
+        GatewayState::Responsive
     }
 
     /// Sends the pending request again, because the gateway has a fresh attachment of the endpoint.
-    pub(super) fn resend(&mut self, desk: &mut StepContext<'_>) {
-        if let Step::Asking(ask, _) = self.step {
+    pub(super) fn resend(&mut self, context: &mut StepContext<'_>) {
+        if let Step::Requesting(kind, _) = self.step {
             if self.doubt != Doubt::Overdue {
                 self.doubt = Doubt::Reattached;
             }
-            self.send(desk, ask);
+            self.send(context, kind);
         }
     }
 
     /// Releases the metalink and stops.
-    pub(super) fn leave(&mut self, desk: &mut StepContext<'_>) {
-        self.leaving = true;
+    pub(super) fn leave(&mut self, context: &mut StepContext<'_>) {
+        self.is_leaving = true;
         // A pending claim is finished first, because its answer names the metalink to release.
-        if !matches!(self.step, Step::Asking(RequestKind::Connect, _)) {
-            self.ask(desk);
+        if !self.is_claiming() {
+            self.request_next(context);
         }
     }
 
-    fn ask(&mut self, desk: &mut StepContext<'_>) {
-        match (&self.held, self.leaving) {
-            (None, true) => self.step = Step::Over,
-            (Some(_), true) => self.send(desk, RequestKind::Release),
-            (None, false) => self.send(desk, RequestKind::Connect),
-            (Some(held), false) if held.yields => self.step = Step::Resting { until: held.until },
-            (Some(_), false) => self.send(desk, RequestKind::Renew),
+    /// Sends the request that fits the connection's state, if there is one.
+    fn request_next(&mut self, context: &mut StepContext<'_>) {
+        match &self.held {
+            None if self.is_leaving => self.step = Step::Over,
+            None => self.send(context, RequestKind::Connect),
+            Some(_) if self.is_leaving => self.send(context, RequestKind::Release),
+            Some(held) if held.yields => self.step = Step::Resting { until: held.until },
+            Some(_) => self.send(context, RequestKind::Renew),
         }
     }
 
-    fn send(&mut self, desk: &mut StepContext<'_>, ask: RequestKind) {
-        let now = desk.now.mono;
+    /// Sends a new request, which replaces a pending one.
+    fn send(&mut self, context: &mut StepContext<'_>, kind: RequestKind) {
+        let now = context.now.mono;
+        // Only a claim is sent without a metalink, and it names no MLI.
         let mli = self.held.as_ref().map_or(0, |held| held.mli);
-        let kind = match ask {
+        let message = match kind {
             RequestKind::Connect => {
-                let number = self.claims.pending(desk.now.unix);
+                let number = self.claims.pending(context.now.unix);
                 let MetalinkRequest { metanet, rate, lease } = self.wanted;
                 Kind::Connect(Connect { metanet, rate, lease, request: number })
             }
             RequestKind::Renew => {
-                self.renewed = now;
+                self.last_renewal = now;
                 Kind::Renew(Renew { mli })
             }
             RequestKind::Release => Kind::Release(Release { mli }),
         };
-        let at_most = match (&self.held, ask) {
-            (Some(held), RequestKind::Renew) => (held.until.saturating_sub(now) / RENEWALS).max(PAUSE),
-            _ => desk.timers.max_retry,
+
+        let max_interval = match (&self.held, kind) {
+            (Some(held), RequestKind::Renew) => (held.until.saturating_sub(now) / RENEWALS).max(MIN_PAUSE),
+            _ => context.timers.max_retry,
         };
-        let nonce = desk.dice.nonce();
-        let frame = frames::request(desk.gateway, desk.mac, nonce, &kind);
-        let request = Request::send(nonce, frame, now, at_most, (desk.timers, desk.dice), desk.out);
-        self.step = Step::Asking(ask, request);
+
+        let nonce = context.random.nonce();
+        let frame = frames::request(context.gateway, context.mac, nonce, &message);
+        let request = Request::send(nonce, frame, now, max_interval, context.timers, context.random, context.out);
+        self.step = Step::Requesting(kind, request);
     }
 }

@@ -1,4 +1,17 @@
-//! An endpoint's state machine: discovery, attachment, metalinks.
+//! [`EndpointCore`], the state machine of an endpoint on an access LAN. `lan.rs` gives it a port and a clock.
+//!
+//! The endpoint finds a gateway by a broadcast, and *attaches* to it, that is, makes itself known there. Then each
+//! [`Connection`] requests and renews the *metalink* to one metanet: a link with a reserved rate, held by a lease.
+//!
+//! ```text
+//!  Idle ── start ──▶ Discovering ── Offer ──▶ Attaching ── Attached ──▶ Attached ── stop, release ──▶ Stopped
+//!                     ▲   ▲                     │   │                     │   │
+//!                     │   └───── no answer ─────┴───│─────────────────────┘   │ refused: not attached
+//!                     └────── Waiting ◀── refused ──┴─────────────────────────┘
+//! ```
+//!
+//! A metalink outlasts the attachment, so it is renewed in all of these states. `core/attachment.rs` has the steps of
+//! discovery and attachment, and `core/changes.rs` the reactions to changes of the host.
 
 mod attachment;
 mod changes;
@@ -6,13 +19,12 @@ mod changes;
 use std::time::Duration;
 
 use dmux_host_base::credentials::Credentials;
-use dmux_wire::internal::routed_mtu;
 use dmux_wire::metalink::{self, Kind, MetanetId, Offer};
 use dmux_wire::{MLI_DISCOVERY, Substrate};
 
 use super::connection::{Connection, GatewayState, StepContext};
 use super::frames::{self, Incoming};
-use super::request::{MAX_TRANSMISSIONS, RandomSource, Request};
+use super::request::{RandomSource, Request};
 use super::{Action, ActiveMetalink, EndpointConfig, Event, MAX_CONNECTIONS, NotSent, Now};
 
 /// The endpoint's state machine of discovery, attachment and metalinks. Pure: frames and time go in, [`Action`]s come
@@ -21,10 +33,11 @@ use super::{Action, ActiveMetalink, EndpointConfig, Event, MAX_CONNECTIONS, NotS
 pub struct EndpointCore {
     config: EndpointConfig,
     credentials: Option<Credentials>,
-    dice: RandomSource,
+    random: RandomSource,
     state: State,
-    /// The gateway that last answered a discovery.
+    /// The offer of the gateway that last answered a discovery.
     gateway: Option<Offer>,
+    /// One for each configured metanet. A connection's number is its position here.
     connections: Vec<Connection>,
     /// Consecutive failed discoveries and attachments.
     failures: u32,
@@ -32,18 +45,20 @@ pub struct EndpointCore {
     last_answer: Duration,
     /// Silence after which the gateway drops the attachment of an endpoint without metalinks.
     idle_after: Duration,
-    /// Deadline for the answers to releases.
+    /// Deadline for the answers to releases; `None` until [`Self::stop`].
     release_deadline: Option<Duration>,
     /// End of the frequent discoveries after a change of the port.
     urgent_until: Duration,
     /// The longest metaframe that the endpoint's interface sends.
     port_mtu: u16,
-    /// Its metaframes begin with a shim and an origin header.
+    /// Whether the endpoint is a protocol router, whose metaframes begin with a shim and an origin header.
     pub(crate) is_router: bool,
 }
 
+/// The state of the attachment.
 #[derive(Debug)]
 enum State {
+    /// Not started yet.
     Idle,
     /// Pause before the next discovery.
     Waiting {
@@ -63,7 +78,7 @@ impl EndpointCore {
         Self {
             config,
             credentials,
-            dice: RandomSource::new(seed),
+            random: RandomSource::new(seed),
             state: State::Idle,
             gateway: None,
             connections,
@@ -88,7 +103,7 @@ impl EndpointCore {
     pub fn renew(&mut self, now: Now, credentials: Credentials) -> Vec<Action> {
         self.credentials = Some(credentials);
         let mut out = Vec::new();
-        if self.release_deadline.is_none() && !matches!(self.state, State::Idle | State::Stopped) {
+        if self.is_running() {
             self.discover(now, &mut out);
         }
         out
@@ -97,18 +112,22 @@ impl EndpointCore {
     /// Releases all metalinks. [`is_stopped`](Self::is_stopped) is true once that is done or has timed out.
     pub fn stop(&mut self, now: Now) -> Vec<Action> {
         let mut out = Vec::new();
-        if self.release_deadline.is_some() || self.is_stopped() {
+        if self.is_leaving() || self.is_stopped() {
             return out;
         }
+
         self.release_deadline = Some(now.mono + self.config.timers.farewell);
-        let known = self.gateway.is_some() && self.connections.iter().any(Connection::may_have_metalink);
-        if !known {
+        let has_something_to_release =
+            self.gateway.is_some() && self.connections.iter().any(Connection::may_have_metalink);
+        if !has_something_to_release {
             self.state = State::Stopped;
             return out;
         }
+
+        // The releases are sent as if the endpoint were attached. If it is not, the gateway says so, and it attaches.
         self.state = State::Attached;
-        self.for_each_connection(now, &mut out, |connection, desk| connection.leave(desk));
-        self.finish(now);
+        self.for_each_connection(now, &mut out, Connection::leave);
+        self.stop_if_released(now);
         out
     }
 
@@ -117,19 +136,38 @@ impl EndpointCore {
         matches!(self.state, State::Stopped)
     }
 
+    fn is_attached(&self) -> bool {
+        matches!(self.state, State::Attached)
+    }
+
+    /// Whether [`Self::stop`] was called.
+    fn is_leaving(&self) -> bool {
+        self.release_deadline.is_some()
+    }
+
+    /// Whether the endpoint was started, and has not been asked to stop.
+    fn is_running(&self) -> bool {
+        !self.is_leaving() && !matches!(self.state, State::Idle | State::Stopped)
+    }
+
+    fn has_metalink(&self) -> bool {
+        self.connections.iter().any(|connection| connection.held().is_some())
+    }
+
     /// Time of the next [`tick`](Self::tick).
     pub fn deadline(&self) -> Option<Duration> {
-        let attached = matches!(self.state, State::Attached);
-        let own = match &self.state {
+        let attachment_due = match &self.state {
             State::Idle | State::Stopped => return None,
             State::Waiting { until } => Some(*until),
             State::Discovering(request) | State::Attaching(request) => Some(request.due),
             State::Attached => None,
         };
-        // An endpoint with an active metalink sends requests even where the gateway has dropped its attachment.
-        let asks = self.connections.iter().filter(|c| attached || c.held().is_some()).filter_map(Connection::due);
-        let ends = self.connections.iter().filter_map(|c| Some(c.held()?.until));
-        own.into_iter().chain(self.release_deadline).chain(asks).chain(ends).min()
+
+        let is_attached = self.is_attached();
+        let requesting = self.connections.iter().filter(|connection| connection.may_request(is_attached));
+        let next_request = requesting.filter_map(Connection::due).min();
+        let next_lease_end = self.connections.iter().filter_map(Connection::held).map(|held| held.until).min();
+        [attachment_due, self.release_deadline, next_request, next_lease_end].into_iter().flatten().min()
     }
 
     /// Handles all deadlines that have passed.
@@ -138,100 +176,86 @@ impl EndpointCore {
         if self.deadline().is_none_or(|at| now.mono < at) {
             return out;
         }
-        for connection in &mut self.connections {
-            connection.expire(now, &self.config.timers, &mut self.dice, &mut out);
-        }
-        let idle = self.is_idle(now.mono);
-        match &mut self.state {
-            State::Waiting { until } if *until <= now.mono => self.discover(now, &mut out),
-            State::Attaching(request) if request.due <= now.mono && request.sent >= MAX_TRANSMISSIONS => {
-                self.failures = self.failures.saturating_add(1);
-                self.discover(now, &mut out);
-            }
-            State::Discovering(request) | State::Attaching(request) if request.due <= now.mono => {
-                request.repeat(now.mono, &self.config.timers, &mut self.dice, &mut out);
-            }
-            State::Attached if idle => self.discover(now, &mut out),
-            _ => {}
-        }
-        let attached = matches!(self.state, State::Attached);
-        let mut silent = false;
-        self.for_each_connection(now, &mut out, |connection, desk| {
-            if attached || connection.held().is_some() {
-                silent |= connection.tick(desk) == GatewayState::Silent;
-            }
-        });
-        if attached && silent {
-            out.push(Action::Tell(Event::Lost));
-            self.discover(now, &mut out);
-        }
-        self.finish(now);
+
+        self.expire_leases(now, &mut out);
+        self.tick_attachment(now, &mut out);
+        self.tick_connections(now, &mut out);
+        self.stop_if_released(now);
         out
     }
 
-    /// Whether a request is due and the gateway has received nothing for so long that it has dropped the attachment.
-    fn is_idle(&self, now: Duration) -> bool {
-        let due = self.connections.iter().filter_map(Connection::due).any(|due| due <= now);
-        let known = self.connections.iter().any(|c| c.held().is_some()) || self.release_deadline.is_some();
-        due && !known && now.saturating_sub(self.last_answer) >= self.idle_after
+    fn expire_leases(&mut self, now: Now, out: &mut Vec<Action>) {
+        for connection in &mut self.connections {
+            connection.expire(now, &self.config.timers, &mut self.random, out);
+        }
+    }
+
+    /// Sends the connections' requests that are due, and looks for the gateway again if it does not answer them.
+    fn tick_connections(&mut self, now: Now, out: &mut Vec<Action>) {
+        let is_attached = self.is_attached();
+        let mut is_gateway_silent = false;
+        self.for_each_connection(now, out, |connection, context| {
+            if connection.may_request(is_attached) && connection.tick(context) == GatewayState::Silent {
+                is_gateway_silent = true;
+            }
+        });
+
+        if is_attached && is_gateway_silent {
+            out.push(Action::Tell(Event::Lost));
+            self.discover(now, out);
+        }
     }
 
     /// Handles a frame: answers to pending requests, and notices. Ignores all other frames.
     pub fn frame(&mut self, now: Now, frame: &[u8]) -> Vec<Action> {
         let mut out = Vec::new();
-        self.handle_frame(now, frame, &mut out);
+        let Some(incoming) = Incoming::parse(frame, self.config.mac) else { return out };
+        // Only metaframes have a shim.
+        if incoming.has_shim {
+            return out;
+        }
+
+        if incoming.mli == MLI_DISCOVERY {
+            self.handle_discovery_message(now, &incoming, &mut out);
+        } else if self.is_control_message(&incoming) {
+            self.handle_control_message(now, incoming.payload, &mut out);
+        }
         out
     }
 
-    fn handle_frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<Action>) -> Option<()> {
-        let incoming = Incoming::parse(frame, self.config.mac).filter(|incoming| !incoming.has_shim)?;
-        if incoming.mli == MLI_DISCOVERY {
-            let decoded = metalink::decode(incoming.payload).ok()?;
-            let mut kind = decoded.kind.ok()?;
-            if let Kind::Offer(offer) = &mut kind {
-                offer.mtu = self.usable_mtu(offer.mtu, routed_mtu(incoming.payload));
-            }
-            self.handle_discovery_answer(now, incoming.src, decoded.nonce, kind, out);
-            return Some(());
-        }
-        let gateway = self.gateway.as_ref().filter(|gateway| is_from(gateway, &incoming))?;
-        if incoming.mli != gateway.control_mli {
-            return None;
-        }
-        let decoded = metalink::decode(incoming.payload).ok()?;
-        let kind = decoded.kind.ok()?;
+    /// Whether a frame comes from the known gateway, on the MLI that it has named for requests.
+    fn is_control_message(&self, incoming: &Incoming<'_>) -> bool {
+        self.gateway.as_ref().is_some_and(|gateway| is_from(gateway, incoming) && incoming.mli == gateway.control_mli)
+    }
+
+    /// Passes a notice to all connections, and an answer to the one that waits for it.
+    fn handle_control_message(&mut self, now: Now, payload: &[u8], out: &mut Vec<Action>) {
+        let Ok(decoded) = metalink::decode(payload) else { return };
+        let Ok(kind) = decoded.kind else { return };
         if let Kind::Notice(notice) = &kind {
-            self.connections.iter_mut().for_each(|c| c.handle_notice(now, notice, out));
-            return Some(());
+            for connection in &mut self.connections {
+                connection.handle_notice(now, notice, out);
+            }
+            return;
         }
+        if self.is_stopped() {
+            return;
+        }
+
         // The nonce proves that the answer's sender has seen the request.
-        let mut finding = None;
-        let stopped = self.is_stopped();
-        self.for_each_connection(now, out, |connection, desk| {
-            if !stopped && connection.awaits(decoded.nonce) {
-                finding = Some(connection.handle_answer(desk, &kind));
+        let mut gateway_state = None;
+        self.for_each_connection(now, out, |connection, context| {
+            if connection.awaits(decoded.nonce) {
+                gateway_state = Some(connection.handle_answer(context, &kind));
             }
         });
-        match finding? {
-            // Also while leaving, because only an attached endpoint can release its metalinks.
-            GatewayState::Unknown if matches!(self.state, State::Attached) => {
-                out.push(Action::Tell(Event::Lost));
-                let pause = self.pause();
-                self.wait(now, pause);
-            }
-            // Discovery is running already.
-            GatewayState::Unknown => {}
-            GatewayState::Fine | GatewayState::Silent => {
-                self.failures = 0;
-                self.last_answer = now.mono;
-                // An answer proves the attachment, so no discovery is needed.
-                if !matches!(self.state, State::Attached) {
-                    self.set_attached(out);
-                }
-            }
+
+        match gateway_state {
+            None => return,
+            Some(GatewayState::NotAttached) => self.on_attachment_dropped(now, out),
+            Some(GatewayState::Responsive | GatewayState::Silent) => self.on_attachment_confirmed(now, out),
         }
-        self.finish(now);
-        Some(())
+        self.stop_if_released(now);
     }
 
     /// Calls `step` for each connection, once a gateway is known.
@@ -242,23 +266,24 @@ impl EndpointCore {
         mut step: impl FnMut(&mut Connection, &mut StepContext<'_>),
     ) {
         let Some(gateway) = &self.gateway else { return };
-        let (timers, mac) = (&self.config.timers, self.config.mac);
+        let timers = &self.config.timers;
+        let mac = self.config.mac;
         for connection in &mut self.connections {
-            step(connection, &mut StepContext { now, timers, dice: &mut self.dice, gateway, mac, out });
+            step(connection, &mut StepContext { now, timers, random: &mut self.random, gateway, mac, out });
         }
     }
 
     /// Stops if all metalinks are released or the deadline has passed.
-    fn finish(&mut self, now: Now) {
-        let over = self.connections.iter().all(Connection::is_over);
-        if self.release_deadline.is_some_and(|until| over || until <= now.mono) {
+    fn stop_if_released(&mut self, now: Now) {
+        let Some(deadline) = self.release_deadline else { return };
+        if deadline <= now.mono || self.connections.iter().all(Connection::is_over) {
             self.state = State::Stopped;
         }
     }
 
     /// The gateway, while attached.
     pub fn gateway(&self) -> Option<&Offer> {
-        self.gateway.as_ref().filter(|_| matches!(self.state, State::Attached))
+        if self.is_attached() { self.gateway.as_ref() } else { None }
     }
 
     /// The configured metanets, in order: their positions are the connections' numbers.
@@ -268,7 +293,10 @@ impl EndpointCore {
 
     /// The active metalink of connection `n`, unless it is being released.
     pub fn held(&self, n: usize) -> Option<&ActiveMetalink> {
-        self.connections.get(n)?.held().filter(|_| self.release_deadline.is_none())
+        if self.is_leaving() {
+            return None;
+        }
+        self.connections.get(n)?.held()
     }
 
     /// Time at which the pending request of connection `n` was first sent, if it had to be repeated.
@@ -278,7 +306,9 @@ impl EndpointCore {
 
     /// Renews the metalinks at the next [`tick`](Self::tick), because nothing was received by them for a while.
     pub fn check(&mut self, now: Now) {
-        self.connections.iter_mut().for_each(|connection| connection.check(now.mono));
+        for connection in &mut self.connections {
+            connection.check(now.mono);
+        }
     }
 
     /// As [`check`](Self::check), for the metalink of connection `n` only.
@@ -307,14 +337,18 @@ impl EndpointCore {
 
     /// The metaframe in a frame from the gateway, and the number of its connection.
     pub fn delivered<'a>(&self, frame: &'a [u8]) -> Option<(usize, &'a [u8])> {
-        let incoming =
-            Incoming::parse(frame, self.config.mac).filter(|incoming| incoming.has_shim == self.is_router)?;
-        self.gateway.as_ref().filter(|gateway| is_from(gateway, &incoming))?;
+        let incoming = Incoming::parse(frame, self.config.mac)?;
+        let gateway = self.gateway.as_ref()?;
+        if incoming.has_shim != self.is_router || !is_from(gateway, &incoming) {
+            return None;
+        }
+
         let n = (0..self.connections.len()).find(|&n| self.held(n).is_some_and(|held| held.mli == incoming.mli))?;
         Some((n, incoming.payload))
     }
 }
 
+/// Whether a frame comes from this gateway, in the VLAN of its metalinks.
 fn is_from(gateway: &Offer, incoming: &Incoming<'_>) -> bool {
     incoming.src == gateway.gateway_mac && incoming.vid == Some(gateway.provisioned_vid)
 }

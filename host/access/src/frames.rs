@@ -1,11 +1,21 @@
-//! Frames of an endpoint: parsing and building.
+//! Parses and builds the frames of an endpoint, for the core, its connections and `multipoint.rs`.
+//!
+//! ```text
+//!  Ethernet header │ VLAN tag │ substrate header with the MLI │ payload
+//! ```
+//!
+//! The *MLI* says what the payload is. MLI 0 carries discovery and attachment, without a VLAN tag. The gateway's offer
+//! names the VLAN for all other frames, and the *control MLI* for requests. Other MLIs name metalinks, and carry their
+//! packets.
 
 use dmux_wire::ethernet::Vlan;
 use dmux_wire::metalink::{self, Kind, Offer};
-use dmux_wire::{Ethernet, MLI_DISCOVERY, MacAddr, Substrate, ethernet};
+use dmux_wire::{Ethernet, MLI_DISCOVERY, MacAddr, SUBSTRATE_LEN, Substrate, ethernet};
 
 /// Length of a discovery with its padding, bytes. The answer may not be longer, and names as many metanets as fit.
 const DISCOVER_LEN: usize = 512;
+/// Length of the Ethernet header, the VLAN tag and the substrate header.
+const MAX_HEADERS_LEN: usize = 14 + 4 + SUBSTRATE_LEN;
 
 /// A parsed frame to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +45,7 @@ impl<'a> Incoming<'a> {
     }
 }
 
-/// A message on MLI 0.
+/// The frame of a message on MLI 0. A broadcast, that is a discovery, is padded.
 pub(super) fn discovery(own: MacAddr, to: MacAddr, nonce: u64, kind: &Kind) -> Vec<u8> {
     let mut frame = frame(own, to, None, Substrate::new(MLI_DISCOVERY), &message(nonce, kind));
     if to == MacAddr::BROADCAST {
@@ -44,11 +54,12 @@ pub(super) fn discovery(own: MacAddr, to: MacAddr, nonce: u64, kind: &Kind) -> V
     frame
 }
 
-/// A message on the control MLI.
+/// The frame of a message on the control MLI.
 pub(super) fn request(gateway: &Offer, own: MacAddr, nonce: u64, kind: &Kind) -> Vec<u8> {
     metaframe(gateway, own, Substrate::new(gateway.control_mli), &message(nonce, kind))
 }
 
+/// A frame to the gateway, in the VLAN and with the priority that its offer names.
 pub(super) fn metaframe(gateway: &Offer, own: MacAddr, header: Substrate, payload: &[u8]) -> Vec<u8> {
     let vlan = Vlan { pcp: gateway.provisioned_pcp, dei: false, vid: gateway.provisioned_vid };
     frame(own, gateway.gateway_mac, Some(vlan), header, payload)
@@ -60,8 +71,9 @@ fn message(nonce: u64, kind: &Kind) -> Vec<u8> {
     metalink::encode(nonce, kind).unwrap_or_default()
 }
 
+/// A substrate frame with these headers.
 pub(super) fn frame(src: MacAddr, dst: MacAddr, vlan: Option<Vlan>, header: Substrate, payload: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(payload.len() + 22);
+    let mut frame = Vec::with_capacity(MAX_HEADERS_LEN + payload.len());
     Ethernet { dst, src, vlan, ether_type: ethernet::SUBSTRATE }.emit(&mut frame);
     header.emit(&mut frame);
     frame.extend(payload);

@@ -1,4 +1,8 @@
-//! A network interface for substrate frames (AF_PACKET), as endpoints use it on an access LAN.
+//! A network interface as endpoints use it on an access LAN: a packet socket (packet(7)) for *substrate frames*, those
+//! with the EtherType of dmux's metalinks. [`AccessPort`](crate::AccessPort) wraps it.
+//!
+//! This file opens the socket, and keeps it bound while the interface comes and goes. `interface/filter.rs` selects the
+//! frames, `interface/recvmsg.rs` reads them, and `interface/state.rs` asks the kernel about the link.
 
 mod filter;
 mod recvmsg;
@@ -21,19 +25,18 @@ use self::recvmsg::receive;
 pub use self::state::InterfaceFault;
 pub(crate) use self::state::LinkState;
 
-/// Length of the destination and source addresses: the VLAN tag follows them.
-const ADDRESSES: usize = 12;
-/// Size of the socket's receive buffer, bytes. The kernel's default holds only 5 ms at 200 Mbit/s, which is less than the
-/// bursts of a router's queue.
+/// Size of the socket's receive buffer, bytes. The kernel's default holds only 5 ms at 200 Mbit/s, which is less than
+/// the bursts of a router's queue.
 const RECEIVE_BUFFER: c_int = 4 << 20;
+/// From linux/pkt_sched.h: the first band of pfifo_fast, and the highest priority that needs no privilege.
 const TC_PRIO_INTERACTIVE: u32 = 6;
 /// `PACKET_IGNORE_OUTGOING` (Linux 4.20).
 const PACKET_IGNORE_OUTGOING: c_int = 23;
 
 /// An interface whose substrate frames are sent and received. All other frames are the kernel's.
 ///
-/// An endpoint follows it by its name, because an adapter that is plugged in again has another index. The socket is only
-/// bound anew then, which needs no privilege.
+/// An endpoint follows it by its name, because an adapter that is plugged in again has another index. The socket is
+/// only bound anew then, which needs no privilege.
 #[derive(Debug)]
 pub struct Interface {
     socket: AsyncFd<Socket>,
@@ -42,8 +45,23 @@ pub struct Interface {
     mac: MacAddr,
     /// `None` while there is no such interface.
     state: Option<LinkState>,
-    /// Notifications about links, and a socket for queries. `None` if the process may not use netlink.
-    links: Option<(Notifications, Netlink)>,
+    /// `None` if the process may not use netlink. The interface is then assumed to work, and is not followed.
+    links: Option<LinkWatch>,
+}
+
+/// The netlink sockets by which an [`Interface`] follows its link.
+#[derive(Debug)]
+struct LinkWatch {
+    notifications: Notifications,
+    queries: Netlink,
+}
+
+impl LinkWatch {
+    fn open() -> Option<Self> {
+        let notifications = Notifications::subscribe(libc::RTMGRP_LINK).ok()?;
+        let queries = Netlink::for_routing().ok()?;
+        Some(Self { notifications, queries })
+    }
 }
 
 impl Interface {
@@ -53,8 +71,11 @@ impl Interface {
         let mut interface = Self::unbound(name)?;
         interface.bind(index)?;
 
-        let not_ethernet = || failed(name, "not Ethernet", io::ErrorKind::Unsupported.into());
-        interface.mac = hardware_address(interface.socket.get_ref())?.ok_or_else(not_ethernet)?;
+        let Some(mac) = hardware_address(interface.socket.get_ref())? else {
+            return Err(failed(name, "not Ethernet", io::ErrorKind::Unsupported.into()));
+        };
+        interface.mac = mac;
+
         let assumed = LinkState { index, mac: interface.mac, is_up: true, has_carrier: true, mtu: None };
         interface.state = Some(interface.query().unwrap_or(assumed));
         Ok(interface)
@@ -82,31 +103,11 @@ impl Interface {
 
     /// An interface whose socket receives nothing yet.
     fn unbound(name: &str) -> io::Result<Self> {
-        let fail = |what: &str, source| failed(name, what, source);
-        let socket = Socket::new_raw(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None).map_err(|e| {
-            let is_denied = e.kind() == io::ErrorKind::PermissionDenied;
-            fail(if is_denied { "a raw socket requires root or CAP_NET_RAW" } else { "cannot open a packet socket" }, e)
-        })?;
-
-        let set = |option, what| set_option(&socket, libc::SOL_PACKET, option, &1).map_err(|e| fail(what, e));
-        // The kernel strips VLAN tags from frames and reports them in a control message.
-        set(libc::PACKET_AUXDATA, "cannot enable VLAN tags (PACKET_AUXDATA)")?;
-        // The kernel leaves some checksums to hardware. Those are marked in a header before the frame.
-        set(libc::PACKET_VNET_HDR, "cannot enable offload headers (PACKET_VNET_HDR)")?;
-        // It only saves copies, because the socket's filter drops outgoing frames as well.
-        if let Err(error) = set(PACKET_IGNORE_OUTGOING, "cannot ignore outgoing frames (PACKET_IGNORE_OUTGOING)") {
-            tracing::debug!(%error, "a filter drops the outgoing frames");
-        }
-        // The first band of pfifo_fast, and the highest priority that needs no privilege.
-        socket.set_priority(TC_PRIO_INTERACTIVE).map_err(|e| fail("cannot set the priority", e))?;
-        enlarge_receive_buffer(&socket);
-        socket.attach_filter(&substrate_only()).map_err(|e| fail("cannot attach the packet filter", e))?;
-
+        let socket = open_packet_socket(name)?;
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
-            .map_err(|e| fail("cannot poll the socket", io::Error::other(e.to_string())))?;
-        let links = Notifications::subscribe(libc::RTMGRP_LINK).ok().zip(Netlink::for_routing().ok());
-        Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, links })
+            .map_err(|error| failed(name, "cannot poll the socket", io::Error::other(error.to_string())))?;
+        Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, links: LinkWatch::open() })
     }
 
     /// Binds the socket to the interface with this index.
@@ -117,7 +118,7 @@ impl Interface {
             let _ = set_option(socket, libc::SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &promiscuous(old));
         }
 
-        // Promiscuous, because most network cards drop frames of VLANs and for addresses that are not configured on
+        // Promiscuous, because most NICs drop frames of VLANs and for addresses that are not configured on
         // this machine.
         set_option(socket, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &promiscuous(index))
             .map_err(|e| failed(&self.name, "cannot enable promiscuous mode", e))?;
@@ -134,16 +135,16 @@ impl Interface {
 
     /// The present state of the interface with this name, or of the bound one if that was only renamed.
     fn query(&self) -> Option<LinkState> {
-        let (_, queries) = self.links.as_ref()?;
+        let links = self.links.as_ref()?;
         let index = index_of(&self.name).or_else(|| self.bound_index())?;
-        LinkState::of(queries, index)
+        LinkState::of(&links.queries, index)
     }
 
     /// Waits until there is something to [`refresh`](Self::refresh). Cancel safe.
     pub(crate) async fn changed(&self) {
-        let Some((notifications, _)) = &self.links else { return std::future::pending().await };
+        let Some(links) = &self.links else { return std::future::pending().await };
         loop {
-            notifications.next().await;
+            links.notifications.next().await;
             let state = self.query();
             let is_unbound = state.is_some() && self.bound_index().is_none();
             if state != self.state || is_unbound {
@@ -195,7 +196,7 @@ impl Interface {
         self.state.is_some()
     }
 
-    /// Its Ethernet address; zero until the interface has appeared.
+    /// Its MAC address; zero until the interface has appeared.
     pub fn mac(&self) -> MacAddr {
         self.mac
     }
@@ -237,6 +238,33 @@ impl Interface {
     }
 }
 
+/// Opens a packet socket with all its options. `name` is the interface, for errors.
+fn open_packet_socket(name: &str) -> io::Result<Socket> {
+    let socket = match Socket::new_raw(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None) {
+        Ok(socket) => socket,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return Err(failed(name, "a raw socket requires root or CAP_NET_RAW", error));
+        }
+        Err(error) => return Err(failed(name, "cannot open a packet socket", error)),
+    };
+
+    let enable = |option, what| set_option(&socket, libc::SOL_PACKET, option, &1).map_err(|e| failed(name, what, e));
+    // The kernel strips VLAN tags from frames and reports them in a control message.
+    enable(libc::PACKET_AUXDATA, "cannot enable VLAN tags (PACKET_AUXDATA)")?;
+    // The kernel leaves some checksums to hardware. Those are marked in a header before the frame.
+    enable(libc::PACKET_VNET_HDR, "cannot enable offload headers (PACKET_VNET_HDR)")?;
+    // This option only saves copies, because the socket's filter drops outgoing frames as well.
+    if let Err(error) = enable(PACKET_IGNORE_OUTGOING, "cannot ignore outgoing frames (PACKET_IGNORE_OUTGOING)") {
+        tracing::debug!(%error, "a filter drops the outgoing frames");
+    }
+
+    socket.set_priority(TC_PRIO_INTERACTIVE).map_err(|e| failed(name, "cannot set the priority", e))?;
+    enlarge_receive_buffer(&socket);
+    socket.attach_filter(&substrate_only()).map_err(|e| failed(name, "cannot attach the packet filter", e))?;
+    Ok(socket)
+}
+
+/// An error that names the interface and the failed step.
 fn failed(name: &str, what: &str, source: io::Error) -> io::Error {
     io::Error::new(source.kind(), format!("interface {name}: {what}: {source}"))
 }
@@ -245,12 +273,13 @@ fn no_such_interface(name: &str) -> io::Error {
     failed(name, "there is no such interface", io::ErrorKind::NotFound.into())
 }
 
+/// The socket option that keeps an interface promiscuous while the socket exists.
 fn promiscuous(index: c_int) -> libc::packet_mreq {
     libc::packet_mreq { mr_ifindex: index, mr_type: libc::PACKET_MR_PROMISC as u16, mr_alen: 0, mr_address: [0; 8] }
 }
 
-/// Makes room for bursts. Without CAP_NET_ADMIN, `net.core.rmem_max` limits it. A refusal is no error, because the room only
-/// reduces loss under load.
+/// Makes room for bursts. Without CAP_NET_ADMIN, `net.core.rmem_max` limits it. A refusal is no error, because the room
+/// only reduces loss under load.
 fn enlarge_receive_buffer(socket: &Socket) {
     if set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER).is_err() {
         let _ = set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, &RECEIVE_BUFFER);
@@ -262,9 +291,9 @@ fn is_temporary(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENXIO | libc::ENODEV | libc::ENETDOWN | libc::ENOBUFS | libc::EMSGSIZE))
 }
 
-/// The Ethernet address of the interface that a socket is bound to.
+/// The MAC address of the interface that a socket is bound to; `None` if its address has another length.
 fn hardware_address(socket: &Socket) -> io::Result<Option<MacAddr>> {
     let address = bound_interface(socket)?;
-    let [a, b, c, d, e, f, ..] = address.sll_addr;
-    Ok((address.sll_halen == 6).then_some(MacAddr([a, b, c, d, e, f])))
+    let bytes = address.sll_addr.get(..usize::from(address.sll_halen)).unwrap_or_default();
+    Ok(bytes.try_into().ok().map(MacAddr))
 }

@@ -1,4 +1,17 @@
-//! An [`EndpointCore`] on its access LAN: IO, the clock, and rate limits of the metalinks.
+//! [`Lan`] runs an [`EndpointCore`] on its access LAN: it does the IO, keeps the clock, and holds each metalink to its
+//! rate.
+//!
+//! It has no task of its own. The client, the protocol router and the endpoint each call it from their run loops:
+//!
+//! ```text
+//!  start ──▶ wait ──▶ delivered? ──▶ proceed ──▶ send_queued ──┐       enqueue ──▶ send_queued
+//!             ▲                                                │       for each packet to send
+//!             └────────────────────────────────────────────────┘
+//! ```
+//!
+//! A *connection* is the state for one configured metanet, and `n` is its position in the configuration. Its packets,
+//! the *metaframes*, travel over a *metalink* while the gateway grants one. `lan/checks.rs` notices when that stops
+//! working.
 
 mod checks;
 
@@ -52,24 +65,29 @@ pub enum WakeReason {
 pub struct Lan {
     core: EndpointCore,
     port: AccessPort,
+    /// The source of renewed credentials.
     renewed: CredentialsWatch,
+    /// The metaframes that wait for the rate, by connection.
     queues: Vec<FairQueue>,
     checks: Checks,
-    /// One for each connection.
-    answers: Vec<AnswerTimeout>,
+    /// Detects a metalink that carries nothing, by connection.
+    answer_timeouts: Vec<AnswerTimeout>,
     /// Whether the user should make its router answer, to learn whether the metalinks work.
     should_probe: bool,
     /// Whether the interface or its address has changed since [`Self::take_new_interface`].
     has_new_interface: bool,
+    /// The reasons for missing metalinks, for [`Self::problem`].
     refusals: Refusals,
     /// Time of the last call of [`Self::proceed`].
     last_step: Duration,
+    /// The origin of the clock of the leases.
     started: BootInstant,
+    /// The last received frame.
     buffer: Vec<u8>,
     /// Metaframes sent, by connection.
     sent: Vec<u64>,
     /// Metaframes that were queued for a metalink when it ended, each with the number of its connection.
-    left: Vec<(usize, Vec<u8>)>,
+    undelivered: Vec<(usize, Vec<u8>)>,
 }
 
 impl Lan {
@@ -82,7 +100,7 @@ impl Lan {
             renewed: CredentialsWatch::default(),
             queues: (0..connections).map(|_| FairQueue::default()).collect(),
             checks,
-            answers: vec![AnswerTimeout::default(); connections],
+            answer_timeouts: vec![AnswerTimeout::default(); connections],
             should_probe: false,
             has_new_interface: false,
             refusals: Refusals::default(),
@@ -90,7 +108,7 @@ impl Lan {
             started: BootInstant::now(),
             buffer: vec![0; MAX_FRAME],
             sent: vec![0; connections],
-            left: Vec::new(),
+            undelivered: Vec::new(),
         }
     }
 
@@ -105,6 +123,7 @@ impl Lan {
         self.renewed = CredentialsWatch::by(credentials);
     }
 
+    /// Changes when metalinks are checked.
     pub fn set_checks(&mut self, checks: Checks) {
         self.checks = checks;
     }
@@ -130,15 +149,21 @@ impl Lan {
 
     /// Waits for a frame or a deadline. Cancel safe.
     pub async fn wait(&mut self) -> io::Result<WakeReason> {
-        let checks = self.answers.iter().filter_map(AnswerTimeout::deadline).chain([self.last_step + MAX_WAIT]);
-        let due = self.queues.iter().filter_map(FairQueue::due).chain(checks).chain(self.core.deadline()).min();
-        let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
+        let wait = self.next_deadline().saturating_sub(self.started.elapsed());
         tokio::select! {
             received = self.port.receive(&mut self.buffer) => received.map(WakeReason::Frame),
             () = self.port.changed() => Ok(WakeReason::Port),
             () = sleep(wait) => Ok(WakeReason::Due),
             credentials = self.renewed.next() => Ok(WakeReason::Renewed(Box::new(credentials))),
         }
+    }
+
+    /// The earliest time at which a queue, a check or the core has something to do.
+    fn next_deadline(&self) -> Duration {
+        let queues = self.queues.iter().filter_map(FairQueue::due);
+        let checks = self.answer_timeouts.iter().filter_map(AnswerTimeout::deadline);
+        let latest = self.last_step + MAX_WAIT;
+        queues.chain(checks).chain(self.core.deadline()).fold(latest, Duration::min)
     }
 
     /// The received metaframe and its connection.
@@ -154,28 +179,35 @@ impl Lan {
         self.perform(actions, tell).await?;
 
         let actions = match woken {
-            WakeReason::Frame(length) => match self.core.delivered(&self.buffer[..length]) {
-                Some((n, _)) => {
-                    self.on_metaframe(n);
-                    Vec::new()
-                }
-                None => self.core.frame(self.now(), &self.buffer[..length]),
-            },
+            WakeReason::Frame(length) => self.on_frame(length),
             WakeReason::Renewed(credentials) => self.core.renew(self.now(), *credentials),
             WakeReason::Port => self.follow_port(),
             WakeReason::Due => Vec::new(),
         };
         self.perform(actions, tell).await?;
+
         let now = self.started.elapsed();
-        self.check(|answers| answers.due().is_some_and(|due| due <= now));
-        self.follow_checks(now);
+        self.check_due(now);
+        self.advance_checks(now);
+
         // Deadlines are checked after each frame, because under load there may be no idle moment.
         let actions = self.core.tick(self.now());
         self.perform(actions, tell).await
     }
 
+    /// Handles the frame in the buffer. The caller has taken a metaframe already, so only the checks note it here.
+    fn on_frame(&mut self, length: usize) -> Vec<Action> {
+        let frame = &self.buffer[..length];
+        if let Some((n, _)) = self.core.delivered(frame) {
+            self.on_metaframe(n);
+            return Vec::new();
+        }
+        self.core.frame(self.now(), frame)
+    }
+
     /// Sends the queued metaframes that are due. Call it after [`proceed`](Self::proceed) and after
-    /// [`enqueue`](Self::enqueue). `finish` is the last step for data, such as its encryption; `None` drops the metaframe.
+    /// [`enqueue`](Self::enqueue). `finish` is the last step for data, such as its encryption; `None` drops the
+    /// metaframe.
     pub async fn send_queued(&mut self, mut finish: impl FnMut(Vec<u8>) -> Option<Vec<u8>>) -> io::Result<()> {
         // One reading of the clock, so that the loop ends although the port is slower than the rate.
         let now = self.started.elapsed();
@@ -211,9 +243,13 @@ impl Lan {
     /// Adopts a change of the interface.
     fn follow_port(&mut self) -> Vec<Action> {
         let has_own_address = self.port.has_address(self.core.mac());
-        self.has_new_interface |= self.port.refresh();
+        let is_rebound = self.port.refresh();
+        if is_rebound {
+            self.has_new_interface = true;
+        }
         self.adopt_interface_mtu();
 
+        // An endpoint that uses the interface's own MAC address changes it with the interface.
         if let Some(state) = self.port.state()
             && has_own_address
             && state.mac != self.core.mac()
@@ -221,15 +257,17 @@ impl Lan {
             self.has_new_interface = true;
             return self.core.change_mac(self.now(), state.mac);
         }
+
         if !self.port.has_carrier() {
-            self.check(|_| true);
+            self.check_all();
             return Vec::new();
         }
         self.reconnect()
     }
 
+    /// Discovers the gateway and renews all metalinks, because the host may be on another LAN or at another port.
     fn reconnect(&mut self) -> Vec<Action> {
-        self.check(|_| true);
+        self.check_all();
         self.core.reconnect(self.now())
     }
 
@@ -244,7 +282,7 @@ impl Lan {
         if let Some(fault) = self.port.fault() {
             return Some(MetalinkProblem::Interface(fault));
         }
-        self.refusals.problem(&self.core, n, self.answers.get(n)?.is_silent())
+        self.refusals.problem(&self.core, n, self.answer_timeouts.get(n)?.is_silent())
     }
 
     /// Whether the user should send a packet that its router answers. True once for each occasion.
@@ -260,13 +298,14 @@ impl Lan {
         Some((self.port.state()?.index, self.core.mac()))
     }
 
-    /// Queues a metaframe for a connection, to be sent within its rate. `growth`: bytes that its last step will add.
+    /// Queues a metaframe for a connection, to be sent within its rate. `growth` is the number of bytes that
+    /// `finish` of [`send_queued`](Self::send_queued) will add.
     pub fn enqueue(&mut self, n: usize, metaframe: &[u8], lane: Lane, growth: usize) -> Result<(), NotSent> {
         let length = metaframe.len() + growth;
         self.core.check_length(n, length)?;
 
         let now = self.started.elapsed();
-        self.answers[n].sent(now);
+        self.answer_timeouts[n].sent(now);
         self.queues[n].push(now, Packet { bytes: metaframe.to_vec(), frame_len: frame_len(length), lane });
         Ok(())
     }
@@ -276,10 +315,10 @@ impl Lan {
         self.queues[n].dropped()
     }
 
-    /// Removes and returns the data that was queued for a metalink when it ended, before its last step, each metaframe with
-    /// the number of its connection.
+    /// Removes and returns the data that was queued for a metalink when it ended, each metaframe with the number of its
+    /// connection. The metaframes have not passed `finish` yet.
     pub fn take_undelivered(&mut self) -> Vec<(usize, Vec<u8>)> {
-        std::mem::take(&mut self.left)
+        std::mem::take(&mut self.undelivered)
     }
 
     /// Number of metaframes that a connection has sent.
@@ -287,6 +326,7 @@ impl Lan {
         self.sent[n]
     }
 
+    /// The metanets of the connections, in the order of their numbers.
     pub fn metanets(&self) -> impl ExactSizeIterator<Item = MetanetId> + '_ {
         self.core.metanets()
     }
@@ -301,6 +341,7 @@ impl Lan {
         self.started.elapsed()
     }
 
+    /// Carries out the core's actions, and adapts the queues to the metalinks that it has now.
     async fn perform(&mut self, actions: Vec<Action>, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
         let now = self.started.elapsed();
         for action in actions {
@@ -312,11 +353,12 @@ impl Lan {
                 }
             }
         }
+
         for (n, queue) in self.queues.iter_mut().enumerate() {
             let held = self.core.held(n);
             queue.set_rate(held.map_or(0, |held| held.rate));
             if held.is_none() {
-                self.left.extend(queue.take_data().into_iter().map(|packet| (n, packet.bytes)));
+                self.undelivered.extend(queue.take_data().into_iter().map(|packet| (n, packet.bytes)));
             }
         }
         Ok(())

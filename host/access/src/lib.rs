@@ -1,6 +1,15 @@
-//! An endpoint on an access LAN: finds the gateway by substrate discovery, attaches, connects to metanets by metalinks,
-//! and renews their leases ("Network Access in a Diversified Internet", §§3.2 and 3.3; messages:
-//! `proto/dmux/control/v1/metalink.proto`).
+//! A host's side of an *access LAN*: an Ethernet LAN on which a gateway offers links to virtual networks. The client,
+//! the protocol router and `dmux endpoint` all use it. The protocol is that of "Network Access in a Diversified
+//! Internet", §§3.2 and 3.3, and its messages are in `proto/dmux/control/v1/metalink.proto`.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | endpoint | a host on the access LAN |
+//! | metanet | a virtual network with a protocol of its own; its packets are *metaframes* |
+//! | metalink | a link with a reserved rate between an endpoint and a metanet, held by a lease |
+//! | MLI | the number that names a metalink in a frame's *substrate header*; requests use the *control MLI* |
+//! | attachment | the gateway's record of an endpoint, which requests for metalinks need |
+//! | connection | the endpoint's state for one metanet, with or without a metalink |
 //!
 //! ```text
 //!            ┌── Discover ──▶ Offer ── Attach ──▶ Attached ──┐        for each metanet: Connect ─▶ Connected ─▶ Renew …
@@ -12,6 +21,16 @@
 //! stay unanswered, the gateway has dropped the attachment (after a restart of its controller, for example): the
 //! endpoint attaches again and repeats them. Metalinks are independent of the attachment: they carry metaframes until
 //! the lease ends, and longer while no controller is there to end it.
+//!
+//! | subject | modules |
+//! | --- | --- |
+//! | the protocol without IO: [`EndpointCore`] | `core`, `connection`, `request`, `claim_numbers`, `frames` |
+//! | the core with its port and its clock: [`Lan`] | `lan`, `answer_timeout`, `problem`, `boot_clock` |
+//! | sending and receiving frames | `port`, [`interface`] |
+//! | keeping to a metalink's rate | [`queue`], `shaper` |
+//! | metanets without leases | [`multipoint`] |
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
 
 mod answer_timeout;
 mod boot_clock;
@@ -46,7 +65,7 @@ pub use dmux_wire::Now;
 /// Maximum number of metanets that an endpoint connects to.
 pub const MAX_CONNECTIONS: usize = 64;
 
-/// A metanet's protocol, and its provider unless it is open to all: as in the configuration.
+/// Formats a metanet as the configuration does: `PROTOCOL:PROVIDER`, or only the protocol if any provider will do.
 pub fn shown(metanet: MetanetId) -> String {
     match metanet.provider {
         ProviderId::ANY => metanet.protocol.to_string(),
@@ -67,7 +86,7 @@ pub struct MetalinkRequest {
 /// Configuration of an endpoint.
 #[derive(Debug, Clone)]
 pub struct EndpointConfig {
-    /// Its Ethernet address on the access LAN.
+    /// Its MAC address on the access LAN.
     pub mac: MacAddr,
     /// One request for each metanet. Those beyond [`MAX_CONNECTIONS`] are ignored.
     pub wanted: Vec<MetalinkRequest>,

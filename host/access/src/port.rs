@@ -1,4 +1,7 @@
 //! The endpoint's port on the access LAN: an interface, which may come and go, or a frame link.
+//!
+//! A *frame link* carries Ethernet frames in UDP datagrams to a software switch, for labs without privileges. `lan.rs`
+//! and `multipoint.rs` use both kinds through [`AccessPort`].
 
 use std::io;
 
@@ -17,6 +20,7 @@ pub enum AccessPort {
 }
 
 impl AccessPort {
+    /// Sends a frame. An interface drops it while it is missing or down.
     pub(super) async fn send(&self, frame: &[u8]) -> io::Result<()> {
         match self {
             Self::Interface(interface) => interface.send(frame).await,
@@ -24,6 +28,7 @@ impl AccessPort {
         }
     }
 
+    /// Waits for a frame, and returns its length. Cancel safe.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Interface(interface) => interface.receive(buffer).await,
@@ -31,7 +36,7 @@ impl AccessPort {
         }
     }
 
-    /// See [`Interface::changed`]. A frame link never changes.
+    /// Waits until the interface has changed, and needs a [`refresh`](Self::refresh). A frame link never changes.
     pub(super) async fn changed(&self) {
         match self {
             Self::Interface(interface) => interface.changed().await,
@@ -39,7 +44,7 @@ impl AccessPort {
         }
     }
 
-    /// See [`Interface::refresh`].
+    /// Adopts the present state of the interface. Returns whether the socket is now bound to a new interface.
     pub(super) fn refresh(&mut self) -> bool {
         match self {
             Self::Interface(interface) => interface.refresh(),
@@ -47,6 +52,7 @@ impl AccessPort {
         }
     }
 
+    /// The interface; `None` for a frame link.
     pub(super) fn interface(&self) -> Option<&Interface> {
         match self {
             Self::Interface(interface) => Some(interface),
@@ -59,10 +65,12 @@ impl AccessPort {
         self.interface()?.state()
     }
 
+    /// The reason why the interface carries no frames, if there is one.
     pub(super) fn fault(&self) -> Option<InterfaceFault> {
         self.interface()?.fault()
     }
 
+    /// Whether the port is connected. A frame link always is.
     pub(super) fn has_carrier(&self) -> bool {
         match self {
             Self::Interface(interface) => interface.state().is_some_and(|state| state.has_carrier),

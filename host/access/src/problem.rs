@@ -1,4 +1,7 @@
-//! The reason why a connection has no working metalink, for `dmux client status`. Pure.
+//! The reason why a connection has no working metalink, for `dmux client status`.
+//!
+//! `lan.rs` shows each event of the core to [`Refusals`], which remembers the last bad news. When the status is
+//! requested, it combines that with the core's present state.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +34,7 @@ pub enum MetalinkProblem {
     NotRenewed,
 }
 
-/// The gateway's last words about the attachment and about each metanet.
+/// The last reported problem of the attachment and of each metanet, until a later event ends it.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     attachment: Option<MetalinkProblem>,
@@ -39,6 +42,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
+    /// Records the problem that an event reports, or forgets the one that it ends.
     pub(super) fn on(&mut self, event: &Event) {
         match event {
             Event::Found(_) | Event::Attached { .. } | Event::Lost => self.attachment = None,
@@ -71,6 +75,7 @@ impl Refusals {
 
         let refusal = self.metanets.get(&core.metanets().nth(n)?).cloned();
         let is_unanswered = core.unanswered(n).is_some();
+        // `core.gateway()` is `None` unless the endpoint is attached.
         match (core.held(n), core.gateway()) {
             (Some(_), _) if is_silent => Some(MetalinkProblem::Silent),
             (Some(_), _) if is_unanswered => Some(MetalinkProblem::NotRenewed),

@@ -1,4 +1,7 @@
-//! A request that is repeated until it is answered.
+//! A request that is repeated until it is answered, with a growing pause. The core sends its discoveries and
+//! attachments this way, and each connection its requests for a metalink.
+//!
+//! A request carries a random number, its *nonce*, which the answer repeats. Repetitions keep the nonce.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ pub(super) const MAX_TRANSMISSIONS: u32 = 5;
 pub(super) struct RandomSource(StdRng);
 
 impl RandomSource {
+    /// The same seed gives the same numbers, so tests can be replayed.
     pub(super) fn new(seed: [u8; 32]) -> Self {
         Self(StdRng::from_seed(seed))
     }
@@ -41,10 +45,10 @@ pub(super) struct Request {
     /// Time of the next repetition.
     pub(super) due: Duration,
     /// Number of transmissions.
-    pub(super) sent: u32,
+    pub(super) transmissions: u32,
     frame: Vec<u8>,
     /// Maximum interval between repetitions.
-    at_most: Duration,
+    max_interval: Duration,
 }
 
 impl Request {
@@ -53,25 +57,27 @@ impl Request {
         nonce: u64,
         frame: Vec<u8>,
         now: Duration,
-        at_most: Duration,
-        (timers, dice): (&RetryPolicy, &mut RandomSource),
+        max_interval: Duration,
+        timers: &RetryPolicy,
+        random: &mut RandomSource,
         out: &mut Vec<Action>,
     ) -> Self {
-        let mut request = Self { nonce, first_sent: now, due: now, sent: 0, frame, at_most };
-        request.repeat(now, timers, dice, out);
+        let mut request = Self { nonce, first_sent: now, due: now, transmissions: 0, frame, max_interval };
+        request.repeat(now, timers, random, out);
         request
     }
 
-    /// Sends the request again.
+    /// Sends the request again, and schedules the next repetition.
     pub(super) fn repeat(
         &mut self,
         now: Duration,
         timers: &RetryPolicy,
-        dice: &mut RandomSource,
+        random: &mut RandomSource,
         out: &mut Vec<Action>,
     ) {
-        self.due = now + dice.jittered(backed_off(timers, self.sent).min(self.at_most));
-        self.sent = self.sent.saturating_add(1);
+        let interval = backed_off(timers, self.transmissions).min(self.max_interval);
+        self.due = now + random.jittered(interval);
+        self.transmissions = self.transmissions.saturating_add(1);
         out.push(Action::Send(self.frame.clone()));
     }
 }

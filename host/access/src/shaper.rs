@@ -1,4 +1,6 @@
-//! A first-in, first-out queue with a rate, for programs. dmux's own daemons use the fair queue of `queue/`.
+//! A first-in, first-out queue with a rate, which keeps a sender within the rate of its metalink.
+//!
+//! It is for applications that use the library. dmux's own daemons use the fair queue of `queue/`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,6 +15,7 @@ const MAX_WAITING: usize = 256 * 1024;
 pub struct Shaper {
     pacer: Pacer,
     waiting: VecDeque<Vec<u8>>,
+    /// Total length of the waiting frames.
     bytes: usize,
 }
 

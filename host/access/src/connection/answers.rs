@@ -1,4 +1,15 @@
-//! The effects of the gateway's answers on a connection.
+//! The effects of the gateway's messages on a [`Connection`], the endpoint's state for one metalink. `core.rs` passes
+//! them in.
+//!
+//! | message | after | effect |
+//! | --- | --- | --- |
+//! | `Connected` | a claim (`Connect`) or a renewal | the metalink has a new lease, and is renewed after half of it |
+//! | `Pending` | a claim | the metanet's owner has not decided; the claim is repeated later |
+//! | `Released` | a release | the metalink ends |
+//! | `Refused` | any request | depends on the code; mostly the request is repeated after a pause |
+//! | `Notice` | no request | the metalink is renewed at once, to learn what has changed |
+//!
+//! A metalink that *yields* makes room for a long-term claim: it lasts until its lease ends, but is not renewed.
 
 use std::time::Duration;
 
@@ -6,12 +17,12 @@ use dmux_host_base::retry_policy::{backed_off, printable};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::{Connected, Kind, Notice, Refused};
 
-use super::{Connection, Doubt, GatewayState, PAUSE, RENEWALS, RequestKind, Step, StepContext};
+use super::{Connection, Doubt, GatewayState, MIN_PAUSE, RENEWALS, RequestKind, Step, StepContext};
 use crate::{Action, ActiveMetalink, EndReason, Event, Now};
 
 /// Maximum accepted lease. A longer one is renewed earlier than the gateway requires.
 const MAX_LEASE: Duration = Duration::from_secs(31 * 86_400);
-/// The first renewal is due after lease / `RENEW_AFTER` (as in RFC 2131, §4.4.5), ...
+/// The first renewal is due after lease / `RENEW_AFTER` (as in RFC 2131, §4.4.5).
 const RENEW_AFTER: u32 = 2;
 /// Maximum wait for a metanet owner's decision before the request is repeated.
 const MAX_PENDING: Duration = Duration::from_secs(60);
@@ -22,117 +33,126 @@ const MAX_REMEDIES: u32 = 3;
 
 impl Connection {
     /// Handles the answer to the pending request. Other messages are ignored and leave it pending.
-    pub(crate) fn handle_answer(&mut self, desk: &mut StepContext<'_>, kind: &Kind) -> GatewayState {
-        let Step::Asking(ask, request) = &self.step else { return GatewayState::Fine };
-        let (ask, asked) = (*ask, request.first_sent);
-        match (ask, kind) {
+    pub(crate) fn handle_answer(&mut self, context: &mut StepContext<'_>, kind: &Kind) -> GatewayState {
+        let Step::Requesting(requested, request) = &self.step else { return GatewayState::Responsive };
+        let requested = *requested;
+        let first_sent = request.first_sent;
+
+        match (requested, kind) {
             (RequestKind::Connect | RequestKind::Renew, Kind::Connected(connected)) => {
-                self.connected(desk, asked, connected)
+                self.on_connected(context, first_sent, connected);
             }
-            (RequestKind::Connect, Kind::Pending(pending)) => {
-                let wish = Duration::from_millis(pending.retry_after_ms.into());
-                let retry_after = wish.clamp(desk.timers.first_retry, MAX_PENDING);
-                self.failures = 0;
-                self.remedies = 0;
-                self.step = Step::Resting { until: desk.now.mono + retry_after };
-                let event = Event::Pending { metanet: self.metanet(), retry_after };
-                desk.out.push(Action::Tell(event));
-                if self.leaving {
-                    self.step = Step::Over;
-                }
-            }
+            (RequestKind::Connect, Kind::Pending(pending)) => self.on_pending(context, pending.retry_after_ms),
             (RequestKind::Release, Kind::Released(_)) => {
-                self.end_metalink(EndReason::Released, desk.now.mono, desk.out)
+                self.end_metalink(EndReason::Released, context.now.mono, context.out);
             }
-            (_, Kind::Refused(refused)) => return self.refused(desk, ask, refused),
+            // The request stays pending, and is sent again after the next attachment.
+            (_, Kind::Refused(refused)) if refused.code == RefusalCode::NotAttached => {
+                return GatewayState::NotAttached;
+            }
+            (_, Kind::Refused(refused)) => self.on_refused(context, requested, refused),
             _ => {}
         }
-        GatewayState::Fine
+        GatewayState::Responsive
     }
 
-    fn connected(&mut self, desk: &mut StepContext<'_>, asked: Duration, connected: &Connected) {
+    /// Adopts a granted or renewed metalink. `first_sent` is the time of the request.
+    fn on_connected(&mut self, context: &mut StepContext<'_>, first_sent: Duration, connected: &Connected) {
         let Connected { mli, metanet, rate, lease, yields, .. } = *connected;
         if metanet != self.metanet() {
             return;
         }
-        // Counted from when the request was first sent, which was before the gateway computed the lease.
-        let until = asked + Duration::from_millis(connected.lease_ms).min(MAX_LEASE);
-        let held = ActiveMetalink { metanet, mli, rate, lease, until, yields };
+
+        // The lease counts from the request, which was sent before the gateway computed it. So it ends here first.
+        let lease_time = Duration::from_millis(connected.lease_ms).min(MAX_LEASE);
+        let held = ActiveMetalink { metanet, mli, rate, lease, until: first_sent + lease_time, yields };
         let old = self.held.replace(held);
+        report_grant(context, old, held);
+
         self.claims.granted(connected.request);
         self.abandoned = None;
-        self.failures = 0;
-        self.remedies = 0;
+        self.forget_refusals();
         self.doubt = Doubt::None;
-        let event = match old {
-            Some(old) if old.mli != held.mli => {
-                desk.out.push(Action::Tell(Event::Gone { held: old, why: EndReason::Revoked }));
-                Event::Connected(held)
-            }
-            Some(old) if (old.rate, old.lease, old.yields) != (held.rate, held.lease, held.yields) => {
-                Event::Adjusted(held)
-            }
-            Some(_) => Event::Renewed(held),
-            None => Event::Connected(held),
-        };
-        desk.out.push(Action::Tell(event));
-        let lease = held.until.saturating_sub(asked);
-        let at = asked + desk.dice.jittered(lease / RENEW_AFTER);
-        self.step = Step::Resting { until: at.max(desk.now.mono + PAUSE) };
-        if self.leaving || held.yields {
-            self.ask(desk);
+
+        let renewal_due = first_sent + context.random.jittered(lease_time / RENEW_AFTER);
+        self.step = Step::Resting { until: renewal_due.max(context.now.mono + MIN_PAUSE) };
+        // Such a metalink is not renewed: it is released, or kept until its lease ends.
+        if self.is_leaving || held.yields {
+            self.request_next(context);
         }
     }
 
-    fn refused(&mut self, desk: &mut StepContext<'_>, ask: RequestKind, refused: &Refused) -> GatewayState {
-        let now = desk.now.mono;
-        let code = refused.code;
-        if code == RefusalCode::NotAttached {
-            return GatewayState::Unknown;
-        }
+    /// Waits for the decision of the metanet's owner.
+    fn on_pending(&mut self, context: &mut StepContext<'_>, retry_after_ms: u32) {
+        let retry_after = Duration::from_millis(retry_after_ms.into()).clamp(context.timers.first_retry, MAX_PENDING);
+        self.forget_refusals();
+        self.step = if self.is_leaving { Step::Over } else { Step::Resting { until: context.now.mono + retry_after } };
+        context.report(Event::Pending { metanet: self.metanet(), retry_after });
+    }
+
+    fn on_refused(&mut self, context: &mut StepContext<'_>, requested: RequestKind, refused: &Refused) {
         let doubt = std::mem::replace(&mut self.doubt, Doubt::None);
-        if ask == RequestKind::Release || self.leaving {
+        if requested == RequestKind::Release || self.is_leaving {
             // The reason does not matter: the metalink ends with its lease at the latest.
-            self.end_metalink(EndReason::Released, now, desk.out);
-            return GatewayState::Fine;
+            self.end_metalink(EndReason::Released, context.now.mono, context.out);
+            return;
         }
-        if ask == RequestKind::Renew && code == RefusalCode::Yields {
-            if let Some(held) = self.held.as_mut().filter(|held| !held.yields) {
-                held.yields = true;
-                desk.out.push(Action::Tell(Event::Adjusted(*held)));
+
+        match (requested, refused.code) {
+            (RequestKind::Renew, RefusalCode::Yields) => self.start_yielding(context),
+            (RequestKind::Renew, RefusalCode::NoSuchMetalink) => self.on_metalink_missing(context, refused, doubt),
+            // These are no decisions. The claim may still have been granted, so it is repeated with the same number.
+            (RequestKind::Connect, RefusalCode::Busy | RefusalCode::ClusterUnavailable) => {
+                self.report_and_retry(context, refused);
             }
-            self.ask(desk);
-            return GatewayState::Fine;
-        }
-
-        // Without a decision the claim may still have been granted, so the same claim is repeated.
-        if ask == RequestKind::Connect && !matches!(code, RefusalCode::Busy | RefusalCode::ClusterUnavailable) {
-            self.claims.refused();
-            if let Some(pause) = self.remedy(desk, refused) {
-                self.step = Step::Resting { until: now + pause };
-                return GatewayState::Fine;
+            (RequestKind::Connect, _) => {
+                self.claims.refused();
+                match self.remedy(context, refused) {
+                    Some(pause) => self.step = Step::Resting { until: context.now.mono + pause },
+                    None => self.report_and_retry(context, refused),
+                }
             }
+            _ => self.report_and_retry(context, refused),
         }
+    }
 
-        let retry_after = self.retry_after(desk, code, refused.retry_after_ms);
-        if ask == RequestKind::Renew && code == RefusalCode::NoSuchMetalink {
-            // The pause keeps an endpoint from undoing an operator's removal at once.
-            let pause = if doubt == Doubt::None { retry_after } else { PAUSE };
-            let why = if doubt == Doubt::Overdue { EndReason::LeaseEnded } else { EndReason::Revoked };
-            self.end_metalink(why, now + pause, desk.out);
-            return GatewayState::Fine;
+    /// Keeps the metalink until its lease ends, without further renewals.
+    fn start_yielding(&mut self, context: &mut StepContext<'_>) {
+        if let Some(held) = &mut self.held
+            && !held.yields
+        {
+            held.yields = true;
+            context.report(Event::Adjusted(*held));
         }
+        self.request_next(context);
+    }
 
-        let fits = (code == RefusalCode::NoRoom).then_some(refused.fits);
-        let (metanet, text) = (Some(self.metanet()), printable(&refused.text));
-        desk.out.push(Action::Tell(Event::Refused { metanet, code, text, fits, retry_after }));
-        self.step = Step::Resting { until: now + retry_after };
-        GatewayState::Fine
+    /// Ends a metalink that the gateway no longer has. `doubt` holds the earlier signs that it has only forgotten it.
+    fn on_metalink_missing(&mut self, context: &mut StepContext<'_>, refused: &Refused, doubt: Doubt) {
+        let retry_after = self.pause_after(context, refused);
+        // Without such signs, an operator has removed the metalink, and the pause keeps the endpoint from undoing that
+        // at once.
+        let pause = if doubt == Doubt::None { retry_after } else { MIN_PAUSE };
+        let why = if doubt == Doubt::Overdue { EndReason::LeaseEnded } else { EndReason::Revoked };
+        self.end_metalink(why, context.now.mono + pause, context.out);
+    }
+
+    /// Reports a refusal, and schedules the next request.
+    fn report_and_retry(&mut self, context: &mut StepContext<'_>, refused: &Refused) {
+        let retry_after = self.pause_after(context, refused);
+        context.report(Event::Refused {
+            metanet: Some(self.metanet()),
+            code: refused.code,
+            text: printable(&refused.text),
+            fits: if refused.code == RefusalCode::NoRoom { Some(refused.fits) } else { None },
+            retry_after,
+        });
+        self.step = Step::Resting { until: context.now.mono + retry_after };
     }
 
     /// Removes the cause of a refused claim, if that lies in the endpoint's own past. Returns the pause before the next
     /// claim.
-    fn remedy(&mut self, desk: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
+    fn remedy(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
         if self.remedies >= MAX_REMEDIES {
             return None;
         }
@@ -141,12 +161,13 @@ impl Connection {
             (RefusalCode::Replayed, _) => {
                 // With this code, `fits` is the lowest number of a claim that the gateway accepts.
                 self.claims.skip_to(refused.fits);
-                PAUSE
+                MIN_PAUSE
             }
-            // Only if the capacity is needed, because another host may use the old adapter by now.
-            (RefusalCode::NoRoom, Some(abandoned)) if desk.now.mono < abandoned.until => {
-                desk.out.push(Action::Send(abandoned.release.clone()));
-                desk.timers.first_retry
+            // The metalink of the endpoint's previous MAC address holds capacity. It is released only now that the
+            // capacity is needed, because another host may use the old NIC by now.
+            (RefusalCode::NoRoom, Some(abandoned)) if context.now.mono < abandoned.until => {
+                context.out.push(Action::Send(abandoned.release.clone()));
+                context.timers.first_retry
             }
             _ => return None,
         };
@@ -154,21 +175,31 @@ impl Connection {
         Some(pause)
     }
 
-    /// Pause before the next request, not shorter than the gateway requires: earlier ones are refused too.
-    fn retry_after(&mut self, desk: &mut StepContext<'_>, code: RefusalCode, asked_ms: u32) -> Duration {
-        use RefusalCode as C;
-        let asked = Duration::from_millis(asked_ms.into()).min(MAX_RETRY_AFTER);
-        let passing = matches!(code, C::Busy | C::ClusterUnavailable | C::Limit | C::NotProgrammed);
-        if passing {
-            let pause = desk.dice.jittered(backed_off(desk.timers, self.failures));
-            self.failures = self.failures.saturating_add(1);
-            // Renewals continue even if the gateway is busy, because the lease still expires.
-            let lease = self.held.as_ref().map(|held| held.until.saturating_sub(desk.now.mono) / RENEWALS);
-            return pause.max(asked).min(lease.unwrap_or(desk.timers.refused_retry)).max(PAUSE);
+    /// Counts a refusal, and returns the pause before the next request. The gateway may demand a pause, and refuses
+    /// earlier requests, too.
+    fn pause_after(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Duration {
+        let timers = context.timers;
+        let demanded = Duration::from_millis(refused.retry_after_ms.into()).min(MAX_RETRY_AFTER);
+        let is_temporary = matches!(
+            refused.code,
+            RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::NotProgrammed
+        );
+        if !is_temporary {
+            self.forget_refusals();
+            if demanded.is_zero() {
+                return context.random.jittered(timers.refused_retry);
+            }
+            return demanded.max(timers.first_retry);
         }
-        self.failures = 0;
-        self.remedies = 0;
-        if asked.is_zero() { desk.dice.jittered(desk.timers.refused_retry) } else { asked.max(desk.timers.first_retry) }
+
+        let backoff = context.random.jittered(backed_off(timers, self.failures));
+        self.failures = self.failures.saturating_add(1);
+        // Renewals continue even if the gateway is busy, because the lease still expires.
+        let longest = match &self.held {
+            Some(held) => held.until.saturating_sub(context.now.mono) / RENEWALS,
+            None => timers.refused_retry,
+        };
+        backoff.max(demanded).min(longest).max(MIN_PAUSE)
     }
 
     /// Handles a notice. It is only a hint, because it may be late or out of order: only the answer to a renewal
@@ -179,12 +210,31 @@ impl Connection {
             held.rate = notice.rate;
             out.push(Action::Tell(Event::Adjusted(*held)));
         }
+
         // The notice explains why packets stay without an answer.
         if self.doubt == Doubt::Checking {
             self.doubt = Doubt::None;
         }
-        if !self.leaving && !held.yields {
-            self.step = Step::Resting { until: now.mono.max(self.renewed + PAUSE) };
+        if !self.is_leaving && !held.yields {
+            self.step = Step::Resting { until: now.mono.max(self.last_renewal + MIN_PAUSE) };
         }
+    }
+}
+
+/// Reports what a grant or a renewal has changed. `old` is the metalink before it.
+fn report_grant(context: &mut StepContext<'_>, old: Option<ActiveMetalink>, new: ActiveMetalink) {
+    let Some(old) = old else {
+        context.report(Event::Connected(new));
+        return;
+    };
+
+    let has_other_terms = old.rate != new.rate || old.lease != new.lease || old.yields != new.yields;
+    if old.mli != new.mli {
+        context.report(Event::Gone { held: old, why: EndReason::Revoked });
+        context.report(Event::Connected(new));
+    } else if has_other_terms {
+        context.report(Event::Adjusted(new));
+    } else {
+        context.report(Event::Renewed(new));
     }
 }

@@ -1,16 +1,30 @@
-//! Discovery of the gateway, and attachment to it.
+//! The steps by which an [`EndpointCore`] finds a gateway and attaches to it. `core.rs` calls them for each tick and
+//! frame.
+//!
+//! ```text
+//!  endpoint ── Discover (broadcast) ──▶ gateway
+//!           ◀─ Offer: its addresses, its MTU, and a cookie
+//!           ── Attach: the cookie, signed if the gateway requires it ──▶
+//!           ◀─ Attached, or Refused
+//! ```
+//!
+//! The *attachment* is the gateway's record of the endpoint. Without it, the gateway answers no request for a metalink.
+//! A gateway drops it when its controller restarts, or when an endpoint without metalinks has been quiet for long.
 
 use std::time::Duration;
 
 use dmux_host_base::retry_policy::{backed_off, printable};
 use dmux_wire::MacAddr;
 use dmux_wire::control::{Domain, RefusalCode};
-use dmux_wire::metalink::{Attach, AttachBody, Discover, Kind, Offer, Refused};
+use dmux_wire::internal::routed_mtu;
+use dmux_wire::metalink::{self, Attach, AttachBody, Discover, Kind, Offer, Refused};
 use ed25519_dalek::Signer;
 
 use super::{EndpointCore, State};
-use crate::request::Request;
-use crate::{Action, Event, Now, frames};
+use crate::connection::Connection;
+use crate::frames::{self, Incoming};
+use crate::request::{MAX_TRANSMISSIONS, Request};
+use crate::{Action, Event, Now};
 
 /// Maximum accepted `retry_after` of a refused attachment.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
@@ -18,8 +32,65 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 const MAX_URGENT_RETRY: Duration = Duration::from_secs(1);
 
 impl EndpointCore {
-    /// The longest metaframe that arrives, given the sizes in an offer. The switch drops longer ones without a message.
-    pub(super) fn usable_mtu(&self, on_lan: u16, routed: Option<u16>) -> u16 {
+    /// Begins a new discovery.
+    pub(super) fn discover(&mut self, now: Now, out: &mut Vec<Action>) {
+        let nonce = self.random.nonce();
+        let frame = frames::discovery(self.config.mac, MacAddr::BROADCAST, nonce, &Kind::Discover(Discover::default()));
+        self.state = State::Discovering(self.send_request(nonce, frame, now, out));
+    }
+
+    /// Repeats the pending discovery or attachment, or begins a new discovery, if that is due.
+    pub(super) fn tick_attachment(&mut self, now: Now, out: &mut Vec<Action>) {
+        let has_expired = self.has_attachment_expired(now.mono);
+        match &mut self.state {
+            State::Waiting { until } if *until <= now.mono => self.discover(now, out),
+            State::Attaching(request) if request.due <= now.mono && request.transmissions >= MAX_TRANSMISSIONS => {
+                self.failures = self.failures.saturating_add(1);
+                self.discover(now, out);
+            }
+            State::Discovering(request) | State::Attaching(request) if request.due <= now.mono => {
+                request.repeat(now.mono, &self.config.timers, &mut self.random, out);
+            }
+            State::Attached if has_expired => self.discover(now, out),
+            _ => {}
+        }
+    }
+
+    /// Whether a request is due, and the gateway has received nothing for so long that it has dropped the attachment.
+    fn has_attachment_expired(&self, now: Duration) -> bool {
+        if self.has_metalink() || self.is_leaving() {
+            return false;
+        }
+        let is_request_due = self.connections.iter().filter_map(Connection::due).any(|due| due <= now);
+        is_request_due && now.saturating_sub(self.last_answer) >= self.idle_after
+    }
+
+    /// Handles a message on the MLI of discovery. Only the answer to the pending request has an effect.
+    pub(super) fn handle_discovery_message(&mut self, now: Now, incoming: &Incoming<'_>, out: &mut Vec<Action>) {
+        let Ok(decoded) = metalink::decode(incoming.payload) else { return };
+        let Ok(kind) = decoded.kind else { return };
+        let (State::Discovering(request) | State::Attaching(request)) = &self.state else { return };
+        if request.nonce != decoded.nonce {
+            return;
+        }
+
+        match (&self.state, kind) {
+            (State::Discovering(_), Kind::Offer(mut offer)) if offer.gateway_mac == incoming.src => {
+                offer.mtu = self.usable_mtu(offer.mtu, routed_mtu(incoming.payload));
+                self.on_offer(now, offer, out);
+            }
+            (State::Attaching(_), Kind::Attached(attached)) => {
+                self.idle_after = Duration::from_millis(attached.idle_after_ms.into());
+                self.on_attached(now, out);
+            }
+            (State::Attaching(_), Kind::Refused(refused)) => self.on_attachment_refused(now, &refused, out),
+            _ => {}
+        }
+    }
+
+    /// The longest metaframe that arrives, given the sizes in an offer: for the LAN, and for the way on to a protocol
+    /// router. The switch drops longer ones without a message.
+    fn usable_mtu(&self, on_lan: u16, routed: Option<u16>) -> u16 {
         let mtu = on_lan.min(self.port_mtu);
         match routed {
             Some(routed) if !self.is_router => mtu.min(routed),
@@ -27,108 +98,118 @@ impl EndpointCore {
         }
     }
 
-    pub(super) fn set_attached(&mut self, out: &mut Vec<Action>) {
+    /// Attaches to the gateway that has answered the discovery.
+    fn on_offer(&mut self, now: Now, offer: Offer, out: &mut Vec<Action>) {
+        // Metalinks of another gateway are of no use here.
+        if let Some(old) = &self.gateway
+            && (old.gateway != offer.gateway || old.gateway_mac != offer.gateway_mac)
+        {
+            for connection in &mut self.connections {
+                connection.moved(now, out);
+            }
+        }
+        out.push(Action::Tell(Event::Found(offer.clone())));
+
+        let attach = self.attach_message(&offer);
+        let gateway_mac = offer.gateway_mac;
+        self.gateway = Some(offer);
+        let Some(attach) = attach else {
+            out.push(Action::Tell(Event::NoCertificate));
+            let pause = self.random.jittered(self.config.timers.refused_retry);
+            self.discover_after(now, pause);
+            return;
+        };
+
+        let nonce = self.random.nonce();
+        let frame = frames::discovery(self.config.mac, gateway_mac, nonce, &Kind::Attach(attach));
+        self.state = State::Attaching(self.send_request(nonce, frame, now, out));
+    }
+
+    /// The reply to an offer; `None` if the gateway requires a certificate, and the endpoint has none.
+    fn attach_message(&self, offer: &Offer) -> Option<Attach> {
+        let body = AttachBody { cookie: offer.cookie.clone(), gateway: offer.gateway, mac: self.config.mac }.encode();
+        if !offer.authenticate {
+            return Some(Attach { body, chain: Vec::new(), signature: Vec::new() });
+        }
+
+        let credentials = self.credentials.as_ref()?;
+        let signature = credentials.key.sign(&Domain::Attach.signed_bytes(&body));
+        Some(Attach { body, chain: credentials.chain.clone(), signature: signature.to_bytes().to_vec() })
+    }
+
+    /// Lets the connections repeat their pending requests, and send those that became due meanwhile.
+    fn on_attached(&mut self, now: Now, out: &mut Vec<Action>) {
+        self.last_answer = now.mono;
+        self.set_attached(out);
+        self.for_each_connection(now, out, |connection, context| {
+            connection.resend(context);
+            connection.tick(context);
+        });
+    }
+
+    /// Reports the refusal, and starts over after a pause that is at least as long as the gateway demands.
+    fn on_attachment_refused(&mut self, now: Now, refused: &Refused, out: &mut Vec<Action>) {
+        let backoff = self.next_backoff();
+        let demanded = Duration::from_millis(refused.retry_after_ms.into()).min(MAX_RETRY_AFTER);
+        let is_temporary = matches!(
+            refused.code,
+            RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::BadCookie
+        );
+        let retry_after = if !is_temporary && demanded.is_zero() {
+            self.random.jittered(self.config.timers.refused_retry)
+        } else {
+            backoff.max(demanded)
+        };
+
+        let text = printable(&refused.text);
+        out.push(Action::Tell(Event::Refused { metanet: None, code: refused.code, text, fits: None, retry_after }));
+        self.discover_after(now, retry_after);
+    }
+
+    /// Handles an answer to a connection's request. It proves the attachment, so no discovery is needed.
+    pub(super) fn on_attachment_confirmed(&mut self, now: Now, out: &mut Vec<Action>) {
+        self.failures = 0;
+        self.last_answer = now.mono;
+        if !self.is_attached() {
+            self.set_attached(out);
+        }
+    }
+
+    /// Handles the gateway's word that it has no attachment of this endpoint. An endpoint that is leaving attaches
+    /// again, too, because only then can it release its metalinks.
+    pub(super) fn on_attachment_dropped(&mut self, now: Now, out: &mut Vec<Action>) {
+        // In the other states, a new attachment is already under way.
+        if !self.is_attached() {
+            return;
+        }
+        out.push(Action::Tell(Event::Lost));
+        let pause = self.next_backoff();
+        self.discover_after(now, pause);
+    }
+
+    fn set_attached(&mut self, out: &mut Vec<Action>) {
         self.state = State::Attached;
         if let Some(offer) = &self.gateway {
             out.push(Action::Tell(Event::Attached { gateway: offer.gateway }));
         }
     }
 
-    /// Handles an answer on MLI 0.
-    pub(super) fn handle_discovery_answer(
-        &mut self,
-        now: Now,
-        src: MacAddr,
-        nonce: u64,
-        kind: Kind,
-        out: &mut Vec<Action>,
-    ) {
-        match (&self.state, kind) {
-            (State::Discovering(request), Kind::Offer(offer)) if request.nonce == nonce && offer.gateway_mac == src => {
-                self.found(now, offer, out);
-            }
-            (State::Attaching(request), Kind::Attached(attached)) if request.nonce == nonce => {
-                self.idle_after = Duration::from_millis(attached.idle_after_ms.into());
-                self.last_answer = now.mono;
-                self.set_attached(out);
-                self.for_each_connection(now, out, |connection, desk| {
-                    connection.resend(desk);
-                    // Sends at once what became due meanwhile.
-                    connection.tick(desk);
-                });
-            }
-            (State::Attaching(request), Kind::Refused(refused)) if request.nonce == nonce => {
-                self.attachment_refused(now, &refused, out);
-            }
-            _ => {}
-        }
-    }
-
-    fn found(&mut self, now: Now, offer: Offer, out: &mut Vec<Action>) {
-        let same = |old: &Offer| (old.gateway, old.gateway_mac) == (offer.gateway, offer.gateway_mac);
-        if !self.gateway.as_ref().is_none_or(same) {
-            self.connections.iter_mut().for_each(|connection| connection.moved(now, out));
-        }
-        out.push(Action::Tell(Event::Found(offer.clone())));
-        let body = AttachBody { cookie: offer.cookie.clone(), gateway: offer.gateway, mac: self.config.mac }.encode();
-        let (chain, signature) = match (offer.authenticate, &self.credentials) {
-            (false, _) => (Vec::new(), Vec::new()),
-            (true, Some(own)) => {
-                let signature = own.key.sign(&Domain::Attach.signed_bytes(&body));
-                (own.chain.clone(), signature.to_bytes().to_vec())
-            }
-            (true, None) => {
-                out.push(Action::Tell(Event::NoCertificate));
-                self.gateway = Some(offer);
-                let pause = self.dice.jittered(self.config.timers.refused_retry);
-                return self.wait(now, pause);
-            }
-        };
-        let nonce = self.dice.nonce();
-        let kind = Kind::Attach(Attach { body, chain, signature });
-        let frame = frames::discovery(self.config.mac, offer.gateway_mac, nonce, &kind);
-        self.gateway = Some(offer);
-        self.state = State::Attaching(self.request(nonce, frame, now, out));
-    }
-
-    /// Handles a refused attachment.
-    fn attachment_refused(&mut self, now: Now, refused: &Refused, out: &mut Vec<Action>) {
-        use RefusalCode as C;
-        let pause = self.pause();
-        let asked = Duration::from_millis(refused.retry_after_ms.into()).min(MAX_RETRY_AFTER);
-        let passing = matches!(refused.code, C::Busy | C::ClusterUnavailable | C::Limit | C::BadCookie);
-        let retry_after = match passing {
-            true => pause.max(asked),
-            false if asked.is_zero() => self.dice.jittered(self.config.timers.refused_retry),
-            false => asked.max(pause),
-        };
-        let text = printable(&refused.text);
-        out.push(Action::Tell(Event::Refused { metanet: None, code: refused.code, text, fits: None, retry_after }));
-        self.wait(now, retry_after);
-    }
-
-    pub(super) fn discover(&mut self, now: Now, out: &mut Vec<Action>) {
-        let nonce = self.dice.nonce();
-        let frame = frames::discovery(self.config.mac, MacAddr::BROADCAST, nonce, &Kind::Discover(Discover::default()));
-        self.state = State::Discovering(self.request(nonce, frame, now, out));
-    }
-
-    pub(super) fn wait(&mut self, now: Now, pause: Duration) {
+    fn discover_after(&mut self, now: Now, pause: Duration) {
         self.state = State::Waiting { until: now.mono + pause };
     }
 
-    /// Pause after a failed attempt.
-    pub(super) fn pause(&mut self) -> Duration {
+    /// Counts a failed attempt, and returns the pause before the next one.
+    fn next_backoff(&mut self) -> Duration {
         let pause = backed_off(&self.config.timers, self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.dice.jittered(pause)
+        self.random.jittered(pause)
     }
 
-    fn request(&mut self, nonce: u64, frame: Vec<u8>, now: Now, out: &mut Vec<Action>) -> Request {
+    /// Sends a discovery or an attachment for the first time.
+    fn send_request(&mut self, nonce: u64, frame: Vec<u8>, now: Now, out: &mut Vec<Action>) -> Request {
         let timers = &self.config.timers;
-        let has_metalink = self.connections.iter().any(|connection| connection.held().is_some());
-        let is_urgent = has_metalink || now.mono < self.urgent_until;
-        let max_retry = if is_urgent { timers.max_retry.min(MAX_URGENT_RETRY) } else { timers.max_retry };
-        Request::send(nonce, frame, now.mono, max_retry, (timers, &mut self.dice), out)
+        let is_urgent = self.has_metalink() || now.mono < self.urgent_until;
+        let max_interval = if is_urgent { timers.max_retry.min(MAX_URGENT_RETRY) } else { timers.max_retry };
+        Request::send(nonce, frame, now.mono, max_interval, timers, &mut self.random, out)
     }
 }

@@ -1,4 +1,5 @@
-//! What happens to a laptop: it is plugged in, wakes up, gets another adapter, or loses the gateway's controller.
+//! The reactions of an [`EndpointCore`] to changes that `lan.rs` observes: the host is plugged in, wakes up or gets
+//! another NIC, or the gateway's controller stops answering while its switch still forwards.
 
 use std::time::Duration;
 
@@ -11,21 +12,20 @@ use super::{Action, Connection, EndpointCore, Now, State};
 const URGENT_FOR: Duration = Duration::from_secs(60);
 
 impl EndpointCore {
+    /// The endpoint's present MAC address.
     pub(crate) fn mac(&self) -> MacAddr {
         self.config.mac
     }
 
-    /// Discovers and renews at once, and ends all pauses. The endpoint has been away, so it may be at another port, and its
-    /// leases may have ended.
+    /// Discovers and renews at once, and ends all pauses. The endpoint has been away, so it may be at another port, and
+    /// its leases may have ended.
     pub(crate) fn reconnect(&mut self, now: Now) -> Vec<Action> {
         let mut out = Vec::new();
-        if self.release_deadline.is_some() || matches!(self.state, State::Idle | State::Stopped) {
+        if !self.is_running() {
             return out;
         }
 
-        for connection in &mut self.connections {
-            connection.expire(now, &self.config.timers, &mut self.dice, &mut out);
-        }
+        self.expire_leases(now, &mut out);
 
         self.failures = 0;
         self.urgent_until = now.mono + URGENT_FOR;

@@ -44,6 +44,7 @@ impl InterfaceFault {
         Self::of_state(name, state)
     }
 
+    /// The fault of an interface in this state, where `None` stands for a missing interface.
     pub(super) fn of_state(name: &str, state: Option<LinkState>) -> Option<Self> {
         match state {
             None => Some(Self::Missing(name.to_owned())),

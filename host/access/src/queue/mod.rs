@@ -1,7 +1,8 @@
 //! The queue in front of a metalink: short, fair, and drained at the metalink's rate. Pure.
 //!
-//! Endpoints have one for the packets that they send (`endpoint/lan.rs`), and routers have one for each metalink that they
-//! send to (`router/pacing/`). So the gateway's meters, which can only drop, see no excess from either side.
+//! Endpoints have one for the packets that they send (`lan.rs`), and protocol routers have one for each metalink that
+//! they send to (`host/router/src/pacing/`). So the gateway's meters, which can only drop, see no excess from either
+//! side.
 //!
 //! ```text
 //!            ┌─ dmux's own messages ─────────────────────── first ─┐
@@ -28,7 +29,8 @@ const FULL_FRAME: usize = 1518;
 const QUANTUM: isize = FULL_FRAME as isize;
 /// Delay that a flow may keep up. It is more than CoDel's usual 5 ms, so that CUBIC still fills the link after a loss.
 const TARGET: Duration = Duration::from_millis(15);
-/// On slow links the target is the time of this many bytes, because TCP needs several packets in flight to repair a loss.
+/// On slow links the target is the time of this many bytes, because TCP needs several packets in flight to repair a
+/// loss.
 const MIN_TARGET_BYTES: usize = 4 * FULL_FRAME;
 /// The longest backlog, as the time in which it drains. Only a sender that ignores losses reaches it for long.
 const MAX_DELAY: Duration = Duration::from_millis(400);
@@ -103,8 +105,8 @@ impl FairQueue {
         self.shrink_to(self.pacer.bytes_in(MAX_DELAY).clamp(MIN_BACKLOG, MAX_BACKLOG));
     }
 
-    /// Whether an own message may precede the data. A router's answers are own messages, and some routers answer in bulk.
-    /// Those become a flow like any other, so that they starve nothing.
+    /// Whether an own message may precede the data. A router's answers are own messages, and some routers answer in
+    /// bulk. Those become a flow like any other, so that they starve nothing.
     fn own_lane_has_room(&self) -> bool {
         let has_excess = self.flows.get(&FlowId::OWN_EXCESS).is_some_and(|excess| excess.waiting.bytes > 0);
         self.own.bytes < MAX_OWN_BACKLOG && !has_excess
@@ -212,8 +214,8 @@ impl FairQueue {
         self.dropped
     }
 
-    /// Empties the queue, because its metalink has ended. Returns the data, which may take another path. dmux's own messages
-    /// are about this path, and are discarded.
+    /// Empties the queue, because its metalink has ended. Returns the data, which may take another path. dmux's own
+    /// messages are about this path, and are discarded.
     pub(crate) fn take_data(&mut self) -> Vec<Packet> {
         let flows = std::mem::take(&mut self.flows);
         self.new_flows.clear();

@@ -1,4 +1,7 @@
 //! The times at which frames may leave at a rate (virtual scheduling algorithm, ITU-T I.371).
+//!
+//! `FairQueue` and `Shaper` each have a [`Pacer`]. It tracks when a link of that rate would have sent all frames so
+//! far.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! A packet in the queue, and the flow that it belongs to.
+//!
+//! The callers of `FairQueue` give each packet a [`Lane`]. The queue serves the flows of the lanes in turn.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
