@@ -18,7 +18,7 @@
 //! | --- | --- |
 //! | the state of a [`Tunnel`], and its task | `tunnel`, `run_loop` |
 //! | the way of a packet | `send`, `receive`, `datagrams`, `encryption`, `control_packets` |
-//! | the applications' side | `local_end`, `program`, `shared_socket`, `routes`, `inbound` |
+//! | the applications' side | `local_end`, `routes`, `inbound` |
 //! | the choice of a path | `paths`, `metalink`, `families`, `port_changes`, `network_monitor` |
 //! | IPv6: the router | `ipv6`, `router_advertisements`, `reachability`, `handshakes` |
 //! | IPv6: addresses and routes | `autoconf`, `stable_address`, `kernel_config`, `lan` |
@@ -43,14 +43,12 @@ mod metalink;
 mod network_monitor;
 mod paths;
 mod port_changes;
-mod program;
 mod reachability;
 mod receive;
 mod router_advertisements;
 mod routes;
 mod run_loop;
 mod send;
-mod shared_socket;
 mod stable_address;
 pub mod status;
 mod tunnel;

@@ -36,7 +36,7 @@ enum Recovery {
 
 /// The connection to the application.
 #[derive(Debug)]
-pub(super) enum Port {
+pub(crate) enum Port {
     /// The client's UDP socket.
     Socket(Box<SharedSocket>),
     /// A channel within this process.
@@ -45,8 +45,8 @@ pub(super) enum Port {
 
 /// The client's state for one application.
 #[derive(Debug)]
-pub(super) struct Program {
-    pub(super) port: Port,
+pub(crate) struct Program {
+    pub(crate) port: Port,
     /// The last packet of an application without events.
     last_packet: Vec<u8>,
     recovery: Recovery,
@@ -60,7 +60,7 @@ pub(super) struct Program {
 
 impl Program {
     /// An application without events, on a path of full width.
-    pub(super) fn new(port: Port) -> Self {
+    pub(crate) fn new(port: Port) -> Self {
         Self {
             port,
             last_packet: Vec::new(),
@@ -72,18 +72,18 @@ impl Program {
     }
 
     /// The state of the keepalives; `None` for an application without events.
-    pub(super) fn tickets(&self) -> Option<&TicketHolder> {
+    pub(crate) fn tickets(&self) -> Option<&TicketHolder> {
         if let Recovery::Events(tickets) = &self.recovery { Some(tickets) } else { None }
     }
 
     /// Whether the application gets events.
-    pub(super) fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         self.tickets().is_some()
     }
 
     /// Waits for packets, and passes a batch to `each`: all have one length, except that the last may be shorter.
     /// Returns without packets if a further application has appeared on the socket. Cancel safe.
-    pub(super) async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
+    pub(crate) async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
         while self.outgoing.is_empty() {
             let datagram = match &mut self.port {
                 Port::Socket(socket) => socket.receive().await,
@@ -138,7 +138,7 @@ impl Program {
     }
 
     /// Passes a packet to the application. It gets none before it has sent a datagram.
-    pub(super) fn send(&self, packet: &[u8]) {
+    pub(crate) fn send(&self, packet: &[u8]) {
         let datagram = if self.has_events() { host::packet_datagram(packet) } else { packet.to_vec() };
         self.send_datagram(datagram);
     }
@@ -158,12 +158,12 @@ impl Program {
     }
 
     /// Whether packets are sent as they are, without the header that tells the router the width.
-    pub(super) fn has_full_width(&self) -> bool {
+    pub(crate) fn has_full_width(&self) -> bool {
         self.width == Width::FULL
     }
 
     /// Splits packets above `longest` bytes from now on, if the router can join them.
-    pub(super) fn set_mtu(&mut self, longest: usize) {
+    pub(crate) fn set_mtu(&mut self, longest: usize) {
         let width = Width::fitting(longest);
         match &mut self.recovery {
             Recovery::Events(tickets) if tickets.takes_halves() => {
@@ -180,7 +180,7 @@ impl Program {
     }
 
     /// Schedules the packet from which the router learns the new path.
-    pub(super) fn path_changed(&mut self, now: Duration) {
+    pub(crate) fn path_changed(&mut self, now: Duration) {
         match &mut self.recovery {
             Recovery::Repetition { due } if self.last_packet.is_empty() => *due = None,
             Recovery::Repetition { due } => *due = Some(now + REPEAT_AFTER),
@@ -189,7 +189,7 @@ impl Program {
     }
 
     /// Time of the next keepalive or repetition.
-    pub(super) fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         match &self.recovery {
             Recovery::Repetition { due } => *due,
             Recovery::Events(tickets) => Some(tickets.due()),

@@ -26,9 +26,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at};
 
-use super::local_end::LocalEnd;
+use super::LocalEnd;
 use super::program::{Port, Program};
-use super::{Programs, Tunnel, TunnelConfig};
+use crate::{Programs, Tunnel, TunnelConfig};
 
 /// Maximum number of further applications.
 const MAX_PROGRAMS: usize = 256;
@@ -37,7 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The socket, and the applications that use it.
 #[derive(Debug)]
-pub(super) struct SharedSocket {
+pub(crate) struct SharedSocket {
     socket: Arc<UdpSocket>,
     /// The address to which the socket is bound.
     local: SocketAddr,
@@ -61,7 +61,7 @@ struct Newcomer {
 }
 
 impl SharedSocket {
-    pub(super) async fn bind(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) async fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(address).await?;
         enlarge_receive_buffer(&socket);
         Ok(Self {
@@ -79,7 +79,7 @@ impl SharedSocket {
     /// Waits for a datagram of the first application, and meanwhile passes those of the others to their tunnels.
     /// Returns `None` if a further application has appeared, for which the caller must call
     /// [`Tunnel::serve_further_program`]. Cancel safe.
-    pub(super) async fn receive(&mut self) -> Option<Vec<u8>> {
+    pub(crate) async fn receive(&mut self) -> Option<Vec<u8>> {
         loop {
             // The error is an ICMP "port unreachable" for an earlier packet.
             let Ok((length, from)) = self.socket.recv_from(&mut self.buffer).await else { continue };
@@ -109,12 +109,12 @@ impl SharedSocket {
     }
 
     /// Whether another application has become the first one since the last call.
-    pub(super) fn take_new_program(&mut self) -> bool {
+    pub(crate) fn take_new_program(&mut self) -> bool {
         std::mem::take(&mut self.has_new_first)
     }
 
     /// Sends a datagram to the first application, if there is one.
-    pub(super) fn send(&self, datagram: &[u8]) {
+    pub(crate) fn send(&self, datagram: &[u8]) {
         if let Some(program) = self.first {
             log_loss(self.socket.try_send_to(datagram, program));
         }
@@ -139,7 +139,7 @@ impl Tunnel {
     }
 
     /// Starts the tunnel of a further application, if one waits for it.
-    pub(super) fn serve_further_program(&mut self) {
+    pub(crate) fn serve_further_program(&mut self) {
         let Some(program) = self.local_end.program() else { return };
         let has_events = program.has_events();
         let Port::Socket(shared) = &mut program.port else { return };
