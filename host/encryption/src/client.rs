@@ -14,6 +14,8 @@
 //! clear and not to handshakes ends the session. Without any answer it remains for the lifetime of its keys, because the
 //! network may have failed for a moment.
 
+mod handshake;
+
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +25,11 @@ use dmux_wire::internal::MIN_MTU;
 use rustls::ClientConfig;
 
 use super::Protected;
-use super::message::{DATA, MAX_PARTS, Message, NO_COOKIE, is_message, parts, session_and_counter};
+use super::message::{DATA, Message, NO_COOKIE, is_message, session_and_counter};
 use super::session::{MIN_PACKET, OpenError, Session};
 use super::tls::{CheckChain, CheckedName, HandshakeError, Initiator, client_config};
 use crate::EncryptionStatus;
+use handshake::{Answer, Handshake, Step};
 
 /// Timeouts of the successive transmissions of a message.
 const TIMEOUTS: [Duration; 4] =
@@ -94,55 +97,6 @@ struct Current {
     unanswered: Option<Duration>,
     /// Whether a new one is needed at once: the path has changed, or the router does not know this one.
     is_stale: bool,
-}
-
-#[derive(Debug)]
-struct Handshake {
-    id: u64,
-    started: Duration,
-    step: Step,
-    /// Number of transmissions of the current message.
-    tries: usize,
-    due: Duration,
-    /// Whether a packet has arrived in the clear.
-    is_answered_in_clear: bool,
-}
-
-#[derive(Debug)]
-enum Step {
-    Hello {
-        initiator: Initiator,
-        client_hello: Vec<u8>,
-        cookie: u64,
-        answer: Answer,
-    },
-    /// Complete, unless the router has not received the last message.
-    Finish {
-        session: Session,
-        finished: Vec<u8>,
-    },
-}
-
-/// The received parts of the router's answer.
-#[derive(Debug, Default)]
-struct Answer {
-    length: Option<u16>,
-    parts: [Option<Vec<u8>>; MAX_PARTS],
-}
-
-impl Answer {
-    fn missing(&self) -> impl Iterator<Item = u8> + '_ {
-        let parts = self.parts.iter().take(parts(self.length));
-        (0..).zip(parts).filter(|(_, part)| part.is_none()).map(|(n, _)| n)
-    }
-
-    /// Adds a part. Returns the whole answer if no other part is missing.
-    fn add(&mut self, part: u8, length: u16, bytes: &[u8]) -> Option<Vec<u8>> {
-        *self.parts.get_mut(usize::from(part))? = Some(bytes.to_vec());
-        self.length = Some(length);
-        let whole = self.parts.iter().flatten().flatten().copied().collect::<Vec<_>>();
-        (whole.len() == usize::from(length)).then_some(whole)
-    }
 }
 
 impl SecureClient {
@@ -433,27 +387,6 @@ impl SecureClient {
         if is_answered_in_clear && !self.is_required && is_unanswered {
             self.previous = self.current.take().map(|current| current.session);
             self.change = Some(false);
-        }
-    }
-}
-
-impl Handshake {
-    /// Whether packets arrive in the clear, but no answer to the hello.
-    fn is_ignored(&self) -> bool {
-        let is_unanswered =
-            matches!(self.step, Step::Hello { cookie: NO_COOKIE, answer: Answer { length: None, .. }, .. });
-        self.is_answered_in_clear && is_unanswered
-    }
-
-    /// The current message, once for each missing part of the answer.
-    fn messages(&self) -> Vec<Vec<u8>> {
-        let handshake = self.id;
-        match &self.step {
-            Step::Hello { client_hello, cookie, answer, .. } => {
-                let hello = |part| Message::Hello { part, handshake, cookie: *cookie, client_hello }.to_vec();
-                answer.missing().map(hello).collect()
-            }
-            Step::Finish { finished, .. } => vec![Message::Finish { handshake, finished }.to_vec()],
         }
     }
 }

@@ -44,6 +44,11 @@ pub(super) struct Answer<'a> {
     pub cookie: Cookie,
 }
 
+/// Every second attempt at an identification is for kernels that ignore echo requests.
+pub(super) fn is_by_option(attempt: u64) -> bool {
+    attempt > 0 && attempt.is_multiple_of(2)
+}
+
 /// A request for the identity of a client.
 pub(super) fn request(data: &[u8], cookie: Cookie) -> Option<Vec<u8>> {
     let number = u32::from_be_bytes(cookie);

@@ -1,13 +1,6 @@
-//! Messages between routers with the same prefix: subnet and return path of each client.
+//! The socket to the other routers with the same prefix.
 //!
-//! ```text
-//!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ gateway │ shim │ origin )
-//!  version, kind │ upper half of the client's addresses │ path MTU
-//!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ the inner address of its machine )
-//!  shim │ origin │ packet for an encrypted client, from the port of the peer's router (`relay.rs`)
-//! ```
-//!
-//! `peer_sessions.rs` encrypts them. Without it, routers authenticate each other by IPv4 address only.
+//! `peer_sessions.rs` encrypts the messages. Without it, routers authenticate each other by IPv4 address only.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,125 +13,28 @@ use std::time::Duration;
 use dmux_host_base::credentials::Credentials;
 use dmux_host_base::link::MAX_FRAME;
 use dmux_overlay::socket::log_loss;
+use dmux_wire::ProviderId;
 use dmux_wire::frame::Datagram;
-use dmux_wire::{ProviderId, ShimKind};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::peer_messages::{
+    ClientLocation, HELLO, PeerMessage, VERSION, datagrams, parse, path_mtu, reservation_datagrams,
+};
 use super::peer_sessions::PeerSessions;
 use super::reservations::Reservation;
-use crate::{Outgoing, PeersByProtocol, ReturnPath, WAY_LEN, relay, split_addressed};
+use crate::{Outgoing, PeersByProtocol, relay};
 
 /// UDP port of the routers.
 pub const PEER_PORT: u16 = 51_701;
-const VERSION: u8 = 1;
-/// Requests all clients.
-const HELLO: u8 = 0;
-/// Contains clients.
-const CLIENTS: u8 = 1;
-/// Contains the path MTU of a client. Earlier releases ignore it.
-const PATH_MTU: u8 = 2;
-/// Contains reservations. Earlier releases ignore it.
-const RESERVATIONS: u8 = 3;
-const RESERVATION_LEN: usize = 8 + 8 + 4;
-const CLIENT_LEN: usize = 8 + 8 + WAY_LEN;
-/// Fits a datagram that no path fragments.
-const MAX_CLIENTS: usize = 1200 / CLIENT_LEN;
 /// Requested size of the receive buffer, because relayed packets arrive in bursts.
 const RECEIVE_BUFFER: usize = 4 << 20;
 /// Datagrams between two pauses when all clients are sent: fewer than a socket buffer holds.
 const DATAGRAMS_PER_BURST: usize = 32;
 const PAUSE: Duration = Duration::from_millis(5);
-
-/// An identified client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClientLocation {
-    /// The upper half of its addresses.
-    pub upper: u64,
-    /// Interface identifier: the lower half of its link-local address.
-    pub identifier: u64,
-    /// Return path to the client.
-    pub way: ReturnPath,
-}
-
-impl ClientLocation {
-    fn emit(&self, out: &mut Vec<u8>) {
-        out.extend(self.upper.to_be_bytes());
-        out.extend(self.identifier.to_be_bytes());
-        out.extend(self.way.addressed(&[]));
-    }
-
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let (upper, rest) = bytes.split_first_chunk()?;
-        let (identifier, rest) = rest.split_first_chunk()?;
-        let (gateway, Datagram { shim, origin, .. }, _) = split_addressed(rest)?;
-        Some(Self {
-            upper: u64::from_be_bytes(*upper),
-            identifier: u64::from_be_bytes(*identifier),
-            way: ReturnPath { gateway, shim, origin: origin? },
-        })
-    }
-}
-
-impl Reservation {
-    fn emit(&self, out: &mut Vec<u8>) {
-        out.extend(self.upper.to_be_bytes());
-        out.extend(self.identifier.to_be_bytes());
-        out.extend(self.machine.octets());
-    }
-
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let (upper, rest) = bytes.split_first_chunk()?;
-        let (identifier, machine) = rest.split_first_chunk()?;
-        Some(Self {
-            upper: u64::from_be_bytes(*upper),
-            identifier: u64::from_be_bytes(*identifier),
-            machine: <[u8; 4]>::try_from(machine).ok()?.into(),
-        })
-    }
-}
-
-/// A message from a peer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum PeerMessage {
-    /// The peer has started and needs all clients.
-    Hello,
-    /// Clients that send to the peer.
-    Clients(Vec<ClientLocation>),
-    /// Subnets that belong to joined machines.
-    Reservations(Vec<Reservation>),
-    /// The path MTU of a client that sends to the peer.
-    PathMtu {
-        /// The upper half of the client's addresses.
-        upper: u64,
-        mtu: u16,
-    },
-    /// A packet for a client whose keys this router has.
-    Relayed(Vec<u8>),
-}
-
-fn parse(datagram: &[u8]) -> Option<PeerMessage> {
-    match datagram {
-        [VERSION, HELLO] => Some(PeerMessage::Hello),
-        [VERSION, CLIENTS, clients @ ..] => {
-            clients.chunks(CLIENT_LEN).map(ClientLocation::parse).collect::<Option<_>>().map(PeerMessage::Clients)
-        }
-        [VERSION, RESERVATIONS, all @ ..] => {
-            all.chunks(RESERVATION_LEN).map(Reservation::parse).collect::<Option<_>>().map(PeerMessage::Reservations)
-        }
-        [VERSION, PATH_MTU, upper @ .., high, low] => {
-            let upper = u64::from_be_bytes(upper.try_into().ok()?);
-            Some(PeerMessage::PathMtu { upper, mtu: u16::from_be_bytes([*high, *low]) })
-        }
-        _ => {
-            let relayed = Datagram::parse(datagram).ok().filter(|relayed| relayed.shim.kind == ShimKind::Return)?;
-            Some(PeerMessage::Relayed(relayed.payload.to_vec()))
-        }
-    }
-}
 
 /// The other routers with the same prefix.
 #[derive(Debug)]
@@ -375,45 +271,17 @@ impl Peers {
     }
 }
 
-fn path_mtu(upper: u64, mtu: u16) -> Vec<u8> {
-    [&[VERSION, PATH_MTU][..], &upper.to_be_bytes(), &mtu.to_be_bytes()].concat()
-}
-
-fn reservation_datagrams(reservations: &[Reservation]) -> impl Iterator<Item = Vec<u8>> {
-    reservations.chunks(MAX_CLIENTS).map(|reservations| {
-        let mut datagram = vec![VERSION, RESERVATIONS];
-        reservations.iter().for_each(|reservation| reservation.emit(&mut datagram));
-        datagram
-    })
-}
-
-fn datagrams(own: SocketAddrV4, clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
-    clients.chunks(MAX_CLIENTS).map(move |clients| {
-        let mut datagram = vec![VERSION, CLIENTS];
-        for client in clients {
-            ClientLocation { way: relay::for_peers(own, client.way), ..*client }.emit(&mut datagram);
-        }
-        datagram
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::Ipv6Addr;
 
     use dmux_host_encryption::session_origin;
     use dmux_wire::ipv6::Echo;
-    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim};
 
     use super::*;
+    use crate::ReturnPath;
+    use crate::ipv6::peer_messages::tests::known;
     use crate::ipv6::{FirstHop, Sender};
-
-    fn known(n: u16) -> ClientLocation {
-        let origin = Origin::Client { address: Ipv4Addr::new(198, 18, 0, 1), port: n, service: ServiceIndex(1) };
-        let shim = Shim::new(ShimKind::Return, ProtocolId(41), ProviderId(7));
-        let way = ReturnPath { gateway: "192.0.2.1:51700".parse().unwrap(), shim, origin };
-        ClientLocation { upper: 0x2001_0db8_0007_0000 | u64::from(n), identifier: n.into(), way }
-    }
 
     #[tokio::test]
     async fn a_router_gets_ten_thousand_clients_at_its_start() {
@@ -469,32 +337,5 @@ mod tests {
         assert_eq!(next(&mut near_peers).await, PeerMessage::Relayed(packet.clone()));
         assert_eq!(near.relayed(&packet), Some(way));
         assert_eq!(far.relayed(&packet), None, "a packet is relayed once, so that it cannot loop");
-    }
-
-    #[test]
-    fn clients_are_read_as_they_are_written_and_nothing_else_is() {
-        let all: Vec<_> = (0..3).map(known).collect();
-        let mut datagram = vec![VERSION, CLIENTS];
-        all.iter().for_each(|client| client.emit(&mut datagram));
-        assert_eq!(datagram.len(), 2 + 3 * CLIENT_LEN);
-        assert_eq!(parse(&datagram), Some(PeerMessage::Clients(all)));
-        let reserved = vec![Reservation { upper: 9, machine: Ipv4Addr::new(198, 19, 0, 7), identifier: 5 }; 2];
-        let reservations = reservation_datagrams(&reserved).next().unwrap();
-        assert_eq!(parse(&reservations), Some(PeerMessage::Reservations(reserved)));
-        assert_eq!(parse(&[VERSION, HELLO]), Some(PeerMessage::Hello));
-        let report = path_mtu(0x2001_0db8_0007_0009, 1420);
-        assert_eq!(parse(&report), Some(PeerMessage::PathMtu { upper: 0x2001_0db8_0007_0009, mtu: 1420 }));
-        for wrong in [
-            &datagram[..datagram.len() - 1],
-            &report[..11],
-            &[],
-            &[VERSION],
-            &[VERSION, PATH_MTU],
-            &[VERSION, RESERVATIONS, 0],
-            &[VERSION, 4],
-            &[2, HELLO],
-        ] {
-            assert_eq!(parse(wrong), None);
-        }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{FirstHop, identification, is_by_option};
+use super::FirstHop;
+use super::identification::{self, is_by_option};
 use crate::{Delivery, ReturnPath};
 
 impl FirstHop {

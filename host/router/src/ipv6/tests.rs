@@ -1,13 +1,18 @@
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
 
+use dmux_host_base::ecn::ECN_OPTION;
 use dmux_host_base::ping::{Pings, ipv6_of};
 use dmux_wire::checksum::Sum;
 use dmux_wire::ipv6::{self, Echo, ICMPV6};
 use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind, Udp};
 use proptest::prelude::*;
 
-use super::identification::parameter_problem;
+use super::identification::{ROUTER, parameter_problem};
+use super::identifying::MAX_TEST_REQUESTS;
 use super::*;
+use crate::Delivery;
+use crate::metalink::METALINK;
 
 const PREFIX: &str = "2001:db8:7::/48";
 const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);

@@ -15,7 +15,7 @@ use dmux_wire::{Ipv6, ORIGIN_LEN, Origin, SHIM_LEN};
 
 use super::internet_only::{Decision, InternetOnly};
 use super::machine_files::MachineFiles;
-use super::peers::PeerMessage;
+use super::peer_messages::PeerMessage;
 use super::reservations::Reservation;
 use super::validation::Validation;
 use super::waiting::UnidentifiedPackets;
