@@ -1,4 +1,8 @@
-//! The client's side: starts handshakes, and protects packets with the latest session.
+//! The client's side of the encryption: starts handshakes, and protects packets with the latest session.
+//!
+//! The client's tunnel passes its outgoing packets to [`SecureClient::protect`], and the router's packets to
+//! [`SecureClient::received`]. At the time [`SecureClient::due`] it sends the [`SecureClient::messages`] of a
+//! handshake.
 //!
 //! ```text
 //!             ┌──────────── session ◀── first data of the router ── finish ◀── answer ──┐
@@ -29,21 +33,19 @@ use super::message::{DATA, Message, NO_COOKIE, is_message, session_and_counter};
 use super::session::{MIN_PACKET, OpenError, Session};
 use super::tls::{CheckChain, CheckedName, HandshakeError, Initiator, client_config};
 use crate::EncryptionStatus;
-use handshake::{Answer, Handshake, Step};
+use handshake::{Handshake, Step};
 
-/// Timeouts of the successive transmissions of a message.
-const TIMEOUTS: [Duration; 4] =
-    [Duration::from_millis(250), Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
-/// Minimum interval between handshakes, because others can cause them.
+/// Minimum interval between handshakes, because forged messages can cause them.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum interval while no router answers. The first packet of a router ends it.
+/// Maximum interval between handshakes while no router answers. Any packet from a router ends the wait.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
-/// The same without a session: then no packet causes a router to answer, if either side requires encryption.
+/// Maximum interval between handshakes without a session. It is shorter, because a router answers nothing but a
+/// handshake then, if either side requires encryption.
 const MAX_INTERVAL_WITHOUT_SESSION: Duration = Duration::from_secs(4);
-/// Interval after a router has answered in the clear only.
+/// Intervals between handshakes with a router that answers in the clear only.
 const CLEAR_INTERVALS: Backoff = Backoff { min: Duration::from_secs(10), max: Duration::from_secs(600) };
-/// Maximum time of an answer. Routers with encryption also return probes in the clear, so only lost answers show that the
-/// router is another one.
+/// Time for which encrypted packets must be unanswered before the client falls back to the clear. Routers with
+/// encryption also return probes in the clear, so only lost answers show that the client has reached another router.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Interval of new keys. Later theft of a key does not reveal earlier packets.
 const REKEY_INTERVAL: Duration = Duration::from_secs(600);
@@ -63,7 +65,7 @@ pub struct SecureClient {
     router: CheckedName,
     is_required: bool,
     current: Option<Current>,
-    /// Packets that were sent before the last handshake may still arrive.
+    /// The session before the current one, because packets that the router sent with it may still arrive.
     previous: Option<Session>,
     handshake: Option<Handshake>,
     /// Identifier of the next handshake.
@@ -74,15 +76,17 @@ pub struct SecureClient {
     interval: Duration,
     /// Whether no packet has arrived since the last failed handshake started.
     is_silent: bool,
+    /// The present value of [`ANSWER_TIMEOUT`].
     answer_timeout: Duration,
-    /// Whether packets are encrypted, until this is read.
+    /// A change that [`Self::take_change`] has not returned yet: whether packets are encrypted now.
     change: Option<bool>,
-    /// Whether there are new keys, until this is read.
+    /// Whether there are keys that [`Self::take_new_keys`] has not reported yet.
     has_new_keys: bool,
     /// The reason for the last failure, which is logged once.
     failure: Option<HandshakeError>,
     /// Number of data messages that failed authentication, with all keys.
     failed_decryptions: u64,
+    /// The buffer in which packets are decrypted.
     packet: Vec<u8>,
 }
 
@@ -92,11 +96,26 @@ struct Current {
     session: Session,
     /// Name in the router's certificate; `None` if certificates are not checked.
     router: Option<String>,
+    /// Time at which the handshake was complete.
     since: Duration,
     /// Time of the first packet after the last answer, without keepalives.
-    unanswered: Option<Duration>,
-    /// Whether a new one is needed at once: the path has changed, or the router does not know this one.
+    unanswered_since: Option<Duration>,
+    /// Whether a new session is needed at once, because the path has changed or the router does not know this session.
     is_stale: bool,
+}
+
+impl Current {
+    /// Time at which a handshake should replace the session.
+    fn renewal_due(&self, answer_timeout: Duration) -> Duration {
+        if self.is_stale || self.session.is_half_used() {
+            return Duration::ZERO;
+        }
+        let rekey = self.since + REKEY_INTERVAL;
+        match self.unanswered_since {
+            Some(since) => rekey.min(since + answer_timeout),
+            None => rekey,
+        }
+    }
 }
 
 impl SecureClient {
@@ -165,72 +184,78 @@ impl SecureClient {
         if let Some(handshake) = &self.handshake {
             return handshake.due;
         }
-        let renewal = match &self.current {
-            Some(current) if !current.is_stale && !current.session.is_half_used() => {
-                let unanswered = current.unanswered.map(|since| since + self.answer_timeout);
-                unanswered.into_iter().fold(current.since + REKEY_INTERVAL, Duration::min)
-            }
-            _ => Duration::ZERO,
-        };
-        renewal.max(self.not_before)
+        match &self.current {
+            Some(current) => current.renewal_due(self.answer_timeout).max(self.not_before),
+            None => self.not_before,
+        }
     }
 
-    /// Messages to send now, unchanged.
+    /// The messages of a handshake that are due. They are sent as they are, without [`protect`](Self::protect).
     pub fn messages(&mut self, now: Duration) -> Vec<Vec<u8>> {
         self.expire(now);
         if now < self.due() {
             return Vec::new();
         }
         if self.handshake.is_none() {
-            let unanswered = self.current.as_ref().and_then(|current| current.unanswered);
-            let is_unanswered = unanswered.is_some_and(|since| now >= since + self.answer_timeout);
-            self.answer_timeout =
-                if is_unanswered { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
-            match Initiator::start(self.tls.clone()) {
-                Ok((initiator, client_hello)) => {
-                    let step = Step::Hello { initiator, client_hello, cookie: NO_COOKIE, answer: Answer::default() };
-                    let id = self.next_id;
-                    self.next_id = id.wrapping_add(1);
-                    self.handshake =
-                        Some(Handshake { id, started: now, step, tries: 0, due: now, is_answered_in_clear: false });
-                }
-                Err(error) => self.fail(now, false, Some(error)),
-            }
+            self.start_handshake(now);
         }
+
         let Some(handshake) = &mut self.handshake else { return Vec::new() };
-        let Some(timeout) = TIMEOUTS.get(handshake.tries) else {
-            let is_ignored = handshake.is_ignored();
-            self.fail(now, is_ignored, is_ignored.then(|| HandshakeError::Rejected(UNSUPPORTED.into())));
+        let Some(mut messages) = handshake.transmit(now) else {
+            if handshake.is_ignored() {
+                self.fail(now, true, Some(HandshakeError::Rejected(UNSUPPORTED.into())));
+            } else {
+                self.fail(now, false, None);
+            }
             return Vec::new();
         };
-        handshake.tries += 1;
-        handshake.due = now + *timeout;
-        let mut messages = handshake.messages();
-        // A probe in the clear distinguishes a router without encryption from silence, because all others return it.
-        let is_probed = if self.is_required { handshake.tries > 1 } else { self.current.is_some() };
-        if is_probed {
+
+        // A router without encryption ignores the handshake, but returns a probe of zeros in the clear. That tells it
+        // from a router that is down. The probe is needed only while the client sends no other packets in the clear.
+        let needs_probe = if self.is_required { handshake.tries > 1 } else { self.current.is_some() };
+        if needs_probe {
             messages.push(vec![0; MIN_MTU.into()]);
         }
         messages
+    }
+
+    fn start_handshake(&mut self, now: Duration) {
+        if self.is_unanswered_for(now, self.answer_timeout) {
+            self.answer_timeout = ANSWER_TIMEOUT.after(self.answer_timeout);
+        } else {
+            self.answer_timeout = ANSWER_TIMEOUT.min;
+        }
+
+        match Initiator::start(self.tls.clone()) {
+            Ok((initiator, client_hello)) => {
+                self.handshake = Some(Handshake::new(now, self.next_id, initiator, client_hello));
+                self.next_id = self.next_id.wrapping_add(1);
+            }
+            Err(error) => self.fail(now, false, Some(error)),
+        }
+    }
+
+    /// Whether a packet of the current session has been without an answer for this time.
+    fn is_unanswered_for(&self, now: Duration, time: Duration) -> bool {
+        let Some(current) = &self.current else { return false };
+        current.unanswered_since.is_some_and(|since| now >= since + time)
     }
 
     /// Protects datagrams that start with `headers` bytes in the clear. Each has `length` bytes, except for the last,
     /// which may be shorter.
     pub fn protect(&mut self, now: Duration, datagrams: &[u8], length: usize, headers: usize) -> Protected {
         self.expire(now);
-        match &mut self.current {
-            Some(current) => {
-                // Routers do not answer keepalives, which are empty.
-                if length > headers {
-                    current.unanswered.get_or_insert(now);
-                }
-                match current.session.seal_all(datagrams, length, headers) {
-                    Some((payloads, length)) => Protected::Encrypted { payloads, length },
-                    None => Protected::Dropped,
-                }
-            }
-            None if self.is_required => Protected::Dropped,
-            None => Protected::Clear,
+        let Some(current) = &mut self.current else {
+            return if self.is_required { Protected::Dropped } else { Protected::Clear };
+        };
+
+        // Routers do not answer keepalives, which are empty.
+        if length > headers {
+            current.unanswered_since.get_or_insert(now);
+        }
+        match current.session.seal_all(datagrams, length, headers) {
+            Some((payloads, length)) => Protected::Encrypted { payloads, length },
+            None => Protected::Dropped,
         }
     }
 
@@ -242,47 +267,54 @@ impl SecureClient {
     /// Handles a packet from the router. Returns it if it is for this machine.
     pub fn received<'a>(&'a mut self, now: Duration, packet: &'a [u8]) -> Option<&'a [u8]> {
         self.expire(now);
-        if self.handshake.is_none() && mem::take(&mut self.is_silent) {
+        // A router answers again, so the wait after a failed handshake ends.
+        if self.handshake.is_none() && self.is_silent {
+            self.is_silent = false;
             self.not_before = now;
         }
+
         if !is_message(packet) {
             if let Some(handshake) = &mut self.handshake {
                 handshake.is_answered_in_clear = true;
             }
-            return (!self.is_required && self.current.is_none()).then_some(packet);
+            let accepts_clear = !self.is_required && self.current.is_none();
+            return if accepts_clear { Some(packet) } else { None };
         }
         if packet.first() == Some(&DATA) {
             return self.open(now, packet);
         }
+
         match Message::parse(packet)? {
-            Message::Answer { part, handshake, length, bytes } => self.answered(now, handshake, part, length, bytes),
-            Message::Retry { handshake, cookie } => self.retry(now, handshake, cookie),
-            Message::Unknown { session, counter } => {
-                if let Some(current) = &mut self.current
-                    && current.session.id() == session
-                    && current.session.has_sent(counter)
-                {
-                    current.is_stale = true;
-                }
-            }
+            Message::Answer { part, handshake, length, bytes } => self.on_answer(now, handshake, part, length, bytes),
+            Message::Retry { handshake, cookie } => self.on_retry(now, handshake, cookie),
+            Message::Unknown { session, counter } => self.on_unknown(session, counter),
             Message::Hello { .. } | Message::Finish { .. } | Message::Query | Message::Required => {}
         }
         None
     }
 
+    /// Handles the router's report that it has no key for a packet. The report is not authenticated, so it must name a
+    /// recent packet.
+    fn on_unknown(&mut self, session: u32, counter: u32) {
+        let Some(current) = &mut self.current else { return };
+        if current.session.id() == session && current.session.has_sent(counter) {
+            current.is_stale = true;
+        }
+    }
+
     /// Handles the router's request to repeat a hello with a cookie, or to start again.
-    fn retry(&mut self, now: Duration, id: u64, new: u64) {
+    fn on_retry(&mut self, now: Duration, id: u64, new_cookie: u64) {
         let Some(handshake) = self.handshake.as_mut().filter(|handshake| handshake.id == id) else { return };
         match &mut handshake.step {
-            Step::Hello { cookie, .. } if *cookie != new => {
-                // On a slow line, the first round trip has used up the repetitions.
+            Step::Hello { cookie, .. } if *cookie != new_cookie => {
+                // On a slow link, the round trip for the first cookie may have used up the retransmissions.
                 if *cookie == NO_COOKIE {
                     handshake.tries = handshake.tries.min(1);
                 }
-                *cookie = new;
+                *cookie = new_cookie;
                 handshake.due = now;
             }
-            Step::Finish { .. } if new == NO_COOKIE => {
+            Step::Finish { .. } if new_cookie == NO_COOKIE => {
                 self.not_before = handshake.started + MIN_INTERVAL;
                 self.handshake = None;
             }
@@ -293,22 +325,19 @@ impl SecureClient {
     /// Discards the keys that must not be used any more.
     fn expire(&mut self, now: Duration) {
         self.previous.take_if(|session| session.has_ended(now));
-        self.handshake
-            .take_if(|handshake| matches!(&handshake.step, Step::Finish { session, .. } if session.has_ended(now)));
+        self.handshake.take_if(|handshake| handshake.session().is_some_and(|session| session.has_ended(now)));
         if self.current.take_if(|current| current.session.has_ended(now)).is_some() {
             self.change = Some(false);
         }
     }
 
     /// Handles a part of the router's answer.
-    fn answered(&mut self, now: Duration, id: u64, part: u8, length: u16, bytes: &[u8]) {
-        let whole = match &mut self.handshake {
-            Some(Handshake { id: own, step: Step::Hello { answer, .. }, .. }) if *own == id => {
-                answer.add(part, length, bytes)
-            }
-            _ => None,
-        };
-        let Some(whole) = whole else { return };
+    fn on_answer(&mut self, now: Duration, id: u64, part: u8, length: u16, bytes: &[u8]) {
+        let Some(handshake) = self.handshake.as_mut().filter(|handshake| handshake.id == id) else { return };
+        let Step::Hello { answer, .. } = &mut handshake.step else { return };
+        let Some(whole) = answer.add(part, length, bytes) else { return };
+
+        // TLS consumes the initiator, so the handshake is taken apart, and built again for its next step.
         let Some(Handshake { started, step: Step::Hello { initiator, .. }, is_answered_in_clear, .. }) =
             self.handshake.take()
         else {
@@ -328,51 +357,65 @@ impl SecureClient {
         let (id, _) = session_and_counter(message)?;
         self.packet.clear();
         self.packet.extend_from_slice(message);
-        let next = match &mut self.handshake {
-            Some(Handshake { step: Step::Finish { session, .. }, .. }) if session.id() == id => Some(session),
-            _ => None,
-        };
-        let is_next = next.is_some();
+
+        let next = self.handshake.as_mut().and_then(Handshake::session);
+        let completes_handshake = next.as_ref().is_some_and(|session| session.id() == id);
         let current = self.current.as_mut().map(|current| &mut current.session);
         let sessions = [next, current, self.previous.as_mut()];
         let session = sessions.into_iter().flatten().find(|session| session.id() == id)?;
-        let opened = session.open(&mut self.packet);
-        if opened == Err(OpenError::Forged) {
-            self.failed_decryptions += 1;
-        }
-        let at = opened.ok()?;
-        if is_next {
+
+        let range = match session.open(&mut self.packet) {
+            Ok(range) => range,
+            Err(OpenError::Replayed) => return None,
+            Err(OpenError::Forged) => {
+                self.failed_decryptions += 1;
+                return None;
+            }
+        };
+
+        if completes_handshake {
             self.establish(now);
         }
-        if let Some(current) = self.current.as_mut().filter(|current| current.session.id() == id) {
-            current.unanswered = None;
+        if let Some(current) = &mut self.current
+            && current.session.id() == id
+        {
+            current.unanswered_since = None;
         }
-        let packet = &self.packet[at];
+
         // The router's answer to the last message of a handshake has no packet.
-        (packet.len() > MIN_PACKET || packet.iter().any(|byte| *byte != 0)).then_some(packet)
+        let packet = &self.packet[range];
+        let is_only_padding = packet.len() <= MIN_PACKET && packet.iter().all(|byte| *byte == 0);
+        if is_only_padding { None } else { Some(packet) }
     }
 
     /// Uses the session of the handshake, because the router uses it.
     fn establish(&mut self, now: Duration) {
         let Some(Handshake { step: Step::Finish { session, .. }, .. }) = self.handshake.take() else { return };
         let router = self.router.lock().clone();
-        let current = Current { session, router, since: now, unanswered: None, is_stale: false };
+        let current = Current { session, router, since: now, unanswered_since: None, is_stale: false };
         match self.current.replace(current) {
             Some(before) => self.previous = Some(before.session),
             None => self.change = Some(true),
         }
-        (self.not_before, self.interval, self.failure) = (now + MIN_INTERVAL, Duration::ZERO, None);
+
+        self.not_before = now + MIN_INTERVAL;
+        self.interval = Duration::ZERO;
+        self.failure = None;
         self.has_new_keys = true;
     }
 
     /// Ends a failed handshake. `error`: `None` if an answer is missing.
     fn fail(&mut self, now: Duration, is_answered_in_clear: bool, error: Option<HandshakeError>) {
         self.handshake = None;
-        if let Some(error) = error.as_ref().filter(|error| self.failure.as_ref() != Some(error)) {
+        if let Some(error) = &error
+            && self.failure.as_ref() != Some(error)
+        {
             tracing::warn!("no encryption with this router: {error}");
         }
         self.failure = error;
-        let backoff = if is_answered_in_clear && !self.is_required {
+
+        let can_use_clear = is_answered_in_clear && !self.is_required;
+        let backoff = if can_use_clear {
             CLEAR_INTERVALS
         } else if self.failure.is_none() && self.current.is_none() {
             Backoff { min: MIN_INTERVAL, max: MAX_INTERVAL_WITHOUT_SESSION }
@@ -382,9 +425,9 @@ impl SecureClient {
         self.interval = backoff.after(self.interval);
         self.not_before = now + self.interval;
         self.is_silent = !is_answered_in_clear;
-        let unanswered = self.current.as_ref().and_then(|current| current.unanswered);
-        let is_unanswered = unanswered.is_some_and(|since| now >= since + MAX_ANSWER_TIME);
-        if is_answered_in_clear && !self.is_required && is_unanswered {
+
+        // The client has reached a router without encryption, so the session is of no use.
+        if can_use_clear && self.is_unanswered_for(now, MAX_ANSWER_TIME) {
             self.previous = self.current.take().map(|current| current.session);
             self.change = Some(false);
         }

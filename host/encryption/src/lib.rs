@@ -1,7 +1,10 @@
 //! Encryption between a client and its router, inside the payload of dmux packets, so that gateways are not involved.
 //!
 //! TLS 1.3 (RFC 8446) agrees on keys, with the certificate that the router has for its registration. Packets are then
-//! protected as in QUIC (RFC 9001 §5.3). Both are implemented by rustls.
+//! protected as in QUIC (RFC 9001 §5.3). Both are implemented by rustls. `dmux-host-client` runs a [`SecureClient`], and
+//! `dmux-host-router` a [`SecureRouter`].
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
 //!
 //! ```text
 //!  client ── hello: ClientHello, once for each part of the answer ──▶ router
@@ -19,6 +22,7 @@
 //! | `session_table` | a router's sessions, and their limits |
 //! | `client`, `router` | state machines of both sides (pure) |
 //! | `requirement` | the query of a client without encryption whether its router requires it |
+//! | `status` | what both sides report in their status |
 //!
 //! No answer to a handshake is longer than its request, and the router limits its state (`router.rs`). A client that
 //! reaches another router, or its router from another address, gets an *unknown* message for its next packet, and starts
@@ -35,16 +39,15 @@ mod tls;
 
 pub use client::SecureClient;
 pub use requirement::RequirementQuery;
-pub use router::SecureRouter;
-pub use router::{Received, session_at, session_origin};
+pub use router::{Received, SecureRouter, session_at, session_origin};
 pub use session::OVERHEAD;
 pub use status::{EncryptionStatus, RouterEncryptionStatus};
 pub use tls::{CheckChain, HandshakeError};
 
-/// Packets after their encryption was decided.
+/// The result of [`SecureClient::protect`] and [`SecureRouter::protect`]: how to send a batch of packets.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Protected {
-    /// Unchanged.
+    /// To be sent as they are.
     Clear,
     /// Encrypted: the concatenated payloads, and the length of each except the last, which may be shorter.
     Encrypted { payloads: Vec<u8>, length: usize },

@@ -1,4 +1,10 @@
-//! Format of the messages, which take the place of the packet in dmux packets.
+//! The format of the messages between client and router. A message takes the place of the packet in a dmux packet.
+//!
+//! All messages but *data* and *unknown* begin with this header. Unused fields are 0, and numbers are big-endian.
+//!
+//! ```text
+//!  kind (1 byte) │ part (1) │ length of the TLS messages (2) │ identifier of the handshake (8)
+//! ```
 //!
 //! | first byte | message | content |
 //! | --- | --- | --- |
@@ -16,11 +22,11 @@
 
 /// Minimum length of a hello, and so the maximum length of its answer. It fits all paths.
 pub(super) const HELLO_LEN: usize = 1200;
-/// Minimum length of a finish: its answer has this length.
+/// Minimum length of a finish: that of the router's answer to it, so that the router amplifies nothing.
 pub(super) const FINISH_LEN: usize = 64;
 /// Maximum number of parts of an answer. A certificate chain fits one registration, so two are sufficient.
 pub(super) const MAX_PARTS: usize = 2;
-/// Length of the header of an unknown message and of data: first byte, session, and counter modulo 2³².
+/// Length of the header of *data* and *unknown*: the kind (1 byte), the session (3), and the counter modulo 2³² (4).
 pub(super) const DATA_HEADER_LEN: usize = 8;
 
 /// The cookie of a first hello, and of a retry that answers the finish of an unknown handshake.
@@ -36,7 +42,7 @@ const UNKNOWN: u8 = 0xe5;
 const QUERY: u8 = 0xe6;
 const REQUIRED: u8 = 0xe7;
 
-/// First byte, part, length, handshake.
+/// Length of a [`Header`].
 const HEADER_LEN: usize = 12;
 /// Length of a part of an answer, except for the last.
 const PART_LEN: usize = HELLO_LEN - HEADER_LEN;
@@ -45,12 +51,7 @@ const PART_LEN: usize = HELLO_LEN - HEADER_LEN;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Message<'a> {
     /// Starts a handshake, or requests another part of its answer.
-    Hello {
-        part: u8,
-        handshake: u64,
-        cookie: u64,
-        client_hello: &'a [u8],
-    },
+    Hello { part: u8, handshake: u64, cookie: u64, client_hello: &'a [u8] },
     /// A part of the answer.
     Answer {
         part: u8,
@@ -61,40 +62,62 @@ pub(super) enum Message<'a> {
     },
     /// Requests a repetition of the hello with this cookie, which shows that the client receives at its address.
     /// With [`NO_COOKIE`], requests a new handshake.
-    Retry {
-        handshake: u64,
-        cookie: u64,
-    },
-    Finish {
-        handshake: u64,
-        finished: &'a [u8],
-    },
+    Retry { handshake: u64, cookie: u64 },
+    /// Completes a handshake with the client's last TLS messages.
+    Finish { handshake: u64, finished: &'a [u8] },
     /// The router has no key for this packet.
-    Unknown {
-        session: u32,
-        counter: u32,
-    },
+    Unknown { session: u32, counter: u32 },
     /// Asks whether the router requires encryption.
     Query,
     /// The answer to a query. Other routers send none.
     Required,
 }
 
-/// Whether a packet is a message of this protocol.
+/// The header of all messages but *data* and *unknown*.
+#[derive(Debug, Default)]
+struct Header {
+    kind: u8,
+    part: u8,
+    length: u16,
+    handshake: u64,
+}
+
+impl Header {
+    /// Also returns the bytes after the header.
+    fn parse(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (header, body) = bytes.split_first_chunk::<HEADER_LEN>()?;
+        let [kind, part, length_high, length_low, handshake @ ..] = *header;
+        let length = u16::from_be_bytes([length_high, length_low]);
+        Some((Self { kind, part, length, handshake: u64::from_be_bytes(handshake) }, body))
+    }
+
+    /// The message with this header and this body.
+    fn with_body(self, body: &[u8]) -> Vec<u8> {
+        [&[self.kind, self.part][..], &self.length.to_be_bytes(), &self.handshake.to_be_bytes(), body].concat()
+    }
+}
+
+/// Whether a packet is a message of this protocol. All kinds have the same upper four bits.
 pub(super) fn is_message(packet: &[u8]) -> bool {
     packet.first().is_some_and(|first| first >> 4 == DATA >> 4)
 }
 
 /// The header of a data message.
 pub(super) fn data_header(session: u32, counter: u32) -> [u8; DATA_HEADER_LEN] {
-    let ([_, a, b, c], [d, e, f, g]) = (session.to_be_bytes(), counter.to_be_bytes());
-    [DATA, a, b, c, d, e, f, g]
+    let [_, session @ ..] = session.to_be_bytes();
+    let counter = counter.to_be_bytes();
+    [DATA, session[0], session[1], session[2], counter[0], counter[1], counter[2], counter[3]]
 }
 
 /// Session and counter in the header of a data or unknown message.
 pub(super) fn session_and_counter(message: &[u8]) -> Option<(u32, u32)> {
-    let [_, a, b, c, counter @ ..] = message.first_chunk::<DATA_HEADER_LEN>()?;
-    Some((u32::from_be_bytes([0, *a, *b, *c]), u32::from_be_bytes(*counter)))
+    let [_kind, high, middle, low, counter @ ..] = *message.first_chunk::<DATA_HEADER_LEN>()?;
+    Some((from_u24([high, middle, low]), u32::from_be_bytes(counter)))
+}
+
+/// The value of a big-endian number of 24 bits.
+pub(super) fn from_u24([high, middle, low]: [u8; 3]) -> u32 {
+    u32::from_be_bytes([0, high, middle, low])
 }
 
 /// Number of parts of an answer with this length; the maximum if it is not known.
@@ -111,11 +134,12 @@ impl<'a> Message<'a> {
     /// Parses a message that is not data.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         if bytes.first() == Some(&UNKNOWN) {
-            return session_and_counter(bytes).map(|(session, counter)| Self::Unknown { session, counter });
+            let (session, counter) = session_and_counter(bytes)?;
+            return Some(Self::Unknown { session, counter });
         }
-        let ([kind, part, a, b, handshake @ ..], rest) = bytes.split_first_chunk::<HEADER_LEN>()?;
-        let (part, length, handshake) = (*part, u16::from_be_bytes([*a, *b]), u64::from_be_bytes(*handshake));
-        match *kind {
+
+        let (Header { kind, part, length, handshake }, rest) = Header::parse(bytes)?;
+        match kind {
             HELLO if bytes.len() >= HELLO_LEN => {
                 let (cookie, rest) = rest.split_first_chunk()?;
                 let client_hello = rest.get(..usize::from(length))?;
@@ -138,36 +162,41 @@ impl<'a> Message<'a> {
 
     /// Encodes the message. TLS messages must be shorter than [`HELLO_LEN`].
     pub(super) fn to_vec(self) -> Vec<u8> {
-        let header = |kind: u8, part: u8, length: u16, handshake: u64| {
-            [&[kind, part][..], &length.to_be_bytes(), &handshake.to_be_bytes()].concat()
-        };
-        let length_of = |bytes: &[u8]| u16::try_from(bytes.len()).unwrap_or(u16::MAX);
         match self {
             Self::Hello { part, handshake, cookie, client_hello } => {
-                let mut hello = header(HELLO, part, length_of(client_hello), handshake);
-                hello.extend(cookie.to_be_bytes());
+                let header = Header { kind: HELLO, part, length: length_of(client_hello), handshake };
+                let mut hello = header.with_body(&cookie.to_be_bytes());
                 hello.extend(client_hello);
-                hello.resize(hello.len().max(HELLO_LEN), 0);
-                hello
+                padded(hello, HELLO_LEN)
             }
             Self::Answer { part, handshake, length, bytes } => {
-                [&header(ANSWER, part, length, handshake)[..], bytes].concat()
+                Header { kind: ANSWER, part, length, handshake }.with_body(bytes)
             }
-            Self::Retry { handshake, cookie } => [&header(RETRY, 0, 0, handshake)[..], &cookie.to_be_bytes()].concat(),
+            Self::Retry { handshake, cookie } => {
+                Header { kind: RETRY, handshake, ..Header::default() }.with_body(&cookie.to_be_bytes())
+            }
             Self::Finish { handshake, finished } => {
-                let mut finish = header(FINISH, 0, length_of(finished), handshake);
-                finish.extend(finished);
-                finish.resize(finish.len().max(FINISH_LEN), 0);
-                finish
+                let header = Header { kind: FINISH, part: 0, length: length_of(finished), handshake };
+                padded(header.with_body(finished), FINISH_LEN)
             }
             Self::Unknown { session, counter } => {
-                let [_, rest @ ..] = data_header(session, counter);
+                let [_kind, rest @ ..] = data_header(session, counter);
                 [&[UNKNOWN][..], &rest].concat()
             }
-            Self::Query => header(QUERY, 0, 0, 0),
-            Self::Required => header(REQUIRED, 0, 0, 0),
+            Self::Query => Header { kind: QUERY, ..Header::default() }.with_body(&[]),
+            Self::Required => Header { kind: REQUIRED, ..Header::default() }.with_body(&[]),
         }
     }
+}
+
+fn length_of(tls_messages: &[u8]) -> u16 {
+    u16::try_from(tls_messages.len()).unwrap_or(u16::MAX)
+}
+
+/// Appends zeros to a message that is shorter than `min_length`.
+fn padded(mut message: Vec<u8>, min_length: usize) -> Vec<u8> {
+    message.resize(message.len().max(min_length), 0);
+    message
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ pub struct RequirementQuery {
 impl RequirementQuery {
     /// Handles a packet to an unreachable router. Returns a query to send with it, if one is due.
     pub fn unanswered(&mut self, now: Duration) -> Option<Vec<u8>> {
-        if now < *self.due.get_or_insert(now + QUERY_INTERVAL) {
+        let due = *self.due.get_or_insert(now + QUERY_INTERVAL);
+        if now < due {
             return None;
         }
         self.due = Some(now + QUERY_INTERVAL);
@@ -38,18 +39,25 @@ impl RequirementQuery {
     /// Handles a packet from the router. Returns whether it is for this machine.
     pub fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
         if Message::parse(packet) != Some(Message::Required) {
+            // The router answers in the clear, so the queries end.
             *self = Self::default();
             return true;
         }
-        if self.due.is_some() && self.required_at.replace(now).is_none() {
-            tracing::warn!("{PROBLEM}");
+
+        let has_asked = self.due.is_some();
+        if has_asked {
+            if self.required_at.is_none() {
+                tracing::warn!("{PROBLEM}");
+            }
+            self.required_at = Some(now);
         }
         false
     }
 
     /// Cause and remedy, if the router requires encryption.
     pub fn problem(&self, now: Duration) -> Option<&'static str> {
-        self.required_at.filter(|at| now < *at + ANSWER_LIFETIME).map(|_| PROBLEM)
+        let required_at = self.required_at?;
+        if now < required_at + ANSWER_LIFETIME { Some(PROBLEM) } else { None }
     }
 }
 

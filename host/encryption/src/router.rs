@@ -1,4 +1,7 @@
-//! The router's side: answers handshakes, and finds the session of each client.
+//! The router's side of the encryption: answers handshakes, and finds the session of each client.
+//!
+//! The router's sink passes each packet from a client to [`SecureRouter::received`], and packets for clients to
+//! [`SecureRouter::protect`]. An *origin* is a client's address and port, or its metalink, as the gateway reports it.
 //!
 //! | attack | limit |
 //! | --- | --- |
@@ -40,9 +43,12 @@ const MAX_PENDING: usize = 4096;
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The gateway in the origins of sessions. No gateway has this id.
 const NO_GATEWAY: GatewayId = GatewayId(0);
+/// Session identifiers that are tried for a handshake, in case some are in use.
+const MAX_ID_ATTEMPTS: usize = 16;
 
-/// The origin of a session's packets for sinks. Sinks identify the client behind each new origin. So the packets of a
-/// client are only encrypted with keys that it has agreed on itself, and never leave in the clear.
+/// The origin under which sinks see the packets of a session. It has the form of a metalink of no gateway. Sinks
+/// identify the client behind each new origin, so a client's packets are only encrypted with keys that it has agreed on
+/// itself, and never leave in the clear.
 pub fn session_origin(id: u32) -> Origin {
     Origin::Metalink { mli: id, gateway: NO_GATEWAY }
 }
@@ -78,22 +84,34 @@ pub struct SecureRouter {
     /// Key of session identifiers.
     secret: RandomState,
     sessions: SessionTable,
-    pending: HashMap<(Origin, u64), Pending>,
-    /// The handshakes in the order of their start.
-    order: VecDeque<(Duration, (Origin, u64))>,
-    /// Number of started handshakes.
-    started: u32,
+    pending: HashMap<HandshakeKey, Pending>,
+    /// The pending handshakes with the times of their starts, the oldest first.
+    order: VecDeque<(Duration, HandshakeKey)>,
+    /// Counter from which the identifiers of sessions are derived.
+    id_counter: u32,
+    /// The limit of handshakes without a cookie.
     unverified: RateLimiter,
+    /// The limits of all handshakes.
     handshakes: SourceLimiter<Source>,
     /// Number of data messages that failed authentication, with all keys.
     failed_decryptions: u64,
     /// Number of packets that were dropped because they were in the clear.
     refused_in_clear: u64,
+    /// The buffer in which packets are decrypted.
     packet: Vec<u8>,
 }
 
+/// Identifies a handshake. Clients choose the `id`, so it is unique only with their origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct HandshakeKey {
+    origin: Origin,
+    id: u64,
+}
+
+/// A recent handshake. It is kept so that a repeated message gets the same answer.
 #[derive(Debug)]
 enum Pending {
+    /// The hello is answered, and the finish has not arrived.
     Answered(Responder),
     /// The handshake is complete. The identifier of its session.
     Complete(u32),
@@ -110,7 +128,7 @@ impl SecureRouter {
             sessions: SessionTable::default(),
             pending: HashMap::new(),
             order: VecDeque::new(),
-            started: 0,
+            id_counter: 0,
             unverified: RateLimiter::default(),
             handshakes: SourceLimiter::new(MAX_PER_SOURCE, MAX_HANDSHAKES),
             failed_decryptions: 0,
@@ -125,6 +143,7 @@ impl SecureRouter {
         Ok(())
     }
 
+    /// The counters for the status of the router.
     pub fn status(&self) -> RouterEncryptionStatus {
         RouterEncryptionStatus {
             required: self.is_required,
@@ -153,8 +172,8 @@ impl SecureRouter {
             return if self.is_required { Protected::Dropped } else { Protected::Clear };
         };
         // Without a session, the client's next packet causes a handshake.
-        let client = self.sessions.usable(now, id);
-        match client.and_then(|client| client.session.seal_all(datagrams, length, headers)) {
+        let Some(client) = self.sessions.usable(now, id) else { return Protected::Dropped };
+        match client.session.seal_all(datagrams, length, headers) {
             Some((payloads, length)) => Protected::Encrypted { payloads, length },
             None => Protected::Dropped,
         }
@@ -172,9 +191,17 @@ impl SecureRouter {
     ) -> Vec<Vec<u8>> {
         let Some((id, counter)) = session else { return Vec::from_iter(answer) };
         let Some(client) = self.sessions.usable(now, id) else { return Vec::new() };
-        let sealed = answer.and_then(|answer| client.session.seal_all(&answer, answer.len(), 0));
-        let request = (client.origin != *to).then(|| Message::Unknown { session: id, counter }.to_vec());
-        sealed.map(|(sealed, _)| sealed).into_iter().chain(request).collect()
+
+        let mut messages = Vec::new();
+        if let Some(answer) = answer
+            && let Some((sealed, _)) = client.session.seal_all(&answer, answer.len(), 0)
+        {
+            messages.push(sealed);
+        }
+        if client.origin != *to {
+            messages.push(Message::Unknown { session: id, counter }.to_vec());
+        }
+        messages
     }
 
     /// Handles a packet from a client.
@@ -190,23 +217,28 @@ impl SecureRouter {
         if packet.first() == Some(&DATA) {
             return self.open(now, packet);
         }
+
         self.expire(now);
         let answer = match Message::parse(packet) {
             Some(Message::Hello { part, handshake, cookie, client_hello }) => {
-                self.hello(now, from, handshake, cookie, client_hello, part)
+                self.on_hello(now, HandshakeKey { origin: from, id: handshake }, cookie, client_hello, part)
             }
-            Some(Message::Finish { handshake, finished }) => self.finish(now, (from, handshake), finished),
+            Some(Message::Finish { handshake, finished }) => {
+                self.on_finish(now, HandshakeKey { origin: from, id: handshake }, finished)
+            }
             Some(Message::Query) if self.is_required => Some(Message::Required.to_vec()),
             _ => None,
         };
         answer.map_or(Received::Dropped, Received::Answer)
     }
 
+    /// Decrypts a data message with the session that it names.
     fn open(&mut self, now: Duration, message: &[u8]) -> Received<'_> {
         let Some((id, counter)) = session_and_counter(message) else { return Received::Dropped };
         // The client may have reached another router before, or this one before its restart.
         let unknown = || Received::Answer(Message::Unknown { session: id, counter }.to_vec());
         let Some(client) = self.sessions.usable(now, id) else { return unknown() };
+
         self.packet.clear();
         self.packet.extend_from_slice(message);
         match client.session.open(&mut self.packet) {
@@ -223,76 +255,88 @@ impl SecureRouter {
     }
 
     /// Answers a hello with the requested part of the TLS messages, or with a cookie.
-    fn hello(
+    fn on_hello(
         &mut self,
         now: Duration,
-        from: Origin,
-        handshake: u64,
+        key: HandshakeKey,
         cookie: u64,
         client_hello: &[u8],
-        requested: u8,
+        requested_part: u8,
     ) -> Option<Vec<u8>> {
-        let key = (from, handshake);
         if !self.pending.contains_key(&key) {
-            let mut origin = vec![u8::from(matches!(from, Origin::Metalink { .. }))];
-            from.emit(&mut origin);
+            // A valid cookie proves that the client receives at its origin.
+            let origin = cookie_input(key.origin);
             let is_proven = self.cookies.check(now, &origin, &cookie.to_be_bytes());
             if !is_proven && !self.unverified.admits_one(now, MAX_UNVERIFIED) {
                 let cookie = u64::from_be_bytes(self.cookies.make(now, &origin));
-                return Some(Message::Retry { handshake, cookie }.to_vec());
+                return Some(Message::Retry { handshake: key.id, cookie }.to_vec());
             }
 
-            let source = Source::from(from);
-            if !self.sessions.has_room(source) || !self.handshakes.admit(now, source, 1) {
-                return None;
-            }
-            let id = self.free_id()?;
-            let responder = Responder::start(now, self.tls.clone(), id, client_hello);
-            let responder =
-                responder.inspect_err(|error| tracing::debug!(?from, %error, "a handshake has failed")).ok()?;
+            let responder = self.start_handshake(now, key.origin, client_hello)?;
             self.pending.insert(key, Pending::Answered(responder));
             self.order.push_back((now, key));
         }
+
         let Some(Pending::Answered(responder)) = self.pending.get(&key) else { return None };
-        let (answer, length) = (responder.answer(), u16::try_from(responder.answer().len()).ok()?);
-        Some(Message::Answer { part: requested, handshake, length, bytes: part(answer, requested)? }.to_vec())
+        let length = u16::try_from(responder.answer().len()).ok()?;
+        let bytes = part(responder.answer(), requested_part)?;
+        Some(Message::Answer { part: requested_part, handshake: key.id, length, bytes }.to_vec())
     }
 
-    /// Completes a handshake. The answer shows the client that the router uses the session.
-    fn finish(&mut self, now: Duration, key: (Origin, u64), finished: &[u8]) -> Option<Vec<u8>> {
+    /// Passes a ClientHello to TLS. `None` if a limit is reached, or TLS refuses the message.
+    fn start_handshake(&mut self, now: Duration, from: Origin, client_hello: &[u8]) -> Option<Responder> {
+        let source = Source::from(from);
+        if !self.sessions.has_room(source) || !self.handshakes.admit(now, source, 1) {
+            return None;
+        }
+
+        let id = self.free_id()?;
+        match Responder::start(now, self.tls.clone(), id, client_hello) {
+            Ok(responder) => Some(responder),
+            Err(error) => {
+                tracing::debug!(?from, %error, "a handshake has failed");
+                None
+            }
+        }
+    }
+
+    /// Completes a handshake. The answer is a data message without a packet, which shows the client that the router uses
+    /// the session.
+    fn on_finish(&mut self, now: Duration, key: HandshakeKey, finished: &[u8]) -> Option<Vec<u8>> {
         let Some(pending) = self.pending.remove(&key) else {
             // The hello came from another address, or reached another router.
-            return Some(Message::Retry { handshake: key.1, cookie: NO_COOKIE }.to_vec());
+            return Some(Message::Retry { handshake: key.id, cookie: NO_COOKIE }.to_vec());
         };
+
         let id = match pending {
             Pending::Complete(id) => id,
             Pending::Answered(responder) => {
                 let session = responder.complete(finished);
                 let session = session.inspect_err(|error| tracing::debug!(%error, "a handshake has failed")).ok()?;
                 let id = session.id();
-                self.sessions.insert(Client { session, origin: key.0, heard: now });
+                self.sessions.insert(Client { session, origin: key.origin, heard: now });
                 id
             }
         };
         self.pending.insert(key, Pending::Complete(id));
+
+        let client = self.sessions.usable(now, id)?;
         let mut answer = Vec::new();
-        self.sessions.usable(now, id)?.session.seal(&[], &mut answer).then_some(answer)
+        let is_sealed = client.session.seal(&[], &mut answer);
+        if is_sealed { Some(answer) } else { None }
     }
 
-    /// An unpredictable identifier of 24 bits without a session. The next 2²⁴ handshakes have others, because sinks may
-    /// still have packets for a client that is gone: a Feistel network permutes the number of the handshake.
+    /// An unpredictable identifier of 24 bits that no session has. It is a permutation of a counter, so it recurs only
+    /// after 2²⁴ handshakes. That matters because sinks may still have packets for a client that is gone.
     fn free_id(&mut self) -> Option<u32> {
-        const HALF: u32 = (1 << 12) - 1;
-        (0..16).find_map(|_| {
-            self.started = self.started.wrapping_add(1);
-            let (mut left, mut right) = ((self.started >> 12) & HALF, self.started & HALF);
-            for round in 0..4_u8 {
-                let mixed = left ^ (self.secret.hash_one((round, right)) as u32 & HALF);
-                (left, right) = (right, mixed);
+        for _ in 0..MAX_ID_ATTEMPTS {
+            self.id_counter = self.id_counter.wrapping_add(1);
+            let id = permute(&self.secret, self.id_counter);
+            if self.sessions.origin(id).is_none() {
+                return Some(id);
             }
-            let id = (left << 12) | right;
-            self.sessions.origin(id).is_none().then_some(id)
-        })
+        }
+        None
     }
 
     /// Removes old handshakes and sessions.
@@ -305,4 +349,28 @@ impl SecureRouter {
         }
         self.sessions.expire(now);
     }
+}
+
+/// The bytes from which the cookie of an origin is made: its kind, then its header.
+fn cookie_input(origin: Origin) -> Vec<u8> {
+    let is_metalink = matches!(origin, Origin::Metalink { .. });
+    let mut bytes = vec![u8::from(is_metalink)];
+    origin.emit(&mut bytes);
+    bytes
+}
+
+/// A secret permutation of the lower 24 bits of a number, by a Feistel network.
+fn permute(secret: &RandomState, number: u32) -> u32 {
+    const ROUNDS: u8 = 4;
+    const HALF_BITS: u32 = 12;
+    const HALF_MASK: u32 = (1 << HALF_BITS) - 1;
+
+    let mut left = (number >> HALF_BITS) & HALF_MASK;
+    let mut right = number & HALF_MASK;
+    for round in 0..ROUNDS {
+        let mixed = left ^ (secret.hash_one((round, right)) as u32 & HALF_MASK);
+        left = right;
+        right = mixed;
+    }
+    (left << HALF_BITS) | right
 }

@@ -1,4 +1,5 @@
-//! A session: the keys of a handshake, and the packets that they protect.
+//! A session: the keys of a handshake, and the packets that they protect. Client and router each have one end of it,
+//! which `tls.rs` makes. To *seal* a packet is to encrypt it into a data message, and to *open* that is to decrypt it.
 //!
 //! ```text
 //!  0xe0 │ session, 24 bits │ counter, lower 32 bits │ encrypted packet │ tag, 16 bytes
@@ -25,7 +26,8 @@ const _: () = assert!(OVERHEAD == dmux_host_base::udp::ENCRYPTION_OVERHEAD);
 pub(super) const MIN_PACKET: usize = 40;
 /// Time after which keys are not used, even if no handshake has replaced them. Clients start one after half of it.
 pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(1200);
-/// An unknown message is only valid for one of the last packets, so that others cannot guess it.
+/// The number of packets that count as recent. A router's report that it does not know the session must name one of
+/// them, so that a third party cannot guess a valid report.
 const RECENT_PACKETS: u32 = 1 << 16;
 
 /// Reason why a data message cannot be opened.
@@ -40,7 +42,9 @@ pub(super) enum OpenError {
 /// Keys and counters of both directions.
 pub(super) struct Session {
     id: u32,
+    /// The key of the packets that this end sends.
     local: Box<dyn PacketKey>,
+    /// The key of the packets that this end receives.
     remote: Box<dyn PacketKey>,
     /// Counter of the next packet.
     next: u64,
@@ -51,7 +55,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// `id`: 24 bits.
+    /// A session that starts `now`. `id` has 24 bits.
     pub(super) fn new(id: u32, keys: Keys, now: Duration) -> Self {
         Self {
             id,
@@ -64,6 +68,7 @@ impl Session {
         }
     }
 
+    /// The identifier in the header of each data message.
     pub(super) fn id(&self) -> u32 {
         self.id
     }
@@ -90,13 +95,17 @@ impl Session {
         if self.next >= self.local.confidentiality_limit() {
             return false;
         }
-        let (start, counter) = (out.len() + DATA_HEADER_LEN, self.next);
-        // Also after an error, because a nonce must not be used twice.
+
+        // The counter rises even if the encryption fails, because a nonce must not be used twice.
+        let counter = self.next;
         self.next += 1;
+
         let header = data_header(self.id, counter as u32);
         out.extend(header);
+        let start = out.len();
         out.extend_from_slice(packet);
         out.resize(out.len().max(start + MIN_PACKET), 0);
+
         match self.local.encrypt_in_place(counter, &header, &mut out[start..]) {
             Ok(tag) => out.extend_from_slice(tag.as_ref()),
             Err(_) => return false,
@@ -109,8 +118,9 @@ impl Session {
     /// be used any more.
     pub(super) fn seal_all(&mut self, datagrams: &[u8], length: usize, headers: usize) -> Option<(Vec<u8>, usize)> {
         let length = length.max(1);
-        let room = OVERHEAD + MIN_PACKET;
-        let mut out = Vec::with_capacity(datagrams.len() + datagrams.len().div_ceil(length) * room);
+        let max_growth = OVERHEAD + MIN_PACKET;
+        let mut out = Vec::with_capacity(datagrams.len() + datagrams.len().div_ceil(length) * max_growth);
+
         let mut sealed_length = 0;
         for datagram in datagrams.chunks(length) {
             let (header, packet) = datagram.split_at_checked(headers)?;
@@ -118,6 +128,7 @@ impl Session {
             if !self.seal(packet, &mut out) {
                 return None;
             }
+            // The first datagram sets the length of the batch.
             if sealed_length == 0 {
                 sealed_length = out.len();
             }
@@ -132,14 +143,16 @@ impl Session {
         if !self.received.is_new(counter) {
             return Err(OpenError::Replayed);
         }
+
         let (header, body) = message.split_at_mut(DATA_HEADER_LEN);
         let Ok(packet) = self.remote.decrypt_in_place(counter, header, body) else {
             self.failed_decryptions += 1;
             return Err(OpenError::Forged);
         };
-        let at = DATA_HEADER_LEN..DATA_HEADER_LEN + packet.len();
+
+        // Only an authentic packet may move the replay window.
         self.received.receive(counter);
-        Ok(at)
+        Ok(DATA_HEADER_LEN..DATA_HEADER_LEN + packet.len())
     }
 }
 

@@ -1,7 +1,9 @@
-//! A router's sessions, and their limits.
+//! A router's sessions, and their limits. `router.rs` keeps them here.
 //!
-//! A new session at a limit replaces the longest idle one of a source, so that a source harms only itself. The client of
-//! a replaced session starts a handshake after its next packet.
+//! The limits count sessions by *source*: an IPv4 address with all its ports, or a metalink. A source at its own limit
+//! loses its longest idle session to its new one. When the table is full, the source with the most sessions loses one.
+//! So a source that floods the table harms only itself. The client of an evicted session starts a handshake after its
+//! next packet.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -11,12 +13,13 @@ use dmux_wire::Origin;
 
 use super::session::Session;
 
+/// Maximum number of sessions of all sources.
 const MAX_SESSIONS: usize = 100_000;
 /// Maximum number of sessions of one source: enough for the subscribers behind an address of a carrier-grade NAT.
 pub(super) const MAX_SESSIONS_PER_SOURCE: usize = 1000;
 /// A session ends after this much silence. Clients send a keepalive every 20 s.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(180);
-/// The same if the table is half full.
+/// Replaces [`SESSION_TIMEOUT`] while the table is at least half full.
 const SHORT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 /// Interval of the search for sessions that have ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -55,6 +58,7 @@ pub(super) struct SessionTable {
     by_source: HashMap<Source, Vec<u32>>,
     /// The sources, ordered by their number of sessions.
     by_count: BTreeSet<(usize, Source)>,
+    /// Time of the last search for sessions that have ended.
     swept: Duration,
 }
 
@@ -71,6 +75,7 @@ impl Default for SessionTable {
 }
 
 impl SessionTable {
+    /// The number of sessions.
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -96,10 +101,13 @@ impl SessionTable {
         if !self.has_room(source) {
             return;
         }
-        let displaced = self.displaced_by(source).and_then(|source| self.longest_idle(source));
-        if let Some(id) = displaced {
-            self.remove(id);
+
+        if let Some(loser) = self.displaced_by(source)
+            && let Some(evicted) = self.longest_idle(loser)
+        {
+            self.remove(evicted);
         }
+
         let id = client.session.id();
         self.by_id.insert(id, client);
         self.change(source, |ids| ids.push(id));
@@ -111,10 +119,13 @@ impl SessionTable {
             return;
         }
         self.swept = now;
+
         let timeout = if self.len() < self.capacity / 2 { SESSION_TIMEOUT } else { SHORT_SESSION_TIMEOUT };
         let has_ended = |client: &Client| now >= client.heard + timeout || client.session.has_ended(now);
         let ended: Vec<u32> = self.by_id.iter().filter(|(_, client)| has_ended(client)).map(|(id, _)| *id).collect();
-        ended.into_iter().for_each(|id| self.remove(id));
+        for id in ended {
+            self.remove(id);
+        }
     }
 
     /// The source that loses a session to a new one of `source`.
@@ -126,11 +137,13 @@ impl SessionTable {
         if self.len() < self.capacity {
             return None;
         }
+
         match self.by_count.last() {
-            // With a difference of one, the two would only change places.
+            // With a difference of one, the two sources would only change places.
             Some((most, largest)) if *most > own + 1 => Some(*largest),
             // The clients of a full table must still be able to renew their keys.
-            _ => (own > 0).then_some(source),
+            _ if own > 0 => Some(source),
+            _ => None,
         }
     }
 

@@ -1,6 +1,10 @@
-//! The handshake's cryptography: TLS 1.3, in which the router has a certificate and the client has none.
+//! The handshake's cryptography: TLS 1.3, in which the router has a certificate and the client has none. The client
+//! runs an [`Initiator`] and the router a [`Responder`], and each ends with a [`Session`].
 //!
-//! The messages are not encrypted, other than in QUIC, because they contain nothing secret: the router's certificate is
+//! They use the QUIC interface of rustls, because it exchanges bare handshake messages and hands out keys for packets.
+//! The router's transport parameters are the three bytes of the session's identifier.
+//!
+//! Unlike in QUIC, the messages are not encrypted, because they contain nothing secret: the router's certificate is
 //! public, and session tickets are not used. TLS authenticates all of them.
 
 use std::fmt;
@@ -21,6 +25,7 @@ use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use thiserror::Error as ThisError;
 
+use super::message::from_u24;
 use super::session::Session;
 
 /// Application protocol. Signatures of handshakes for other purposes are not valid for this one.
@@ -120,7 +125,7 @@ pub(super) fn server_config(credentials: &Credentials) -> Result<Arc<ServerConfi
 
 /// The keys for packets, after all messages that are due have been appended to `out`.
 fn packet_keys(connection: &mut Connection, out: &mut Vec<u8>) -> Result<Keys, HandshakeError> {
-    // The keys for handshake messages come first.
+    // The first call yields the keys for handshake messages, which are not used. The second yields those for packets.
     for _ in 0..2 {
         if let Some(KeyChange::OneRtt { keys, .. }) = connection.write_hs(out) {
             return Ok(keys);
@@ -133,9 +138,9 @@ fn packet_keys(connection: &mut Connection, out: &mut Vec<u8>) -> Result<Keys, H
 pub(super) struct Initiator(Box<Connection>);
 
 impl Initiator {
-    /// Also returns the ClientHello.
+    /// Starts a handshake. Also returns the ClientHello.
     pub(super) fn start(config: Arc<ClientConfig>) -> Result<(Self, Vec<u8>), HandshakeError> {
-        // The verifier checks other names than this one, which is not sent.
+        // rustls needs a server name. An IP address is not sent, and the verifier ignores it.
         let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
         let mut connection = Connection::from(ClientConnection::new(config, Version::V1, name, Vec::new())?);
         let mut client_hello = Vec::new();
@@ -146,19 +151,25 @@ impl Initiator {
     /// Handles the router's messages. Also returns the client's last ones.
     pub(super) fn complete(self, now: Duration, answer: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
         let Self(mut connection) = self;
+
         // TLS requires separate calls for the ServerHello and for the messages that QUIC encrypts.
-        let [_, length @ ..] = answer.first_chunk::<TLS_HEADER_LEN>().ok_or(HandshakeError::Incomplete)?;
-        let [a, b, c] = *length;
-        let length = TLS_HEADER_LEN + u32::from_be_bytes([0, a, b, c]) as usize;
-        let (server_hello, rest) = answer.split_at_checked(length).ok_or(HandshakeError::Incomplete)?;
+        let (server_hello, rest) = split_first_message(answer).ok_or(HandshakeError::Incomplete)?;
         connection.read_hs(server_hello)?;
         connection.read_hs(rest)?;
+
         let mut finished = Vec::new();
         let keys = packet_keys(&mut connection, &mut finished)?;
-        let id = connection.quic_transport_parameters().and_then(|id| <[u8; 3]>::try_from(id).ok());
-        let [a, b, c] = id.ok_or(HandshakeError::Incomplete)?;
-        Ok((Session::new(u32::from_be_bytes([0, a, b, c]), keys, now), finished))
+
+        let parameters = connection.quic_transport_parameters().ok_or(HandshakeError::Incomplete)?;
+        let id = parameters.try_into().map_err(|_| HandshakeError::Incomplete)?;
+        Ok((Session::new(from_u24(id), keys, now), finished))
     }
+}
+
+/// The first TLS handshake message with its header, and the messages after it.
+fn split_first_message(messages: &[u8]) -> Option<(&[u8], &[u8])> {
+    let [_message_type, length @ ..] = *messages.first_chunk::<TLS_HEADER_LEN>()?;
+    messages.split_at_checked(TLS_HEADER_LEN + from_u24(length) as usize)
 }
 
 impl fmt::Debug for Initiator {
@@ -191,6 +202,7 @@ impl Responder {
         Ok(Self { connection: connection.into(), session: Session::new(id, keys, now), answer })
     }
 
+    /// The router's TLS messages, from the ServerHello to the Finished.
     pub(super) fn answer(&self) -> &[u8] {
         &self.answer
     }
