@@ -1,4 +1,7 @@
-//! Traits that types of earlier releases had. The locks that were added since guard values that a panic leaves usable.
+//! Auto traits that released types must keep.
+//!
+//! These types contain locks, so the compiler does not derive unwind safety for them. They have it all the same,
+//! because a panic leaves the values in those locks usable.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

@@ -1,4 +1,4 @@
-//! A router's state machine: registration and keepalives.
+//! A protocol router's state machine for one protocol: registration and keepalives. `daemon.rs` runs it.
 //!
 //! ```text
 //!  idle ─▶ greeting ─▶ registering ─▶ registered ── stop, or a lasting outage of the sink ──▶ leaving ─▶ stopped
@@ -7,8 +7,11 @@
 //!           └──────────────────────────────── the outage ends ──────────────────── suspended ◀──┘
 //! ```
 //!
+//! A registration takes two round trips. The gateway answers the first, unsigned request (the *greeting*) with a
+//! *challenge*, which contains a cookie. The second request repeats the cookie, and has the router's signature.
+//!
 //! This file has the inputs. `requests.rs` builds the messages, `answers.rs` handles their answers, and `deadlines.rs`
-//! the time without any.
+//! handles timeouts.
 
 mod answers;
 mod deadlines;
@@ -53,18 +56,18 @@ pub struct RouterCore {
     /// The requests that may still be answered.
     attempts: Attempts,
     /// Whether a gateway answers the keepalives.
-    gateway: Liveness,
+    liveness: Liveness,
     sequence: SequenceNumbers,
     /// The cookie of the last challenge.
     cookie: Vec<u8>,
     /// Consecutive failed registrations.
     failures: u32,
-    /// Registrations request no new clients.
+    /// Whether registrations ask for no new clients.
     draining: bool,
     /// Expiry of the last confirmed registration if no further keepalive is answered.
-    confirmed: Option<Duration>,
+    confirmed_until: Option<Duration>,
     /// Expiry of a registration whose answer may have been lost.
-    unconfirmed: Option<Duration>,
+    unconfirmed_until: Option<Duration>,
     /// Lifetime of registrations, as last sent by a gateway.
     lifetime: Duration,
     /// Time since which registrations are unanswered.
@@ -74,8 +77,9 @@ pub struct RouterCore {
     /// The last refusal since a gateway has accepted the router, for the status.
     refusal: Option<String>,
     outage: Option<Outage>,
+    /// What keepalives tell the gateway about the router.
     report: RouterReport,
-    /// The router stops after its deregistration, and is not only suspended.
+    /// Whether the router stops after its deregistration. Otherwise it is only suspended.
     is_stopping: bool,
 }
 
@@ -86,9 +90,11 @@ struct Outage {
     reason: String,
 }
 
+/// The states in the module's drawing. Each `until` is the time at which its state times out.
 #[derive(Debug)]
 enum State {
     Idle,
+    /// The router pauses after a refusal.
     Waiting {
         until: Duration,
         /// After a refusal because of the router's clock: its correction ends the wait.
@@ -101,14 +107,18 @@ enum State {
     /// The signed registration is sent.
     Registering {
         until: Duration,
+        /// The datagram, for retransmissions.
         bytes: Vec<u8>,
+        /// Number of its transmissions.
         sent: u32,
+        /// Number of challenges in this exchange.
         challenges: u32,
     },
     Registered(Session),
     /// The deregistration is sent.
     Leaving {
         until: Duration,
+        /// Time of the next retransmission.
         resend: Duration,
         challenges: u32,
     },
@@ -129,13 +139,13 @@ impl RouterCore {
             random,
             state: State::Idle,
             attempts: Attempts::default(),
-            gateway: Liveness::new(Patience::dead_after(ASSUMED_LIFETIME)),
+            liveness: Liveness::new(Patience::dead_after(ASSUMED_LIFETIME)),
             sequence: SequenceNumbers::default(),
             cookie: Vec::new(),
             failures: 0,
             draining: false,
-            confirmed: None,
-            unconfirmed: None,
+            confirmed_until: None,
+            unconfirmed_until: None,
             lifetime: ASSUMED_LIFETIME,
             silence: Silence::new(Duration::ZERO),
             path: PathStatistics::default(),
@@ -148,7 +158,7 @@ impl RouterCore {
 
     /// Starts the registration.
     pub fn start(&mut self, now: Now) -> Vec<Action> {
-        if self.outage.is_some() { self.leave(now) } else { self.send_first_registration(now) }
+        if self.outage.is_some() { self.leave(now) } else { self.send_greeting(now) }
     }
 
     /// Deregisters if a registration may exist: also while one is renewed, or before the first one is answered.
@@ -165,13 +175,15 @@ impl RouterCore {
     pub(super) fn set_outage(&mut self, now: Now, reason: Option<String>) -> Vec<Action> {
         let since = self.outage.as_ref().map_or(now.mono, |outage| outage.since);
         self.outage = reason.map(|reason| Outage { since, reason });
+
         let is_suspended = matches!(self.state, State::Leaving { .. } | State::Suspended) && !self.is_stopping;
-        if is_suspended && self.outage.is_none() { self.send_first_registration(now) } else { Vec::new() }
+        if is_suspended && self.outage.is_none() { self.send_greeting(now) } else { Vec::new() }
     }
 
     /// Sets the problem that the next keepalives report.
     pub(super) fn set_problem(&mut self, problem: Option<&Problem>) {
-        problem.map_or("", |problem| &problem.text).clone_into(&mut self.report.problem);
+        let text = problem.map_or("", |problem| &problem.text);
+        text.clone_into(&mut self.report.problem);
         self.report.affects_clients = problem.is_some_and(|problem| problem.affects_clients);
     }
 
@@ -181,6 +193,7 @@ impl RouterCore {
             self.state = if self.is_stopping { State::Stopped } else { State::Suspended };
             return Vec::new();
         }
+
         self.attempts.clear();
         let until = now.mono + self.config.timers.farewell;
         let resend = now.mono + self.config.timers.first_retry;
@@ -188,11 +201,11 @@ impl RouterCore {
         self.send_deregistration(now, Vec::new())
     }
 
-    /// Ends a deregistration.
-    fn left(&mut self, confirmed: bool) -> Vec<Action> {
+    /// Ends a deregistration, which a gateway has `confirmed` or which has timed out.
+    fn finish_leaving(&mut self, confirmed: bool) -> Vec<Action> {
         if confirmed {
-            self.confirmed = None;
-            self.unconfirmed = None;
+            self.confirmed_until = None;
+            self.unconfirmed_until = None;
         }
         if !self.is_stopping {
             self.state = State::Suspended;
@@ -208,8 +221,9 @@ impl RouterCore {
     }
 
     /// Time of the deregistration for an outage.
-    fn suspension(&self) -> Option<Duration> {
-        self.outage.as_ref().filter(|_| self.is_active()).map(|outage| outage.since + OUTAGE_GRACE)
+    fn suspension_due(&self) -> Option<Duration> {
+        let outage = self.outage.as_ref()?;
+        if self.is_active() { Some(outage.since + OUTAGE_GRACE) } else { None }
     }
 
     /// Whether a registration is under way.
@@ -217,8 +231,9 @@ impl RouterCore {
         matches!(self.state, State::Greeting { .. } | State::Registering { .. })
     }
 
+    /// Whether a gateway may still have a registration of this router, confirmed or not.
     fn may_be_registered(&self, now: Duration) -> bool {
-        self.confirmed.max(self.unconfirmed).is_some_and(|until| now < until)
+        self.confirmed_until.max(self.unconfirmed_until).is_some_and(|until| now < until)
     }
 
     /// Starts or ends draining: a draining router keeps its clients and gets no new ones. The gateway receives the
@@ -229,9 +244,7 @@ impl RouterCore {
         }
         self.draining = draining;
         match self.state {
-            State::Registered(_) | State::Greeting { .. } | State::Registering { .. } => {
-                self.send_first_registration(now)
-            }
+            State::Registered(_) | State::Greeting { .. } | State::Registering { .. } => self.send_greeting(now),
             State::Idle | State::Waiting { .. } | State::Leaving { .. } | State::Suspended | State::Stopped => {
                 Vec::new()
             }
@@ -242,7 +255,7 @@ impl RouterCore {
     pub fn renew(&mut self, now: Now, credentials: Credentials) -> Vec<Action> {
         self.credentials = credentials;
         // Also while waiting, because the old certificate may be the reason for a refusal.
-        if self.is_active() { self.send_first_registration(now) } else { Vec::new() }
+        if self.is_active() { self.send_greeting(now) } else { Vec::new() }
     }
 
     /// The router's protocol.
@@ -265,20 +278,30 @@ impl RouterCore {
         if let State::Registered(session) = &self.state { Some(session.gateway) } else { None }
     }
 
-    /// Configuration and credentials, for other requests in the name of the registration.
-    pub(super) fn identity(&self) -> (&RouterConfig, &Credentials) {
-        (&self.config, &self.credentials)
+    /// The configuration, for other requests in the name of the registration.
+    pub(super) fn config(&self) -> &RouterConfig {
+        &self.config
+    }
+
+    /// The present credentials, which sign such requests.
+    pub(super) fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// The registration's status.
     pub(crate) fn status(&self, now: Duration) -> RegistrationStatus {
         let RouterConfig { registration, router, protocol, provider, .. } = self.config;
         let suppressed = match &self.state {
-            State::Registered(session) => session.held.filter(|until| now < *until).map(|until| until - now),
+            State::Registered(session) => session.remaining_suppression(now),
             _ => None,
         };
         let gateway = self.gateway().map(|gateway| gateway.0);
-        let outage = self.outage.as_ref().map(|outage| outage.reason.clone());
+        let problem = match &self.outage {
+            Some(outage) => Some(outage.reason.clone()),
+            None if gateway.is_none() => self.refusal.clone(),
+            None => None,
+        };
+
         RegistrationStatus {
             router,
             registration,
@@ -288,7 +311,7 @@ impl RouterCore {
             draining: self.draining,
             suppressed_ms: suppressed.map(|rest| u64::try_from(rest.as_millis()).unwrap_or(u64::MAX)),
             path: self.path.report(now),
-            problem: outage.or_else(|| self.refusal.clone().filter(|_| gateway.is_none())),
+            problem,
         }
     }
 
@@ -298,19 +321,22 @@ impl RouterCore {
             State::Idle | State::Suspended | State::Stopped => None,
             State::Waiting { until, clock } => Some(clock.map_or(*until, |clock| clock.due().min(*until))),
             State::Greeting { until } | State::Registering { until, .. } => Some(*until),
-            State::Registered(session) => Some(session.next),
+            State::Registered(session) => Some(session.next_keepalive),
             State::Leaving { until, resend, .. } => Some(*until.min(resend)),
         };
-        of_state.into_iter().chain(self.suspension()).min()
+        of_state.into_iter().chain(self.suspension_due()).min()
     }
 
     /// The tunnelled packet in the payload of a datagram. `None` if there is none, or if it is of another protocol or
     /// provider.
     pub fn delivery<'a>(&self, from: SocketAddrV4, payload: &'a [u8]) -> Option<Delivery<'a>> {
         let Datagram { shim, origin, payload } = Datagram::parse(payload).ok()?;
-        let provider = shim.provider == ProviderId::ANY || shim.provider == self.config.provider;
-        let ours = shim.kind == ShimKind::Forward && shim.protocol == self.config.protocol && provider;
-        ours.then_some(Delivery { gateway: from, shim, origin: origin?, packet: payload })
+        let is_our_provider = shim.provider == ProviderId::ANY || shim.provider == self.config.provider;
+        let is_for_us = shim.kind == ShimKind::Forward && shim.protocol == self.config.protocol && is_our_provider;
+        if !is_for_us {
+            return None;
+        }
+        Some(Delivery { gateway: from, shim, origin: origin?, packet: payload })
     }
 
     /// Handles the payload of any other datagram: answers to recent requests, and checks by gateways. Ignores all
@@ -337,10 +363,12 @@ impl RouterCore {
         if !is_serving || protocol != u32::from(self.config.protocol.0) {
             return Vec::new();
         }
+
         // The source may be forged, so the answer is no longer than the check.
-        let answer =
-            control_datagram(nonce, Kind::CheckAck(CheckAck { protocol })).filter(|bytes| bytes.len() <= length);
-        answer.map(|bytes| Action::Send { to: from, bytes }).into_iter().collect()
+        match control_datagram(nonce, Kind::CheckAck(CheckAck { protocol })) {
+            Some(bytes) if bytes.len() <= length => vec![Action::Send { to: from, bytes }],
+            _ => Vec::new(),
+        }
     }
 
     /// Handles a deadline that has passed.
@@ -348,9 +376,10 @@ impl RouterCore {
         if self.deadline().is_none_or(|at| now.mono < at) {
             return Vec::new();
         }
-        if self.suspension().is_some_and(|at| now.mono >= at) {
+        if self.suspension_due().is_some_and(|at| now.mono >= at) {
             return self.leave(now);
         }
+
         let is_silent = self.is_registering() && self.silence.report(now.mono).is_some();
         let mut actions = self.handle_deadline(now);
         if is_silent {

@@ -1,4 +1,13 @@
-//! The router daemon: runs state machines on a transport and a clock, and passes clients' packets to a sink.
+//! The loop of a protocol router. It does the IO of the pure state machines, and passes clients' packets to a sink.
+//!
+//! ```text
+//!                   ┌─ a client's packet ──────▶ Sink ── answers ──▶ Pacing ──▶ transport
+//!  transport ───────┼─ rates of metalinks ─────▶ Pacing
+//!                   ├─ a page of peers ────────▶ PeerList ──▶ a watch channel
+//!                   └─ other control messages ─▶ RouterCore ── actions ──▶ transport, events
+//! ```
+//!
+//! `dmux router` and applications build a [`RouterDaemon`] and call [`run`](RouterDaemon::run).
 
 use std::future::Future;
 use std::io;
@@ -9,22 +18,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use dmux_host_base::credentials::{Credentials, CredentialsWatch};
 use dmux_host_base::ecn::Ecn;
 use dmux_host_base::link::MAX_FRAME;
-use dmux_wire::{ProtocolId, Shim};
-use tokio::sync::watch;
+use dmux_wire::{Ipv4Prefix, Origin, ProtocolId, Shim};
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use super::metalink::METALINK;
 use super::pacing::{Metalink, Pacing, RateRequest, Released};
 use super::peer_list::{PeerList, PeersByProtocol};
 use super::sink::{Content, Unfinished};
-use super::{Action, Event, Now, Outgoing, RouterCore, Sink, Transport};
-use crate::status::{RouterMonitor, RouterPackets};
-
-const IPV6: ProtocolId = ProtocolId(41);
+use super::{Action, Delivery, Event, IPV6, Now, Outgoing, RouterCore, Sink, Transport};
+use crate::status::{RouterMonitor, RouterPackets, RouterStatus};
 
 /// Packet counters of a router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
+    /// Packets of clients that were passed to the sink.
     pub delivered: u64,
     /// Answers that were sent back.
     pub returned: u64,
@@ -38,12 +46,13 @@ pub struct RouterDaemon<T, S> {
     sink: S,
     renewed: CredentialsWatch,
     /// The addresses of the clients that are served; `None`: all.
-    clients: Option<dmux_wire::Ipv4Prefix>,
+    clients: Option<Ipv4Prefix>,
     pacing: Pacing,
     stats: Stats,
     monitor: RouterMonitor,
-    /// One for each core, if they are requested.
+    /// One for each core. Empty without [`Self::listing_peers`].
     peer_lists: Vec<PeerList>,
+    /// The channel in which the lists of peers are published.
     peers: Option<watch::Sender<PeersByProtocol>>,
     started: Instant,
 }
@@ -74,7 +83,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
 
     /// Serves only the clients in a prefix, and those on metalinks.
     #[must_use]
-    pub fn serving_only(self, clients: Option<dmux_wire::Ipv4Prefix>) -> Self {
+    pub fn serving_only(self, clients: Option<Ipv4Prefix>) -> Self {
         Self { clients, ..self }
     }
 
@@ -101,94 +110,120 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     ) -> io::Result<Stats> {
         let mut stop = pin!(stop);
         let mut stopping = false;
-        let mut buffer = vec![0; MAX_FRAME];
-        let draining = *drain.borrow_and_update();
-        let mut may_drain = true;
+        let mut is_drain_open = true;
         let mut outages = self.sink.outage();
+        let mut buffer = vec![0; MAX_FRAME];
+
+        // The cores learn of draining and of an outage first, because both change the first registration.
+        let draining = *drain.borrow_and_update();
         let outage = outages.as_mut().and_then(|outages| outages.borrow_and_update().clone());
-        self.each(&mut tell, |core, now| {
+        self.step_cores(&mut tell, |core, now| {
             let mut actions = core.set_draining(now, draining);
             actions.extend(core.set_outage(now, outage.clone()));
             actions.extend(core.start(now));
             actions
         })
         .await?;
+
         while !self.cores.iter().all(RouterCore::is_stopped) {
             self.send_queued().await?;
-            let poll = self.poll_peers().await?;
-            let due = self.cores.iter().filter_map(RouterCore::deadline).chain(poll).chain(self.pacing.due()).min();
-            let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
+            let next_poll = self.poll_peers().await?;
+            let wait = self.time_to_next_deadline(next_poll);
+
             tokio::select! {
                 received = self.transport.receive(&mut buffer) => {
+                    // The transport may have received several datagrams with one system call.
                     let mut received = Some(received?);
-                    while let Some((from, at)) = received {
-                        self.datagram(from, &buffer[at], &mut tell).await?;
+                    while let Some((from, range)) = received {
+                        self.handle_datagram(from, &buffer[range], &mut tell).await?;
                         received = self.transport.next(&mut buffer);
                     }
                     self.sink.flush();
-                    // Deadlines are checked after each datagram, because under load there may be no idle moment.
-                    self.each(&mut tell, RouterCore::tick).await?;
+                    // Deadlines are checked after each batch, because under load there may be no idle moment.
+                    self.step_cores(&mut tell, RouterCore::tick).await?;
                 }
                 packets = self.sink.unfinished() => {
                     self.send_or_queue(packets?).await?;
-                    self.each(&mut tell, RouterCore::tick).await?;
+                    self.step_cores(&mut tell, RouterCore::tick).await?;
                 }
-                () = sleep(wait) => self.each(&mut tell, RouterCore::tick).await?,
-                request = self.monitor.request() => {
-                    let now = self.now().mono;
-                    let registrations = self.cores.iter().map(|core| core.status(now)).collect();
-                    let Stats { delivered, returned } = self.stats;
-                    let packets = RouterPackets { delivered, returned, over_rate: self.pacing.dropped() };
-                    self.monitor.answer(packets, self.sink.denials(), self.sink.encryption(), registrations, request);
-                }
+                () = sleep(wait) => self.step_cores(&mut tell, RouterCore::tick).await?,
+                request = self.monitor.request() => self.answer_status(request),
                 outage = next_outage(outages.as_mut()) => {
-                    self.each(&mut tell, |core, now| core.set_outage(now, outage.clone())).await?;
+                    self.step_cores(&mut tell, |core, now| core.set_outage(now, outage.clone())).await?;
                 }
                 () = &mut stop, if !stopping => {
                     stopping = true;
-                    self.each(&mut tell, RouterCore::stop).await?;
+                    self.step_cores(&mut tell, RouterCore::stop).await?;
                 }
                 credentials = self.renewed.next(), if !stopping => {
-                    self.each(&mut tell, |core, now| core.renew(now, credentials.clone())).await?;
+                    self.step_cores(&mut tell, |core, now| core.renew(now, credentials.clone())).await?;
                 }
-                changed = drain.changed(), if may_drain && !stopping => {
-                    may_drain = changed.is_ok();
+                changed = drain.changed(), if is_drain_open && !stopping => {
+                    is_drain_open = changed.is_ok();
                     let draining = *drain.borrow_and_update();
-                    self.each(&mut tell, |core, now| core.set_draining(now, draining)).await?;
+                    self.step_cores(&mut tell, |core, now| core.set_draining(now, draining)).await?;
                 }
             }
         }
         Ok(self.stats)
     }
 
-    async fn datagram(
+    /// Time until a core, the pacing or the poll of peers is due.
+    fn time_to_next_deadline(&self, next_poll: Option<Duration>) -> Duration {
+        let of_cores = self.cores.iter().filter_map(RouterCore::deadline);
+        match of_cores.chain(next_poll).chain(self.pacing.due()).min() {
+            Some(deadline) => deadline.saturating_sub(self.started.elapsed()),
+            None => Duration::MAX,
+        }
+    }
+
+    fn answer_status(&self, request: oneshot::Sender<RouterStatus>) {
+        let now = self.now().mono;
+        let registrations = self.cores.iter().map(|core| core.status(now)).collect();
+        let Stats { delivered, returned } = self.stats;
+        let packets = RouterPackets { delivered, returned, over_rate: self.pacing.dropped() };
+        self.monitor.answer(packets, self.sink.denials(), self.sink.encryption(), registrations, request);
+    }
+
+    async fn handle_datagram(
         &mut self,
         from: SocketAddrV4,
         payload: &[u8],
         tell: &mut impl FnMut(ProtocolId, &Event),
     ) -> io::Result<()> {
-        let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) else {
-            let now = self.started.elapsed();
-            if self.pacing.handle_answer(payload) {
+        if let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) {
+            return self.deliver(delivery).await;
+        }
+
+        let now = self.started.elapsed();
+        if self.pacing.handle_answer(payload) {
+            return Ok(());
+        }
+        for (core, list) in self.cores.iter().zip(&mut self.peer_lists) {
+            if from == core.config().registration && list.handle_answer(now, payload) {
                 return Ok(());
             }
-            let mut lists = self.cores.iter().zip(&mut self.peer_lists);
-            if lists.any(|(core, list)| from == core.identity().0.registration && list.takes(now, payload)) {
-                return Ok(());
-            }
-            // All cores get the answer; only the one whose request has this nonce uses it.
-            return self.each(tell, |core, now| core.datagram(now, from, payload)).await;
-        };
-        if let (Some(served), dmux_wire::Origin::Client { address, .. }) = (self.clients, delivery.origin)
+        }
+        // All cores get the answer; only the one whose request has this nonce uses it.
+        self.step_cores(tell, |core, now| core.datagram(now, from, payload)).await
+    }
+
+    /// Passes a client's packet to the sink, and sends the sink's answer.
+    async fn deliver(&mut self, delivery: Delivery<'_>) -> io::Result<()> {
+        if let Some(served) = self.clients
+            && let Origin::Client { address, .. } = delivery.origin
             && !served.contains(address)
         {
             return Ok(());
         }
 
+        let from = delivery.gateway;
         self.stats.delivered += 1;
         if let Some(metalink) = Metalink::of(from, delivery.shim.protocol, delivery.origin) {
             self.pacing.received_from(self.started.elapsed(), metalink);
         }
+
+        // Only IPv6 packets can take the congestion mark of their datagram, and a metalink has no outer IP header.
         let answer = match self.transport.received_ecn() {
             Some(outer) if delivery.shim.protocol == IPV6 && from != METALINK => {
                 self.sink.packet_with_ecn(&delivery, outer)
@@ -197,8 +232,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         };
         let Some(answer) = answer else { return Ok(()) };
 
-        let payloads = delivery.answer(&answer);
-        let outgoing = Outgoing { gateway: from, length: payloads.len(), payloads };
+        let outgoing = Outgoing::single(from, delivery.answer(&answer));
         self.send_or_queue(Unfinished { outgoing, content: Content::Messages }).await
     }
 
@@ -228,7 +262,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             // A router's own metalink carries no control messages. Any gateway knows the rates, so any of the router's
             // registration addresses will do.
             let to = match self.cores.first() {
-                Some(core) if route.address == METALINK => core.identity().0.registration,
+                Some(core) if route.address == METALINK => core.config().registration,
                 _ => route.address,
             };
             self.transport.send(to, &payload).await?;
@@ -236,6 +270,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         Ok(())
     }
 
+    /// Sends answers of the sink as they are, one datagram each.
     async fn send_messages(&mut self, messages: Outgoing) -> io::Result<()> {
         for message in messages.payloads.chunks(messages.length.max(1)) {
             self.stats.returned += 1;
@@ -244,6 +279,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         Ok(())
     }
 
+    /// Lets the sink finish a batch of data, for example encrypt it, and sends it.
     async fn send_data(&mut self, data: Outgoing) -> io::Result<()> {
         let ecn = self.sink.outer_ecn(&data);
         let Some(Outgoing { gateway, payloads, length }) = self.sink.finish(data) else { return Ok(()) };
@@ -262,24 +298,34 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     async fn poll_peers(&mut self) -> io::Result<Option<Duration>> {
         let Some(published) = &self.peers else { return Ok(None) };
         let now = self.started.elapsed();
-        let mut next = None;
-        for (core, list) in self.cores.iter().zip(&mut self.peer_lists).filter(|(core, _)| core.gateway().is_some()) {
-            let (config, credentials) = core.identity();
+
+        let mut next_request = None;
+        for (core, list) in self.cores.iter().zip(&mut self.peer_lists) {
+            let is_registered = core.gateway().is_some();
+            if !is_registered {
+                continue;
+            }
+
+            let config = core.config();
             if let Some(peers) = list.take_whole() {
-                published.send_modify(|all| drop(all.insert(config.protocol.0, peers.into())));
+                published.send_modify(|all| {
+                    all.insert(config.protocol.0, peers.into());
+                });
             }
             if now >= list.due()
-                && let Some(request) = list.request(now, config, &credentials.key, rand::random())
+                && let Some(request) = list.request(now, config, &core.credentials().key, rand::random())
             {
                 self.transport.send(config.registration, &request).await?;
             }
-            next = Some(next.map_or(list.due(), |next| list.due().min(next)));
+            if next_request.is_none_or(|next| list.due() < next) {
+                next_request = Some(list.due());
+            }
         }
-        Ok(next)
+        Ok(next_request)
     }
 
     /// Calls `step` for each core and performs its actions.
-    async fn each(
+    async fn step_cores(
         &mut self,
         tell: &mut impl FnMut(ProtocolId, &Event),
         mut step: impl FnMut(&mut RouterCore, Now) -> Vec<Action>,

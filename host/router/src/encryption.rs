@@ -1,4 +1,12 @@
-//! A sink behind the encryption of clients' packets.
+//! The sink that puts encryption in front of another sink. `dmux-host-encryption` has the protocol.
+//!
+//! ```text
+//!  client ── encrypted, from its origin ──▶ EncryptedSink ── in the clear, from the session's origin ──▶ inner sink
+//!         ◀── encrypted, to its origin ────               ◀── in the clear, to the session's origin ────
+//! ```
+//!
+//! An origin is a client's address as the gateway sees it. The inner sink sees a made-up origin for each session in its
+//! place ([`session_origin`]), so each of its packets names the keys with which it must leave.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,16 +21,15 @@ use dmux_host_encryption::{
 };
 use dmux_kit::router::Problem;
 use dmux_wire::frame::Datagram;
-use dmux_wire::{ORIGIN_LEN, Origin, SHIM_LEN};
+use dmux_wire::{Origin, Shim};
 use tokio::sync::watch;
 
 use super::sink::{Content, Unfinished};
-use super::{Delivery, Outgoing, Sink, relay};
+use super::{Delivery, Outgoing, Sink, TUNNEL_HEADERS_LEN, relay};
 use crate::denials::Denials;
 
-/// Length of the headers before each outgoing packet.
-const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
-/// Maximum number of queued messages. Each packet from a new address causes one, so the next replaces a dropped one.
+/// Maximum number of queued requests for a handshake. Further ones are dropped, which does no harm, because each packet
+/// from a new address causes another.
 const MAX_QUEUED: usize = 256;
 
 /// The encryption that a router offers; see [`EncryptedSink::new`].
@@ -39,8 +46,8 @@ impl RouterEncryption {
 /// Decrypts packets for another sink, and encrypts its answers for the clients that support it.
 pub struct EncryptedSink<S> {
     sink: S,
-    /// With renewed certificates. `None`: all packets are passed unchanged.
-    encryption: Option<(SecureRouter, watch::Receiver<Credentials>)>,
+    /// `None`: all packets are passed unchanged.
+    encryption: Option<Encryption>,
     /// Bytes that encryption has added to each of the last outgoing packets.
     added: usize,
     /// Messages that follow the answer to a packet.
@@ -48,18 +55,24 @@ pub struct EncryptedSink<S> {
     started: Instant,
 }
 
+/// The sessions of an [`EncryptedSink`], and the channel of its renewed certificates.
+struct Encryption {
+    router: SecureRouter,
+    renewals: watch::Receiver<Credentials>,
+}
+
 impl<S> EncryptedSink<S> {
-    /// Passes packets to `sink`.
+    /// Passes packets to `sink`, unchanged if `encryption` is `None`. The channel provides renewed certificates.
     pub fn new(sink: S, encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>) -> Self {
-        let encryption = encryption.map(|(RouterEncryption(router), renewals)| (router, renewals));
+        let encryption = encryption.map(|(RouterEncryption(router), renewals)| Encryption { router, renewals });
         Self { sink, encryption, added: 0, queued: VecDeque::new(), started: Instant::now() }
     }
 
     /// The client's real origin, if these packets are addressed to its session.
     fn client_of_session(&self, packets: &Outgoing) -> Option<Origin> {
-        let (encryption, _) = self.encryption.as_ref()?;
+        let encryption = self.encryption.as_ref()?;
         let origin = Datagram::parse(&packets.payloads).ok()?.origin?;
-        encryption.address(&origin)
+        encryption.router.address(&origin)
     }
 }
 
@@ -69,9 +82,11 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     }
 
     fn packet_with_ecn(&mut self, delivery: &Delivery<'_>, outer: Ecn) -> Option<Vec<u8>> {
-        let Some((encryption, _)) = &mut self.encryption else { return self.sink.packet_with_ecn(delivery, outer) };
+        let Some(Encryption { router, .. }) = &mut self.encryption else {
+            return self.sink.packet_with_ecn(delivery, outer);
+        };
         let now = self.started.elapsed();
-        let (packet, session) = match encryption.received(now, delivery.origin, delivery.packet) {
+        let (packet, session) = match router.received(now, delivery.origin, delivery.packet) {
             Received::Packet { packet, session } => (packet, session),
             Received::Answer(answer) => return Some(answer),
             Received::Dropped => return None,
@@ -80,21 +95,21 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
         let answer = self.sink.packet_of_session(&Delivery { packet, origin, ..*delivery }, outer, delivery.origin);
 
-        let mut answers = encryption.answers(now, &delivery.origin, session, answer).into_iter();
+        // Only one answer can be returned, so a second one is queued.
+        let mut answers = router.answers(now, &delivery.origin, session, answer).into_iter();
         let first = answers.next();
         for message in answers.take(MAX_QUEUED - self.queued.len()) {
-            let payloads = delivery.answer(&message);
-            self.queued.push_back(Outgoing { gateway: delivery.gateway, length: payloads.len(), payloads });
+            self.queued.push_back(Outgoing::single(delivery.gateway, delivery.answer(&message)));
         }
         first
     }
 
     fn flush(&mut self) {
         self.sink.flush();
-        let Some((encryption, renewed)) = &mut self.encryption else { return };
-        encryption.expire(self.started.elapsed());
-        if renewed.has_changed().unwrap_or(false)
-            && let Err(error) = encryption.renew(&renewed.borrow_and_update())
+        let Some(Encryption { router, renewals }) = &mut self.encryption else { return };
+        router.expire(self.started.elapsed());
+        if renewals.has_changed().unwrap_or(false)
+            && let Err(error) = router.renew(&renewals.borrow_and_update())
         {
             tracing::warn!(%error, "handshakes with clients still use the previous certificate");
         }
@@ -132,25 +147,20 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
         let mut data = self.sink.finish(data)?;
         self.added = 0;
-        let Some((encryption, _)) = &mut self.encryption else { return Some(data) };
+        let Some(Encryption { router, .. }) = &mut self.encryption else { return Some(data) };
         // All payloads are for one client.
         let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&data.payloads) else {
             return Some(data);
         };
+        // The peer that has the client's keys encrypts these.
         if relay::is_relayed(data.gateway, &origin) {
             return Some(data);
         }
 
-        if let Some(address) = encryption.address(&origin) {
-            let headers = Datagram { shim, origin: Some(address), payload: &[] }.to_vec();
-            for payload in data.payloads.chunks_mut(data.length.max(HEADERS)) {
-                if let Some(start) = payload.get_mut(..HEADERS) {
-                    start.copy_from_slice(&headers);
-                }
-            }
+        if let Some(client) = router.address(&origin) {
+            readdress(&mut data, shim, client);
         }
-
-        match encryption.protect(self.started.elapsed(), &origin, &data.payloads, data.length, HEADERS) {
+        match router.protect(self.started.elapsed(), &origin, &data.payloads, data.length, TUNNEL_HEADERS_LEN) {
             Protected::Clear => Some(data),
             Protected::Encrypted { payloads, length } => {
                 self.added = OVERHEAD;
@@ -177,7 +187,17 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     }
 
     fn encryption(&self) -> Option<RouterEncryptionStatus> {
-        self.encryption.as_ref().map(|(encryption, _)| encryption.status())
+        self.encryption.as_ref().map(|encryption| encryption.router.status())
+    }
+}
+
+/// Replaces the session's origin in each payload by that of its client, which the gateway needs.
+fn readdress(data: &mut Outgoing, shim: Shim, client: Origin) {
+    let headers = Datagram { shim, origin: Some(client), payload: &[] }.to_vec();
+    for payload in data.payloads.chunks_mut(data.length.max(TUNNEL_HEADERS_LEN)) {
+        if let Some(start) = payload.get_mut(..TUNNEL_HEADERS_LEN) {
+            start.copy_from_slice(&headers);
+        }
     }
 }
 
@@ -193,7 +213,7 @@ mod tests {
     use std::time::Duration;
 
     use dmux_host_encryption::SecureClient;
-    use dmux_wire::{ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+    use dmux_wire::{ProtocolId, ProviderId, ServiceIndex, ShimKind};
     use ed25519_dalek::SigningKey;
     use ed25519_dalek::pkcs8::EncodePrivateKey;
     use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
@@ -287,7 +307,7 @@ mod tests {
         let sent = sink.outgoing().await.unwrap();
         assert_eq!((sent.length, sent.payloads.len()), (1040, 1040 + 540));
         assert_eq!(Datagram::parse(&sent.payloads).unwrap().origin, Some(origin));
-        let open = |datagram: &[u8]| client.received(now, &datagram[HEADERS..]).map(<[u8]>::to_vec);
+        let open = |datagram: &[u8]| client.received(now, &datagram[TUNNEL_HEADERS_LEN..]).map(<[u8]>::to_vec);
         let opened: Vec<_> = sent.payloads.chunks(sent.length).map(open).collect();
         assert_eq!(opened, [Some(vec![0x60; 1000]), Some(vec![0x61; 500])]);
     }

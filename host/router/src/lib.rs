@@ -1,5 +1,8 @@
-//! The IPvN router adaptor: registers at the registration address, sends keepalives, de-tunnels packets and returns
-//! answers through the gateway that they came from (IPdmux §III).
+//! The protocol router, which `dmux router` runs (the IPvN router adaptor of IPdmux §III). It registers at a gateway,
+//! sends keepalives, de-tunnels the packets of its clients, and returns answers through the gateway that they came
+//! from.
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
 //!
 //! ```text
 //!  transport ──datagram──▶ RouterCore (pure) ──Action::Send──▶ transport
@@ -7,6 +10,25 @@
 //!      │ forward packets        │ tick
 //!      └──▶ Sink ──answers──▶ Pacing (pure; queues those to metalinks) ──▶ transport
 //! ```
+//!
+//! A *sink* is what the router does with its clients' packets. A client's *origin* is its address and port, or its
+//! metalink, as the gateway sees it. Its *return path* (`way` in released names) adds the gateway and the shim. *Peers*
+//! are other protocol routers.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `daemon` | the loop that connects the transport, the state machines and the sink |
+//! | `core`, `sequence` | registration and keepalives, and the sequence numbers of their messages (pure) |
+//! | `peer_list` | the gateway's list of the protocol's other routers (pure) |
+//! | `pacing` | queues for the answers to clients on metalinks (pure) |
+//! | `sink` | the trait of sinks, and simple ones |
+//! | `socket` | the sink that passes packets to an application |
+//! | `ipv6` | the sink that passes IPv6 packets to the kernel, and assigns prefixes to clients |
+//! | `encryption`, `relay` | the encryption in front of a sink, and the return paths of encrypted clients for peers |
+//! | `udp_transport`, `metalink` | transports: a UDP socket, and the router's own metalinks beside it |
+//! | `masquerade` | NAT and forwarding on a machine that has no prefix for its clients |
+//! | `status`, `denials` | the router's status, and the reasons for dropped packets in it |
+//! | `compat` | traits that released types must keep |
 
 mod compat;
 mod core;
@@ -30,7 +52,7 @@ use std::time::Duration;
 
 use dmux_wire::control::RefusalCode;
 use dmux_wire::frame::Datagram;
-use dmux_wire::{GatewayId, Origin, ProtocolId, ProviderId, Shim, ShimKind};
+use dmux_wire::{GatewayId, ORIGIN_LEN, Origin, ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
 
 pub use self::core::RouterCore;
 pub use daemon::{RouterDaemon, Stats};
@@ -46,6 +68,10 @@ pub use udp_transport::UdpTransport;
 
 /// Length of a gateway's address and port.
 const GATEWAY_LEN: usize = 6;
+/// Length of the shim and the origin header, which precede each packet between a router and a gateway.
+const TUNNEL_HEADERS_LEN: usize = SHIM_LEN + ORIGIN_LEN;
+/// The protocol number of IPv6.
+const IPV6: ProtocolId = ProtocolId(41);
 
 /// Configuration of a router.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +92,7 @@ pub struct RouterConfig {
     pub timers: RetryPolicy,
 }
 
-/// An output of the core.
+/// An output of a [`RouterCore`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send a UDP datagram with this payload from the router's address and port.
@@ -171,13 +197,28 @@ impl ReturnPath {
     }
 }
 
-/// The gateway's address and port, and the payload after them ([`ReturnPath::addressed`]); `None` unless the payload is
-/// a return.
-fn split_addressed(bytes: &[u8]) -> Option<(SocketAddrV4, Datagram<'_>, &[u8])> {
-    let ([a, b, c, d, port @ ..], payload) = bytes.split_first_chunk::<GATEWAY_LEN>()?;
-    let datagram = Datagram::parse(payload).ok().filter(|datagram| datagram.shim.kind == ShimKind::Return)?;
-    let gateway = SocketAddrV4::new(Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes(*port));
-    Some((gateway, datagram, payload))
+/// The parts of the bytes that [`ReturnPath::addressed`] makes.
+struct Addressed<'a> {
+    gateway: SocketAddrV4,
+    /// The payload of the UDP datagram to the gateway.
+    payload: &'a [u8],
+    /// The same payload, parsed.
+    datagram: Datagram<'a>,
+}
+
+impl<'a> Addressed<'a> {
+    /// `None` unless the payload has the shim of a packet that returns to a client.
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (address, rest) = bytes.split_first_chunk::<4>()?;
+        let (port, payload) = rest.split_first_chunk()?;
+        let gateway = SocketAddrV4::new(Ipv4Addr::from(*address), u16::from_be_bytes(*port));
+
+        let datagram = Datagram::parse(payload).ok()?;
+        if datagram.shim.kind != ShimKind::Return {
+            return None;
+        }
+        Some(Self { gateway, payload, datagram })
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,14 @@
-//! A router on an access LAN, which exchanges its clients' packets with the gateway over metalinks. Registration, checks
-//! and the packets of other gateways use the router's IPv4 address, as all packets do while there is no metalink.
+//! A protocol router on an access LAN, which exchanges its clients' packets with the gateway over metalinks: Ethernet
+//! links with a reserved rate, one for each protocol.
+//!
+//! ```text
+//!  RouterDaemon ◀──▶ MetalinkTransport ◀── two channels ──▶ RouterEndpoint ◀── metalinks ──▶ gateway
+//!                           └──────────── the inner transport ◀────────────── IPv4 ────────▶ any gateway
+//! ```
+//!
+//! To the router, packets from a metalink come from a gateway with a made-up address, so its answers return the same
+//! way. Registration, checks and the packets of other gateways use the router's IPv4 address, as all packets do while
+//! there is no metalink.
 
 mod arrivals;
 
@@ -71,7 +80,10 @@ impl<T: Transport> Transport for MetalinkTransport<T> {
         for payload in payloads.chunks(length.max(1)) {
             self.send(to, payload).await?;
         }
-        Ok(Some(*self.mtu.borrow()).filter(|mtu| length > *mtu))
+
+        // The endpoint drops payloads that are too long, and the caller learns the limit here.
+        let mtu = *self.mtu.borrow();
+        Ok(if length > mtu { Some(mtu) } else { None })
     }
 
     async fn send_with_ecn(
@@ -120,6 +132,7 @@ impl RouterEndpoint {
     /// The access port has failed.
     pub async fn run(self, mut report: impl FnMut(Duration, &Event)) -> io::Result<()> {
         let Self { mut lan, mut from_router, to_router, mtu } = self;
+        // A gateway's offer has the MTU of the metalinks, which the transport needs.
         let mut report = |now, event: &Event| {
             if let Event::Found(offer) = event {
                 mtu.send_replace(offer.mtu.into());
@@ -145,17 +158,19 @@ impl RouterEndpoint {
                 },
             }
 
+            // Clients' packets reach the router at the rate of their metalink.
             let now = lan.elapsed();
-            if let Some((n, datagram)) = lan.delivered(&woken)
-                && let Some(held) = lan.held(n)
+            if let Some((connection, datagram)) = lan.delivered(&woken)
+                && let Some(metalink) = lan.held(connection)
             {
-                arrivals.push(now, n, held.rate, datagram);
+                arrivals.push(now, connection, metalink.rate, datagram);
             }
             while let Some(datagram) = arrivals.pop(now) {
                 // A full channel drops it, as a socket does.
                 let _ = to_router.try_send(datagram);
             }
 
+            // The endpoint handles its control messages and timers, and sends the router's packets that are due.
             lan.proceed(woken, &mut report).await?;
             lan.send_queued(Some).await?;
             lan.take_undelivered();
@@ -167,19 +182,20 @@ impl RouterEndpoint {
 /// Queues a datagram at the metalink of its protocol.
 fn send(lan: &mut Lan, datagram: &[u8]) {
     let Ok((shim, _)) = Shim::parse(datagram) else { return };
-    let Some(n) = lan.metanets().position(|metanet| metanet.protocol == shim.protocol) else { return };
-    if let Err(why) = lan.enqueue(n, datagram, lane_of(datagram), 0) {
+    let Some(connection) = lan.metanets().position(|metanet| metanet.protocol == shim.protocol) else { return };
+    if let Err(why) = lan.enqueue(connection, datagram, lane_of(datagram), 0) {
         tracing::debug!(?why, "an answer is dropped");
     }
 }
 
-/// The lane of a datagram from or to a client. dmux's own messages do not precede the data here, because any client
-/// could fill that lane.
+/// The lane of a datagram from or to a client: its place in a fair queue. No datagram gets the priority lane of dmux's
+/// own messages, because any client could fill that lane.
 fn lane_of(datagram: &[u8]) -> Lane {
     let Ok(Datagram { shim, origin, payload }) = Datagram::parse(datagram) else {
         return Lane::Opaque { flow: FlowId::SHARED };
     };
-    match Lane::of_data(shim.protocol, datagram, datagram.len() - payload.len()) {
+    let headers_len = datagram.len() - payload.len();
+    match Lane::of_data(shim.protocol, datagram, headers_len) {
         // Encrypted packets show no flows, so they take turns by client.
         Lane::Opaque { .. } => Lane::Opaque { flow: FlowId::of(origin) },
         lane => lane,

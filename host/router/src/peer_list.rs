@@ -1,6 +1,13 @@
-//! The list of the protocol's other routers, as the router's gateway has it. Pure.
+//! Fetches the list of the protocol's other routers (its *peers*) from the router's gateway. Pure; `daemon.rs` calls
+//! it.
 //!
-//! The router polls with the digest of its list, and gets pages only after a change.
+//! ```text
+//!  router ── ListPeers: digest of the known list, last peer so far ──▶ gateway
+//!         ◀── PeerPage: digest of the present list, the next peers, whether more follow ──
+//! ```
+//!
+//! The router polls every second, and gets peers only if the digest has changed. It requests further pages at once. The
+//! gateway may first answer with a challenge, whose cookie the requests then repeat.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -23,26 +30,45 @@ pub type PeersByProtocol = BTreeMap<u16, Arc<[Peer]>>;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which an unchanged list is fetched again for its distances.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while a distance is missing, which lasts only until the gateways have probed each other.
+const UNMEASURED_REFRESH_INTERVAL: Duration = POLL_INTERVAL.saturating_mul(2);
 /// Maximum peers: the registrations of a cluster.
 const MAX_PEERS: usize = 1 << 17;
 /// Unanswered polls after which the router warns.
 const WARN_AFTER: u32 = 10;
 
+/// The state of the polls for one protocol's peers.
 #[derive(Debug, Default)]
 pub(super) struct PeerList {
     due: Duration,
     /// The requests since the last answer. They are all the same, so an answer to any of them counts.
     attempts: Attempts,
+    /// Number of requests since the last answer.
     unanswered: u32,
     cookie: Vec<u8>,
-    /// The last answer was a challenge. Another one is not followed at once, so that challenges cannot loop.
+    /// Whether the last answer was a challenge. A second challenge in a row waits for the next poll, so that challenges
+    /// cannot loop.
     is_challenged: bool,
-    /// Digest of the last whole list, and the time of its refresh.
-    known: Option<(u64, Duration)>,
-    /// The pages so far, with the digest of the first one: after a change in between, the next poll fetches all again.
-    partial: Option<(u64, Vec<Peer>)>,
+    known: Option<KnownList>,
+    partial: Option<PartialList>,
     /// A whole list that has not been taken.
     whole: Option<Vec<Peer>>,
+}
+
+/// The last list that was fetched whole.
+#[derive(Debug)]
+struct KnownList {
+    digest: u64,
+    /// Time at which it is fetched again, even if its digest is the same.
+    refresh_at: Duration,
+}
+
+/// The pages so far of a list that is being fetched.
+#[derive(Debug)]
+struct PartialList {
+    /// That of the first page. If the list changes between two pages, the next poll therefore fetches all again.
+    digest: u64,
+    peers: Vec<Peer>,
 }
 
 impl PeerList {
@@ -59,13 +85,14 @@ impl PeerList {
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = now + POLL_INTERVAL;
         self.attempts.add(now, nonce, ());
-        self.known = self.known.filter(|(_, refresh)| now < *refresh);
-        let last = self.partial.as_ref().and_then(|(_, peers)| peers.last());
+
+        self.known.take_if(|known| now >= known.refresh_at);
+        let last = self.partial.as_ref().and_then(|partial| partial.peers.last());
         let body = ListPeersBody {
             protocol: config.protocol,
             router: config.router,
             cookie: self.cookie.clone(),
-            known_digest: self.known.map_or(0, |(digest, _)| digest),
+            known_digest: self.known.as_ref().map_or(0, |known| known.digest),
             after: last.map(|peer| SocketAddrV4::new(peer.address, peer.port)),
         }
         .encode();
@@ -74,7 +101,7 @@ impl PeerList {
     }
 
     /// Handles the payload of a datagram from the registration address. Returns whether it was the answer.
-    pub fn takes(&mut self, now: Duration, payload: &[u8]) -> bool {
+    pub fn handle_answer(&mut self, now: Duration, payload: &[u8]) -> bool {
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return false };
         let Ok((nonce, kind)) = control::decode(message) else { return false };
         if self.attempts.take(nonce).is_none() {
@@ -83,7 +110,9 @@ impl PeerList {
 
         self.attempts.clear();
         self.unanswered = 0;
-        let was_challenged = std::mem::replace(&mut self.is_challenged, matches!(kind, Kind::Challenge(_)));
+        let was_challenged = self.is_challenged;
+        self.is_challenged = matches!(kind, Kind::Challenge(_));
+
         match kind {
             Kind::Challenge(challenge) => {
                 self.cookie = challenge.cookie;
@@ -91,30 +120,36 @@ impl PeerList {
                     self.due = now;
                 }
             }
-            Kind::PeerPage(page) => self.add(now, page),
+            Kind::PeerPage(page) => self.add_page(now, page),
             // After a refusal, the next poll repeats the request.
             _ => {}
         }
         true
     }
 
-    fn add(&mut self, now: Duration, page: PeerPage) {
-        if self.known.is_some_and(|(digest, _)| digest == page.digest) {
+    fn add_page(&mut self, now: Duration, page: PeerPage) {
+        let is_unchanged = self.known.as_ref().is_some_and(|known| known.digest == page.digest);
+        if is_unchanged {
             return;
         }
         self.known = None;
-        let (digest, mut peers) = self.partial.take().unwrap_or((page.digest, Vec::new()));
-        let before = peers.len();
-        peers.extend(page.peers.into_iter().filter_map(peer));
-        if page.more && (before + 1..MAX_PEERS).contains(&peers.len()) {
-            self.partial = Some((digest, peers));
+
+        let mut list = self.partial.take().unwrap_or(PartialList { digest: page.digest, peers: Vec::new() });
+        let count_before = list.peers.len();
+        list.peers.extend(page.peers.into_iter().filter_map(parse_peer));
+
+        // An empty page or too many peers end the list, so that no gateway can cause endless requests.
+        let has_grown = list.peers.len() > count_before;
+        if page.more && has_grown && list.peers.len() < MAX_PEERS {
+            self.partial = Some(list);
             self.due = now;
-        } else {
-            // A distance is missing only until the gateways have probed each other.
-            let is_measured = peers.iter().all(|peer| peer.distance_us.is_some() || !peer.reachable);
-            self.known = Some((digest, now + if is_measured { REFRESH_INTERVAL } else { 2 * POLL_INTERVAL }));
-            self.whole = Some(peers);
+            return;
         }
+
+        let is_measured = list.peers.iter().all(|peer| peer.distance_us.is_some() || !peer.reachable);
+        let interval = if is_measured { REFRESH_INTERVAL } else { UNMEASURED_REFRESH_INTERVAL };
+        self.known = Some(KnownList { digest: list.digest, refresh_at: now + interval });
+        self.whole = Some(list.peers);
     }
 
     /// The list, once after each fetch.
@@ -123,10 +158,13 @@ impl PeerList {
     }
 }
 
-fn peer(raw: control::Peer) -> Option<Peer> {
+/// `None` if a field is out of range.
+fn parse_peer(raw: control::Peer) -> Option<Peer> {
     let port = raw.port.try_into().ok()?;
     let gateway = raw.gateway.try_into().ok()?;
-    let mut peer = Peer::new(raw.address.into(), port, raw.provider, gateway, raw.public_key.try_into().ok()?);
+    let public_key = raw.public_key.try_into().ok()?;
+
+    let mut peer = Peer::new(raw.address.into(), port, raw.provider, gateway, public_key);
     peer.distance_us = raw.distance_us;
     peer.reachable = raw.reachable;
     peer.draining = raw.draining;
@@ -154,8 +192,8 @@ mod tests {
         };
         let now = list.due();
         let request = list.request(now, &config, &SigningKey::from_bytes(&[1; 32]), 5).unwrap();
-        assert!(!list.takes(now, &control_datagram(6, answer.clone()).unwrap()), "another nonce");
-        assert!(list.takes(now, &control_datagram(5, answer).unwrap()));
+        assert!(!list.handle_answer(now, &control_datagram(6, answer.clone()).unwrap()), "another nonce");
+        assert!(list.handle_answer(now, &control_datagram(5, answer).unwrap()));
         let Ok((_, Kind::ListPeers(request))) = control::decode(Shim::parse(&request).unwrap().1) else { panic!() };
         (now, ListPeersBody::decode(&request.body).unwrap())
     }

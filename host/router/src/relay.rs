@@ -1,11 +1,19 @@
-//! Return paths of encrypted clients for the other routers with the same prefix.
+//! Return paths of encrypted clients for a router's *peers*: the other IPv6 routers with the same prefix, at any of
+//! which a packet for the client may arrive.
 //!
 //! ```text
 //!  internet ── packet ──▶ peer ── shim, origin, packet ──▶ router with the keys ── encrypted ──▶ gateway ──▶ client
 //! ```
 //!
-//! Keys never leave a router. So it names itself as the gateway of an encrypted client, and its peers send it the
-//! client's packets as they would to any gateway. Peers of earlier releases do that, too.
+//! Keys never leave a router. So the router that has them names itself as the client's gateway, and its peers send it
+//! the client's packets as they would to any gateway. Peers of earlier releases do that, too.
+//!
+//! Such a *relayed* path has a made-up origin, which the router does not read: it finds the client by the packet's
+//! destination. The origin only has to differ for each router and session.
+//!
+//! ```text
+//!  address: the router's │ service: 0xff, and the upper 8 bits of the session │ port: its lower 16 bits
+//! ```
 
 use std::net::SocketAddrV4;
 
@@ -17,12 +25,14 @@ use super::ReturnPath;
 /// The first service index of relayed origins. A network has far fewer service addresses.
 const RELAY_SERVICES: u16 = 0xff00;
 
-/// The return path that peers use for a client of the router that receives at `own`.
+/// The return path that peers use for a client of the router that receives at `own`. That of a client in the clear is
+/// unchanged.
 pub(super) fn for_peers(own: SocketAddrV4, way: ReturnPath) -> ReturnPath {
     let Some(session) = session_at(&way.origin) else { return way };
     // Peers expect one client at each origin, and the sessions of two routers may have the same identifier.
     let service = ServiceIndex(RELAY_SERVICES | (session >> u16::BITS) as u16);
-    ReturnPath { gateway: own, origin: Origin::Client { address: *own.ip(), port: session as u16, service }, ..way }
+    let origin = Origin::Client { address: *own.ip(), port: session as u16, service };
+    ReturnPath { gateway: own, origin, ..way }
 }
 
 /// Whether packets on this path go to a peer, which encrypts them.

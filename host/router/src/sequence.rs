@@ -1,4 +1,6 @@
-//! Sequence numbers of a router's signed messages: its clock in µs, so that they rise over restarts, too.
+//! Sequence numbers of a router's signed messages: its clock in µs, so that they rise over restarts, too. A gateway
+//! refuses a number that is not above the last one, or too far from its own clock. `RouterCore` takes a number for each
+//! request, and reports the answers.
 //!
 //! | event | next number |
 //! | --- | --- |
@@ -26,6 +28,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The router's sequence numbers. Pure.
 #[derive(Debug, Default)]
 pub(super) struct SequenceNumbers {
+    /// The number of the last message.
     last: u64,
     accepted: Option<AcceptedNumber>,
     /// The highest number that a refusal has named.
@@ -42,14 +45,16 @@ struct AcceptedNumber {
 impl SequenceNumbers {
     /// The number of the next message.
     pub(super) fn next(&mut self, now: Now, is_registered: bool) -> u64 {
-        let clock = now.unix_us();
-        let clock = match self.accepted.filter(|_| is_registered) {
-            Some(accepted) => {
-                let expected = accepted.number.saturating_add(micros(now.mono.saturating_sub(accepted.at)));
-                if clock > expected.saturating_add(MAX_JUMP_US) { expected } else { clock }
+        let mut clock = now.unix_us();
+        if is_registered && let Some(accepted) = self.accepted {
+            let elapsed = now.mono.saturating_sub(accepted.at);
+            let expected = accepted.number.saturating_add(micros(elapsed));
+            let has_jumped_ahead = clock > expected.saturating_add(MAX_JUMP_US);
+            if has_jumped_ahead {
+                clock = expected;
             }
-            None => clock,
-        };
+        }
+
         self.last = clock.max(self.last.saturating_add(1));
         self.last
     }
@@ -65,7 +70,7 @@ impl SequenceNumbers {
         self.named = self.named.max(next);
     }
 
-    /// Whether the numbers are ahead of the clock on the word of a refusal.
+    /// Whether the numbers are ahead of the clock because a refusal has named a higher one.
     pub(super) fn requires_cookie(&self, now: Now) -> bool {
         now.unix_us() < self.named
     }
@@ -74,7 +79,8 @@ impl SequenceNumbers {
     /// the clock: then the next one may be accepted at once.
     pub(super) fn refuse(&mut self, now: Now) -> bool {
         let refused = self.last;
-        // Also an accepted number may be ahead, if the gateway's clock was so. A gateway that still has it names it.
+        // The accepted number is forgotten too, because it is ahead if the gateway's clock was. A gateway that still has
+        // that number names it in its next refusal.
         *self = Self::default();
         now.unix_us().saturating_add(micros(MIN_CORRECTION)) <= refused
     }

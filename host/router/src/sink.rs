@@ -1,4 +1,14 @@
-//! Sinks: they receive the packets that a router de-tunnels. Some answer echo requests themselves.
+//! The trait of sinks, which receive the packets that a protocol router de-tunnels, and three simple sinks.
+//!
+//! `daemon.rs` calls a sink in two directions:
+//!
+//! ```text
+//!  from a client:  packet ──▶ at most one answer                        flush, after each batch
+//!  to a client:    unfinished ──▶ the router's queues ──▶ finish ──▶ sent        too_long, if the path refuses it
+//! ```
+//!
+//! A sink of an application needs only [`Sink::packet`], and [`Sink::outgoing`] if it sends by itself. The hidden
+//! methods serve ECN and the encryption.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};
@@ -103,6 +113,18 @@ pub struct Outgoing {
     pub length: usize,
 }
 
+impl Outgoing {
+    /// A batch of one payload.
+    pub(crate) fn single(gateway: SocketAddrV4, payload: Vec<u8>) -> Self {
+        Self { gateway, length: payload.len(), payloads: payload }
+    }
+
+    /// Whether a payload of this length may be appended: only the last one of a batch may be shorter than the others.
+    pub(crate) fn can_append(&self, length: usize) -> bool {
+        length <= self.length && self.payloads.len().is_multiple_of(self.length)
+    }
+}
+
 /// Packets of a sink that may have to wait in a queue. Programs cannot name this type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfinished {
@@ -113,12 +135,13 @@ pub struct Unfinished {
 /// What [`Unfinished`] packets are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
-    /// Answers of [`Sink::packet`], which are mostly advertisements, handshakes and the echoes of probes. They need no last step.
+    /// Answers of [`Sink::packet`], which are mostly advertisements, handshakes and the echoes of probes. They do not
+    /// pass [`Sink::finish`].
     Messages,
     /// Data for the clients that its origin headers name.
     Data,
-    /// Data whose origin header names a session. The last step addresses it to `client`, and adds `growth` bytes to each
-    /// packet.
+    /// Data whose origin header names an encrypted session. [`Sink::finish`] addresses it to `client`, and adds
+    /// `growth` bytes to each packet.
     ToEncrypt { client: Origin, growth: usize },
 }
 

@@ -1,4 +1,17 @@
-//! A sink for any protocol: a local program, connected by UDP.
+//! The sink for any protocol: it passes packets to the router's *program*, an application that implements the protocol.
+//!
+//! The program is another process behind a UDP socket (`program.rs`), or a task behind a pipe. It gets each packet
+//! after the client's return path, and puts a return path before each packet that it sends. The sink itself does what
+//! all protocols need:
+//!
+//! | from a client | the sink |
+//! | --- | --- |
+//! | half of a packet, on a path with a low MTU | joins the halves, and notes that MTU (the *width*) in the return path |
+//! | a probe of the path's MTU | returns it |
+//! | a keepalive | tells the program; answers with a *ticket*, by which a client that moves proves its previous path |
+//! | `dmux ping` | answers it |
+//!
+//! While the program is missing, none of these is answered, so that clients notice the outage.
 
 mod peer_events;
 mod presence;
@@ -15,21 +28,18 @@ use dmux_host_base::ping;
 use dmux_host_base::tickets::{Keepalive, TicketIssuer};
 use dmux_kit::router::{Event, Problem, ReturnPath, parse_copy_request};
 use dmux_overlay::pipe::Pipe;
-use dmux_wire::frame::Datagram;
 use dmux_wire::ipv6::{self, Ipv6};
-use dmux_wire::{ORIGIN_LEN, ProtocolId, SHIM_LEN};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Delivery, GATEWAY_LEN, Outgoing, PeersByProtocol, Sink, split_addressed};
+use super::{Addressed, Delivery, GATEWAY_LEN, IPV6, Outgoing, PeersByProtocol, Sink, TUNNEL_HEADERS_LEN};
 use peer_events::PeerEvents;
 use program::ProgramSocket;
 
-const IPV6: ProtocolId = ProtocolId(41);
 /// Datagrams that are taken from a pipe together.
 const MAX_BATCH: usize = 256;
 /// Length of the return path before each packet. A program sends it back with its answers.
-pub const WAY_LEN: usize = GATEWAY_LEN + SHIM_LEN + ORIGIN_LEN;
+pub const WAY_LEN: usize = GATEWAY_LEN + TUNNEL_HEADERS_LEN;
 /// A probe for the program: a packet of one byte, as any client may send one, on a return path that leads nowhere.
 const PROBE: [u8; WAY_LEN + 1] = [0; WAY_LEN + 1];
 
@@ -54,6 +64,7 @@ pub struct SocketSink {
     ping_address: Option<Ipv6Addr>,
 }
 
+/// The connection to the program.
 #[derive(Debug)]
 enum Program {
     Socket(ProgramSocket),
@@ -115,7 +126,7 @@ impl SocketSink {
         Self { ping_address: Some(ping::ipv6_of(router)), ..self }
     }
 
-    fn is_missing(&self) -> bool {
+    fn is_program_missing(&self) -> bool {
         matches!(&*self.program, Program::Socket(socket) if socket.presence.is_missing())
     }
 
@@ -129,37 +140,52 @@ impl SocketSink {
     }
 
     /// Handles a client's keepalive, with or without a ticket. Returns the answer.
-    fn keepalive(&mut self, now: Duration, path: ReturnPath, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
+    fn handle_keepalive(&mut self, now: Duration, path: ReturnPath, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
+        // The answers tell clients of a restart, in which the program has lost its state about them.
         if let Program::Socket(socket) = &mut *self.program
-            && std::mem::take(&mut socket.has_changed)
+            && socket.take_change()
         {
             self.tickets.restart();
         }
-        let (old, answer) = match keepalive {
-            Some(Keepalive::Request(ticket)) => {
-                (self.tickets.path_of(now, &ticket), Some(self.tickets.answer(now, &path)))
-            }
-            _ => (None, None),
-        };
+
+        let mut previous_path = None;
+        let mut answer = None;
+        if let Some(Keepalive::Request(ticket)) = keepalive {
+            previous_path = self.tickets.path_of(now, &ticket);
+            answer = Some(self.tickets.answer(now, &path));
+        }
+
         if self.events.is_some() {
-            let event =
-                old.filter(|old| *old != path).map_or(Event::Alive { path }, |old| Event::Moved { old, new: path });
+            let event = match previous_path {
+                Some(old) if old != path => Event::Moved { old, new: path },
+                _ => Event::Alive { path },
+            };
             self.program.send(event.datagram());
         }
-        answer.filter(|_| !self.is_missing()).map(|answer| answer.packet())
+
+        if self.is_program_missing() {
+            return None;
+        }
+        answer.map(|answer| answer.packet())
     }
 
+    /// The answer to `dmux ping`, which sends ICMPv6 echo requests whatever the protocol is. A program for IPv6 answers
+    /// them itself.
     fn ping_answer(&self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
+        let own_address = self.ping_address?;
         let (header, _) = Ipv6::parse(delivery.packet).ok()?;
-        let is_ping =
-            header.dst == ping::ALL_ROUTERS && header.next_header == ipv6::ICMPV6 && delivery.shim.protocol != IPV6;
-        ipv6::echo_answer(delivery.packet, Some(self.ping_address.filter(|_| is_ping && !self.is_missing())?))
+        let is_ping = header.dst == ping::ALL_ROUTERS && header.next_header == ipv6::ICMPV6;
+        if !is_ping || delivery.shim.protocol == IPV6 || self.is_program_missing() {
+            return None;
+        }
+        ipv6::echo_answer(delivery.packet, Some(own_address))
     }
 
-    fn take(&mut self, datagram: &[u8]) {
+    /// Handles a datagram of the program: the report of a problem, or a packet for clients.
+    fn handle_from_program(&mut self, datagram: &[u8]) {
         if let Some(problem) = Problem::parse(datagram) {
             self.problem = Some((problem, Instant::now()));
-        } else if self.batches.take(datagram).is_none() {
+        } else if self.batches.add(datagram).is_err() {
             tracing::warn!(
                 length = datagram.len(),
                 "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
@@ -179,19 +205,21 @@ impl Sink for SocketSink {
                 width.mark(&mut path);
                 packet
             }
-            Unwrapped::Probe => return (!self.is_missing()).then(|| delivery.packet.to_vec()),
+            Unwrapped::Probe if self.is_program_missing() => return None,
+            Unwrapped::Probe => return Some(delivery.packet.to_vec()),
             Unwrapped::Nothing => return None,
         };
 
+        // An empty packet is a keepalive without a ticket.
         let keepalive = Keepalive::parse(packet);
         if keepalive.is_some() || packet.is_empty() {
-            return self.keepalive(now, path, keepalive);
+            return self.handle_keepalive(now, path, keepalive);
         }
-        let answer = self.ping_answer(delivery);
-        if answer.is_none() {
-            self.program.send(path.datagram(packet));
+        if let Some(answer) = self.ping_answer(delivery) {
+            return Some(answer);
         }
-        answer
+        self.program.send(path.datagram(packet));
+        None
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
@@ -199,20 +227,24 @@ impl Sink for SocketSink {
             if let Some(batch) = self.batches.queue.pop_front() {
                 return Ok(batch);
             }
+
             tokio::select! {
-                datagram = self.program.receive() => self.take(&datagram),
+                datagram = self.program.receive() => self.handle_from_program(&datagram),
                 page = next_page(self.events.as_mut()) => self.program.send(page.datagram()),
             }
+
+            // Further datagrams that wait in a pipe can join the batch.
             for _ in 0..MAX_BATCH {
                 let Program::Pipe(pipe) = &mut *self.program else { break };
                 let Some(datagram) = pipe.try_receive() else { break };
-                self.take(&datagram);
+                self.handle_from_program(&datagram);
             }
         }
     }
 
     fn problem(&self) -> Option<&Problem> {
-        self.problem.as_ref().filter(|(_, at)| at.elapsed() < Problem::LIFETIME).map(|(problem, _)| problem)
+        let (problem, reported_at) = self.problem.as_ref()?;
+        if reported_at.elapsed() < Problem::LIFETIME { Some(problem) } else { None }
     }
 
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
@@ -220,6 +252,7 @@ impl Sink for SocketSink {
     }
 }
 
+/// The next page of the list of peers. Never returns if the program gets no events.
 async fn next_page(events: Option<&mut PeerEvents>) -> Event {
     match events {
         Some(events) => events.next().await,
@@ -230,48 +263,59 @@ async fn next_page(events: Option<&mut PeerEvents>) -> Event {
 /// The program's packets that are not sent yet, in batches for one gateway.
 #[derive(Debug)]
 struct Batches {
+    /// Splits and joins the packets of clients whose paths have a low MTU.
     halves: Halves<ReturnPath>,
     queue: VecDeque<Outgoing>,
 }
 
+/// The error for a datagram of the program that does not begin with a valid return path.
+struct InvalidReturnPath;
+
 impl Batches {
-    /// `None` if the datagram has no return path.
-    fn take(&mut self, datagram: &[u8]) -> Option<()> {
-        let (path, packet) = datagram.split_first_chunk()?;
+    /// Queues the packet in a datagram of the program.
+    fn add(&mut self, datagram: &[u8]) -> Result<(), InvalidReturnPath> {
+        let (path, packet) = datagram.split_first_chunk().ok_or(InvalidReturnPath)?;
         if *path != [0; WAY_LEN] {
-            return self.copy(ReturnPath(*path), packet);
+            return self.add_for_client(ReturnPath(*path), packet);
         }
+
+        // Zeros in place of the return path begin a request to copy one packet to several clients.
         let (paths, packet) = parse_copy_request(datagram).unwrap_or_default();
-        paths.iter().for_each(|path| _ = self.copy(ReturnPath(*path), packet));
-        Some(())
+        for path in paths {
+            // An invalid path must not keep the packet from the other clients.
+            let _ = self.add_for_client(ReturnPath(*path), packet);
+        }
+        Ok(())
     }
 
-    fn copy(&mut self, mut path: ReturnPath, packet: &[u8]) -> Option<()> {
+    /// Queues a packet, in two halves if it is too long for the client's path.
+    fn add_for_client(&mut self, mut path: ReturnPath, packet: &[u8]) -> Result<(), InvalidReturnPath> {
         let width = Width::take(&mut path);
         if width == Width::FULL || packet.len() <= width.longest() {
             return self.push(path, packet);
         }
-        self.halves.wrap(width, packet).iter().try_for_each(|half| self.push(path, half))
+        for half in &self.halves.wrap(width, packet) {
+            self.push(path, half)?;
+        }
+        Ok(())
     }
 
-    fn push(&mut self, path: ReturnPath, packet: &[u8]) -> Option<()> {
-        let (gateway, Datagram { shim, .. }, headers) = split_addressed(&path.0)?;
-        let length = headers.len() + packet.len();
-        // The encryption of IPv6 uses one client's keys for a whole batch.
-        let fits = |batch: &&mut Outgoing| {
-            shim.protocol != IPV6
-                && batch.gateway == gateway
-                && length <= batch.length
-                && batch.payloads.len().is_multiple_of(batch.length)
-        };
-        match self.queue.back_mut().filter(fits) {
-            Some(batch) => {
-                batch.payloads.extend_from_slice(headers);
-                batch.payloads.extend_from_slice(packet);
-            }
-            None => self.queue.push_back(Outgoing { gateway, payloads: [headers, packet].concat(), length }),
+    /// Appends a packet to the last batch if it fits there, and otherwise begins a batch.
+    fn push(&mut self, path: ReturnPath, packet: &[u8]) -> Result<(), InvalidReturnPath> {
+        let Addressed { gateway, payload: headers, datagram } = Addressed::parse(&path.0).ok_or(InvalidReturnPath)?;
+
+        // IPv6 packets are not batched, because their encryption uses one client's keys for a whole batch.
+        if datagram.shim.protocol != IPV6
+            && let Some(batch) = self.queue.back_mut()
+            && batch.gateway == gateway
+            && batch.can_append(headers.len() + packet.len())
+        {
+            batch.payloads.extend_from_slice(headers);
+            batch.payloads.extend_from_slice(packet);
+        } else {
+            self.queue.push_back(Outgoing::single(gateway, [headers, packet].concat()));
         }
-        Some(())
+        Ok(())
     }
 }
 
@@ -284,7 +328,7 @@ mod tests {
 
     fn copies(datagram: &[u8]) -> VecDeque<Outgoing> {
         let mut batches = Batches { halves: Halves::new(0), queue: VecDeque::new() };
-        batches.take(datagram);
+        let _ = batches.add(datagram);
         batches.queue
     }
 

@@ -1,4 +1,7 @@
-//! The status of a router and its registrations, fed by its run loop.
+//! The status of a protocol router and its registrations, as `dmux status` shows it.
+//!
+//! Requests arrive at the router's status socket. `daemon.rs` takes them from its [`RouterMonitor`] and supplies the
+//! counters, and the monitor adds what the kernel knows about the device.
 
 use std::net::{Ipv6Addr, SocketAddrV4};
 
@@ -117,7 +120,7 @@ impl RouterMonitor {
         self.requests.next().await
     }
 
-    /// Answers a request.
+    /// Answers a request. The answer is sent by a task of its own.
     pub(crate) fn answer(
         &self,
         packets: RouterPackets,
@@ -140,21 +143,31 @@ impl RouterMonitor {
             registrations,
             dropped,
         };
+
         let is_routed = self.is_routed;
         // The search for a cause waits for ICMP errors, which must not delay packets.
         tokio::spawn(async move {
-            let mut cause = None;
-            let is_unexplained = |status: &&mut RegistrationStatus| status.path.silent && status.problem.is_none();
-            for silent in status.registrations.iter_mut().filter(|_| is_routed).filter(is_unexplained) {
-                // All registrations of a router go to one address.
-                if cause.is_none() {
-                    cause = Some(find_cause(silent.registration).await);
-                }
-                silent.problem.clone_from(&cause);
+            if is_routed {
+                explain_silence(&mut status.registrations).await;
             }
-            // The command that requested it may have ended.
+            // The command that requested it may have exited.
             let _ = request.send(status);
         });
+    }
+}
+
+/// Adds the likely cause to the registrations that get no answers and have no other problem.
+async fn explain_silence(registrations: &mut [RegistrationStatus]) {
+    let mut cause = None;
+    for status in registrations {
+        if !status.path.silent || status.problem.is_some() {
+            continue;
+        }
+        // All registrations of a router go to one address, so one search is enough.
+        if cause.is_none() {
+            cause = Some(find_cause(status.registration).await);
+        }
+        status.problem.clone_from(&cause);
     }
 }
 

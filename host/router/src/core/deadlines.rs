@@ -1,9 +1,11 @@
-//! The deadlines of a router: retransmissions, keepalives, and the end of pauses.
+//! What a [`RouterCore`] does when the deadline of its state has passed: retransmissions, keepalives, and the end of
+//! pauses. [`RouterCore::tick`] calls it.
 
 use dmux_host_base::silence_reports::Silence;
 use dmux_mechanisms::Verdict;
 use dmux_wire::Now;
 
+use super::session::Session;
 use super::{RouterCore, State};
 use crate::{Action, Event};
 
@@ -16,48 +18,56 @@ impl RouterCore {
         match &mut self.state {
             State::Waiting { until, clock } => {
                 let is_corrected = clock.as_mut().is_some_and(|clock| clock.is_corrected(now));
-                if is_corrected || now.mono >= *until { self.send_first_registration(now) } else { Vec::new() }
-            }
-            State::Greeting { .. } => {
-                self.failures = self.failures.saturating_add(1);
-                self.send_first_registration(now)
+                if is_corrected || now.mono >= *until { self.send_greeting(now) } else { Vec::new() }
             }
             State::Registering { bytes, sent, .. } if *sent <= RESENDS => {
                 *sent += 1;
                 let bytes = bytes.clone();
-                self.unconfirmed = Some(now.mono + self.lifetime);
-                let pause = self.pause();
-                if let State::Registering { until, .. } = &mut self.state {
-                    *until = now.mono + pause;
-                }
-                vec![Action::Send { to: self.config.registration, bytes }]
+                self.resend_registration(now, bytes)
             }
-            State::Registering { .. } => {
+            State::Greeting { .. } | State::Registering { .. } => {
                 self.failures = self.failures.saturating_add(1);
-                self.send_first_registration(now)
+                self.send_greeting(now)
             }
             State::Registered(session) => {
-                self.gateway.woke(now.mono, session.next);
-                if self.gateway.verdict(now.mono) == Verdict::Dead {
-                    let mut actions = vec![Action::Tell(Event::Silence)];
-                    actions.extend(self.send_first_registration(now));
-                    self.silence = Silence::reported(now.mono);
-                    return actions;
-                }
-                let keepalive = session.keepalive;
-                session.challenged = false;
-                let pause = self.jittered(keepalive);
-                if let State::Registered(session) = &mut self.state {
-                    session.next = now.mono + pause;
-                }
-                self.send_keepalive(now, Vec::new())
+                let session = *session;
+                self.on_keepalive_due(now, session)
             }
-            State::Leaving { until, .. } if now.mono >= *until => self.left(false),
+            State::Leaving { until, .. } if now.mono >= *until => self.finish_leaving(false),
             State::Leaving { resend, .. } => {
                 *resend = now.mono + self.config.timers.first_retry;
                 self.send_deregistration(now, Vec::new())
             }
             State::Idle | State::Suspended | State::Stopped => Vec::new(),
         }
+    }
+
+    /// Sends the datagram of the signed registration again.
+    fn resend_registration(&mut self, now: Now, bytes: Vec<u8>) -> Vec<Action> {
+        // A gateway may accept this copy, and its answer may be lost.
+        self.unconfirmed_until = Some(now.mono + self.lifetime);
+
+        let pause = self.pause();
+        if let State::Registering { until, .. } = &mut self.state {
+            *until = now.mono + pause;
+        }
+        vec![Action::Send { to: self.config.registration, bytes }]
+    }
+
+    /// Sends the next keepalive, or registers again if no gateway has answered for the lifetime of the registration.
+    fn on_keepalive_due(&mut self, now: Now, mut session: Session) -> Vec<Action> {
+        // The time by which this process is late must not count against the gateway.
+        self.liveness.woke(now.mono, session.next_keepalive);
+        if self.liveness.verdict(now.mono) == Verdict::Dead {
+            let mut actions = vec![Action::Tell(Event::Silence)];
+            actions.extend(self.send_greeting(now));
+            self.silence = Silence::reported(now.mono);
+            return actions;
+        }
+
+        session.challenged = false;
+        session.next_keepalive = now.mono + self.jittered(session.keepalive);
+        self.state = State::Registered(session);
+        self.send_keepalive(now, Vec::new())
     }
 }

@@ -1,4 +1,7 @@
-//! A router's requests: their content, their signatures, and the pauses between them.
+//! The requests of a [`RouterCore`]: their content, their signatures, and the pauses between them.
+//!
+//! Each `send_…` method returns the action that sends its request. A `cookie` is that of the gateway's challenge, or
+//! empty if the request answers none.
 
 use std::time::Duration;
 
@@ -25,7 +28,8 @@ impl RouterCore {
         self.path.requested(now.mono);
     }
 
-    pub(super) fn send_first_registration(&mut self, now: Now) -> Vec<Action> {
+    /// Starts a registration with an unsigned request, which the gateway answers with a challenge.
+    pub(super) fn send_greeting(&mut self, now: Now) -> Vec<Action> {
         self.begin_registration(now);
         let body = self.register_body(now, Vec::new()).encode();
         let until = now.mono + self.pause();
@@ -33,31 +37,37 @@ impl RouterCore {
         self.send(now, Kind::Register(Register { body, chain: Vec::new(), signature: Vec::new() }))
     }
 
+    /// Answers a challenge with the signed registration. `challenges` counts those of this exchange.
     pub(super) fn send_registration(&mut self, now: Now, cookie: Vec<u8>, challenges: u32) -> Vec<Action> {
         self.begin_registration(now);
         let body = self.register_body(now, cookie).encode();
         let signature = self.sign(Domain::Register, &body);
         let chain = self.credentials.chain.clone();
         let actions = self.send(now, Kind::Register(Register { body, chain, signature }));
-        self.unconfirmed = Some(now.mono + self.lifetime);
+
+        // A gateway may accept it, and its answer may be lost.
+        self.unconfirmed_until = Some(now.mono + self.lifetime);
+
         let bytes = match actions.first() {
             Some(Action::Send { bytes, .. }) => bytes.clone(),
             _ => Vec::new(),
         };
         // The challenge has just shown how long an answer takes.
-        let until = now.mono + self.pause() + self.gateway.response_time().mean().unwrap_or_default();
+        let until = now.mono + self.pause() + self.liveness.response_time().mean().unwrap_or_default();
         self.state = State::Registering { until, bytes, sent: 1, challenges };
         actions
     }
 
+    /// Sends a signed keepalive with the router's report.
     pub(super) fn send_keepalive(&mut self, now: Now, cookie: Vec<u8>) -> Vec<Action> {
         let body = self.session_body(now, cookie, self.report.clone());
         let signature = self.sign(Domain::Keepalive, &body);
-        self.gateway.asked(now.mono);
+        self.liveness.asked(now.mono);
         self.path.probed(now.mono, &[KEEPALIVE_LENGTH]);
         self.send(now, Kind::Keepalive(Keepalive { body, signature }))
     }
 
+    /// Asks the gateway to remove the registration.
     pub(super) fn send_deregistration(&mut self, now: Now, cookie: Vec<u8>) -> Vec<Action> {
         let body = self.session_body(now, cookie, RouterReport::default());
         let signature = self.sign(Domain::Deregister, &body);
@@ -65,7 +75,9 @@ impl RouterCore {
     }
 
     fn register_body(&mut self, now: Now, cookie: Vec<u8>) -> RegisterBody {
-        let wish = self.config.keepalive.map_or(0, |d| u32::try_from(d.as_millis()).unwrap_or(u32::MAX));
+        // 0 leaves the interval to the gateway.
+        let keepalive_interval_ms =
+            self.config.keepalive.map_or(0, |interval| u32::try_from(interval.as_millis()).unwrap_or(u32::MAX));
         RegisterBody {
             protocol: self.config.protocol,
             provider: self.config.provider,
@@ -73,12 +85,14 @@ impl RouterCore {
             weight: self.config.weight,
             sequence: self.next_sequence(now),
             cookie,
-            keepalive_interval_ms: wish,
+            keepalive_interval_ms,
             draining: self.draining,
         }
     }
 
+    /// The encoded body of a keepalive or a deregistration, followed by the report.
     fn session_body(&mut self, now: Now, mut cookie: Vec<u8>, mut report: RouterReport) -> Vec<u8> {
+        // `sequence.rs` explains when a recorded message could be replayed without a cookie.
         report.requires_cookie = self.sequence.requires_cookie(now);
         if report.requires_cookie && cookie.is_empty() {
             cookie.clone_from(&self.cookie);
@@ -86,6 +100,7 @@ impl RouterCore {
 
         let sequence = self.next_sequence(now);
         let rtt = if let State::Registered(session) = &self.state { session.rtt } else { None };
+        // 0 means that there is no measurement.
         let rtt_us = rtt.map_or(0, |rtt| u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX).max(1));
         let protocol = self.config.protocol;
         let router = self.config.router;
@@ -93,7 +108,7 @@ impl RouterCore {
     }
 
     fn next_sequence(&mut self, now: Now) -> u64 {
-        let is_registered = self.confirmed.is_some_and(|until| now.mono < until);
+        let is_registered = self.confirmed_until.is_some_and(|until| now.mono < until);
         self.sequence.next(now, is_registered)
     }
 
@@ -114,8 +129,8 @@ impl RouterCore {
     /// controller's return.
     pub(super) fn pause(&mut self) -> Duration {
         let timers = &self.config.timers;
-        let most = timers.first_retry.max(self.lifetime / 2);
-        let pause = backed_off(timers, self.failures).min(most);
+        let max_pause = timers.first_retry.max(self.lifetime / 2);
+        let pause = backed_off(timers, self.failures).min(max_pause);
         self.jittered(pause)
     }
 

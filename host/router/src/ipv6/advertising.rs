@@ -1,4 +1,9 @@
-//! The first hop's router advertisements. Pure.
+//! The first hop's router advertisements (RFC 4861), which tell each client its subnet: a /64 of the router's prefix.
+//! Pure; `from_clients.rs` calls it.
+//!
+//! A client gets a subnet when the router learns its *identifier*, the lower half of its link-local address. That comes
+//! with a router solicitation, or with the answer to an identification request. While the client is active, the
+//! advertisement is repeated as the answer to one of its packets.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -11,7 +16,8 @@ use dmux_wire::ndp::{self, Advertisement, Prefix};
 
 use super::clients::CLIENT_TIMEOUT;
 use super::duplicates::DuplicateClient;
-use super::identification::{self, ALL_NODES, ROUTER};
+use super::identification::{self, ALL_NODES, Answer, ROUTER};
+use super::prefix::{first_address, interface_identifier};
 use super::reservations::Sender;
 use super::{FirstHop, MAX_LONGER_ANSWERS};
 use crate::ReturnPath;
@@ -31,15 +37,21 @@ impl FirstHop {
         let client = self.clients.get_mut(subnet)?;
         // The client must stop using ECN when this router's own metalink comes up.
         let loses_ecn = client.takes_ecn && way.gateway == METALINK && client.way.gateway != METALINK;
-        let due = loses_ecn || client.advertised.is_none_or(|at| now.saturating_sub(at) >= ADVERTISE_EVERY);
-        if due || client.way != way || !client.here {
+        let is_due = loses_ecn || client.advertised_at.is_none_or(|at| now.saturating_sub(at) >= ADVERTISE_EVERY);
+
+        // The other routers with this prefix hear of each move, and of each client as often as it is advertised to.
+        let has_moved = client.way != way || !client.is_local;
+        if is_due || has_moved {
             self.news.push(subnet);
         }
-        (client.way, client.heard, client.here) = (way, now, true);
-        if !due {
+        client.way = way;
+        client.heard_at = now;
+        client.is_local = true;
+
+        if !is_due {
             return None;
         }
-        client.advertised = Some(now);
+        client.advertised_at = Some(now);
         self.advertisement(subnet, ALL_NODES, None)
     }
 
@@ -53,64 +65,74 @@ impl FirstHop {
         header: &Ipv6,
         payload: &[u8],
     ) -> Option<Vec<u8>> {
-        let solicits = ndp::solicitation(header, payload).is_ok();
-        let answered = identification::parse_answer(header, payload);
-        if !solicits && answered.is_none() {
+        let is_solicitation = ndp::solicitation(header, payload).is_ok();
+        let answer = identification::parse_answer(header, payload);
+        if !is_solicitation && answer.is_none() {
             return None;
         }
 
-        let before = answered.and_then(|answer| <[u8; 8]>::try_from(answer.data).ok());
-        let before = before.map(|upper| Ipv6Addr::from(u128::from(u64::from_be_bytes(upper)) << 64));
-        let had = before.and_then(|address| self.prefix.subnet(address));
-        let identifier = header.src.to_bits() as u64;
-        let assigned = self.clients.of(identifier);
-        let Some(subnet) = self.clients.assign(now, sender, identifier, way, had) else {
+        let identifier = interface_identifier(header.src);
+        let used_prefix = answer.and_then(prefix_in_answer);
+        let used_subnet = used_prefix.and_then(|prefix| self.prefix.subnet(prefix));
+        let previous_subnet = self.clients.subnet_of(identifier);
+        let Some(subnet) = self.clients.assign(now, sender, identifier, way, used_subnet) else {
             self.dropped.no_room += 1;
             return None;
         };
 
         self.news.push(subnet);
-        if let (Some(validation), Some(answer)) = (&mut self.validation, answered) {
+        if let Some(validation) = &mut self.validation
+            && let Some(answer) = answer
+        {
             validation.on_answer(now, subnet, way, answer.cookie);
         }
         if let Some(client) = self.clients.get_mut(subnet) {
-            if solicits {
+            if is_solicitation {
                 client.takes_ecn = payload.ends_with(&ECN_OPTION);
             } else {
-                client.answers = true;
+                client.has_answered = true;
             }
         }
         self.report_duplicate(now, subnet);
 
-        if !solicits && before.is_none() {
+        // The request was not about an address, so the client needs only its periodic advertisement.
+        if !is_solicitation && used_prefix.is_none() {
             return self.refresh(now, subnet, way);
         }
-        let replaced = assigned.filter(|assigned| *assigned != subnet).map(|assigned| self.prefix.address(assigned, 0));
-        let advertisement = self.advertisement(subnet, header.src, replaced.or(before))?;
-        if advertisement.len() > IPV6_LEN + payload.len() && !self.longer.admits_one(now, MAX_LONGER_ANSWERS) {
+
+        let old_prefix = match previous_subnet {
+            Some(previous) if previous != subnet => Some(self.prefix.address(previous, 0)),
+            _ => used_prefix,
+        };
+        let advertisement = self.advertisement(subnet, header.src, old_prefix)?;
+        let is_longer = advertisement.len() > IPV6_LEN + payload.len();
+        if is_longer && !self.longer_answers.admits_one(now, MAX_LONGER_ANSWERS) {
             return None;
         }
-        self.clients.get_mut(subnet)?.advertised = Some(now);
+        self.clients.get_mut(subnet)?.advertised_at = Some(now);
         Some(advertisement)
     }
 
     /// Reports two machines that use one client's identity.
     fn report_duplicate(&mut self, now: Duration, subnet: u64) {
-        if let Some(client) = self.clients.get_mut(subnet).filter(|client| !client.is_reported)
-            && let Some(rival) = client.rival()
-        {
-            let (prefix, origins) = (self.prefix.address(subnet, 0), [client.way.origin, rival]);
-            client.is_reported = self.duplicates.add(now, DuplicateClient { prefix, origins });
+        let Some(client) = self.clients.get_mut(subnet) else { return };
+        if client.is_reported {
+            return;
         }
+        let Some(rival) = client.rival() else { return };
+
+        let duplicate = DuplicateClient { prefix: self.prefix.address(subnet, 0), origins: [client.way.origin, rival] };
+        client.is_reported = self.duplicates.add(now, duplicate);
     }
 
-    /// A router advertisement. `before`: the client's address from another prefix, which is deprecated unless it is in
-    /// the same subnet.
-    fn advertisement(&self, subnet: u64, to: Ipv6Addr, before: Option<Ipv6Addr>) -> Option<Vec<u8>> {
+    /// The router advertisement of a subnet. It withdraws the client's `old_prefix`, unless that is the same subnet.
+    fn advertisement(&self, subnet: u64, to: Ipv6Addr, old_prefix: Option<Ipv6Addr>) -> Option<Vec<u8>> {
         let own =
             Prefix { address: self.prefix.address(subnet, 0), valid_s: VALID_S, preferred_s: ROUTER_LIFETIME_S.into() };
         let mut prefixes = vec![own];
-        if let Some(address) = before.filter(|address| self.prefix.subnet(*address) != Some(subnet)) {
+        if let Some(address) = old_prefix
+            && self.prefix.subnet(address) != Some(subnet)
+        {
             prefixes.push(Prefix { address, valid_s: 0, preferred_s: 0 });
         }
 
@@ -119,7 +141,7 @@ impl FirstHop {
         if client.is_some_and(|client| client.rival().is_some()) {
             options.extend(DUPLICATE_OPTION);
         }
-        // Before the router's own metalink, the gateway removes the tunnel's header with its marks.
+        // ECN is off while the router has a metalink, because the gateway then removes the outer header with its marks.
         if client.is_some_and(|client| client.takes_ecn && client.way.gateway != METALINK) {
             options.extend(ECN_OPTION);
         }
@@ -127,4 +149,10 @@ impl FirstHop {
         let advertisement = Advertisement { lifetime_s: ROUTER_LIFETIME_S, mtu: self.mtu, prefixes: &prefixes };
         advertisement.packet_with(ROUTER, to, &options).ok()
     }
+}
+
+/// The /64 from which the client has sent, if the identification request named one. The answer repeats it.
+fn prefix_in_answer(answer: Answer<'_>) -> Option<Ipv6Addr> {
+    let upper = answer.data.try_into().ok()?;
+    Some(first_address(u64::from_be_bytes(upper)))
 }

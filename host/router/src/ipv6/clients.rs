@@ -1,4 +1,14 @@
-//! Assignment of a router's subnets to its clients, and the return path to each.
+//! The table of an IPv6 router's clients: the subnet of each, and the return path to it. Pure; `FirstHop` owns it.
+//!
+//! | key | meaning |
+//! | --- | --- |
+//! | subnet | the number of the client's /64 in the router's prefix; 0 is the router's own |
+//! | identifier | the lower half of the client's link-local address; unknown until the client is *identified* |
+//! | origin | the client's IPv4 address and port, or its metalink; it changes when the client moves |
+//!
+//! A new client gets the first free subnet from the hash of its identifier on (linear probing). So it mostly gets the
+//! same subnet after a restart of the router, and from all routers with this prefix. Expired clients stay in the table
+//! until another client needs their subnet.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,7 +18,7 @@ use dmux_wire::{Origin, splitmix};
 use super::reservations::{Owner, Reservations, Sender};
 use crate::ReturnPath;
 
-/// A client is removed after this much silence. Client daemons send a keepalive every 20 s.
+/// A client expires after this much silence. Client daemons send a keepalive every 20 s.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(900);
 /// Silence after which another IPv4 address may take over a client that has never answered an identification request:
 /// three keepalives. Hosts that answer none would otherwise lose IPv6 when their network changes.
@@ -24,31 +34,38 @@ const MIN_RETURNS: u8 = 4;
 /// finds none.
 const MAX_PROBES: u64 = 64;
 
-/// A client that is not expired.
+/// The user of a subnet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Client {
     /// Return path to the client.
     pub(super) way: ReturnPath,
-    pub(super) heard: Duration,
+    /// Time of the client's last packet, or of a peer's last report of it.
+    pub(super) heard_at: Duration,
     /// Time of the last prefix advertisement to the client.
-    pub(super) advertised: Option<Duration>,
+    pub(super) advertised_at: Option<Duration>,
     /// Interface identifier: the lower half of the link-local address. It authenticates the client, because it is known
     /// to no other one.
     pub(super) identifier: Option<u64>,
-    /// Previous origin, and when the client left it.
-    before: Option<(Origin, Duration)>,
+    last_move: Option<Move>,
     /// Number of consecutive returns to the previous origin, each within [`RETURN_WINDOW`].
     returns: u8,
     /// Whether the client has answered an identification request.
-    pub(super) answers: bool,
-    /// Number of requests that tested this.
+    pub(super) has_answered: bool,
+    /// Number of requests that were sent only to find out whether it answers.
     pub(super) test_requests: u8,
     /// Whether a report about two machines with this identity was made.
     pub(super) is_reported: bool,
     /// Whether the client sends to this router, not to another one with the same prefix.
-    pub(super) here: bool,
+    pub(super) is_local: bool,
     /// Whether the client's last solicitation said that it passes congestion marks on.
     pub(super) takes_ecn: bool,
+}
+
+/// A change of a client's origin.
+#[derive(Debug, Clone, Copy)]
+struct Move {
+    from: Origin,
+    at: Duration,
 }
 
 impl Client {
@@ -56,46 +73,51 @@ impl Client {
     fn new(now: Duration, way: ReturnPath) -> Self {
         Self {
             way,
-            heard: now,
-            advertised: None,
+            heard_at: now,
+            advertised_at: None,
             identifier: None,
-            before: None,
+            last_move: None,
             returns: 0,
-            answers: false,
+            has_answered: false,
             test_requests: 0,
             is_reported: false,
-            here: true,
+            is_local: true,
             takes_ecn: false,
         }
     }
 
     /// Whether the client has moved away from `origin` within the last [`MOVE_GRACE`].
     pub(super) fn has_just_left(&self, origin: &Origin, now: Duration) -> bool {
-        self.before.is_some_and(|(before, left)| before == *origin && now.saturating_sub(left) < MOVE_GRACE)
+        self.has_left_within(origin, now, MOVE_GRACE)
+    }
+
+    fn has_left_within(&self, origin: &Origin, now: Duration, time: Duration) -> bool {
+        self.last_move.is_some_and(|last| last.from == *origin && now.saturating_sub(last.at) < time)
     }
 
     /// Whether packets from another origin may take over the client's subnet without identification.
     pub(super) fn is_gone(&self, now: Duration) -> bool {
-        let timeout = if self.answers { CLIENT_TIMEOUT } else { UNIDENTIFIABLE_TIMEOUT };
-        self.here && now.saturating_sub(self.heard) >= timeout
+        let timeout = if self.has_answered { CLIENT_TIMEOUT } else { UNIDENTIFIABLE_TIMEOUT };
+        self.is_local && now.saturating_sub(self.heard_at) >= timeout
     }
 
     /// The other origin, if two machines use the client's identity.
     pub(super) fn rival(&self) -> Option<Origin> {
-        self.before.filter(|_| self.returns >= MIN_RETURNS).map(|(origin, _)| origin)
+        let last_move = self.last_move?;
+        if self.returns >= MIN_RETURNS { Some(last_move.from) } else { None }
     }
 
     /// The client after an identification at `way`.
-    fn moved(self, now: Duration, way: ReturnPath, here: bool) -> Self {
-        let moved = Self { way, heard: now, here, ..self };
+    fn moved(self, now: Duration, way: ReturnPath, is_local: bool) -> Self {
+        let moved = Self { way, heard_at: now, is_local, ..self };
         if self.way.origin == way.origin {
             return moved;
         }
-        let has_returned = self.before.is_some_and(|(origin, left)| {
-            origin == way.origin && now.saturating_sub(left) < RETURN_WINDOW && is_same_kind(&origin, &self.way.origin)
-        });
+
+        let has_returned =
+            self.has_left_within(&way.origin, now, RETURN_WINDOW) && is_same_kind(&way.origin, &self.way.origin);
         let returns = if has_returned { self.returns.saturating_add(1) } else { 0 };
-        Self { before: Some((self.way.origin, now)), returns, ..moved }
+        Self { last_move: Some(Move { from: self.way.origin, at: now }), returns, ..moved }
     }
 }
 
@@ -133,27 +155,29 @@ impl Clients {
         }
     }
 
+    /// The client that has a subnet.
     pub(super) fn get(&self, subnet: u64) -> Option<&Client> {
         self.by_subnet.get(&subnet)
     }
 
+    /// As [`get`](Self::get). The caller must not change the client's origin or identifier, which are keys.
     pub(super) fn get_mut(&mut self, subnet: u64) -> Option<&mut Client> {
         self.by_subnet.get_mut(&subnet)
     }
 
     /// The subnet of the client behind an IPv4 address and port, or a metalink.
-    pub(super) fn at(&self, origin: &Origin) -> Option<u64> {
+    pub(super) fn subnet_at(&self, origin: &Origin) -> Option<u64> {
         self.by_origin.get(origin).copied()
     }
 
     /// Whether the client behind `origin` is identified.
     pub(super) fn is_identified(&self, origin: &Origin) -> bool {
-        self.at(origin).is_some_and(|subnet| self.by_subnet[&subnet].identifier.is_some())
+        self.subnet_at(origin).is_some_and(|subnet| self.by_subnet[&subnet].identifier.is_some())
     }
 
     /// The subnets of the clients that send to this router.
-    pub(super) fn subnets_here(&self) -> impl Iterator<Item = u64> {
-        self.by_subnet.iter().filter(|(_, client)| client.here).map(|(subnet, _)| *subnet)
+    pub(super) fn local_subnets(&self) -> impl Iterator<Item = u64> {
+        self.by_subnet.iter().filter(|(_, client)| client.is_local).map(|(subnet, _)| *subnet)
     }
 
     /// Records a client of another router with the same prefix.
@@ -172,20 +196,25 @@ impl Clients {
         }
     }
 
-    fn place(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath, here: bool) {
-        if let Some(other) = self.of(identifier)
+    /// Records an identified client in a subnet, in place of any other client.
+    fn place(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath, is_local: bool) {
+        // An identifier has at most one unreserved subnet.
+        if let Some(other) = self.subnet_of(identifier)
             && other != subnet
             && !self.is_reserved(subnet)
         {
             self.remove(other);
         }
-        let was = self.remove(subnet).filter(|was| was.identifier == Some(identifier));
-        let new = Client { identifier: Some(identifier), here, ..Client::new(now, way) };
-        self.put(subnet, was.map_or(new, |was| was.moved(now, way, here)));
+
+        let client = match self.remove(subnet) {
+            Some(same) if same.identifier == Some(identifier) => same.moved(now, way, is_local),
+            _ => Client { identifier: Some(identifier), is_local, ..Client::new(now, way) },
+        };
+        self.insert(subnet, client);
     }
 
     /// The subnet of an identified client, unless it is reserved.
-    pub(super) fn of(&self, identifier: u64) -> Option<u64> {
+    pub(super) fn subnet_of(&self, identifier: u64) -> Option<u64> {
         self.by_identifier.get(&identifier).copied()
     }
 
@@ -193,22 +222,22 @@ impl Clients {
         self.reservations.owner(subnet).is_some()
     }
 
-    /// Assigns a subnet to an identified client, whose packets return by `way` from now on. `had` is the subnet that it
-    /// reports. `None`: all subnets are in use.
+    /// Assigns a subnet to an identified client, whose packets return by `way` from now on. `reported` is the subnet
+    /// from which it has sent. `None`: all subnets are in use.
     pub(super) fn assign(
         &mut self,
         now: Duration,
         sender: Sender,
         identifier: u64,
         way: ReturnPath,
-        had: Option<u64>,
+        reported: Option<u64>,
     ) -> Option<u64> {
         let subnet = self
             .reservations
             .subnet_of(sender, identifier)
-            .or_else(|| self.in_use_by(identifier, &way.origin, had))
-            .or_else(|| self.free(now, hash(identifier)))
-            .or_else(|| self.unused_of(now, sender))?;
+            .or_else(|| self.in_use_by(identifier, &way.origin, reported))
+            .or_else(|| self.free_subnet(now, identifier))
+            .or_else(|| self.unused_reservation(now, sender))?;
 
         if let Sender::Machine(machine) = sender {
             self.reservations.reserve(subnet, Owner { machine, identifier });
@@ -218,47 +247,66 @@ impl Clients {
     }
 
     /// The unreserved subnet that a client has.
-    fn in_use_by(&self, identifier: u64, origin: &Origin, had: Option<u64>) -> Option<u64> {
-        let may_be_its = |subnet: &u64| self.may_have_had(identifier, *subnet);
-        // `had` comes first, because a client that has moved before its identification has got a second subnet.
-        had.filter(may_be_its).or_else(|| self.of(identifier)).or_else(|| self.at(origin).filter(may_be_its))
+    fn in_use_by(&self, identifier: u64, origin: &Origin, reported: Option<u64>) -> Option<u64> {
+        // The reported subnet comes first, because a client that has moved before its identification has got a second one.
+        if let Some(subnet) = reported
+            && self.may_have_had(identifier, subnet)
+        {
+            return Some(subnet);
+        }
+        if let Some(subnet) = self.subnet_of(identifier) {
+            return Some(subnet);
+        }
+        self.subnet_at(origin).filter(|subnet| self.may_have_had(identifier, *subnet))
     }
 
-    /// After a restart of this router, a subnet's user is not identified yet. It is this client if the hash would have
-    /// given it that subnet.
+    /// Whether the unidentified user of a subnet may be this client, from before a restart of the router. It may if
+    /// [`free_subnet`](Self::free_subnet) could have given it that subnet.
     fn may_have_had(&self, identifier: u64, subnet: u64) -> bool {
-        let clients = self.subnets - 1;
-        let step = (subnet.wrapping_sub(1) + clients - hash(identifier) % clients) % clients;
+        let slots = self.subnets - 1;
+        let first_slot = hash(identifier) % slots;
+        let slot = subnet.wrapping_sub(1);
+        let step = (slot + slots - first_slot) % slots;
+
         let is_unidentified = self.by_subnet.get(&subnet).is_some_and(|client| client.identifier.is_none());
         step < MAX_PROBES && is_unidentified && !self.is_reserved(subnet)
     }
 
     /// A subnet that a machine has reserved for an earlier client of its own.
-    fn unused_of(&self, now: Duration, sender: Sender) -> Option<u64> {
+    fn unused_reservation(&self, now: Duration, sender: Sender) -> Option<u64> {
         let Sender::Machine(machine) = sender else { return None };
         self.reservations.subnets_of(machine).find(|subnet| self.is_unused(now, *subnet))
     }
 
     fn is_unused(&self, now: Duration, subnet: u64) -> bool {
-        self.by_subnet.get(&subnet).is_none_or(|client| now.saturating_sub(client.heard) >= CLIENT_TIMEOUT)
+        self.by_subnet.get(&subnet).is_none_or(|client| now.saturating_sub(client.heard_at) >= CLIENT_TIMEOUT)
     }
 
-    /// Assigns an unassigned subnet to the client that uses it, because the client may have got it before this router
-    /// restarted. Also the subnet of a client that [is gone](Client::is_gone).
+    /// Gives a subnet to the unidentified client that sends from it, which may have got it before this router
+    /// restarted. The subnet must have no client, or one that [is gone](Client::is_gone).
     pub(super) fn adopt(&mut self, now: Duration, subnet: u64, way: ReturnPath) {
         self.remove(subnet);
-        self.put(subnet, Client::new(now, way));
+        self.insert(subnet, Client::new(now, way));
     }
 
-    fn free(&self, now: Duration, start: u64) -> Option<u64> {
-        let clients = self.subnets - 1;
-        let is_free = |subnet: &u64| self.is_unused(now, *subnet) && !self.is_reserved(*subnet);
-        (0..MAX_PROBES.min(clients)).map(|step| 1 + (start % clients + step) % clients).find(is_free)
+    /// The first free subnet in the probe sequence of an identifier.
+    fn free_subnet(&self, now: Duration, identifier: u64) -> Option<u64> {
+        // Slot 0 is subnet 1, because subnet 0 is the router's.
+        let slots = self.subnets - 1;
+        let first_slot = hash(identifier) % slots;
+        for step in 0..MAX_PROBES.min(slots) {
+            let subnet = 1 + (first_slot + step) % slots;
+            if self.is_unused(now, subnet) && !self.is_reserved(subnet) {
+                return Some(subnet);
+            }
+        }
+        None
     }
 
-    fn put(&mut self, subnet: u64, client: Client) {
+    /// Adds a client to all three maps. The subnet must have none.
+    fn insert(&mut self, subnet: u64, client: Client) {
         // There is one client behind each address and port.
-        if let Some(before) = self.at(&client.way.origin) {
+        if let Some(before) = self.subnet_at(&client.way.origin) {
             self.remove(before);
         }
         self.by_origin.insert(client.way.origin, subnet);
@@ -274,7 +322,7 @@ impl Clients {
         let client = self.by_subnet.remove(&subnet)?;
         self.by_origin.remove(&client.way.origin);
         if let Some(identifier) = client.identifier
-            && self.of(identifier) == Some(subnet)
+            && self.subnet_of(identifier) == Some(subnet)
         {
             self.by_identifier.remove(&identifier);
         }

@@ -1,5 +1,7 @@
-//! Machines that count as one client, because they are copies with the same /etc/machine-id: each takes the return path
-//! from the other, so both lose packets.
+//! Warnings about two machines that count as one client, because they are copies with the same /etc/machine-id. Each
+//! takes the return path from the other, so both lose packets.
+//!
+//! `clients.rs` detects such a pair, the first hop adds its report here, and the TUN sink logs it.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -15,17 +17,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 pub struct DuplicateClient {
     /// The client's /64 prefix.
     pub prefix: Ipv6Addr,
+    /// The present origin and the previous one.
     pub origins: [Origin; 2],
 }
 
 impl fmt::Display for DuplicateClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |origin: Origin| match origin {
-            Origin::Client { address, port, .. } => format!("{address}:{port}"),
-            Origin::Metalink { mli, gateway: GatewayId(0) } => format!("encrypted session {mli}"),
-            Origin::Metalink { mli, gateway } => format!("metalink {mli} of gateway {gateway}"),
-        };
-        let [first, second] = self.origins.map(name);
+        let [first, second] = self.origins.map(describe);
         write!(
             f,
             "{first} and {second} take client prefix {}/64 from each other and lose packets: probably two machines have \
@@ -33,6 +31,16 @@ impl fmt::Display for DuplicateClient {
              /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux client`",
             self.prefix
         )
+    }
+}
+
+/// An origin in the words of the log.
+fn describe(origin: Origin) -> String {
+    match origin {
+        Origin::Client { address, port, .. } => format!("{address}:{port}"),
+        // No gateway has the id 0, which marks the origins of sessions.
+        Origin::Metalink { mli, gateway: GatewayId(0) } => format!("encrypted session {mli}"),
+        Origin::Metalink { mli, gateway } => format!("metalink {mli} of gateway {gateway}"),
     }
 }
 
@@ -54,6 +62,7 @@ impl DuplicateReports {
         true
     }
 
+    /// The reports since the last call.
     pub(super) fn take(&mut self) -> Vec<DuplicateClient> {
         std::mem::take(&mut self.pending)
     }

@@ -1,4 +1,5 @@
-//! Identification of the client behind an IPv4 address and port.
+//! The packets by which a router identifies the client behind an IPv4 address and port. The source of the answer is the
+//! link-local address of the client, which stays the same when the client moves. The first hop sends and parses them.
 //!
 //! ```text
 //!  router ── echo request, fe80::1 ▶ ff02::1: the upper half of a packet's source address, or no data ──▶ client
@@ -15,14 +16,17 @@ use std::net::Ipv6Addr;
 
 use dmux_wire::Ipv6;
 use dmux_wire::checksum::Sum;
+use dmux_wire::internal::ip_packet::ICMP_LEN;
 use dmux_wire::ipv6::{Echo, ICMPV6, IPV6_LEN};
 
 /// The router's link-local address on each client's link.
 pub(super) const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+/// The multicast address of all nodes on a link, which reaches a client whose address is not known.
 pub(super) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// A cookie fills the identifier and the sequence number of an echo request.
 pub(super) const COOKIE_LEN: usize = 4;
+/// A value that only the receiver of a request can repeat.
 pub(super) type Cookie = [u8; COOKIE_LEN];
 /// The length of a request with data, of either kind.
 pub(super) const MAX_REQUEST_LEN: usize = IPV6_LEN + 16;
@@ -31,11 +35,11 @@ const HOP_BY_HOP: u8 = 0;
 const NO_NEXT_HEADER: u8 = 59;
 /// Experimental option (RFC 4727). Its upper two bits, 10, request a parameter problem also for multicast packets.
 const EXPERIMENTAL_OPTION: u8 = 0x9e;
-/// The start of a header of 16 bytes with one option of 12: the data and the cookie.
+/// The start of a hop-by-hop header of 16 bytes: the next header, its length in 8 bytes after the first 8, the option's
+/// type, and the option's length. The option contains the data and the cookie.
 const OPTION_START: [u8; 4] = [NO_NEXT_HEADER, 1, EXPERIMENTAL_OPTION, 12];
 /// Type and code of "unrecognized IPv6 option".
 const UNKNOWN_OPTION: [u8; 2] = [4, 2];
-const ICMP_ERROR_LEN: usize = 8;
 
 /// What a client's answer repeats of the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +48,7 @@ pub(super) struct Answer<'a> {
     pub cookie: Cookie,
 }
 
-/// Every second attempt at an identification is for kernels that ignore echo requests.
+/// Whether an attempt uses [`request_by_option`]. Every second one does, in case the kernel ignores echo requests.
 pub(super) fn is_by_option(attempt: u64) -> bool {
     attempt > 0 && attempt.is_multiple_of(2)
 }
@@ -80,8 +84,9 @@ pub(super) fn parse_answer<'a>(header: &Ipv6, payload: &'a [u8]) -> Option<Answe
     }
 }
 
+/// Parses the ICMPv6 error that answers a [`request_by_option`]. It quotes the request.
 fn parse_parameter_problem<'a>(header: &Ipv6, payload: &'a [u8]) -> Option<Answer<'a>> {
-    let (error, quoted) = payload.split_at_checked(ICMP_ERROR_LEN)?;
+    let (error, quoted) = payload.split_at_checked(ICMP_LEN)?;
     let sum = Sum::default().pseudo_v6(header.src, header.dst, ICMPV6, payload.len() as u32).bytes(payload).finish();
     if sum != 0 || !error.starts_with(&UNKNOWN_OPTION) {
         return None;

@@ -1,9 +1,14 @@
-//! The first hop's requests for the identity of a client. Pure.
+//! When the first hop asks a client for its identity. Pure; `from_clients.rs` calls it.
+//!
+//! The router sends an ICMPv6 request (`identification.rs`), and the source of the answer is the link-local address
+//! that identifies the client. Each method returns the request as the answer to a client's `packet`, or `None` if none
+//! may be sent. The packet's source may be forged, so requests that are longer than it have a rate limit.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use super::identification::{self, Cookie, is_by_option};
+use super::prefix::upper_half;
 use super::{FirstHop, MAX_LONGER_ANSWERS};
 use crate::ReturnPath;
 
@@ -17,7 +22,8 @@ impl FirstHop {
         self.unless_amplifying(now, packet, request)
     }
 
-    /// As [`identify`](Self::identify), for a packet from `source`, whose subnet the answer repeats.
+    /// As [`identify`](Self::identify), for a packet from `source`. The request contains the /64 of `source`, which the
+    /// answer repeats, so the router need not store it. The number of the `attempt` selects the form of the request.
     pub(super) fn identify_sender(
         &mut self,
         now: Duration,
@@ -26,7 +32,7 @@ impl FirstHop {
         source: Ipv6Addr,
         attempt: u64,
     ) -> Option<Vec<u8>> {
-        let upper = ((source.to_bits() >> 64) as u64).to_be_bytes();
+        let upper = upper_half(source).to_be_bytes();
         let cookie = self.cookie(now, &way);
         let request = if is_by_option(attempt) {
             identification::request_by_option(upper, cookie)?
@@ -36,22 +42,25 @@ impl FirstHop {
         self.unless_amplifying(now, packet, request)
     }
 
+    /// The cookie by which the answer validates the return path. Zeros if return paths are not validated.
     fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
         self.validation.as_ref().map(|validation| validation.cookie(now, way)).unwrap_or_default()
     }
 
+    /// The answer, unless it is longer than the packet and the limit of such answers is reached.
     fn unless_amplifying(&mut self, now: Duration, packet: &[u8], answer: Vec<u8>) -> Option<Vec<u8>> {
-        if answer.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS) {
+        if answer.len() <= packet.len() || self.longer_answers.admits_one(now, MAX_LONGER_ANSWERS) {
             Some(answer)
         } else {
             None
         }
     }
 
-    /// Requests the identity of a client to determine whether it answers at all.
+    /// Requests the identity of a known client to find out whether it answers at all. A client that does not may move
+    /// without identification, after a silence.
     pub(super) fn test_identification(&mut self, now: Duration, subnet: u64, packet: &[u8]) -> Option<Vec<u8>> {
         let client = self.clients.get_mut(subnet)?;
-        if client.answers || client.test_requests >= MAX_TEST_REQUESTS {
+        if client.has_answered || client.test_requests >= MAX_TEST_REQUESTS {
             return None;
         }
         client.test_requests += 1;

@@ -3,8 +3,10 @@
 //!
 //! | file | written by | content |
 //! | --- | --- | --- |
-//! | ipv6-router.json | the agent | the gateways' addresses, and the removed machines |
-//! | ipv6-prefixes.json | this router | the subnets that belong to machines |
+//! | ipv6-router.json | the agent | the *notice*: the gateways' addresses, and the removed machines |
+//! | ipv6-prefixes.json | this router | the *reservations*: the subnets that belong to machines |
+//!
+//! `tun.rs` polls for a changed notice, and hands over the reservations after each change.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -22,12 +24,13 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// The router's end of the thread, which exits when this is dropped.
 #[derive(Debug)]
 pub(super) struct MachineFiles {
+    /// The lock is never taken. It only makes the receiver `Sync`.
     notices: parking_lot::Mutex<mpsc::Receiver<Notice>>,
     reservations: mpsc::Sender<Vec<Reservation>>,
 }
 
 impl MachineFiles {
-    /// Also returns the stored reservations. The first notice is ready at once.
+    /// Starts the thread. Also returns the stored reservations. The first notice is ready at once.
     pub fn open(directory: &Path) -> io::Result<(Self, Vec<Reservation>)> {
         let (notices, notice_receiver) = mpsc::channel();
         let (reservation_sender, reservations) = mpsc::channel();
@@ -46,23 +49,29 @@ impl MachineFiles {
         self.notices.get_mut().try_iter().last()
     }
 
+    /// Has the thread replace the stored reservations by these.
     pub fn save(&self, all: Vec<Reservation>) {
         // The thread outlives this sender.
         let _ = self.reservations.send(all);
     }
 }
 
-/// The gateways' notice, with a fact in which a stolen gateway must have no say.
+/// The content of the agent's file, and what the router has found out by itself.
 #[derive(Debug)]
 pub(super) struct Notice {
     pub of_gateways: RouterNotice,
+    /// Whether this machine is a gateway. It is read from the local disk, because a compromised gateway could lie about
+    /// it.
     pub is_on_gateway: bool,
 }
 
+/// The thread's state.
 struct Worker {
     directory: PathBuf,
+    /// The last notice that was passed to the router.
     notice: Option<RouterNotice>,
     notices: mpsc::Sender<Notice>,
+    /// Reservations that still have to be written. A failed write is repeated.
     unsaved: Option<Vec<Reservation>>,
     has_warned: bool,
 }
@@ -71,6 +80,7 @@ impl Worker {
     fn run(mut self, reservations: &mpsc::Receiver<Vec<Reservation>>) {
         loop {
             match reservations.recv_timeout(READ_EVERY) {
+                // Only the latest of several queued versions is written.
                 Ok(all) => self.unsaved = Some(reservations.try_iter().last().unwrap_or(all)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,

@@ -1,4 +1,4 @@
-//! IPv6: the router is the first hop of its clients and assigns a prefix to each (RFC 8273).
+//! A protocol router for IPv6: it is the first hop of its clients, and assigns a prefix to each (RFC 8273).
 //!
 //! ```text
 //!  router solicitation ────▶ a subnet of the router's prefix, by the client's link-local address ──▶ advertisement
@@ -6,9 +6,25 @@
 //!  packet from elsewhere ──▶ the client is identified, and gets a subnet here in place of that one
 //! ```
 //!
-//! The link-local address of a client identifies it (`identification.rs`). The kernel of a client can do all of this, so
-//! clients need no IPv6-specific program. A joined machine's subnet belongs to its key (`reservations.rs`), and a return
-//! path gets little until it is validated (`validation.rs`).
+//! A *subnet* is the number of a /64 in the router's prefix; subnet 0 is the router's own. A client's *origin* is its
+//! IPv4 address and port, or its metalink, and may change. The lower half of its link-local address stays, and is its
+//! *identifier*. The kernel of a client can do all of this, so clients need no IPv6-specific program.
+//!
+//! [`TunSink`] does the IO, and asks the pure [`FirstHop`] about each packet. This file has the state of the first hop
+//! and its decisions about packets to clients. Its other methods are in the first five of these modules.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `from_clients` | the decision about each packet from a client |
+//! | `advertising` | the assignment of subnets by router advertisements |
+//! | `identifying` | when a client is asked for its identifier |
+//! | `return_paths` | the limit on packets to a client that has not shown that it receives them |
+//! | `sharing` | the clients of *peers*: other routers with the same prefix |
+//! | `prefix`, `clients`, `reservations` | the subnets, their users, and those that belong to joined machines |
+//! | `identification`, `validation`, `waiting` | the requests for identifiers, the state of return paths, and the packets that wait for either |
+//! | `duplicates` | reports of two machines with one identifier |
+//! | `peers`, `peer_messages`, `peer_sessions` | the socket to the peers, its messages, and their encryption |
+//! | `tun`, `internet_only`, `machine_files` | the sink, its filter, and its files on a joined machine |
 
 mod advertising;
 mod clients;
@@ -89,16 +105,18 @@ pub struct FirstHop {
     prefix: RouterPrefix,
     mtu: u32,
     clients: Clients,
+    /// Packets whose sender has to identify itself first.
     waiting: UnidentifiedPackets,
     /// Subnets of clients whose return path is not yet sent to the other routers with this prefix.
     news: Vec<u64>,
     dropped: Dropped,
     duplicates: DuplicateReports,
     /// The limit of answers that are longer than the request.
-    longer: RateLimiter,
-    /// `None` for a program that makes its own first hop: it cannot ask whether a packet may be sent.
+    longer_answers: RateLimiter,
+    /// `None` for an application that makes its own first hop, because it cannot ask whether a packet may be sent.
     validation: Option<Validation>,
-    /// Whether inner addresses name joined machines. In a network without agents, any host may have one.
+    /// Whether a client's IPv4 address can prove that it is a joined machine. In a network without agents, any host may
+    /// use the addresses of joined machines.
     has_joined_clients: bool,
 }
 
@@ -114,7 +132,7 @@ impl FirstHop {
             news: Vec::new(),
             dropped: Dropped::default(),
             duplicates: DuplicateReports::default(),
-            longer: RateLimiter::default(),
+            longer_answers: RateLimiter::default(),
             validation: None,
             has_joined_clients: false,
         }
@@ -130,6 +148,7 @@ impl FirstHop {
         self.duplicates.take()
     }
 
+    /// What an origin proves about the client behind it.
     fn sender(&self, origin: Origin) -> Sender {
         if self.has_joined_clients { Sender::of(origin) } else { Sender::Stranger }
     }
@@ -139,9 +158,11 @@ impl FirstHop {
         let (header, _) = Ipv6::parse(packet).ok()?;
         // Packets to addresses outside the prefix are the kernel's link-local traffic.
         let subnet = self.prefix.subnet(header.dst)?;
-        let way = self.clients.get(subnet).map(|client| client.way);
-        self.dropped.no_client += u64::from(way.is_none());
-        way
+        let Some(client) = self.clients.get(subnet) else {
+            self.dropped.no_client += 1;
+            return None;
+        };
+        Some(client.way)
     }
 
     /// The ECN field for the datagram that carries a packet to its client.
@@ -153,17 +174,21 @@ impl FirstHop {
         }
 
         let client = self.prefix.subnet(header.dst).and_then(|subnet| self.clients.get(subnet));
-        if client.is_some_and(|client| client.here && client.takes_ecn) { inner } else { Ecn::NotEct }
+        if client.is_some_and(|client| client.is_local && client.takes_ecn) { inner } else { Ecn::NotEct }
     }
 
     /// The return path for a packet that a peer has relayed. `None` if the client has moved on, because two routers
     /// could otherwise pass the packet back and forth.
     fn relayed(&mut self, packet: &[u8]) -> Option<ReturnPath> {
         let (header, _) = Ipv6::parse(packet).ok()?;
-        let client = self.clients.get(self.prefix.subnet(header.dst)?);
-        let way = client.filter(|client| client.here).map(|client| client.way);
-        self.dropped.no_client += u64::from(way.is_none());
-        way
+        let subnet = self.prefix.subnet(header.dst)?;
+        match self.clients.get(subnet) {
+            Some(client) if client.is_local => Some(client.way),
+            _ => {
+                self.dropped.no_client += 1;
+                None
+            }
+        }
     }
 }
 

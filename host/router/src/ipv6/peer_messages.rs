@@ -1,11 +1,17 @@
-//! Messages between routers with the same prefix: subnet and return path of each client.
+//! The format of the messages between *peers*: IPv6 routers with the same prefix. `peers.rs` sends and receives them.
 //!
-//! ```text
-//!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ gateway │ shim │ origin )
-//!  version, kind │ upper half of the client's addresses │ path MTU
-//!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ the inner address of its machine )
-//!  shim │ origin │ packet for an encrypted client, from the port of the peer's router (`relay.rs`)
-//! ```
+//! | kind | after the version and the kind, one byte each |
+//! | --- | --- |
+//! | hello | nothing |
+//! | clients | for each: prefix (8 bytes), identifier (8), gateway's address and port (6), shim, origin |
+//! | path MTU | prefix (8), MTU (2) |
+//! | reservations | for each: prefix (8), identifier (8), inner address of the client's machine (4) |
+//!
+//! The prefix is the upper half of a client's addresses, and the identifier is the lower half of its link-local
+//! address. Numbers are big-endian.
+//!
+//! A packet for an encrypted client has no version and kind. It has a shim and an origin, as for a gateway, and may
+//! come from the port of the peer's router (`relay.rs`).
 
 use std::net::SocketAddrV4;
 
@@ -13,20 +19,23 @@ use dmux_wire::ShimKind;
 use dmux_wire::frame::Datagram;
 
 use super::reservations::Reservation;
-use crate::{ReturnPath, WAY_LEN, relay, split_addressed};
+use crate::{Addressed, ReturnPath, WAY_LEN, relay};
 
-pub(super) const VERSION: u8 = 1;
+const VERSION: u8 = 1;
 /// Requests all clients.
-pub(super) const HELLO: u8 = 0;
+const HELLO: u8 = 0;
 /// Contains clients.
 const CLIENTS: u8 = 1;
 /// Contains the path MTU of a client. Earlier releases ignore it.
 const PATH_MTU: u8 = 2;
 /// Contains reservations. Earlier releases ignore it.
 const RESERVATIONS: u8 = 3;
+/// The whole message that requests all clients.
+pub(super) const HELLO_MESSAGE: [u8; 2] = [VERSION, HELLO];
+
 const RESERVATION_LEN: usize = 8 + 8 + 4;
 const CLIENT_LEN: usize = 8 + 8 + WAY_LEN;
-/// Fits a datagram that no path fragments.
+/// Clients or reservations in one message. They fit a datagram that no path fragments.
 const MAX_CLIENTS: usize = 1200 / CLIENT_LEN;
 
 /// An identified client.
@@ -50,7 +59,7 @@ impl ClientLocation {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (upper, rest) = bytes.split_first_chunk()?;
         let (identifier, rest) = rest.split_first_chunk()?;
-        let (gateway, Datagram { shim, origin, .. }, _) = split_addressed(rest)?;
+        let Addressed { gateway, datagram: Datagram { shim, origin, .. }, .. } = Addressed::parse(rest)?;
         Some(Self {
             upper: u64::from_be_bytes(*upper),
             identifier: u64::from_be_bytes(*identifier),
@@ -96,45 +105,58 @@ pub(super) enum PeerMessage {
     Relayed(Vec<u8>),
 }
 
-pub(super) fn parse(datagram: &[u8]) -> Option<PeerMessage> {
-    match datagram {
+/// Parses a message. `None` if it is malformed, or of an unknown kind.
+pub(super) fn parse(message: &[u8]) -> Option<PeerMessage> {
+    match message {
         [VERSION, HELLO] => Some(PeerMessage::Hello),
-        [VERSION, CLIENTS, clients @ ..] => {
-            clients.chunks(CLIENT_LEN).map(ClientLocation::parse).collect::<Option<_>>().map(PeerMessage::Clients)
+        [VERSION, CLIENTS, body @ ..] => {
+            let clients: Option<Vec<_>> = body.chunks(CLIENT_LEN).map(ClientLocation::parse).collect();
+            Some(PeerMessage::Clients(clients?))
         }
-        [VERSION, RESERVATIONS, all @ ..] => {
-            all.chunks(RESERVATION_LEN).map(Reservation::parse).collect::<Option<_>>().map(PeerMessage::Reservations)
+        [VERSION, RESERVATIONS, body @ ..] => {
+            let reservations: Option<Vec<_>> = body.chunks(RESERVATION_LEN).map(Reservation::parse).collect();
+            Some(PeerMessage::Reservations(reservations?))
         }
-        [VERSION, PATH_MTU, upper @ .., high, low] => {
+        [VERSION, PATH_MTU, upper @ .., mtu_high, mtu_low] => {
             let upper = u64::from_be_bytes(upper.try_into().ok()?);
-            Some(PeerMessage::PathMtu { upper, mtu: u16::from_be_bytes([*high, *low]) })
+            Some(PeerMessage::PathMtu { upper, mtu: u16::from_be_bytes([*mtu_high, *mtu_low]) })
         }
         _ => {
-            let relayed = Datagram::parse(datagram).ok().filter(|relayed| relayed.shim.kind == ShimKind::Return)?;
+            let relayed = Datagram::parse(message).ok()?;
+            if relayed.shim.kind != ShimKind::Return {
+                return None;
+            }
             Some(PeerMessage::Relayed(relayed.payload.to_vec()))
         }
     }
 }
 
-pub(super) fn path_mtu(upper: u64, mtu: u16) -> Vec<u8> {
+/// The message with the path MTU of the client whose addresses have this upper half.
+pub(super) fn path_mtu_message(upper: u64, mtu: u16) -> Vec<u8> {
     [&[VERSION, PATH_MTU][..], &upper.to_be_bytes(), &mtu.to_be_bytes()].concat()
 }
 
-pub(super) fn reservation_datagrams(reservations: &[Reservation]) -> impl Iterator<Item = Vec<u8>> {
+/// As many messages as these reservations need.
+pub(super) fn reservation_messages(reservations: &[Reservation]) -> impl Iterator<Item = Vec<u8>> {
     reservations.chunks(MAX_CLIENTS).map(|reservations| {
-        let mut datagram = vec![VERSION, RESERVATIONS];
-        reservations.iter().for_each(|reservation| reservation.emit(&mut datagram));
-        datagram
+        let mut message = vec![VERSION, RESERVATIONS];
+        for reservation in reservations {
+            reservation.emit(&mut message);
+        }
+        message
     })
 }
 
-pub(super) fn datagrams(own: SocketAddrV4, clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
+/// As many messages as these clients need. Encrypted clients get a return path that leads to this router at `own`,
+/// because only it has their keys.
+pub(super) fn client_messages(own: SocketAddrV4, clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
     clients.chunks(MAX_CLIENTS).map(move |clients| {
-        let mut datagram = vec![VERSION, CLIENTS];
+        let mut message = vec![VERSION, CLIENTS];
         for client in clients {
-            ClientLocation { way: relay::for_peers(own, client.way), ..*client }.emit(&mut datagram);
+            let for_peers = ClientLocation { way: relay::for_peers(own, client.way), ..*client };
+            for_peers.emit(&mut message);
         }
-        datagram
+        message
     })
 }
 
@@ -161,10 +183,10 @@ pub(super) mod tests {
         assert_eq!(datagram.len(), 2 + 3 * CLIENT_LEN);
         assert_eq!(parse(&datagram), Some(PeerMessage::Clients(all)));
         let reserved = vec![Reservation { upper: 9, machine: Ipv4Addr::new(198, 19, 0, 7), identifier: 5 }; 2];
-        let reservations = reservation_datagrams(&reserved).next().unwrap();
+        let reservations = reservation_messages(&reserved).next().unwrap();
         assert_eq!(parse(&reservations), Some(PeerMessage::Reservations(reserved)));
         assert_eq!(parse(&[VERSION, HELLO]), Some(PeerMessage::Hello));
-        let report = path_mtu(0x2001_0db8_0007_0009, 1420);
+        let report = path_mtu_message(0x2001_0db8_0007_0009, 1420);
         assert_eq!(parse(&report), Some(PeerMessage::PathMtu { upper: 0x2001_0db8_0007_0009, mtu: 1420 }));
         for wrong in [
             &datagram[..datagram.len() - 1],

@@ -1,7 +1,13 @@
-//! The encryption between routers with the same prefix. Pure.
+//! The encryption between *peers*: IPv6 routers with the same prefix. Pure; `peers.rs` calls it.
 //!
-//! Peers of earlier releases have none, and cannot say so. A peer counts as one if it runs, sends no beacons, and has had no
-//! session with this process.
+//! The sessions are those of a [`Mesh`], with the public keys in the gateway's list of routers. Peers of earlier
+//! releases have no encryption, and cannot say so. So a router sends *beacons*, datagrams of one byte, to each peer
+//! without a session. A peer that runs and sends none gets its messages in the clear, unless encryption is required.
+//!
+//! ```text
+//!  Unknown ── a message in the clear, or no beacon for two seconds ──▶ Clear
+//!     └────────── a session ──▶ Encrypted (for good) ◀── a session ──────┘
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -21,19 +27,24 @@ const BEACON_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which the gateway's controller is too old to list keys.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How a peer gets its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// With the last time at which it has sent a beacon, or was not registered.
-    Unknown(Duration),
+    /// It gets none yet.
+    Unknown {
+        /// The last time at which it sent a beacon, or was not registered.
+        since: Duration,
+    },
     Clear,
     Encrypted,
 }
 
+/// The states of all peers. The mesh reports its sessions here.
 #[derive(Debug, Default)]
-pub(super) struct States {
+struct States {
     all: BTreeMap<Ipv4Addr, State>,
     /// Peers that can get messages from now on.
-    pub new: Vec<Ipv4Addr>,
+    new: Vec<Ipv4Addr>,
 }
 
 impl Listener for States {
@@ -41,43 +52,58 @@ impl Listener for States {
 
     fn changed(&mut self, peer: Ipv4Addr, is_established: bool) {
         self.all.insert(peer, State::Encrypted);
-        self.new.extend(is_established.then_some(peer));
+        if is_established {
+            self.new.push(peer);
+        }
     }
 }
 
+/// A router's sessions with its peers.
 #[derive(Debug)]
 pub(super) struct PeerSessions {
     pub mesh: Mesh<()>,
-    pub states: States,
+    states: States,
     is_required: bool,
-    /// `None` before the first list.
+    /// The routers in the gateway's list; `None` before the first list.
     registered: Option<BTreeSet<Ipv4Addr>>,
+    /// Time of the next beacons.
     beacon_at: Duration,
 }
 
 impl PeerSessions {
+    /// `own` and `key` are those of the router. No peer gets messages in the clear if encryption `is_required`. `seed`
+    /// must be random.
     pub fn new(own: Ipv4Addr, key: SigningKey, is_required: bool, seed: [u8; 32]) -> Self {
         let mesh = Mesh::new(SESSIONS, own, key, 0, StdRng::from_seed(seed));
         Self { mesh, states: States::default(), is_required, registered: None, beacon_at: Duration::ZERO }
     }
 
+    /// Takes over the gateway's list of routers, with their keys.
     pub fn set_registered(&mut self, now: Duration, routers: &[Peer]) {
         self.mesh.set_peers(now, routers);
         self.registered = Some(routers.iter().map(|router| router.address).collect());
     }
 
+    /// Whether the gateway lists no routers, so that no session can come about.
     fn lacks_keys(&self, now: Duration) -> bool {
         self.registered.is_none() && now >= LIST_TIMEOUT
     }
 
-    pub fn is_clear(&self, peer: Ipv4Addr) -> bool {
+    /// A peer that has become able to get messages since the last call.
+    pub fn take_new_peer(&mut self) -> Option<Ipv4Addr> {
+        self.states.new.pop()
+    }
+
+    fn is_clear(&self, peer: Ipv4Addr) -> bool {
         self.states.all.get(&peer) == Some(&State::Clear)
     }
 
-    fn fall_back(&mut self, peer: Ipv4Addr) {
-        if let Some(state @ State::Unknown(_)) = self.states.all.get_mut(&peer).filter(|_| !self.is_required) {
+    /// Uses no encryption with a peer, unless it is required or the peer has had a session.
+    fn fall_back_to_clear(&mut self, peer: Ipv4Addr) {
+        let is_unknown = matches!(self.states.all.get(&peer), Some(State::Unknown { .. }));
+        if is_unknown && !self.is_required {
             tracing::warn!(%peer, "packets to a peer are in the clear, because it offers no encryption: upgrade it");
-            *state = State::Clear;
+            self.states.all.insert(peer, State::Clear);
             self.states.new.push(peer);
         }
     }
@@ -87,51 +113,72 @@ impl PeerSessions {
         if self.is_clear(peer) {
             return Some(message.to_vec());
         }
+
+        // The mesh appends the sealed message to its output, whose earlier datagrams stay for `poll`.
         let queued = self.mesh.output.len();
         self.mesh.send(peer, &(), message);
-        self.mesh.output.drain(queued..).next().map(|(_, sealed)| [&[VERSION], &sealed[..]].concat())
+        let (_, sealed) = self.mesh.output.drain(queued..).next()?;
+        Some(with_version(&sealed))
     }
 
     /// The message in a datagram, if it has one that is accepted.
     pub fn open<'a>(&mut self, now: Duration, peer: Ipv4Addr, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
         let [VERSION, sealed @ ..] = datagram else {
-            self.fall_back(peer);
-            return self.is_clear(peer).then_some(datagram);
+            self.fall_back_to_clear(peer);
+            return if self.is_clear(peer) { Some(datagram) } else { None };
         };
+
+        // The peer supports encryption, so the wait for a session goes on, as long as this router can get its key.
         if !self.lacks_keys(now)
-            && let Some(State::Unknown(since)) = self.states.all.get_mut(&peer)
+            && let Some(State::Unknown { since }) = self.states.all.get_mut(&peer)
         {
             *since = now;
         }
+
         match self.mesh.receive(now, peer, sealed, &mut self.states).ok()? {
             Content::Packet(message) => Some(message),
             Content::Updates(_) => None,
         }
     }
 
-    /// The datagrams that are due.
+    /// The datagrams that are due: those of the sessions, and beacons.
     pub fn poll(&mut self, now: Duration) -> Datagrams {
         if now >= self.mesh.due() {
             self.mesh.poll(now, &mut self.states);
         }
         if now >= self.beacon_at {
             self.beacon_at = now + SESSIONS.interval;
-            self.mesh.wanted.clone().into_iter().for_each(|peer| self.check(now, peer));
+            for peer in self.mesh.wanted.clone() {
+                self.check_beacon_timeout(now, peer);
+                self.queue_beacon(peer);
+            }
         }
-        self.mesh.output.drain(..).map(|(to, datagram)| (to, [&[VERSION], &datagram[..]].concat())).collect()
+        self.mesh.output.drain(..).map(|(to, datagram)| (to, with_version(&datagram))).collect()
     }
 
-    fn check(&mut self, now: Duration, peer: Ipv4Addr) {
+    /// Falls back to the clear with a peer that may be running, and has sent no beacon for too long.
+    fn check_beacon_timeout(&mut self, now: Duration, peer: Ipv4Addr) {
         let may_run = self.lacks_keys(now) || self.registered.as_ref().is_some_and(|all| all.contains(&peer));
-        match self.states.all.entry(peer).or_insert(State::Unknown(now)) {
-            State::Unknown(since) if !may_run => *since = now,
-            State::Unknown(since) if now >= *since + BEACON_TIMEOUT => self.fall_back(peer),
-            _ => {}
+        let state = self.states.all.entry(peer).or_insert(State::Unknown { since: now });
+        let State::Unknown { since } = state else { return };
+        if !may_run {
+            *since = now;
+        } else if now >= *since + BEACON_TIMEOUT {
+            self.fall_back_to_clear(peer);
         }
-        if !self.mesh.established().any(|other| other == peer) {
+    }
+
+    /// Queues a beacon for a peer without a session. It is empty until `poll` adds the version.
+    fn queue_beacon(&mut self, peer: Ipv4Addr) {
+        let has_session = self.mesh.established().any(|other| other == peer);
+        if !has_session {
             self.mesh.output.push((peer, Vec::new()));
         }
     }
+}
+
+fn with_version(datagram: &[u8]) -> Vec<u8> {
+    [&[VERSION], datagram].concat()
 }
 
 #[cfg(test)]

@@ -1,11 +1,15 @@
-//! The socket to the other routers with the same prefix.
+//! The socket to a router's *peers*: the other IPv6 routers with the same prefix.
 //!
-//! `peer_sessions.rs` encrypts the messages. Without it, routers authenticate each other by IPv4 address only.
+//! A packet for a client may arrive at any of them, so they tell each other the subnet and the return path of each
+//! client. `tun.rs` sends and receives these messages (`peer_messages.rs`) through [`Peers`]. A router that starts, or
+//! gains a peer, sends a *hello*, which the peer answers with all its clients.
+//!
+//! Peers are configured, or taken from the gateway's list of routers. `peer_sessions.rs` encrypts the messages. Without
+//! it, routers authenticate each other by IPv4 address only.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::peer_messages::{
-    ClientLocation, HELLO, PeerMessage, VERSION, datagrams, parse, path_mtu, reservation_datagrams,
+    self, ClientLocation, HELLO_MESSAGE, PeerMessage, client_messages, path_mtu_message, reservation_messages,
 };
 use super::peer_sessions::PeerSessions;
 use super::reservations::Reservation;
@@ -34,12 +38,13 @@ pub const PEER_PORT: u16 = 51_701;
 const RECEIVE_BUFFER: usize = 4 << 20;
 /// Datagrams between two pauses when all clients are sent: fewer than a socket buffer holds.
 const DATAGRAMS_PER_BURST: usize = 32;
-const PAUSE: Duration = Duration::from_millis(5);
+const BURST_PAUSE: Duration = Duration::from_millis(5);
 
 /// The other routers with the same prefix.
 #[derive(Debug)]
 pub struct Peers {
     socket: Arc<UdpSocket>,
+    /// The address at which peers reach this router.
     own: SocketAddrV4,
     peers: Vec<SocketAddr>,
     buffer: Vec<u8>,
@@ -48,6 +53,7 @@ pub struct Peers {
     encryption: AssertUnwindSafe<Option<Encryption>>,
 }
 
+/// The state of the encryption between peers.
 #[derive(Debug, Clone)]
 struct Encryption {
     /// The tasks of [`Peers::answer`] share them.
@@ -56,11 +62,24 @@ struct Encryption {
     started: Instant,
 }
 
+impl Encryption {
+    /// Time at which the sessions have to be polled.
+    fn due(&self) -> Instant {
+        self.started + self.sessions.lock().mesh.due()
+    }
+}
+
+/// The socket address of the peer with this IP address.
+fn peer_at(address: Ipv4Addr) -> SocketAddr {
+    (address, PEER_PORT).into()
+}
+
 fn ipv4(address: &SocketAddr) -> Option<Ipv4Addr> {
     if let IpAddr::V4(address) = address.ip() { Some(address) } else { None }
 }
 
-/// The datagram with a message for a peer, if it can get one.
+/// The datagram that carries a message to a peer. `None` while the peer has no session and may get nothing in the
+/// clear.
 fn seal(encryption: Option<&Encryption>, peer: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
     match encryption {
         Some(encryption) => encryption.sessions.lock().seal(ipv4(&peer)?, message),
@@ -87,11 +106,13 @@ impl Peers {
         let socket = UdpSocket::bind(own).await?;
         // A larger buffer only reduces loss under load, so a refusal is not an error.
         let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
-        let peers: Vec<_> = peers.iter().map(|peer| (*peer, PEER_PORT).into()).collect();
+
+        let peers: Vec<_> = peers.iter().copied().map(peer_at).collect();
         for peer in &peers {
             // A peer that is not running yet sends its own request when it starts.
-            let _ = socket.send_to(&[VERSION, HELLO], peer).await;
+            let _ = socket.send_to(&HELLO_MESSAGE, peer).await;
         }
+
         Ok(Self {
             socket: Arc::new(socket),
             own,
@@ -119,7 +140,7 @@ impl Peers {
         provider: Option<ProviderId>,
         fixed: &[Ipv4Addr],
     ) -> Self {
-        let fixed: Vec<_> = fixed.iter().map(|peer| (*peer, PEER_PORT).into()).collect();
+        let fixed: Vec<_> = fixed.iter().copied().map(peer_at).collect();
         Self {
             peers: fixed.clone(),
             discovery: AssertUnwindSafe(Some(Discovery { listed, provider, fixed, new: Vec::new() })),
@@ -143,11 +164,12 @@ impl Peers {
             return;
         };
         let routers: Vec<_> = listed.borrow_and_update().values().flat_map(|peers| peers.to_vec()).collect();
-        let others = routers
-            .iter()
-            .filter(|peer| Some(ProviderId(peer.provider)) == *provider && peer.address != *self.own.ip());
-        let all: BTreeSet<SocketAddr> =
-            others.map(|peer| (peer.address, PEER_PORT).into()).chain(fixed.clone()).collect();
+        let mut all: BTreeSet<SocketAddr> = fixed.iter().copied().collect();
+        for router in &routers {
+            if Some(ProviderId(router.provider)) == *provider && router.address != *self.own.ip() {
+                all.insert(peer_at(router.address));
+            }
+        }
 
         for peer in all.iter().filter(|peer| !self.peers.contains(peer)) {
             tracing::info!(peer = %peer.ip(), "a router of the same provider is a peer now");
@@ -161,7 +183,7 @@ impl Peers {
         self.peers = all.into_iter().collect();
     }
 
-    /// Keeps the sessions. Returns a peer that lacks this router's clients.
+    /// Sends the datagrams that the sessions need. Returns a peer that has just become able to get messages.
     fn poll_sessions(&mut self) -> Option<SocketAddr> {
         let Encryption { sessions, credentials, started } = self.encryption.as_mut()?;
         let mut sessions = sessions.lock();
@@ -169,60 +191,85 @@ impl Peers {
             sessions.mesh.key = credentials.borrow_and_update().key.clone();
         }
         for (to, datagram) in sessions.poll(started.elapsed()) {
-            log_loss(self.socket.try_send_to(&datagram, (to, PEER_PORT).into()));
+            log_loss(self.socket.try_send_to(&datagram, peer_at(to)));
         }
-        Some((sessions.states.new.pop()?, PEER_PORT).into())
+        sessions.take_new_peer().map(peer_at)
     }
 
     /// Sends packets to the peer that has their client's keys. Returns `false` for all other packets.
     pub(super) fn relay(&self, outgoing: &Outgoing) -> bool {
         let Outgoing { gateway, payloads, length } = outgoing;
-        let origin = Datagram::parse(payloads).ok().and_then(|datagram| datagram.origin);
-        let is_for_session =
-            self.encryption.is_some() && origin.is_some_and(|origin| relay::is_relayed(*gateway, &origin));
-        if is_for_session {
-            payloads.chunks(*length).for_each(|payload| self.send_to((*gateway).into(), payload));
+        // Without sessions, the router's transport sends them to the peer, as it would to a gateway.
+        if self.encryption.is_none() {
+            return false;
         }
-        is_for_session
+        let Ok(Datagram { origin: Some(origin), .. }) = Datagram::parse(payloads) else { return false };
+        if !relay::is_relayed(*gateway, &origin) {
+            return false;
+        }
+
+        for payload in payloads.chunks(*length) {
+            self.send_to((*gateway).into(), payload);
+        }
+        true
     }
 
-    /// The next message and its sender. Cancel safe.
+    /// The next message and its sender. Meanwhile it keeps the sessions, and follows the gateway's list. Cancel safe.
     pub(super) async fn receive(&mut self) -> (SocketAddr, PeerMessage) {
         loop {
-            if let Some(new) = self.poll_sessions().or_else(|| self.discovery.as_mut()?.new.pop()) {
-                self.send_to(new, &[VERSION, HELLO]);
+            // Both sides lack the other's clients. So a new peer gets a hello, and is treated as if it had sent one.
+            if let Some(new) = self.poll_sessions().or_else(|| self.take_discovered()) {
+                self.send_to(new, &HELLO_MESSAGE);
                 return (new, PeerMessage::Hello);
             }
-            let due =
-                self.encryption.as_ref().map(|encryption| encryption.started + encryption.sessions.lock().mesh.due());
-            let changed = async { self.discovery.as_mut()?.listed.changed().await.ok() };
+
+            let sessions_due = self.encryption.as_ref().map(Encryption::due);
+            let list_changed = async { self.discovery.as_mut()?.listed.changed().await.ok() };
             let received = tokio::select! {
                 received = self.socket.recv_from(&mut self.buffer) => received,
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => continue,
-                Some(()) = changed => {
+                () = sleep_until(sessions_due.unwrap_or_else(Instant::now)), if sessions_due.is_some() => continue,
+                Some(()) = list_changed => {
                     self.follow_list();
                     continue;
                 }
             };
-            // An ICMP error from a peer that is not running.
+
+            // An error is the ICMP message of a peer that is not running.
             let Ok((length, from)) = received else { continue };
-            let datagram = &mut self.buffer[..length];
-            let message = match self.encryption.as_ref().zip(ipv4(&from)) {
-                Some((Encryption { sessions, started, .. }, peer)) => {
-                    sessions.lock().open(started.elapsed(), peer, datagram)
-                }
-                None => Some(&*datagram),
-            };
-            let Some(message) = message else { continue };
-            match parse(message).filter(|message| self.is_from_peer(from, message)) {
-                Some(said) => return (from, said),
-                None => tracing::debug!(%from, "ignored a datagram from an unknown peer or in an unknown format"),
+            if let Some(message) = self.read_message(from, length) {
+                return (from, message);
+            }
+        }
+    }
+
+    /// A peer that the gateway's list has added.
+    fn take_discovered(&mut self) -> Option<SocketAddr> {
+        self.discovery.as_mut()?.new.pop()
+    }
+
+    /// Decrypts and parses the datagram in the buffer. `None` if it has no valid message from a peer.
+    fn read_message(&mut self, from: SocketAddr, length: usize) -> Option<PeerMessage> {
+        let datagram = &mut self.buffer[..length];
+        let bytes = if let Some(encryption) = &*self.encryption
+            && let Some(peer) = ipv4(&from)
+        {
+            encryption.sessions.lock().open(encryption.started.elapsed(), peer, datagram)?
+        } else {
+            &*datagram
+        };
+
+        match peer_messages::parse(bytes) {
+            Some(message) if self.is_from_peer(from, &message) => Some(message),
+            _ => {
+                tracing::debug!(%from, "ignored a datagram from an unknown peer or in an unknown format");
+                None
             }
         }
     }
 
     fn is_from_peer(&self, from: SocketAddr, message: &PeerMessage) -> bool {
         match message {
+            // These may come from the port at which the peer talks to gateways.
             PeerMessage::Relayed(_) => self.peers.iter().any(|peer| peer.ip() == from.ip()),
             _ => self.peers.contains(&from),
         }
@@ -230,21 +277,27 @@ impl Peers {
 
     /// Sends some clients to all peers.
     pub(super) fn send_to_all(&self, clients: &[ClientLocation]) {
-        datagrams(self.own, clients).for_each(|datagram| self.send(&datagram));
+        for message in client_messages(self.own, clients) {
+            self.broadcast(&message);
+        }
     }
 
     /// Sends new reservations to all peers.
     pub(super) fn send_reservations(&self, reservations: &[Reservation]) {
-        reservation_datagrams(reservations).for_each(|datagram| self.send(&datagram));
+        for message in reservation_messages(reservations) {
+            self.broadcast(&message);
+        }
     }
 
     /// Sends the path MTU of a client to all peers.
     pub(super) fn send_path_mtu(&self, upper: u64, mtu: u16) {
-        self.send(&path_mtu(upper, mtu));
+        self.broadcast(&path_mtu_message(upper, mtu));
     }
 
-    fn send(&self, datagram: &[u8]) {
-        self.peers.iter().for_each(|peer| self.send_to(*peer, datagram));
+    fn broadcast(&self, message: &[u8]) {
+        for peer in &self.peers {
+            self.send_to(*peer, message);
+        }
     }
 
     fn send_to(&self, peer: SocketAddr, message: &[u8]) {
@@ -257,15 +310,15 @@ impl Peers {
     pub(super) fn answer(&self, peer: SocketAddr, reservations: &[Reservation], clients: &[ClientLocation]) {
         let socket = self.socket.clone();
         let encryption = self.encryption.clone();
-        let datagrams: Vec<_> = reservation_datagrams(reservations).chain(datagrams(self.own, clients)).collect();
+        let messages: Vec<_> = reservation_messages(reservations).chain(client_messages(self.own, clients)).collect();
         tokio::spawn(async move {
-            for piece in datagrams.chunks(DATAGRAMS_PER_BURST) {
-                for message in piece {
+            for burst in messages.chunks(DATAGRAMS_PER_BURST) {
+                for message in burst {
                     let Some(datagram) = seal(encryption.as_ref(), peer, message) else { return };
                     // The peer may have stopped.
                     let _ = socket.send_to(&datagram, peer).await;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(BURST_PAUSE).await;
             }
         });
     }

@@ -1,4 +1,11 @@
 //! An IPv6 router's prefix, and its subnets for clients.
+//!
+//! ```text
+//!  prefix (16 to 63 bits) │ subnet │ interface identifier (64 bits)
+//!  └──────── upper half ───────────┘
+//! ```
+//!
+//! Subnet 0 is the router's own, and each other one can be assigned to a client.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -8,6 +15,21 @@ use std::str::FromStr;
 const LONGEST: u8 = 63;
 /// Shortest prefix: it already has more subnets than clients are possible.
 const SHORTEST: u8 = 16;
+
+/// The first 64 bits of an address: its /64 prefix.
+pub(super) fn upper_half(address: Ipv6Addr) -> u64 {
+    (address.to_bits() >> 64) as u64
+}
+
+/// The last 64 bits of an address.
+pub(super) fn interface_identifier(address: Ipv6Addr) -> u64 {
+    address.to_bits() as u64
+}
+
+/// The first address of the /64 with this upper half.
+pub(super) fn first_address(upper: u64) -> Ipv6Addr {
+    Ipv6Addr::from_bits(u128::from(upper) << 64)
+}
 
 /// The prefix of a router: one /64 for each client and one for the router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +47,9 @@ impl RouterPrefix {
 
     /// The subnet that contains an address.
     pub(super) fn subnet(self, address: Ipv6Addr) -> Option<u64> {
-        let within = (address.to_bits() >> 64) as u64 ^ self.upper;
-        (within < self.subnets()).then_some(within)
+        // For an address outside the prefix, some of the prefix's bits remain.
+        let subnet = upper_half(address) ^ self.upper;
+        if subnet < self.subnets() { Some(subnet) } else { None }
     }
 
     /// The upper half of a subnet's addresses.
@@ -36,7 +59,7 @@ impl RouterPrefix {
 
     /// The inverse of [`upper`](Self::upper), for the subnets of clients.
     pub(super) fn client_subnet(self, upper: u64) -> Option<u64> {
-        self.subnet(Ipv6Addr::from_bits(u128::from(upper) << 64)).filter(|subnet| *subnet != 0)
+        self.subnet(first_address(upper)).filter(|subnet| *subnet != 0)
     }
 
     /// An address in a subnet.
@@ -76,14 +99,14 @@ impl FromStr for RouterPrefix {
         let (address, length) = text.split_once('/').ok_or(ParsePrefixError::Form)?;
         let address: Ipv6Addr = address.parse().map_err(|_| ParsePrefixError::Form)?;
         let length: u8 = length.parse().map_err(|_| ParsePrefixError::Form)?;
+
         if !(SHORTEST..=LONGEST).contains(&length) {
             return Err(ParsePrefixError::Length(length));
         }
-        let bits = address.to_bits();
-        if bits << length != 0 {
+        if address.to_bits() << length != 0 {
             return Err(ParsePrefixError::Bits(length));
         }
-        Ok(Self { upper: (bits >> 64) as u64, length })
+        Ok(Self { upper: upper_half(address), length })
     }
 }
 

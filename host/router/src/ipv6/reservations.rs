@@ -1,7 +1,9 @@
-//! The subnets that belong to joined machines, however long they are silent. Pure.
+//! The subnets (each a /64 of the router's prefix) that belong to joined machines, however long these are silent. Pure;
+//! `clients.rs` asks it before it assigns a subnet.
 //!
-//! A client's link-local address says nothing about its key: copies of one disk image have the same. But the agents pass a
-//! packet with a machine's inner address only from the tunnel of that machine's key. So that address names the owner.
+//! A client's link-local address does not prove which machine it is, because copies of one disk image have the same.
+//! But each joined machine has an *inner address*, its IPv4 address inside the agents' tunnels, and the agents pass a
+//! packet from that address only out of the tunnel of that machine's key. So the inner address names the owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,12 +21,14 @@ const MAX_PER_MACHINE: usize = 8;
 pub(super) enum Sender {
     /// The joined machine with this inner address.
     Machine(Ipv4Addr),
+    /// A host that is no joined machine.
     Stranger,
     /// A metalink names no machine, and neither does a peer's encrypted session. So the link-local address decides.
     Unnamed,
 }
 
 impl Sender {
+    /// The sender behind an origin that a gateway has named.
     pub fn of(origin: Origin) -> Self {
         match origin {
             Origin::Client { address, .. } if INNER_PREFIX.contains(address) => Self::Machine(address),
@@ -44,6 +48,8 @@ pub(super) struct Reservation {
     pub identifier: u64,
 }
 
+/// The client for which a subnet is reserved: its machine's inner address, and the lower half of its link-local
+/// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owner {
     pub machine: Ipv4Addr,
@@ -54,21 +60,26 @@ pub(super) struct Owner {
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     by_subnet: BTreeMap<u64, Owner>,
+    /// Each machine with each of its subnets.
     by_machine: BTreeSet<(Ipv4Addr, u64)>,
+    /// The machines that have been removed from the network. They get no reservations.
     removed_machines: BTreeSet<Ipv4Addr>,
     /// The subnets whose owners have changed since [`take_changes`](Self::take_changes).
     changes: Vec<u64>,
 }
 
 impl Reservations {
+    /// The owner of a subnet; `None` if it is not reserved.
     pub fn owner(&self, subnet: u64) -> Option<Owner> {
         self.by_subnet.get(&subnet).copied()
     }
 
+    /// All reserved subnets with their owners.
     pub fn all(&self) -> impl Iterator<Item = (u64, Owner)> {
         self.by_subnet.iter().map(|(subnet, owner)| (*subnet, *owner))
     }
 
+    /// The subnets that are reserved for the clients of a machine.
     pub fn subnets_of(&self, machine: Ipv4Addr) -> impl Iterator<Item = u64> {
         self.by_machine.range((machine, 0)..=(machine, u64::MAX)).map(|(_, subnet)| *subnet)
     }
@@ -122,6 +133,7 @@ impl Reservations {
         }
     }
 
+    /// The subnets that were reserved or freed since the last call.
     pub fn take_changes(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.changes)
     }

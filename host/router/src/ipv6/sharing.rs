@@ -1,4 +1,9 @@
-//! What the first hop tells the other routers with its prefix, and learns from them. Pure.
+//! What the first hop tells its *peers*, the other routers with its prefix, and what it learns from them. Pure;
+//! `tun.rs` carries the messages.
+//!
+//! A packet for a client may arrive at any of these routers, so each needs the return paths of all clients. They also
+//! share their *reservations*: the subnets that belong to joined machines. Messages name a subnet by the upper half of
+//! its addresses.
 
 use std::time::Duration;
 
@@ -20,10 +25,11 @@ impl FirstHop {
 
     /// All identified clients that send to this router.
     pub fn everybody(&self) -> Vec<ClientLocation> {
-        self.clients.subnets_here().filter_map(|subnet| self.location(subnet)).collect()
+        self.clients.local_subnets().filter_map(|subnet| self.location(subnet)).collect()
     }
 
-    /// Peers send to a client without a limit, so they learn only validated paths.
+    /// A client as peers learn it. `None` until it is identified and its return path is validated, because peers send
+    /// to it without a limit.
     fn location(&self, subnet: u64) -> Option<ClientLocation> {
         let client = self.clients.get(subnet)?;
         if self.is_limited(subnet) {
@@ -36,6 +42,8 @@ impl FirstHop {
     pub fn learn(&mut self, now: Duration, known: &ClientLocation) {
         let Some(subnet) = self.prefix.client_subnet(known.upper) else { return };
         let ClientLocation { identifier, way, .. } = *known;
+
+        // The path of an encrypted client leads to the peer, so its origin says nothing about the client's machine.
         let is_relayed = relay::is_relayed(way.gateway, &way.origin);
         let sender = if is_relayed { Sender::Unnamed } else { self.sender(way.origin) };
         self.clients.learn(now, subnet, sender, identifier, way);
@@ -53,11 +61,18 @@ impl FirstHop {
         }
     }
 
+    /// All reservations, for a peer or for the file that keeps them.
     pub(super) fn reservations(&self) -> Vec<Reservation> {
         self.clients.reservations.all().map(|(subnet, owner)| self.reservation(subnet, owner)).collect()
     }
 
-    pub(super) fn reservation(&self, subnet: u64, Owner { machine, identifier }: Owner) -> Reservation {
+    /// The reservation of a subnet, if it has one.
+    pub(super) fn reservation_of(&self, subnet: u64) -> Option<Reservation> {
+        let owner = self.clients.reservations.owner(subnet)?;
+        Some(self.reservation(subnet, owner))
+    }
+
+    fn reservation(&self, subnet: u64, Owner { machine, identifier }: Owner) -> Reservation {
         Reservation { upper: self.prefix.upper(subnet), machine, identifier }
     }
 }

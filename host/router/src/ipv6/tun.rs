@@ -1,4 +1,15 @@
-//! A sink for IPv6: a TUN device, so that the kernel routes the packets of clients.
+//! The sink for IPv6: a TUN device, so that the kernel routes the packets of clients. It does the IO for the pure
+//! [`FirstHop`], which knows the subnet (a /64) and the return path of each client.
+//!
+//! ```text
+//!  from a client ──▶ first hop ──▶ filter of --internet-only ──▶ device
+//!
+//!  device, or a peer ──▶ return path ──▶ path MTU ──┬──▶ fragments, if needed ──▶ ready ──▶ to a client
+//! │       │          └──▶ held ───────────┘                            "packet too big"       └──▶ the peer that has
+//! the client's keys ```
+//!
+//! *Peers* are the other routers with the same prefix. Packets are *held* while the client has not shown that it
+//! receives at its return path (`validation.rs`).
 
 mod path_mtus;
 
@@ -11,21 +22,19 @@ use std::time::{Duration, Instant};
 use dmux_host_base::ecn::{Ecn, decapsulate};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
 use dmux_wire::internal::{Ipv6Prefix, MIN_MTU, fragment, packet_too_big};
-use dmux_wire::{Ipv6, ORIGIN_LEN, Origin, SHIM_LEN};
+use dmux_wire::{Ipv6, Origin};
 
 use super::internet_only::{Decision, InternetOnly};
 use super::machine_files::MachineFiles;
 use super::peer_messages::PeerMessage;
+use super::prefix::{first_address, interface_identifier};
 use super::reservations::Reservation;
 use super::validation::Validation;
 use super::waiting::UnidentifiedPackets;
 use super::{FirstHop, Peers, RouterPrefix};
 use crate::denials::Denials;
-use crate::{Delivery, Outgoing, ReturnPath, Sink};
+use crate::{Delivery, Outgoing, ReturnPath, Sink, TUNNEL_HEADERS_LEN};
 use path_mtus::PathMtus;
-
-/// Length of the headers before each packet.
-const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
 
 /// Exchanges clients' packets with the kernel through a TUN device, which ends with the process.
 #[derive(Debug)]
@@ -36,7 +45,7 @@ pub struct TunSink {
     filter: Option<InternetOnly>,
     peers: Option<Peers>,
     path_mtus: PathMtus,
-    /// The gateway of the last outgoing packets.
+    /// The gateway of the last outgoing packets, to which a call of [`Sink::too_long`] refers.
     last_gateway: Option<SocketAddrV4>,
     /// Packets that leave before the next ones from the kernel.
     ready: VecDeque<Outgoing>,
@@ -68,9 +77,7 @@ impl TunSink {
             started: Instant::now(),
         })
     }
-}
 
-impl TunSink {
     /// Shares clients with the other routers that have the same prefix: a client has the same address at each of them,
     /// and packets to it may arrive at any.
     pub fn share(&mut self, peers: Peers) {
@@ -95,6 +102,7 @@ impl TunSink {
         Ok(())
     }
 
+    /// Applies the agent's latest list of gateways and removed machines, if it has changed.
     fn follow_notice(&mut self) {
         let Some(notice) = self.files.as_mut().and_then(MachineFiles::changed_notice) else { return };
         self.first_hop.clients.reservations.set_removed(&notice.of_gateways.removed);
@@ -106,15 +114,12 @@ impl TunSink {
     /// Stores the reservations if they have changed. Returns the new ones.
     fn save_reservations(&mut self) -> Vec<Reservation> {
         let changed = self.first_hop.clients.reservations.take_changes();
-        let first_hop = &self.first_hop;
         if let Some(files) = &self.files
             && !changed.is_empty()
         {
-            files.save(first_hop.reservations());
+            files.save(self.first_hop.reservations());
         }
-
-        let reserved = |subnet| Some(first_hop.reservation(subnet, first_hop.clients.reservations.owner(subnet)?));
-        changed.into_iter().filter_map(reserved).collect()
+        changed.into_iter().filter_map(|subnet| self.first_hop.reservation_of(subnet)).collect()
     }
 
     /// Handles a packet from the `client` that the gateway has named. Returns the answer.
@@ -129,28 +134,35 @@ impl TunSink {
         let verdict = self.first_hop.delivered_from(now, delivery, client);
         let mut filter_answer = None;
         for packet in &verdict.released {
-            filter_answer = self.pass(now, packet).or(filter_answer);
+            filter_answer = self.pass_to_kernel(now, packet).or(filter_answer);
         }
         if verdict.pass {
-            filter_answer = self.pass(now, delivery.packet);
+            filter_answer = self.pass_to_kernel(now, delivery.packet);
         }
 
         // A packet gets one answer. The first hop's is rare, and the client's retransmission then gets the filter's.
         let answer = verdict.answer.or(filter_answer);
+        self.validate_path(now, delivery, answer)
+    }
+
+    /// Counts a packet for the validation of its return path. Returns its answer, if that may be sent on this path.
+    fn validate_path(&mut self, now: Duration, delivery: &Delivery<'_>, answer: Option<Vec<u8>>) -> Option<Vec<u8>> {
         let Some(subnet) = self.first_hop.count_received(delivery) else { return answer };
         if !self.first_hop.is_limited(subnet) {
             self.release_held(delivery.way());
             return answer;
         }
+
         let answer = answer.filter(|answer| self.first_hop.admits_message(subnet, answer.len()));
         self.request_validation(now, subnet);
         answer
     }
 
-    /// An unidentified client is ignored here, and repeats its report.
+    /// Records the path MTU that a client reports, and tells the peers. An unidentified client is ignored, and repeats
+    /// its report.
     fn on_mtu_report(&mut self, now: Duration, delivery: &Delivery<'_>, source: Ipv6Addr, mtu: u16) {
         let Some(subnet) = subnet_of(&self.first_hop, delivery, source) else { return };
-        self.path_mtus.client(now, subnet, mtu);
+        self.path_mtus.set_for_client(now, subnet, mtu);
         if let Some(peers) = &self.peers {
             peers.send_path_mtu(self.first_hop.prefix.upper(subnet), mtu);
         }
@@ -158,20 +170,26 @@ impl TunSink {
 
     fn request_validation(&mut self, now: Duration, subnet: u64) {
         if let Some((way, request)) = self.first_hop.validation_request(now, subnet) {
-            self.ready.push_back(single(way.gateway, way.answer(&request)));
+            self.ready.push_back(Outgoing::single(way.gateway, way.answer(&request)));
         }
     }
 
+    /// Lets the packets leave that have waited for the validation of this path.
     fn release_held(&mut self, way: ReturnPath) {
-        if !self.held.is_empty() {
-            self.ready.extend(self.held.take(&way.origin).into_iter().map(|payload| single(way.gateway, payload)));
+        // This saves a lookup for each packet.
+        if self.held.is_empty() {
+            return;
+        }
+        for payload in self.held.take(&way.origin) {
+            self.ready.push_back(Outgoing::single(way.gateway, payload));
         }
     }
 
     /// Queues packets for the client of a subnet, or holds them until its return path is validated.
     fn enqueue(&mut self, subnet: u64, outgoing: Outgoing) {
         let packets = outgoing.payloads.len().div_ceil(outgoing.length);
-        if self.first_hop.admits_data(subnet, packets, outgoing.payloads.len() - packets * HEADERS) {
+        let bytes = outgoing.payloads.len() - packets * TUNNEL_HEADERS_LEN;
+        if self.first_hop.admits_data(subnet, packets, bytes) {
             self.ready.push_back(outgoing);
             return;
         }
@@ -187,12 +205,15 @@ impl TunSink {
 
     /// Passes the packets for a client on: to the peer that has its keys, or in fragments if its path needs them.
     fn dispatch(&mut self, outgoing: Outgoing, mtu: u16) {
-        let Some(subnet) = destination(&self.first_hop, &outgoing.payloads[HEADERS..outgoing.length]) else { return };
-        if self.peers.as_ref().is_some_and(|peers| peers.relay(&outgoing)) {
+        let first_packet = &outgoing.payloads[TUNNEL_HEADERS_LEN..outgoing.length];
+        let Some(subnet) = destination(&self.first_hop, first_packet) else { return };
+        if let Some(peers) = &self.peers
+            && peers.relay(&outgoing)
+        {
             return;
         }
 
-        if outgoing.length <= HEADERS + usize::from(mtu) {
+        if outgoing.length <= TUNNEL_HEADERS_LEN + usize::from(mtu) {
             return self.enqueue(subnet, outgoing);
         }
         // The path is below the minimum MTU of IPv6, and its hops may not fragment.
@@ -202,7 +223,7 @@ impl TunSink {
     }
 
     /// The only way of a client's packet to the kernel. Returns the filter's answer to the client.
-    fn pass(&mut self, now: Duration, packet: &[u8]) -> Option<Vec<u8>> {
+    fn pass_to_kernel(&mut self, now: Duration, packet: &[u8]) -> Option<Vec<u8>> {
         if let Some(filter) = &mut self.filter {
             match filter.decide(now, packet) {
                 Decision::Pass => {}
@@ -214,9 +235,9 @@ impl TunSink {
         None
     }
 
-    /// Handles a message of a peer. Returns the packet in it, with its return path.
-    fn handle_peer_message(&mut self, from: SocketAddr, said: PeerMessage) -> Option<(ReturnPath, Vec<u8>)> {
-        match said {
+    /// Handles a message of a peer. Returns the packet in it, if the peer has relayed one.
+    fn handle_peer_message(&mut self, from: SocketAddr, message: PeerMessage) -> Option<Vec<u8>> {
+        match message {
             PeerMessage::Hello => {
                 if let Some(peers) = &self.peers {
                     peers.answer(from, &self.first_hop.reservations(), &self.first_hop.everybody());
@@ -224,7 +245,9 @@ impl TunSink {
             }
             PeerMessage::Clients(clients) => {
                 let now = self.started.elapsed();
-                clients.iter().for_each(|known| self.first_hop.learn(now, known));
+                for client in &clients {
+                    self.first_hop.learn(now, client);
+                }
             }
             PeerMessage::Reservations(reservations) => {
                 self.follow_notice();
@@ -232,12 +255,11 @@ impl TunSink {
                 self.save_reservations();
             }
             PeerMessage::PathMtu { upper, mtu } => {
-                let client = Ipv6Addr::from_bits(u128::from(upper) << 64);
-                if let Some(subnet) = self.first_hop.prefix.subnet(client) {
-                    self.path_mtus.client(self.started.elapsed(), subnet, mtu);
+                if let Some(subnet) = self.first_hop.prefix.subnet(first_address(upper)) {
+                    self.path_mtus.set_for_client(self.started.elapsed(), subnet, mtu);
                 }
             }
-            PeerMessage::Relayed(packet) => return Some((self.first_hop.relayed(&packet)?, packet)),
+            PeerMessage::Relayed(packet) => return Some(packet),
         }
         None
     }
@@ -261,6 +283,7 @@ impl Sink for TunSink {
         for duplicate in self.first_hop.take_duplicates() {
             tracing::warn!("{duplicate}");
         }
+
         let reservations = self.save_reservations();
         let news = self.first_hop.news();
         if let Some(peers) = &self.peers {
@@ -276,44 +299,40 @@ impl Sink for TunSink {
                 return Ok(ready);
             }
 
-            let (mut outgoing, mut too_big) = (None, None);
-            let mut mtu = u16::MAX;
-            let (first_hop, path_mtus, started) = (&mut self.first_hop, &self.path_mtus, self.started);
-            let each = |packet: &[u8]| match &mut outgoing {
-                // Packets that arrive together are of one stream, so the first one's return path is valid for all.
-                Some(Outgoing { payloads, .. }) => {
-                    payloads.extend_from_within(..HEADERS);
-                    payloads.extend_from_slice(packet);
-                }
-                none => {
-                    let Some(way) = first_hop.routed(packet) else { return };
-                    mtu = path_mtus.to(started.elapsed(), destination(first_hop, packet), way.gateway);
-                    *none = fitting(&way, packet, mtu, &mut too_big);
+            let mut batch = Batch::new();
+            let on_packet = |packet: &[u8]| {
+                if batch.is_started() {
+                    batch.append(packet);
+                } else if let Some(way) = self.first_hop.routed(packet) {
+                    let subnet = destination(&self.first_hop, packet);
+                    batch.start(&way, packet, self.path_mtus.to(self.started.elapsed(), subnet, way.gateway));
                 }
             };
             tokio::select! {
-                received = self.device.receive(each) => received?,
-                (from, said) = next_peer_message(self.peers.as_mut()) => {
-                    let Some((way, packet)) = self.handle_peer_message(from, said) else { continue };
-                    mtu = self.path_mtus.to(started.elapsed(), destination(&self.first_hop, &packet), way.gateway);
-                    outgoing = fitting(&way, &packet, mtu, &mut too_big);
+                received = self.device.receive(on_packet) => received?,
+                (from, message) = next_peer_message(self.peers.as_mut()) => {
+                    let Some(packet) = self.handle_peer_message(from, message) else { continue };
+                    let Some(way) = self.first_hop.relayed(&packet) else { continue };
+                    let subnet = destination(&self.first_hop, &packet);
+                    batch.start(&way, &packet, self.path_mtus.to(self.started.elapsed(), subnet, way.gateway));
                 }
             }
-            if let Some(error) = too_big
+
+            if let Some(error) = batch.too_big
                 && self.path_mtus.may_send_error(self.started.elapsed())
             {
                 self.device.send(&error);
                 self.device.flush();
             }
-            if let Some(outgoing) = outgoing {
-                self.dispatch(outgoing, mtu);
+            if let Some(outgoing) = batch.outgoing {
+                self.dispatch(outgoing, batch.mtu);
             }
         }
     }
 
     fn outer_ecn(&self, data: &Outgoing) -> Ecn {
         // Packets that are sent together are of one stream, and have one ECN field.
-        let first = data.payloads.get(HEADERS..).unwrap_or_default();
+        let first = data.payloads.get(TUNNEL_HEADERS_LEN..).unwrap_or_default();
         self.first_hop.outer_ecn(first)
     }
 
@@ -329,8 +348,8 @@ impl Sink for TunSink {
 
     fn too_long(&mut self, longest: usize) {
         let Some(gateway) = self.last_gateway else { return };
-        let mtu = u16::try_from(longest.saturating_sub(HEADERS)).unwrap_or(u16::MAX);
-        if self.path_mtus.gateway(self.started.elapsed(), gateway, mtu) {
+        let mtu = u16::try_from(longest.saturating_sub(TUNNEL_HEADERS_LEN)).unwrap_or(u16::MAX);
+        if self.path_mtus.set_for_gateway(self.started.elapsed(), gateway, mtu) {
             tracing::info!(%gateway, mtu, "the path to this gateway takes shorter packets only");
         }
     }
@@ -342,11 +361,53 @@ impl Drop for TunSink {
     }
 }
 
+/// The packets of one read from the device, or one relayed packet. Packets that are read together are of one stream, so
+/// they have one return path.
+struct Batch {
+    /// `None` until a packet has a return path, and fits it.
+    outgoing: Option<Outgoing>,
+    /// The MTU of that path.
+    mtu: u16,
+    /// The ICMPv6 error for the first packet that was too long. One is enough for a stream.
+    too_big: Option<Vec<u8>>,
+}
+
+impl Batch {
+    fn new() -> Self {
+        Self { outgoing: None, mtu: u16::MAX, too_big: None }
+    }
+
+    fn is_started(&self) -> bool {
+        self.outgoing.is_some()
+    }
+
+    /// Starts the batch with a packet, unless that is too long for its path.
+    fn start(&mut self, way: &ReturnPath, packet: &[u8], mtu: u16) {
+        self.mtu = mtu;
+
+        // Senders ignore MTUs below the minimum of IPv6, so packets up to that length are fragmented later.
+        let longest = mtu.max(MIN_MTU);
+        if packet.len() <= longest.into() {
+            self.outgoing = Some(Outgoing::single(way.gateway, way.answer(packet)));
+        } else if self.too_big.is_none() {
+            self.too_big = packet_too_big::answer(packet, longest);
+        }
+    }
+
+    /// Adds a further packet, with the headers of the first one.
+    fn append(&mut self, packet: &[u8]) {
+        if let Some(Outgoing { payloads, .. }) = &mut self.outgoing {
+            payloads.extend_from_within(..TUNNEL_HEADERS_LEN);
+            payloads.extend_from_slice(packet);
+        }
+    }
+}
+
 /// The subnet of the client that sends from this origin, if the link-local address is the client's.
 fn subnet_of(first_hop: &FirstHop, delivery: &Delivery<'_>, link_local: Ipv6Addr) -> Option<u64> {
-    let subnet = first_hop.clients.at(&delivery.origin)?;
+    let subnet = first_hop.clients.subnet_at(&delivery.origin)?;
     let identifier = first_hop.clients.get(subnet)?.identifier?;
-    (identifier == link_local.to_bits() as u64).then_some(subnet)
+    if identifier == interface_identifier(link_local) { Some(subnet) } else { None }
 }
 
 /// The subnet to which a packet is addressed.
@@ -355,6 +416,7 @@ fn destination(first_hop: &FirstHop, packet: &[u8]) -> Option<u64> {
     first_hop.prefix.subnet(header.dst)
 }
 
+/// The next message of a peer. Never returns if the router has no peers. Cancel safe.
 async fn next_peer_message(peers: Option<&mut Peers>) -> (SocketAddr, PeerMessage) {
     match peers {
         Some(peers) => peers.receive().await,
@@ -362,32 +424,17 @@ async fn next_peer_message(peers: Option<&mut Peers>) -> (SocketAddr, PeerMessag
     }
 }
 
+/// A payload as two, each with a fragment of its packet. It stays whole if the packet is not split in two.
 fn fragmented(gateway: SocketAddrV4, payload: &[u8], mtu: u16) -> Outgoing {
-    let (headers, packet) = payload.split_at(HEADERS);
+    let (headers, packet) = payload.split_at(TUNNEL_HEADERS_LEN);
     match &fragment::split(packet, mtu.into(), rand::random())[..] {
-        [first, second] => {
-            Outgoing { gateway, payloads: [headers, first, headers, second].concat(), length: HEADERS + first.len() }
-        }
-        _ => single(gateway, payload.to_vec()),
+        [first, second] => Outgoing {
+            gateway,
+            payloads: [headers, first, headers, second].concat(),
+            length: TUNNEL_HEADERS_LEN + first.len(),
+        },
+        _ => Outgoing::single(gateway, payload.to_vec()),
     }
-}
-
-/// The payload for a packet that fits the path. Otherwise sets the error for its sender: one for all packets of a stream
-/// that arrive together.
-fn fitting(way: &ReturnPath, packet: &[u8], mtu: u16, too_big: &mut Option<Vec<u8>>) -> Option<Outgoing> {
-    // Senders ignore smaller MTUs.
-    let mtu = mtu.max(MIN_MTU);
-    if packet.len() > mtu.into() {
-        if too_big.is_none() {
-            *too_big = packet_too_big::answer(packet, mtu);
-        }
-        return None;
-    }
-    Some(single(way.gateway, way.answer(packet)))
-}
-
-fn single(gateway: SocketAddrV4, payload: Vec<u8>) -> Outgoing {
-    Outgoing { gateway, length: payload.len(), payloads: payload }
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 //!  any state ─────────────────────────────────▶ Pending ───────────────────────────────────────────────────▶ Validated
 //! ```
 //!
-//! The requests are those of `identification.rs`, which clients of all releases answer.
+//! The requests are those of `identification.rs`, which clients of all releases answer. `return_paths.rs` calls this
+//! module, and names each client by the number of its subnet.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,11 +20,25 @@ use dmux_wire::udp::UDP_LEN;
 use super::identification::{COOKIE_LEN, Cookie, MAX_REQUEST_LEN};
 use crate::ReturnPath;
 
+/// Bytes that may be sent on a pending path for each byte that was received on it.
 const AMPLIFICATION: usize = 3;
 /// The headers of each packet between a client and its gateway.
 const HEADERS: usize = IPV4_LEN + UDP_LEN + SHIM_LEN;
 /// Minimum interval of the requests to one client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A client's present return path.
+#[derive(Debug)]
+struct Path {
+    way: ReturnPath,
+    state: State,
+}
+
+impl Path {
+    fn pending(way: ReturnPath) -> Self {
+        Self { way, state: State::Pending(Pending::default()) }
+    }
+}
 
 #[derive(Debug)]
 enum State {
@@ -35,6 +50,7 @@ enum State {
 struct Pending {
     /// Bytes that may still be sent.
     credit: usize,
+    /// Number of requests that were sent.
     requests: u64,
     next_request: Duration,
 }
@@ -43,7 +59,7 @@ struct Pending {
 #[derive(Debug)]
 pub(super) struct Validation {
     cookies: Cookies<COOKIE_LEN>,
-    paths: HashMap<u64, (ReturnPath, State)>,
+    paths: HashMap<u64, Path>,
 }
 
 /// Whether packets on both paths reach the same host. The gateway counts, because a forger can also name itself as one.
@@ -60,34 +76,37 @@ fn name_of(way: &ReturnPath) -> Vec<u8> {
 }
 
 impl Validation {
+    /// `secret` is the key of the cookies, and must be random.
     pub fn new(secret: &[u8; 32]) -> Self {
         Self { cookies: Cookies::new(secret), paths: HashMap::new() }
     }
 
+    /// The cookie for a request on this path.
     pub fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
         self.cookies.make(now, &name_of(way))
     }
 
+    /// Whether the client of a subnet has answered a request on this path.
     pub fn is_validated(&self, subnet: u64, way: &ReturnPath) -> bool {
-        matches!(self.paths.get(&subnet), Some((known, State::Validated)) if is_same(known, way))
+        let Some(path) = self.paths.get(&subnet) else { return false };
+        matches!(path.state, State::Validated) && is_same(&path.way, way)
     }
 
     /// Handles the answer to a request.
     pub fn on_answer(&mut self, now: Duration, subnet: u64, way: ReturnPath, cookie: Cookie) {
         if self.cookies.check(now, &name_of(&way), &cookie) {
-            self.paths.insert(subnet, (way, State::Validated));
+            self.paths.insert(subnet, Path { way, state: State::Validated });
         }
     }
 
     /// Counts a packet of this length from a client's present path.
     pub fn on_received(&mut self, subnet: u64, way: ReturnPath, length: usize) {
-        let new = || (way, State::Pending(Pending::default()));
-        let path = self.paths.entry(subnet).or_insert_with(new);
-        if !is_same(&path.0, &way) {
-            *path = new();
+        let path = self.paths.entry(subnet).or_insert_with(|| Path::pending(way));
+        if !is_same(&path.way, &way) {
+            *path = Path::pending(way);
         }
 
-        if let (_, State::Pending(pending)) = path {
+        if let State::Pending(pending) = &mut path.state {
             pending.credit = pending.credit.saturating_add(AMPLIFICATION * (HEADERS + length));
         }
     }
@@ -104,28 +123,30 @@ impl Validation {
 
     /// The number of the request to the client that is due now, from 1. The caller makes it, and has it admitted.
     pub fn due_request(&self, now: Duration, subnet: u64) -> Option<u64> {
-        match self.paths.get(&subnet)? {
-            (_, State::Pending(pending)) if now >= pending.next_request => Some(pending.requests + 1),
+        match &self.paths.get(&subnet)?.state {
+            State::Pending(pending) if now >= pending.next_request => Some(pending.requests + 1),
             _ => None,
         }
     }
 
+    /// Counts a request, and delays the next one.
     pub fn on_request_sent(&mut self, now: Duration, subnet: u64) {
-        if let Some((_, State::Pending(pending))) = self.paths.get_mut(&subnet) {
+        if let Some(Path { state: State::Pending(pending), .. }) = self.paths.get_mut(&subnet) {
             pending.requests += 1;
             pending.next_request = now + REQUEST_INTERVAL;
         }
     }
 
+    /// Takes `bytes` from a pending path's credit, if at least `reserve` remains then. Returns whether they may be
+    /// sent.
     fn spend(&mut self, subnet: u64, bytes: usize, reserve: usize) -> bool {
-        match self.paths.get_mut(&subnet) {
-            Some((_, State::Validated)) => true,
-            Some((_, State::Pending(pending))) if pending.credit >= bytes + reserve => {
-                pending.credit -= bytes;
-                true
-            }
-            Some((_, State::Pending(_))) | None => false,
+        let Some(path) = self.paths.get_mut(&subnet) else { return false };
+        let State::Pending(pending) = &mut path.state else { return true };
+        if pending.credit < bytes + reserve {
+            return false;
         }
+        pending.credit -= bytes;
+        true
     }
 }
 

@@ -1,11 +1,16 @@
-//! Packets that wait for a client's identification: those from the client, and those to a path that it has to validate.
+//! Packets that wait for a client's answer to an identification request. Pure.
+//!
+//! There are two such queues. The first hop keeps the packets from a sender that it does not know yet, and the TUN sink
+//! keeps those for a return path that is not validated yet. Both are keyed by the client's *origin*: its IPv4 address
+//! and port, or its metalink.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use dmux_wire::Origin;
 
-/// Packets are dropped after this time, because the client's answer takes one round trip, also of a full line.
+/// Packets are dropped after this time. The client's answer takes one round trip, which can be seconds on a congested
+/// link.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of all queued packets, bytes, and of those from one origin: one round trip of a fast stream.
 const MAX_BYTES: usize = 16 << 20;
@@ -17,13 +22,15 @@ const OVERHEAD: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct UnidentifiedPackets {
     by_origin: HashMap<Origin, Packets>,
-    /// The origins in the order of their first packets.
+    /// The origins with the times of their first packets, the oldest first.
     order: VecDeque<(Duration, Origin)>,
     bytes: usize,
 }
 
+/// The packets of one origin. They expire together.
 #[derive(Debug)]
 struct Packets {
+    /// Time of the first packet.
     since: Duration,
     packets: Vec<Vec<u8>>,
     bytes: usize,
@@ -32,19 +39,14 @@ struct Packets {
 impl UnidentifiedPackets {
     /// Queues a packet if there is room. Returns the number of dropped packets: this one, and those that have expired.
     pub(super) fn keep(&mut self, now: Duration, origin: Origin, packet: &[u8]) -> u64 {
-        let mut lost = 0;
-        while let Some((since, origin)) = self.order.front().copied().filter(|(since, _)| now >= *since + TIMEOUT) {
-            self.order.pop_front();
-            // The packets may have been taken, and later ones queued from the same origin.
-            if self.by_origin.get(&origin).is_some_and(|packets| packets.since == since) {
-                lost += self.take(&origin).len() as u64;
-            }
-        }
+        let expired = self.expire(now);
+
         let bytes = packet.len() + OVERHEAD;
-        let of_it = self.by_origin.get(&origin).map_or(0, |packets| packets.bytes);
-        if self.bytes + bytes > MAX_BYTES || of_it + bytes > MAX_BYTES_PER_ORIGIN {
-            return lost + 1;
+        let bytes_of_origin = self.by_origin.get(&origin).map_or(0, |packets| packets.bytes);
+        if self.bytes + bytes > MAX_BYTES || bytes_of_origin + bytes > MAX_BYTES_PER_ORIGIN {
+            return expired + 1;
         }
+
         let packets = self.by_origin.entry(origin).or_insert_with(|| {
             self.order.push_back((now, origin));
             Packets { since: now, packets: Vec::new(), bytes: 0 }
@@ -52,9 +54,25 @@ impl UnidentifiedPackets {
         packets.packets.push(packet.to_vec());
         packets.bytes += bytes;
         self.bytes += bytes;
-        lost
+        expired
     }
 
+    /// Drops the packets that have waited too long, and returns their number.
+    fn expire(&mut self, now: Duration) -> u64 {
+        let mut expired = 0;
+        while let Some(&(since, origin)) = self.order.front()
+            && now >= since + TIMEOUT
+        {
+            self.order.pop_front();
+            // The packets may have been taken, and later ones queued from the same origin.
+            if self.by_origin.get(&origin).is_some_and(|packets| packets.since == since) {
+                expired += self.take(&origin).len() as u64;
+            }
+        }
+        expired
+    }
+
+    /// Whether no packet waits.
     pub(super) fn is_empty(&self) -> bool {
         self.by_origin.is_empty()
     }

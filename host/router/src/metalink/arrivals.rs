@@ -10,25 +10,23 @@ use dmux_host_access::queue::{FairQueue, Packet, frame_len};
 
 use super::lane_of;
 
-/// One queue for each connection.
+/// One queue for each metalink, by the number of its connection at the endpoint.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     queues: Vec<FairQueue>,
 }
 
 impl Arrivals {
-    /// Queues a datagram from the metalink of connection `n`, which has this rate in bit/s.
-    pub(super) fn push(&mut self, now: Duration, n: usize, rate: u64, datagram: &[u8]) {
-        if n >= self.queues.len() {
-            self.queues.resize_with(n + 1, FairQueue::default);
+    /// Queues a datagram from the metalink of a connection, which has this rate in bit/s.
+    pub(super) fn push(&mut self, now: Duration, connection: usize, rate: u64, datagram: &[u8]) {
+        if connection >= self.queues.len() {
+            self.queues.resize_with(connection + 1, FairQueue::default);
         }
 
-        let queue = &mut self.queues[n];
+        let queue = &mut self.queues[connection];
         queue.set_rate(rate);
-        queue.push(
-            now,
-            Packet { bytes: datagram.to_vec(), frame_len: frame_len(datagram.len()), lane: lane_of(datagram) },
-        );
+        let packet = Packet { bytes: datagram.to_vec(), frame_len: frame_len(datagram.len()), lane: lane_of(datagram) };
+        queue.push(now, packet);
     }
 
     /// The next datagram that the router may have now.

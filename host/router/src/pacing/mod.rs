@@ -19,15 +19,13 @@ use std::time::Duration;
 use dmux_host_access::queue::{FairQueue, Lane, Packet, frame_len};
 use dmux_host_encryption::session_at;
 use dmux_wire::frame::Datagram;
-use dmux_wire::{GatewayId, ORIGIN_LEN, Origin, ProtocolId, SHIM_LEN};
+use dmux_wire::{GatewayId, Origin, ProtocolId};
 
-use super::Outgoing;
 use super::sink::{Content, Unfinished};
+use super::{Outgoing, TUNNEL_HEADERS_LEN};
 pub(super) use rates::RateRequest;
 use rates::{Rate, RateTable};
 
-/// Length of the headers before each packet.
-const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
 /// Backlog of all queues, bytes. Beyond it, each queue may keep only an equal share of it.
 const MAX_TOTAL_BACKLOG: usize = 64 << 20;
 /// Interval at which unused queues and rates are removed.
@@ -45,6 +43,7 @@ pub(super) struct Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Metalink {
     route: Route,
+    /// The number of the metalink at its gateway.
     mli: u32,
 }
 
@@ -101,7 +100,7 @@ impl Pacing {
             if let Some(metalink) = metalink_of(outgoing.gateway, *content, datagram)
                 && let Some(rate) = self.rates.use_rate(now, metalink)
             {
-                self.push(now, metalink, rate, packet(metalink, rate, *content, datagram));
+                self.push(now, metalink, rate, to_queued_packet(metalink, rate, *content, datagram));
             } else {
                 others.extend_from_slice(datagram);
             }
@@ -112,6 +111,7 @@ impl Pacing {
         Some(Unfinished { outgoing: Outgoing { payloads: others, ..*outgoing }, content: *content })
     }
 
+    /// Queues a packet, and schedules its queue if that was empty.
     fn push(&mut self, now: Duration, metalink: Metalink, rate: Rate, packet: Packet) {
         let is_crowded = self.backlog > MAX_TOTAL_BACKLOG;
         let share = MAX_TOTAL_BACKLOG / self.schedule.len().max(1);
@@ -213,16 +213,20 @@ fn metalink_of(gateway: SocketAddrV4, content: Content, datagram: &[u8]) -> Opti
     Metalink::of(gateway, shim.protocol, client)
 }
 
-fn packet(metalink: Metalink, rate: Rate, content: Content, datagram: &[u8]) -> Packet {
+/// A datagram as its queue needs it: with the length that the gateway's meter will count, and with its lane. The
+/// router's own messages have a lane that precedes the data.
+fn to_queued_packet(metalink: Metalink, rate: Rate, content: Content, datagram: &[u8]) -> Packet {
     let growth = match content {
         Content::Messages | Content::Data => 0,
         Content::ToEncrypt { growth, .. } => growth,
     };
     let lane = match content {
         Content::Messages => Lane::Own,
-        Content::Data | Content::ToEncrypt { .. } => Lane::of_data(metalink.route.protocol, datagram, HEADERS),
+        Content::Data | Content::ToEncrypt { .. } => {
+            Lane::of_data(metalink.route.protocol, datagram, TUNNEL_HEADERS_LEN)
+        }
     };
-    let length = datagram.len().saturating_sub(HEADERS) + growth;
+    let length = datagram.len().saturating_sub(TUNNEL_HEADERS_LEN) + growth;
     Packet { bytes: datagram.to_vec(), frame_len: frame_len(length) + rate.overhead, lane }
 }
 
@@ -237,14 +241,15 @@ fn append(batches: &mut Vec<Released>, gateway: SocketAddrV4, packet: Packet) {
         return;
     }
 
-    let batch = Outgoing { gateway, length: packet.bytes.len(), payloads: packet.bytes };
+    let batch = Outgoing::single(gateway, packet.bytes);
     batches.push(if is_own { Released::Messages(batch) } else { Released::Data(batch) });
 }
 
+/// Whether a datagram is for the client of a batch, and fits behind its last payload.
 fn continues(batch: &Outgoing, gateway: SocketAddrV4, datagram: &[u8]) -> bool {
-    let is_same_client = batch.gateway == gateway && batch.payloads.get(..HEADERS) == datagram.get(..HEADERS);
-    let is_open = batch.payloads.len().is_multiple_of(batch.length);
-    is_same_client && is_open && datagram.len() <= batch.length
+    let is_same_client =
+        batch.gateway == gateway && batch.payloads.get(..TUNNEL_HEADERS_LEN) == datagram.get(..TUNNEL_HEADERS_LEN);
+    is_same_client && batch.can_append(datagram.len())
 }
 
 #[cfg(test)]

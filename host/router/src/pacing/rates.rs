@@ -3,6 +3,9 @@
 //! The first packet to a metalink causes a request at once. From then on, each gateway is asked once a second about the
 //! metalinks that have had packets since, so idle metalinks cost nothing. A rate stays valid while its gateway does not
 //! answer, because the switch keeps it, too.
+//!
+//! `Pacing` reports its packets here, and the daemon sends the requests. A *route* is a gateway with a protocol, a *round*
+//! is its periodic request, and an *MLI* is the number of a metalink at its gateway.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -56,12 +59,13 @@ pub(super) struct RateTable {
     random: StdRng,
 }
 
+/// The metalinks of one route, and the state of its requests.
 #[derive(Debug, Default)]
 struct RouteRates {
     /// All requests have the same nonce, so that an answer counts however late it is.
     nonce: u64,
     metalinks: HashMap<u32, Known>,
-    /// MLIs that have had their first packet.
+    /// MLIs that have had their first packet, and have not been asked about yet.
     new: Vec<u32>,
     /// MLIs that have had packets since the last round.
     busy: Vec<u32>,
@@ -69,14 +73,18 @@ struct RouteRates {
     unanswered_rounds: u32,
 }
 
+/// A metalink that has had packets.
 #[derive(Debug)]
 struct Known {
+    /// `None` until the gateway has reported a rate.
     rate: Option<Rate>,
     used_at: Duration,
+    /// Whether the MLI is in [`RouteRates::busy`].
     is_busy: bool,
 }
 
 impl RateTable {
+    /// `seed` must be random, because the nonces of requests are derived from it.
     pub(super) fn new(seed: [u8; 32]) -> Self {
         Self { routes: HashMap::new(), count: 0, due: None, random: StdRng::from_seed(seed) }
     }
@@ -100,6 +108,7 @@ impl RateTable {
         None
     }
 
+    /// Adds a metalink if there is room, and makes its first request due.
     fn add(&mut self, now: Duration, metalink: Metalink) {
         let has_route = self.routes.len() < MAX_ROUTES || self.routes.contains_key(&metalink.route);
         if !has_route || self.count >= MAX_METALINKS {
@@ -210,6 +219,7 @@ impl RouteRates {
     }
 }
 
+/// The request for the rates of some metalinks. Its padding keeps the answer from being longer than the request.
 fn request(route: Route, nonce: u64, mlis: &[u32]) -> Option<RateRequest> {
     let request = GetRates {
         protocol: route.protocol.0.into(),

@@ -34,7 +34,7 @@ fn datagram(origin: Origin) -> Vec<u8> {
 /// One packet to each of these clients.
 fn batch(content: Content, clients: &[Origin]) -> Unfinished {
     let payloads = clients.iter().flat_map(|client| datagram(*client)).collect();
-    Unfinished { outgoing: Outgoing { gateway: GATEWAY, payloads, length: HEADERS + LENGTH }, content }
+    Unfinished { outgoing: Outgoing { gateway: GATEWAY, payloads, length: TUNNEL_HEADERS_LEN + LENGTH }, content }
 }
 
 fn decoded(request: &RateRequest) -> (u64, GetRates) {

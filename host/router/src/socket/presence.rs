@@ -2,6 +2,7 @@
 //!
 //! Only a refused datagram (ICMP "port unreachable") shows that the program is missing. The kernel's table of sockets
 //! shows when to send a probe for that, and when the program is back. So a program in the table gets no probes.
+//! `program.rs` reads the table and sends the probes.
 
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ impl Presence {
         Self { state: if is_local { State::Listed } else { State::Unlisted }, due: Duration::ZERO }
     }
 
+    /// Whether a datagram was refused, and the program has not returned since.
     pub(super) fn is_missing(&self) -> bool {
         matches!(self.state, State::Missing { .. })
     }
@@ -59,14 +61,26 @@ impl Presence {
     /// Handles a look at the table of sockets. Returns whether to send a probe.
     pub(super) fn check(&mut self, now: Duration, is_listed: bool) -> bool {
         self.due = now + CHECK_INTERVAL;
-        let (state, probes) = match self.state {
-            _ if is_listed => (State::Listed, false),
-            State::Listed => (State::Unlisted, true),
-            State::Missing { probes } if probes < MIN_ACCEPTED_PROBES => (State::Missing { probes: probes + 1 }, true),
-            State::Missing { .. } | State::Unlisted => (State::Unlisted, false),
-        };
-        self.state = state;
-        probes
+        if is_listed {
+            self.state = State::Listed;
+            return false;
+        }
+
+        match self.state {
+            // The program has left the table. The probe shows whether it has exited.
+            State::Listed => {
+                self.state = State::Unlisted;
+                true
+            }
+            State::Missing { probes } if probes < MIN_ACCEPTED_PROBES => {
+                self.state = State::Missing { probes: probes + 1 };
+                true
+            }
+            State::Missing { .. } | State::Unlisted => {
+                self.state = State::Unlisted;
+                false
+            }
+        }
     }
 }
 

@@ -1,4 +1,5 @@
 //! Asks the kernel where it would deliver a client's packet, and caches the answers until its configuration changes.
+//! The filter of `--internet-only` needs this to tell the internet from this machine and its local networks.
 //!
 //! It queries single routes, because a machine with BGP has too many for a copy, and rules may select other tables.
 
@@ -15,6 +16,7 @@ use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
 use super::policy::Location;
 
 const RTMGRP_IPV6_RULE: c_int = 1 << (libc::RTNLGRP_IPV6_RULE - 1);
+/// The netlink notifications after which a cached answer may be wrong.
 const GROUPS: c_int = libc::RTMGRP_LINK | libc::RTMGRP_IPV6_IFADDR | libc::RTMGRP_IPV6_ROUTE | RTMGRP_IPV6_RULE;
 /// Maximum number of cached answers. A full cache is emptied.
 const MAX_CACHED: usize = 1 << 16;
@@ -28,6 +30,7 @@ pub(super) struct Flow {
     pub to: Ipv6Addr,
 }
 
+/// A cache in front of the kernel's route lookups.
 #[derive(Debug)]
 pub(super) struct Locator {
     /// Index of the device at which the clients' packets arrive.
@@ -59,12 +62,14 @@ impl Locator {
         self.is_current = false;
     }
 
+    /// The place to which the kernel would deliver a packet of this flow.
     pub(super) fn locate(&mut self, flow: Flow) -> Location {
         if !self.is_current && self.notifications.take_queued() {
             self.locations.clear();
             self.subnets = None;
         }
         self.is_current = true;
+
         if let Some(location) = self.locations.get(&flow) {
             return *location;
         }

@@ -39,11 +39,12 @@ pub(super) enum Decision {
     Drop,
 }
 
+/// The filter, with its counters of denied packets.
 #[derive(Debug)]
 pub(super) struct InternetOnly {
     policy: Policy,
     locator: Locator,
-    /// By the client's subnet.
+    /// The rate limit of ICMPv6 errors, by the client's subnet.
     errors: SourceLimiter<Option<u64>>,
     denials: Denials,
 }
@@ -59,6 +60,7 @@ impl InternetOnly {
         })
     }
 
+    /// Sets the gateways' machines, which are closed to clients, and whether this machine is one of them.
     pub(super) fn set_gateways(&mut self, gateways: Vec<GatewayHost>, is_on_gateway: bool) {
         self.policy.is_on_gateway = is_on_gateway;
         self.policy.gateways = gateways;
@@ -68,10 +70,8 @@ impl InternetOnly {
     pub(super) fn decide(&mut self, now: Duration, packet: &[u8]) -> Decision {
         let Ok((header, payload)) = Ipv6::parse(packet) else { return Decision::Drop };
         let flow = Flow { from: header.src, to: header.dst };
-        let Err(denial) = self.policy.check(flow.to, destination_port(&header, payload), || self.locator.locate(flow))
-        else {
-            return Decision::Pass;
-        };
+        let port = destination_port(&header, payload);
+        let Err(denial) = self.policy.check(flow.to, port, || self.locator.locate(flow)) else { return Decision::Pass };
 
         // Users ping their router to test the tunnel.
         let own = self.policy.clients.own();
@@ -106,7 +106,8 @@ impl InternetOnly {
     }
 }
 
-/// `None` also behind an extension header, so that no fragment can change the port after this check.
+/// The destination port of TCP or UDP. `None` also behind an extension header, so that no fragment can change the port
+/// after this check.
 fn destination_port(header: &Ipv6, payload: &[u8]) -> Option<Port> {
     if !matches!(header.next_header, TCP | UDP) {
         return None;

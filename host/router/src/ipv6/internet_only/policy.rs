@@ -1,4 +1,9 @@
-//! The destinations that the clients of a router with `--internet-only` may reach. Pure.
+//! The destinations that the clients of a router with `--internet-only` may reach. Pure; the filter asks it about each
+//! packet.
+//!
+//! Clients reach the prefixes that the operator has allowed, and global addresses behind another router. They do not reach
+//! each other, this machine, its local networks, or the machines of gateways. The one exception is a port at which a
+//! gateway serves an anycast group (a load-balanced address and port), because that is open to the whole internet.
 
 use std::net::Ipv6Addr;
 
@@ -32,14 +37,17 @@ pub(super) enum Location {
     Unknown,
 }
 
+/// The settings from which the allowed destinations follow.
 #[derive(Debug)]
 pub(super) struct Policy {
+    /// The router's prefix, from which its clients have their addresses.
     pub clients: RouterPrefix,
     /// The values of `--allow-prefix`.
     pub allowed: Vec<Ipv6Prefix>,
     /// The machines of the network's gateways. Their firewalls may trust this machine's address, which clients can share.
     pub gateways: Vec<GatewayHost>,
-    /// On other machines, no word of a gateway opens the machine itself or its networks.
+    /// Whether this machine is a gateway. Only then can a group's port be open on this machine or its local networks,
+    /// so that a compromised gateway cannot open those of other machines.
     pub is_on_gateway: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Path MTUs of a router's clients and gateways, as far as they are smaller than the device's.
+//! Path MTUs of a router's clients and gateways, as far as they are smaller than the MTU of its TUN device.
 //!
-//! The device's MTU is the same for all clients. So the senders of packets for a client with a narrower path get their
-//! errors here, not from the kernel.
+//! The device has one MTU for all clients, so the kernel cannot report a lower one for a single client. `tun.rs` looks
+//! up the path's MTU here, and sends the ICMPv6 error "packet too big" itself.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -28,12 +28,12 @@ pub(super) struct PathMtus {
 
 impl PathMtus {
     /// Records a client's report.
-    pub(super) fn client(&mut self, now: Duration, subnet: u64, mtu: u16) {
+    pub(super) fn set_for_client(&mut self, now: Duration, subnet: u64, mtu: u16) {
         self.clients.insert(now, subnet, mtu);
     }
 
-    /// Records an error of the kernel. Returns whether the path MTU is new.
-    pub(super) fn gateway(&mut self, now: Duration, gateway: SocketAddrV4, mtu: u16) -> bool {
+    /// Records the MTU that the kernel has named when it refused a datagram to a gateway. Returns whether it is new.
+    pub(super) fn set_for_gateway(&mut self, now: Duration, gateway: SocketAddrV4, mtu: u16) -> bool {
         self.gateways.insert(now, gateway, mtu)
     }
 
@@ -52,9 +52,21 @@ impl PathMtus {
 /// Path MTUs with the time of their last report.
 #[derive(Debug)]
 struct Reported<K> {
-    mtus: HashMap<K, (Duration, u16)>,
+    mtus: HashMap<K, Report>,
     /// Time of the next removal of expired ones.
     cleanup: Duration,
+}
+
+#[derive(Debug)]
+struct Report {
+    mtu: u16,
+    at: Duration,
+}
+
+impl Report {
+    fn is_valid(&self, now: Duration) -> bool {
+        now.saturating_sub(self.at) < LIFETIME
+    }
 }
 
 impl<K> Default for Reported<K> {
@@ -64,17 +76,23 @@ impl<K> Default for Reported<K> {
 }
 
 impl<K: Eq + Hash> Reported<K> {
+    /// Returns whether the MTU differs from the stored one.
     fn insert(&mut self, now: Duration, key: K, mtu: u16) -> bool {
         if now >= self.cleanup {
-            self.mtus.retain(|_, (reported, _)| now.saturating_sub(*reported) < LIFETIME);
+            self.mtus.retain(|_, report| report.is_valid(now));
             self.cleanup = now + LIFETIME;
         }
-        self.mtus.insert(key, (now, mtu)).is_none_or(|(_, before)| before != mtu)
+
+        let previous = self.mtus.insert(key, Report { mtu, at: now });
+        previous.is_none_or(|previous| previous.mtu != mtu)
     }
 
+    /// `u16::MAX` if there is no valid report.
     fn get(&self, now: Duration, key: &K) -> u16 {
-        let live = self.mtus.get(key).filter(|(reported, _)| now.saturating_sub(*reported) < LIFETIME);
-        live.map_or(u16::MAX, |(_, mtu)| *mtu)
+        match self.mtus.get(key) {
+            Some(report) if report.is_valid(now) => report.mtu,
+            _ => u16::MAX,
+        }
     }
 }
 
@@ -88,20 +106,20 @@ mod tests {
     fn the_smaller_mtu_of_client_and_gateway_counts_until_it_expires() {
         let [near, far] = ["192.0.2.1:51700", "192.0.2.2:51700"].map(|gateway| gateway.parse().unwrap());
         let mut paths = PathMtus::default();
-        paths.client(NOW, 7, 1420);
-        assert!(paths.gateway(NOW, near, 1400));
-        assert!(!paths.gateway(NOW + LIFETIME / 2, near, 1400));
+        paths.set_for_client(NOW, 7, 1420);
+        assert!(paths.set_for_gateway(NOW, near, 1400));
+        assert!(!paths.set_for_gateway(NOW + LIFETIME / 2, near, 1400));
         let mtus =
             |paths: &PathMtus, now| [(Some(7), far), (Some(8), far), (None, near)].map(|(c, g)| paths.to(now, c, g));
         assert_eq!(mtus(&paths, NOW), [1420, u16::MAX, 1400]);
         assert_eq!(mtus(&paths, NOW + LIFETIME), [u16::MAX, u16::MAX, 1400]);
         assert_eq!(paths.to(NOW, Some(7), near), 1400);
         // The client moves to a line that takes more, or very little.
-        paths.client(NOW, 7, 1456);
+        paths.set_for_client(NOW, 7, 1456);
         assert_eq!(mtus(&paths, NOW)[0], 1456);
-        paths.client(NOW + LIFETIME, 7, 1244);
+        paths.set_for_client(NOW + LIFETIME, 7, 1244);
         assert_eq!(mtus(&paths, NOW + LIFETIME)[0], 1244);
-        paths.client(NOW + 3 * LIFETIME, 9, 1400);
+        paths.set_for_client(NOW + 3 * LIFETIME, 9, 1400);
         assert_eq!(paths.clients.mtus.len(), 1, "expired ones are removed");
     }
 
