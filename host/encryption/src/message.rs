@@ -6,16 +6,16 @@
 //!  kind (1 byte) │ part (1) │ length of the TLS messages (2) │ identifier of the handshake (8)
 //! ```
 //!
-//! | first byte | message | content |
+//! | kind | message | content after the header |
 //! | --- | --- | --- |
-//! | 0xe0 | data | [`session`](super::session) |
-//! | 0xe1 | hello | part that is requested, handshake, cookie, ClientHello; at least [`HELLO_LEN`] bytes |
-//! | 0xe2 | answer | part, handshake, the part of the router's TLS messages |
-//! | 0xe3 | retry | handshake, cookie |
-//! | 0xe4 | finish | handshake, the client's TLS messages; at least [`FINISH_LEN`] bytes |
-//! | 0xe5 | unknown | the other 7 bytes of the header of a data message |
-//! | 0xe6 | query | zeros, [`HEADER_LEN`] bytes in all |
-//! | 0xe7 | required | the same |
+//! | 0xe0 | data | see [`session`](super::session) |
+//! | 0xe1 | hello | cookie, ClientHello; padded to [`HELLO_LEN`] bytes. The header names the requested part |
+//! | 0xe2 | answer | one part of the router's TLS messages |
+//! | 0xe3 | retry | cookie |
+//! | 0xe4 | finish | the client's TLS messages; padded to [`FINISH_LEN`] bytes |
+//! | 0xe5 | unknown | nothing. Its header is that of the data message that it answers, with this kind |
+//! | 0xe6 | query | nothing |
+//! | 0xe7 | required | nothing |
 //!
 //! No IPv6 packet and no keepalive starts with these bytes. Zeros may follow each message except for data, because
 //! Ethernet pads short frames.

@@ -232,6 +232,7 @@ impl Clients {
         way: ReturnPath,
         reported: Option<u64>,
     ) -> Option<u64> {
+        // A client keeps the subnet that it has. A new one gets a free subnet, or else an idle one of its own machine.
         let subnet = self
             .reservations
             .subnet_of(sender, identifier)

@@ -120,7 +120,8 @@ impl FirstHop {
             Some(client) if client.way.origin == *origin => SourceOwner::Sender,
             Some(client) if client.has_just_left(origin, now) => SourceOwner::MovedSender,
             Some(client) if !client.is_gone(now) => SourceOwner::Unclear,
-            // The subnet is unused. But the identified client at this origin has another subnet, so the packet is another client's.
+            // The subnet is unused. But the identified client at this origin has another subnet, so the packet is
+            // another client's.
             _ if self.clients.is_identified(origin) => SourceOwner::Unclear,
             // The subnet is reserved for a joined machine, and the origin does not prove that the sender is that machine.
             _ if !self.clients.reservations.permits(subnet, sender, None) => SourceOwner::Unclear,

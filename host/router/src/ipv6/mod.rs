@@ -21,7 +21,8 @@
 //! | `return_paths` | the limit on packets to a client that has not shown that it receives them |
 //! | `sharing` | the clients of *peers*: other routers with the same prefix |
 //! | `prefix`, `clients`, `reservations` | the subnets, their users, and those that belong to joined machines |
-//! | `identification`, `validation`, `waiting` | the requests for identifiers, the state of return paths, and the packets that wait for either |
+//! | `identification`, `validation` | the format of the requests for identifiers, and the state of return paths |
+//! | `waiting` | the packets that wait for the answer to such a request |
 //! | `duplicates` | reports of two machines with one identifier |
 //! | `peers`, `peer_messages`, `peer_sessions` | the socket to the peers, its messages, and their encryption |
 //! | `tun`, `internet_only`, `machine_files` | the sink, its filter, and its files on a joined machine |

@@ -4,9 +4,10 @@
 //! ```text
 //!  from a client ──▶ first hop ──▶ filter of --internet-only ──▶ device
 //!
-//!  device, or a peer ──▶ return path ──▶ path MTU ──┬──▶ fragments, if needed ──▶ ready ──▶ to a client
-//! │       │          └──▶ held ───────────┘                            "packet too big"       └──▶ the peer that has
-//! the client's keys ```
+//!  device, or a peer ──▶ return path ──┬──▶ "packet too big" to the sender
+//!                                      ├──▶ the peer that has the client's keys
+//!                                      └──▶ fragments, if needed ──▶ held, if needed ──▶ ready ──▶ to a client
+//! ```
 //!
 //! *Peers* are the other routers with the same prefix. Packets are *held* while the client has not shown that it
 //! receives at its return path (`validation.rs`).
