@@ -22,7 +22,7 @@ use tokio::time::timeout;
 /// The file in the data directory.
 const FILE: &str = "changes.jsonl";
 /// Maximum size of a log file, in bytes. There are two.
-const MAX_FILE: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Maximum number of changes in an answer, and of those that wait for the disk.
 pub(super) const MAX_CHANGES: usize = 1000;
 /// Time for which the answer to a change waits for its entry in the file.
@@ -139,7 +139,7 @@ fn write_all(file: &Path, queue: &Receiver<Unwritten>) {
 }
 
 fn append(path: &Path, entry: &LogEntry) -> io::Result<()> {
-    if fs::metadata(path).is_ok_and(|known| known.len() > MAX_FILE) {
+    if fs::metadata(path).is_ok_and(|known| known.len() > MAX_FILE_BYTES) {
         fs::rename(path, older(path))?;
     }
     let mut file = File::options().create(true).read(true).append(true).open(path)?;

@@ -58,7 +58,7 @@ pub(crate) fn scrape(
 
 /// The findings of `dmux status` that need no other controller, and its promises.
 pub(crate) fn findings(status: &StatusMemory) -> String {
-    let counts = status.counts.lock().clone();
+    let counts = status.finding_counts.lock().clone();
     let mut text = Text::default();
     let mut family = text.family("dmux_findings", "Findings of `dmux status` that need no other controller.");
     for kind in FindingKind::ALL {

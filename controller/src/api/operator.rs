@@ -76,7 +76,7 @@ impl Dmux for DmuxService {
     type WatchStream = event_bus::Events;
 
     async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<event_bus::Events>, Status> {
-        self.door.subscribe().await.map(Response::new)
+        self.event_subscriptions.subscribe().await.map(Response::new)
     }
 
     async fn get_status(&self, request: Request<GetRequest>) -> Result<Response<v1::StatusReport>, Status> {

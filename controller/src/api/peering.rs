@@ -26,7 +26,7 @@ use crate::messages::peer_state;
 use crate::peering::Token;
 
 /// Time for which a token is valid, if the request names none.
-const VALID_FOR: Duration = Duration::from_hours(24);
+const DEFAULT_VALID_FOR: Duration = Duration::from_hours(24);
 const MAX_VALID_FOR: Duration = Duration::from_hours(30 * 24);
 
 /// The implementation of the `Peering` service.
@@ -105,7 +105,7 @@ fn list_or_present<T: Ord, E: Display>(
 impl Peering for PeersService {
     async fn invite_peer(&self, request: Request<v1::InvitePeerRequest>) -> Result<Response<v1::Invitation>, Status> {
         let v1::InvitePeerRequest { name, valid_for_ms } = request.into_inner();
-        let valid_for = if valid_for_ms == 0 { VALID_FOR } else { Duration::from_millis(valid_for_ms.into()) };
+        let valid_for = if valid_for_ms == 0 { DEFAULT_VALID_FOR } else { Duration::from_millis(valid_for_ms.into()) };
         if valid_for > MAX_VALID_FOR {
             return Err(Status::invalid_argument("a token is valid for 30 days at most"));
         }

@@ -44,7 +44,7 @@ const MAX_CONCURRENT_CALLS: usize = 64;
 pub(crate) struct Remote {
     pub listener: std::net::TcpListener,
     /// The current certificates, which may be renewed.
-    pub shown: watch::Receiver<TlsIdentity>,
+    pub identity: watch::Receiver<TlsIdentity>,
     /// Checks the certificates of open connections again.
     pub recheck: Recheck,
     /// The gateway of this controller.
@@ -58,7 +58,7 @@ impl Remote {
     pub(crate) async fn serve(mut self, services: Routes, store: Store<Replicated>, audit: AuditLayer) {
         let mut servers = JoinSet::new();
         loop {
-            let identity = self.shown.borrow_and_update().clone();
+            let identity = self.identity.borrow_and_update().clone();
             let (stop, stopped) = oneshot::channel::<()>();
             match self.new_server(&identity, services.clone(), store.clone(), audit.clone(), stopped) {
                 Ok(server) => {
@@ -67,7 +67,7 @@ impl Remote {
                 Err(error) => tracing::error!(%error, "the remote operator API cannot listen"),
             }
 
-            if self.shown.changed().await.is_err() {
+            if self.identity.changed().await.is_err() {
                 // The sender is dropped only when the controller stops.
                 return std::future::pending().await;
             }

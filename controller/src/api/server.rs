@@ -33,7 +33,7 @@ use tower_layer::layer_fn;
 use super::access::metanets::MetanetApi;
 use super::audit::AuditLayer;
 use super::cluster::nodes::NodesService;
-use super::cluster::settings::{MAX_FILES, SettingsService};
+use super::cluster::settings::{MAX_REQUEST_BYTES, SettingsService};
 use super::groups::ended_flows::EndedFlowsTask;
 use super::groups::flow_census::FlowCensusTask;
 use super::local_users::LocalUserCheck;
@@ -104,7 +104,7 @@ fn all_services(
         store: service.store.clone(),
         wall: service.wall.clone(),
         within: service.proposal_deadline(),
-        endings: service.endings.clone(),
+        expiries: service.expiries.clone(),
         status: service.status.clone(),
         inputs: service.inputs.clone(),
         clocks: service.clocks.clone(),
@@ -120,7 +120,7 @@ fn all_services(
         .add_service(RegistryServer::new(registry))
         .add_service(AccessServer::new(access))
         .add_service(GroupsServer::from_arc(groups))
-        .add_service(SettingsServer::new(settings).max_decoding_message_size(MAX_FILES))
+        .add_service(SettingsServer::new(settings).max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(TablesServer::from_arc(tables))
         .add_service(MetanetServiceServer::new(metanets))
         .add_service(NodesServer::new(nodes))

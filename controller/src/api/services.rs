@@ -60,7 +60,7 @@ pub(crate) struct DmuxService {
     /// The actor's inbox.
     pub inputs: mpsc::Sender<Input>,
     /// Subscribes to the events of `dmux watch`.
-    pub door: event_bus::SubscribeHandle,
+    pub event_subscriptions: event_bus::SubscribeHandle,
     /// The probes of `dmux ping --from-gateway` that wait for their answers.
     pub probes: Probes,
     pub wall: WallClock,
@@ -70,7 +70,7 @@ pub(crate) struct DmuxService {
     pub user_tables: Arc<UserTables>,
     pub is_tofino: bool,
     /// The expiry times of this controller's certificates.
-    pub endings: Endings,
+    pub expiries: Endings,
     /// The last comparison of this machine's clock with those of the other controllers.
     pub clocks: watch::Receiver<Comparison>,
     pub announcement: OwnAnnouncement,

@@ -27,7 +27,7 @@ use crate::replicated::Replicated;
 
 /// Time for which a protocol that has lost its last router is reported, in ms.
 /// deploy/monitoring/alerts.yml has the same.
-const MISSED_FOR_MS: u64 = 3_600_000;
+const PROTOCOL_REMEMBERED_MS: u64 = 3_600_000;
 
 /// The file in the data directory that keeps the recently served protocols across a restart.
 const FILE: &str = "protocols";
@@ -45,7 +45,7 @@ pub(crate) struct StatusMemory {
     /// What [`store_protocols`](Self::store_protocols) writes.
     pub(super) protocols_to_store: watch::Sender<Vec<ProtocolId>>,
     /// The number of findings of each kind that need no other controller.
-    pub(super) counts: Mutex<BTreeMap<FindingKind, u64>>,
+    pub(super) finding_counts: Mutex<BTreeMap<FindingKind, u64>>,
     /// The number of this gateway's promises of each kind and state.
     pub(super) promise_counts: Mutex<BTreeMap<(PromiseKind, PromiseState), u64>>,
     pub(super) write_tests: WriteTests,
@@ -171,7 +171,7 @@ impl RecentProtocols {
                 self.0.insert(destination, now_ms);
             }
         }
-        self.0.retain(|_, seen_ms| now_ms.saturating_sub(*seen_ms) < MISSED_FOR_MS);
+        self.0.retain(|_, seen_ms| now_ms.saturating_sub(*seen_ms) < PROTOCOL_REMEMBERED_MS);
 
         let after = self.protocols();
         if after == before { None } else { Some(after) }

@@ -1,6 +1,6 @@
 //! Reads and validates the files that a configuration names: the switch's program, CAs and certificates.
 //!
-//! The start and `dmux controller --check` read all of them through [`Loaded::of`]. A reload and the renewal of
+//! The start and `dmux controller --check` read all of them through [`LoadedFiles::of`]. A reload and the renewal of
 //! certificates read single ones again.
 
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::registration::Authorities;
 use crate::switch::Pipeline;
 
 /// The loaded files.
-pub(super) struct Loaded {
+pub(super) struct LoadedFiles {
     pub(super) pipeline: Pipeline,
     /// The CAs of routers, members and endpoints.
     pub(super) authorities: Authorities,
@@ -29,10 +29,10 @@ pub(super) struct Loaded {
     pub(super) warnings: Vec<String>,
     pub(super) own: OwnCertificates,
     /// Expiry of all configured certificates.
-    pub(super) endings: Vec<Expiry>,
+    pub(super) expiries: Vec<Expiry>,
 }
 
-impl Loaded {
+impl LoadedFiles {
     /// Reads all files. `peering` is the table `[peering.tls]`, and `has_ipv6` says whether the site serves IPv6
     /// clients.
     pub(super) fn of(
@@ -47,11 +47,11 @@ impl Loaded {
         warnings.extend(own_warnings);
         warnings.extend(pipeline.unusable_ports(&config.site));
         warnings.extend(pipeline.repeated_meters(&config.site));
-        Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config, peering)? })
+        Ok(Self { pipeline, authorities, warnings, own, expiries: Self::read_expiries(config, peering)? })
     }
 
     /// The expiry of all certificates that the file names.
-    pub(super) fn expiries(
+    pub(super) fn read_expiries(
         config: &ControllerConfig,
         peering: Option<&PeeringTls>,
     ) -> Result<Vec<Expiry>, ControllerError> {

@@ -99,7 +99,7 @@ async fn remote_api(
     recheck: &Recheck,
     status: &Arc<StatusMemory>,
 ) -> Result<(Remote, watch::Sender<TlsIdentity>), ControllerError> {
-    let (identity, expired) = operator_api_identity(config, wall)?;
+    let (first_identity, expired) = operator_api_identity(config, wall)?;
     for why in expired {
         tracing::warn!("{why}: no operator of this authority is accepted");
     }
@@ -107,8 +107,8 @@ async fn remote_api(
     let (listener, _) = listen("api.remote.listen", config.listen).await?;
     let unusable = |source| ControllerError::Listen { key: "api.remote.listen", address: config.listen, source };
     let listener = listener.into_std().map_err(unusable)?;
-    let (renewed, shown) = watch::channel(identity);
-    let remote = Remote { listener, shown, gateway, recheck: recheck.clone(), status: status.clone() };
+    let (renewed, identity) = watch::channel(first_identity);
+    let remote = Remote { listener, identity, gateway, recheck: recheck.clone(), status: status.clone() };
     Ok((remote, renewed))
 }
 

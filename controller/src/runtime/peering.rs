@@ -48,7 +48,7 @@ impl PeeringFiles {
     /// Reads the files for the first time.
     pub fn load(file: &ConfigFile) -> Result<Self, ControllerError> {
         let files = watch_files(file);
-        let Credentials { identity, listener } = load(file)?;
+        let Credentials { identity, listener } = read_credentials(file)?;
         Ok(Self { identity: watch::Sender::new(identity), listener: watch::Sender::new(listener), files })
     }
 
@@ -82,7 +82,9 @@ impl PeeringFiles {
     /// Loads the files again when one of them is replaced, or the configuration is reloaded.
     async fn follow(self, mut current: watch::Receiver<Arc<ConfigFile>>) {
         let Self { identity, listener, mut files } = self;
-        let renew = |file: &ConfigFile| disk::in_this_task(|| load(file)).map(|new| new.publish(&identity, &listener));
+        let renew = |file: &ConfigFile| {
+            disk::in_this_task(|| read_credentials(file)).map(|new| new.publish(&identity, &listener))
+        };
         let mut file = current.borrow_and_update().clone();
         loop {
             tokio::select! {
@@ -100,7 +102,7 @@ impl PeeringFiles {
     }
 }
 
-/// The present state of the files that [`load`] reads.
+/// The present state of the files that [`read_credentials`] reads.
 fn watch_files(file: &ConfigFile) -> FileWatch {
     let mut paths = Vec::new();
     if let Some(tls) = file.peering_tls() {
@@ -114,7 +116,7 @@ fn watch_files(file: &ConfigFile) -> FileWatch {
 
 /// Checks the files without using them.
 pub fn check(file: &ConfigFile) -> Result<(), ControllerError> {
-    load(file).map(drop)
+    read_credentials(file).map(drop)
 }
 
 /// The contents of the files.
@@ -130,7 +132,7 @@ impl Credentials {
     }
 }
 
-fn load(file: &ConfigFile) -> Result<Credentials, ControllerError> {
+fn read_credentials(file: &ConfigFile) -> Result<Credentials, ControllerError> {
     let Some(tls) = file.peering_tls() else { return Ok(Credentials { identity: None, listener: None }) };
     // Errors name the settings from which the paths have come.
     let [cert_setting, key_setting, ca_setting] = if peering_tls(file).is_some() {

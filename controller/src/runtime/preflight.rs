@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::ControllerError;
-use super::credentials::{Loaded, operator_api_identity, read_pem, switch_target};
+use super::credentials::{LoadedFiles, operator_api_identity, read_pem, switch_target};
 use super::store::store_config;
 use crate::actor::clock::WallClock;
 use crate::config::ControllerConfig;
@@ -24,10 +24,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// prevent a start.
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
-    let Loaded { mut warnings, endings, pipeline, .. } = Loaded::of(config, None, true, &wall)?;
+    let LoadedFiles { mut warnings, expiries, pipeline, .. } = LoadedFiles::of(config, None, true, &wall)?;
     // A certificate that has expired has its warning already.
     if warnings.is_empty() {
-        warnings.extend(endings.iter().filter_map(|expiry| expiry.warning(wall.now())));
+        warnings.extend(expiries.iter().filter_map(|expiry| expiry.warning(wall.now())));
     }
     if let Some(remote) = &config.api.remote {
         let (_, expired_authorities) = operator_api_identity(remote, &wall)?;

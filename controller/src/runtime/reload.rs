@@ -9,7 +9,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ControllerError;
-use super::credentials::{self, Loaded};
+use super::credentials::{self, LoadedFiles};
 use super::own_certificates::OwnCertificates;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
@@ -81,5 +81,5 @@ fn check_certificates(file: &ConfigFile) -> Result<(), ControllerError> {
     credentials::authorities(file, &wall)?;
     OwnCertificates::of(file, &wall)?;
     super::peering::check(file)?;
-    Loaded::expiries(file, credentials::peering_tls(file)).map(drop)
+    LoadedFiles::read_expiries(file, credentials::peering_tls(file)).map(drop)
 }

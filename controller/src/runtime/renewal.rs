@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
 use super::ControllerError;
-use super::credentials::{Loaded, authorities, operator_api_identity, peering_tls, switch_target};
+use super::credentials::{LoadedFiles, authorities, operator_api_identity, peering_tls, switch_target};
 use super::own_certificates::OwnCertificates;
 use super::store::store_config;
 use crate::actor::clock::WallClock;
@@ -29,12 +29,12 @@ use crate::disk;
 use crate::replicated::Replicated;
 
 /// The users of the configured certificates.
-pub(super) struct Renewal {
+pub(super) struct CertificateRenewal {
     pub config: Arc<ConfigFile>,
     pub store: Store<Replicated>,
     pub wall: WallClock,
     /// When the certificates in use expire.
-    pub endings: Endings,
+    pub expiries: Endings,
     /// Remembers which certificates in use are good, so that no faulty one replaces them.
     pub own: Mutex<OwnCertificates>,
     /// The TLS identity of the remote operator API, if enabled.
@@ -47,7 +47,7 @@ pub(super) struct Renewal {
     pub status: Arc<StatusMemory>,
 }
 
-impl Renewal {
+impl CertificateRenewal {
     /// Loads new certificates when they appear. Invalid ones are ignored, and the current ones stay in use.
     pub(super) async fn follow(mut self, mut files: FileWatch, mut current: watch::Receiver<Arc<ConfigFile>>) {
         loop {
@@ -79,8 +79,8 @@ impl Renewal {
     }
 
     fn renew_expiries(&self) -> Result<(), ControllerError> {
-        let expiries = disk::in_this_task(|| Loaded::expiries(&self.config, peering_tls(&self.config)))?;
-        *self.endings.write() = expiries;
+        let expiries = disk::in_this_task(|| LoadedFiles::read_expiries(&self.config, peering_tls(&self.config)))?;
+        *self.expiries.write() = expiries;
         Ok(())
     }
 

@@ -16,7 +16,7 @@ const LAST_FRAMES_TIME: Duration = Duration::from_millis(20);
 /// Timeout of systemd's answer.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The variable that names a file which exists during a shutdown (deploy/systemd/dmux-shutdown.service).
-const SHUTDOWN_FILE: &str = "DMUX_SHUTDOWN_FILE";
+const SHUTDOWN_FILE_VARIABLE: &str = "DMUX_SHUTDOWN_FILE";
 
 /// Lets the actor send the last messages of this process to members of groups and to BGP neighbours.
 pub(super) async fn notify_neighbours(configuration: &Configuration) {
@@ -34,7 +34,7 @@ pub(super) async fn notify_neighbours(configuration: &Configuration) {
 
 /// Whether this machine is stopping.
 async fn machine_shuts_down() -> bool {
-    match std::env::var_os(SHUTDOWN_FILE) {
+    match std::env::var_os(SHUTDOWN_FILE_VARIABLE) {
         Some(file) => Path::new(&file).exists(),
         None => systemd_is_stopping().await,
     }

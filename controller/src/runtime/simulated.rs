@@ -79,7 +79,7 @@ impl SimulatedController {
         let (inputs, input_rx) = mpsc::channel(INPUT_QUEUE);
         let (actions, action_rx) = mpsc::channel(ACTION_QUEUE);
         let within = Duration::from_millis(config.timers.propose_ms);
-        let (renewals, renewal_batches) = LeaseRenewals::new(store.clone(), wall.clone(), within, inputs.clone());
+        let (renewals, lease_renewal_task) = LeaseRenewals::new(store.clone(), wall.clone(), within, inputs.clone());
 
         let channels = ActorChannels {
             actions,
@@ -102,7 +102,7 @@ impl SimulatedController {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(actor.run(input_rx));
-        tasks.spawn(renewal_batches);
+        tasks.spawn(lease_renewal_task);
         tasks.spawn(leases::expire_leases(config.clone(), store.clone(), wall.clone()));
         // A simulated switch does not refuse epochs.
         let accepted_epoch = watch::channel(0).1;

@@ -9,7 +9,7 @@ use dmux_raft_store::Start;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::credentials::{self, Loaded};
+use super::credentials::{self, LoadedFiles};
 use super::listeners::{Listeners, listen};
 use super::reload::Configuration;
 use super::tasks::{self, Resources};
@@ -27,7 +27,7 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
     let wall = WallClock::system();
     // The watch begins before the files are read, so that a certificate which is replaced meanwhile is noticed.
     let certificate_files = renewal::watch(&file);
-    let Loaded { pipeline, mut authorities, own, endings, .. } = load_files(&file, &wall)?;
+    let LoadedFiles { pipeline, mut authorities, own, expiries, .. } = load_files(&file, &wall)?;
     let secret = random_bytes().ok_or(ControllerError::Random)?;
 
     let (api_listener, api) = listen("api.listen", file.api.listen).await?;
@@ -61,7 +61,7 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
         wall,
         pipeline: Arc::new(pipeline),
         status,
-        expiries: Arc::new(RwLock::new(endings)),
+        expiries: Arc::new(RwLock::new(expiries)),
         local_drain,
     };
     let (handles, ends) = wiring::connect(&shared, switch_target, listeners.peering_files.network());
@@ -76,9 +76,9 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
 }
 
 /// Reads the switch's program and the certificates, and logs what the operator should know about them.
-fn load_files(file: &ConfigFile, wall: &WallClock) -> Result<Loaded, ControllerError> {
+fn load_files(file: &ConfigFile, wall: &WallClock) -> Result<LoadedFiles, ControllerError> {
     let has_ipv6 = file.routing.ipv6.is_some();
-    let loaded = Loaded::of(file, credentials::peering_tls(file), has_ipv6, wall)?;
+    let loaded = LoadedFiles::of(file, credentials::peering_tls(file), has_ipv6, wall)?;
     if let Some(missing) = loaded.pipeline.missing_features() {
         tracing::info!("{missing}");
     }

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 
 use super::listeners::{ApiListeners, Listeners};
 use super::own_certificates::OwnCertificates;
-use super::renewal::Renewal;
+use super::renewal::CertificateRenewal;
 use super::trust;
 use super::wiring::{ChannelEnds, ClusterEnds, Handles, Shared};
 use crate::actor::access::{leases, uplink};
@@ -76,11 +76,11 @@ pub(super) fn spawn_all(
         resources;
     let actor = Actor::new(shared.config.clone(), shared.store.clone(), authorities, secret, ends.actor);
     let outputs = actor.outputs();
-    let renewal = Renewal {
+    let certificate_renewal = CertificateRenewal {
         config: shared.current.borrow().clone(),
         store: shared.store.clone(),
         wall: shared.wall.clone(),
-        endings: shared.expiries.clone(),
+        expiries: shared.expiries.clone(),
         own: Mutex::new(own_certificates),
         remote: listeners.remote_identity,
         switch: ends.switch_target,
@@ -92,7 +92,7 @@ pub(super) fn spawn_all(
     if let Some(listener) = listeners.metrics {
         spawner.metrics(listener);
     }
-    spawner.certificates(renewal, certificate_files, listeners.operator_recheck);
+    spawner.certificates(certificate_renewal, certificate_files, listeners.operator_recheck);
     spawner.switch(ends.switch_session, ends.cut_off);
     spawner.spawn("actor", actor.run(ends.inputs));
     spawner.routing();
@@ -154,7 +154,7 @@ impl Spawner<'_> {
     }
 
     /// The tasks that load replaced certificates, warn of expiring ones, and refuse revoked ones.
-    fn certificates(&mut self, renewal: Renewal, files: FileWatch, operator_recheck: Recheck) {
+    fn certificates(&mut self, renewal: CertificateRenewal, files: FileWatch, operator_recheck: Recheck) {
         let Shared { config, current, store, wall, expiries, .. } = self.shared;
         self.spawn("renewal of certificates", renewal.follow(files, current.subscribe()));
 
@@ -236,7 +236,7 @@ impl Spawner<'_> {
             store: shared.store.clone(),
             wall: shared.wall.clone(),
             status: shared.status.clone(),
-            endings: shared.expiries.clone(),
+            expiries: shared.expiries.clone(),
             local_drain: shared.local_drain.clone(),
             client_seen: shared.pipeline.client_seen(ports),
             red_counters: RedCounters::of(shared.pipeline.p4info()),
@@ -253,7 +253,7 @@ impl Spawner<'_> {
             state: actor.known_state.clone(),
             announcement: self.own_announcement(),
             audit_log,
-            door: subscriptions,
+            event_subscriptions: subscriptions,
         }
     }
 
@@ -278,7 +278,7 @@ impl Spawner<'_> {
             clock_offsets::settled(clocks).await;
             expire_leases.await;
         });
-        self.spawn("renewals' task", ends.renewal_batches);
+        self.spawn("renewals' task", ends.lease_renewal_task);
         let within = self.shared.propose_within();
         self.spawn("drain's task", local_drain.clone().run(store.clone(), config.gateway_id(), wall.clone(), within));
 

@@ -31,7 +31,7 @@ pub(super) const FILES: [&str; 2] = [MACHINES_FILE, CONTROLLERS_FILE];
 pub(super) const MACHINES_FILE: &str = "machines.crt";
 pub(super) const CONTROLLERS_FILE: &str = "controllers.crt";
 /// Minimum interval between two readings of the state.
-const PAUSE: Duration = Duration::from_millis(250);
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum interval between two comparisons of [`FILES`] with the state.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for which a CA outlasts its gateway. A controller that has just joined has a certificate of that CA, and must
@@ -44,17 +44,17 @@ type Keys = Arc<BTreeSet<Fingerprint>>;
 /// Runs until the controller stops.
 pub(super) async fn follow(store: Store<Replicated>, config: Arc<ControllerConfig>, operators: Recheck) {
     // Apart, so that no revocation waits for the disk.
-    tokio::join!(refuse_ended(store.clone(), config.gateway_id(), operators), keep_files(&store, &config.data));
+    tokio::join!(keep_refusals(store.clone(), config.gateway_id(), operators), keep_files(&store, &config.data));
 }
 
 /// Keeps the listeners' refusals in step with the state. A key is refused at once, and the CA of a removed or revoked
 /// gateway after [`AUTHORITY_GRACE`].
-async fn refuse_ended(store: Store<Replicated>, gateway: GatewayId, operators: Recheck) {
+async fn keep_refusals(store: Store<Replicated>, gateway: GatewayId, operators: Recheck) {
     let mut changed = store.changed();
 
     let mut keys = refused_keys(&store);
     let mut ended = store.read(|replica| EndedAuthorities::of(replica, gateway));
-    refuse(&store, &operators, &keys, &ended);
+    install_refusals(&store, &operators, &keys, &ended);
 
     loop {
         changed.mark_unchanged();
@@ -62,16 +62,16 @@ async fn refuse_ended(store: Store<Replicated>, gateway: GatewayId, operators: R
         let new_keys = refused_keys(&store);
         if new_keys != keys {
             keys = new_keys;
-            refuse(&store, &operators, &keys, &ended);
+            install_refusals(&store, &operators, &keys, &ended);
         }
 
         if new_ended != ended {
             sleep(AUTHORITY_GRACE).await;
             ended = new_ended;
-            refuse(&store, &operators, &keys, &ended);
+            install_refusals(&store, &operators, &keys, &ended);
         }
 
-        sleep(PAUSE).await;
+        sleep(MIN_INTERVAL).await;
         // Fails only while the controller stops.
         let _ = changed.changed().await;
     }
@@ -83,7 +83,7 @@ fn refused_keys(store: &Store<Replicated>) -> Keys {
 
 /// Ends the connections with such certificates. The remote API needs no CAs here, because it checks each call against
 /// the grants in the state.
-fn refuse(store: &Store<Replicated>, operators: &Recheck, keys: &Keys, ended: &EndedAuthorities) {
+fn install_refusals(store: &Store<Replicated>, operators: &Recheck, keys: &Keys, ended: &EndedAuthorities) {
     let of_operators = keys.clone();
     operators.set_revoked(Arc::new(move |der| has_key_among(der, &of_operators)));
 
@@ -108,7 +108,7 @@ async fn keep_files(store: &Store<Replicated>, data: &Path) {
         }
         has_failed = result.is_err();
 
-        sleep(PAUSE).await;
+        sleep(MIN_INTERVAL).await;
         // Each outcome means the same: compare now.
         let _ = timeout(REPAIR_INTERVAL, changed.changed()).await;
     }

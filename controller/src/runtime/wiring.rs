@@ -96,7 +96,7 @@ pub(super) struct ClusterEnds {
     /// For the clocks' task.
     pub clocks: watch::Sender<Comparison>,
     /// The task behind [`Handles::lease_renewals`].
-    pub renewal_batches: BoxFuture<'static, ()>,
+    pub lease_renewal_task: BoxFuture<'static, ()>,
     /// For the gateway's claim: its result, and the later epoch because of which the switch refuses it.
     pub epoch: watch::Sender<Option<u64>>,
     pub accepted_epoch: watch::Receiver<u64>,
@@ -114,7 +114,7 @@ pub(super) fn connect(shared: &Shared, switch_target: Target, peering_network: T
     let (accepted_epoch_tx, accepted_epoch_rx) = watch::channel(0);
     let (clocks_tx, clocks_rx) = watch::channel(Comparison::default());
 
-    let (lease_renewals, renewal_batches) =
+    let (lease_renewals, lease_renewal_task) =
         LeaseRenewals::new(store.clone(), wall.clone(), shared.propose_within(), inputs_tx.clone());
     let mut peering = Peering::new(store.clone(), wall.clone(), Arc::new(peering_network));
     // `dmux status` warns of peers' certificates that expire.
@@ -161,7 +161,7 @@ pub(super) fn connect(shared: &Shared, switch_target: Target, peering_network: T
 
     let cluster = ClusterEnds {
         clocks: clocks_tx,
-        renewal_batches: Box::pin(renewal_batches),
+        lease_renewal_task: Box::pin(lease_renewal_task),
         epoch: epoch_tx,
         accepted_epoch: accepted_epoch_rx,
     };

@@ -49,7 +49,7 @@ impl DryRun {
         let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
 
         // Two whole plans take too long for the runtime's thread.
-        let tried = tokio::task::spawn_blocking(move || {
+        let trial = tokio::task::spawn_blocking(move || {
             let mut after = before.clone();
             let reply = after.0.apply_command(applied + 1, &command);
             if let Some(refusal) = reply.refusal() {
@@ -61,7 +61,7 @@ impl DryRun {
             Ok(old_plan.changed_keys(&new_plan).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
         });
 
-        match tried.await {
+        match trial.await {
             Ok(Ok(changes)) => {
                 let mut status = Status::aborted(format!("{}\nchange: {description}", self.summary(&changes)));
                 status.metadata_mut().insert(TRIED_KEY, MetadataValue::from_static("yes"));

@@ -124,7 +124,7 @@ impl GatewayReport {
 
 /// How much a report about a switch counts if reports disagree, in rising order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Weight {
+enum ReportPriority {
     /// The switch's own controller reaches it, which says nothing about the switch's uplinks.
     OwnControllerReaches,
     ProbeFails,
@@ -134,7 +134,7 @@ enum Weight {
     OwnControllerReportsFault,
 }
 
-impl Weight {
+impl ReportPriority {
     fn of(switch: SwitchReachability, is_by_own_controller: bool) -> Self {
         match switch {
             Reachable if is_by_own_controller => Self::OwnControllerReaches,
@@ -183,7 +183,7 @@ impl ControllerView<'_> {
         }
 
         let reported = self.reports.iter().filter_map(|report| Some((report.switch_of(gateway.id)?, report.by)));
-        match reported.max_by_key(|(switch, by)| Weight::of(*switch, *by == gateway.id)) {
+        match reported.max_by_key(|(switch, by)| ReportPriority::of(*switch, *by == gateway.id)) {
             Some((switch, by)) => (switch, Some(by)),
             None => (Unknown, None),
         }

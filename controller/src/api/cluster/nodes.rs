@@ -53,7 +53,7 @@ pub(crate) struct NodesService {
     /// Deadline of a proposal, and of a membership change.
     pub within: Duration,
     /// Expiry of this controller's certificates.
-    pub endings: Endings,
+    pub expiries: Endings,
     pub status: Arc<StatusMemory>,
     /// The actor's inbox.
     pub inputs: mpsc::Sender<Input>,
@@ -174,7 +174,7 @@ impl NodesService {
     /// The expiry of this controller's certificates, and of those that others have shown to it.
     async fn own_certificates(&self) -> Vec<v1::Certificate> {
         let of_others = self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
-        let own = self.endings.read();
+        let own = self.expiries.read();
 
         let mut certificates = Vec::new();
         for expiry in own.iter().chain(&of_others) {
@@ -273,9 +273,6 @@ fn role_of_reachable(status: &dmux_raft_store::Status, id: NodeId) -> NodeRole {
 /// The gRPC status of a failed change of the membership.
 pub(in crate::api) fn status_of(error: MemberError) -> Status {
     match error {
-        MemberError::Refused(why) if why.contains("no member") => {
-            Status::not_found(format!("{why}; `dmux get nodes` shows all"))
-        }
         MemberError::Refused(why) => Status::failed_precondition(why),
         other => Status::unavailable(format!("{other}. {OUTCOME_UNKNOWN}")),
     }

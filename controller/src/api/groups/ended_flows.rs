@@ -31,9 +31,9 @@ use crate::internal::census::{EndedFlow, member_key};
 use crate::switch::flow_cells::{self, ReadError};
 
 /// Interval of questions to the actor. A member that returns within it keeps its idle flows.
-const INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time after the start in which other gateways have reported their members.
-const FIRST_AFTER: Duration = Duration::from_secs(10);
+const START_DELAY: Duration = Duration::from_secs(10);
 /// Connections that are ended together, and the pause after them. Their segments may be punted, which has a rate limit.
 const BURST: usize = 25;
 const BURST_PAUSE: Duration = Duration::from_millis(50);
@@ -69,28 +69,28 @@ impl EndedFlowsTask {
 
     /// Runs until the controller stops. The switch is read once at the start, after members have left, and while its table is full.
     pub(crate) async fn run(self) {
-        sleep(FIRST_AFTER).await;
+        sleep(START_DELAY).await;
 
         // The counts of departures at the last reading, and at the last question.
-        let mut swept = None;
-        let mut seen = None;
+        let mut departures_swept = None;
+        let mut departures_at_last_poll = None;
         loop {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Departures(reply))).await;
             let Ok(departures) = asked else { return };
             let session = self.session.borrow().clone();
             let Some((departures, session)) = departures.zip(session) else { continue };
 
             // By the count of the question before, so that each departed member has had one interval to return.
-            let is_due = seen != swept || departures.is_full;
-            seen = Some(departures.count);
+            let is_due = departures_at_last_poll != departures_swept || departures.is_full;
+            departures_at_last_poll = Some(departures.count);
             if !is_due {
                 continue;
             }
             match self.sweep(&session, departures.clock).await {
-                Ok(()) => swept = seen,
+                Ok(()) => departures_swept = departures_at_last_poll,
                 // Such a switch, as BMv2, frees the cells only when they expire.
-                Err(SweepError::Read(why)) if why.is_lasting() => swept = seen,
+                Err(SweepError::Read(why)) if why.is_lasting() => departures_swept = departures_at_last_poll,
                 Err(why) => tracing::debug!(%why, "the flows of members that have left are not ended yet"),
             }
         }

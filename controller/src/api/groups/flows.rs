@@ -96,7 +96,7 @@ impl GroupsService {
         }
 
         answer.differs = answer.proof.iter().any(|entry| entry.differs);
-        answer.next = trace.member.map(|member| self.flow_end(group, member));
+        answer.next = trace.member.map(|member| self.describe_member(group, member));
         answer.flow = stored.and_then(|stored| self.remembered_flow(group, &stored, clock));
         Ok(answer)
     }
@@ -141,7 +141,7 @@ impl GroupsService {
             None => None,
         };
         Some(v1::RememberedFlow {
-            end: Some(self.flow_end(group, cell.member())),
+            end: Some(self.describe_member(group, cell.member())),
             port: index & SOURCE_PORT_MASK,
             ends_in_ms: time_left.map(|time| time.as_millis() as u64),
             closing: cell.is_closing(),
@@ -149,7 +149,7 @@ impl GroupsService {
     }
 
     /// Names what the switch has as a flow's member: a server at this gateway, or another gateway that acts as a proxy.
-    fn flow_end(&self, group: GroupAddress, mut member: SocketAddrV4) -> v1::FlowEnd {
+    fn describe_member(&self, group: GroupAddress, mut member: SocketAddrV4) -> v1::FlowEnd {
         let proxy = self.store.read(|r| r.gateways().find(|gateway| gateway.unicast == *member.ip()).map(|g| g.id));
         if let Some(gateway) = proxy {
             return v1::FlowEnd { proxy: gateway.0.into(), ..Default::default() };

@@ -22,6 +22,30 @@ const REPORT_HOLDS_FOR: Duration = Duration::from_secs(10);
 /// Routers close all other addresses anyway.
 const GLOBAL_UNICAST: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
 
+/// The age of the agent's last report, which decides what the record says about open ports.
+enum AgentReport {
+    /// The controller has just started. The published ports stay until the agent has had the time to report.
+    Awaited,
+    /// The reported ports are published.
+    Fresh,
+    /// The agent has not reported for [`REPORT_HOLDS_FOR`], so no ports are published.
+    Outdated,
+}
+
+impl AgentReport {
+    /// `started` is the start of this task.
+    fn of(service: &DmuxService, started: Instant) -> Self {
+        let reported_at = service.status.agent.lock().as_ref().map(|(at, _)| *at);
+        if reported_at.unwrap_or(started).elapsed() > REPORT_HOLDS_FOR {
+            Self::Outdated
+        } else if reported_at.is_some() {
+            Self::Fresh
+        } else {
+            Self::Awaited
+        }
+    }
+}
+
 /// Runs until it is dropped.
 pub(super) async fn keep_published(service: &DmuxService) {
     let started = Instant::now();
@@ -47,14 +71,17 @@ fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
 
     let anycast = store.read(|r| Ipv6View(r).prefix());
     let mut host = GatewayHost { subnets: subnets(&dmux_kernel::address::all().ok()?, anycast), ..published.clone() };
-    // After a restart, the published ports stay until the agent has had the time to report.
-    let reported_at = status.agent.lock().as_ref().map(|(at, _)| *at);
-    let is_outdated = reported_at.unwrap_or(started).elapsed() > REPORT_HOLDS_FOR;
-    if is_outdated || reported_at.is_some() {
-        let reported = if is_outdated { None } else { status.agent_additions.lock().ipv6_ports.clone() };
-        let (address, ports) = reported.unzip();
-        host.public_address = address;
-        host.open_ports = ports.unwrap_or_default();
+    match AgentReport::of(service, started) {
+        AgentReport::Awaited => {}
+        AgentReport::Fresh => {
+            let (address, ports) = status.agent_additions.lock().ipv6_ports.clone().unzip();
+            host.public_address = address;
+            host.open_ports = ports.unwrap_or_default();
+        }
+        AgentReport::Outdated => {
+            host.public_address = None;
+            host.open_ports = Default::default();
+        }
     }
 
     if host == published {

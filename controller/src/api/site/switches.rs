@@ -33,12 +33,13 @@ pub(crate) const READ_WITHIN: Duration = Duration::from_millis(700);
 const NEARLY_FULL_PERCENT: u64 = 90;
 
 impl DmuxService {
-    /// The switches of all gateways, or only of this one if `local`; ordered by gateway.
+    /// The switches of all gateways, or only of this one if `local`.
     pub(crate) async fn switches(&self, local: bool) -> Vec<v1::Switch> {
-        if local {
-            return vec![self.own_switch().await];
-        }
+        if local { vec![self.own_switch().await] } else { self.all_switches().await }
+    }
 
+    /// The switches of all gateways, ordered by gateway. Calls all other controllers.
+    pub(crate) async fn all_switches(&self) -> Vec<v1::Switch> {
         let (own, mut switches) = tokio::join!(self.own_switch(), self.other_switches());
         switches.push(own);
         switches.sort_by_key(|switch| switch.gateway);

@@ -1,9 +1,10 @@
-//! A background task that polls all gateways for the tables of their switches, and tells this controller's actor two
-//! things:
+//! A background task that learns from the other controllers what their switches' P4 programs can do. `api/server.rs`
+//! spawns it. After each round of calls, it tells the actor, the task that plans this switch's entries, two things:
 //!
-//! - the smallest table sizes in the cluster, because every switch needs the entries of all routers;
-//! - the gateways whose switches answer the checks of tunnels, which not every P4 program does. Such a check tests
-//!   the tunnel by which clients of groups go to another gateway (`actor/groups/tunnel_checks.rs`).
+//! - The smallest sizes of the tables `router` and `bucket` in the cluster. Every switch needs the entries of all
+//!   protocol routers, so the smallest switch limits the whole cluster.
+//! - The tunnel responders: the gateways whose switches answer test packets in the tunnels between gateways, which not
+//!   every P4 program does. `actor/groups/tunnel_checks.rs` sends those packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,34 +19,36 @@ use crate::actor::inbox::Input;
 use crate::api::services::DmuxService;
 use crate::internal::model::table_sizes::TableSizes;
 
-/// Pauses between the rounds. Each calls all controllers, and a program changes only with a restart.
+/// The pause before each round. It grows, because a round calls all controllers and a switch's program changes only
+/// with a restart. A new gateway resets it.
 const PAUSES: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(600) };
 
 /// Runs until the controller stops.
 pub(crate) async fn follow(service: Arc<DmuxService>) {
     let mut sizes_by_gateway = BTreeMap::new();
-    let mut answering = BTreeSet::new();
+    let mut tunnel_responders = BTreeSet::new();
     let mut pause = PAUSES.min;
     loop {
         let is_gateway_new = wait_for_new_gateway(&service, pause).await;
         pause = if is_gateway_new { PAUSES.min } else { PAUSES.after(pause) };
 
         // A controller that does not answer reports no tables, so its last known ones stay.
-        let switches = service.switches(false).await;
+        let switches = service.all_switches().await;
         let gateways: BTreeSet<_> = switches.iter().map(|switch| switch.gateway).collect();
         sizes_by_gateway.retain(|gateway, _| gateways.contains(gateway));
         for switch in &switches {
-            let (Some(sizes), Ok(id)) = (sizes(switch), u16::try_from(switch.gateway)) else { continue };
+            let (Some(sizes), Ok(id)) = (table_sizes(switch), u16::try_from(switch.gateway)) else { continue };
             sizes_by_gateway.insert(switch.gateway, sizes);
             if switch.answers_tunnel_checks {
-                answering.insert(GatewayId(id));
+                tunnel_responders.insert(GatewayId(id));
             } else {
-                answering.remove(&GatewayId(id));
+                tunnel_responders.remove(&GatewayId(id));
             }
         }
 
         let smallest = sizes_by_gateway.values().copied().fold(TableSizes::UNLIMITED, TableSizes::shared_with);
-        if service.inputs.send(Input::SwitchTables { smallest, answering: answering.clone() }).await.is_err() {
+        let result = Input::SwitchTables { smallest, answering: tunnel_responders.clone() };
+        if service.inputs.send(result).await.is_err() {
             return;
         }
     }
@@ -66,7 +69,7 @@ async fn wait_for_new_gateway(service: &DmuxService, pause: Duration) -> bool {
 }
 
 /// `None` unless the switch reports the sizes of both tables.
-fn sizes(switch: &v1::Switch) -> Option<TableSizes> {
+fn table_sizes(switch: &v1::Switch) -> Option<TableSizes> {
     let size = |name| switch.tables.iter().find(|table| table.table == name && table.size > 0)?.size.try_into().ok();
     Some(TableSizes { routers: size("router")?, buckets: size("bucket")? })
 }

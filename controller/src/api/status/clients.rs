@@ -15,7 +15,7 @@ use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_wire::{DMUX_PORT, ProviderId};
 
 use super::findings::Findings;
-use super::has_gateways_of_up;
+use super::has_one_address_gateways;
 use crate::actor::client_view::{ClientView, GroupFault};
 use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
@@ -156,7 +156,7 @@ impl Clients<'_> {
         });
         match refused {
             Some(cause) => Problem::new(cause, AFTER_REFUSAL.to_owned()),
-            None if has_gateways_of_up(self.model) => Problem::new(
+            None if has_one_address_gateways(self.model) => Problem::new(
                 cause,
                 format!(
                     "let a machine join by `dmux invite router --protocol {protocol}`, or for IPv6 run `dmux up --ipv6` on a gateway; if a router has joined, see `dmux status` there"
@@ -245,7 +245,7 @@ impl Clients<'_> {
             );
         }
 
-        let remedy = if has_gateways_of_up(self.model) {
+        let remedy = if has_one_address_gateways(self.model) {
             format!(
                 "let a server join by `dmux invite member --group {address}`; if that fails, check that TCP {JOIN_PORT} \
                  reaches this gateway; if one has joined, see `dmux status` there"

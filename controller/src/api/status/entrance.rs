@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dmux_wire::internal::twin;
 
-use super::has_gateways_of_up;
+use super::has_one_address_gateways;
 use crate::actor::inbox::Input;
 use crate::api::backend;
 use crate::api::services::DmuxService;
@@ -39,11 +39,11 @@ pub(super) async fn check(service: &DmuxService) {
 async fn routes(service: &DmuxService) -> Vec<Route> {
     let file = service.current.borrow().clone();
     // The gateways of `dmux up` have no anycast prefix that a router knows.
-    if file.routing.skips_entrance_checks || service.store.read(|r| has_gateways_of_up(r)) {
+    if file.routing.skips_entrance_checks || service.store.read(|r| has_one_address_gateways(r)) {
         return Vec::new();
     }
-    let place = Place::of(&file.routing);
-    if place.ipv4_sources.is_empty() {
+    let uplink_networks = UplinkNetworks::of(&file.routing);
+    if uplink_networks.ipv4_sources.is_empty() {
         return Vec::new();
     }
 
@@ -55,7 +55,7 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
     for to in candidates {
         let Some(from) = source_to(to.address()) else { continue };
         let route = Route { from, to };
-        let passes_router = place.is_beside_gateway(from) && !is_redirected(to.address());
+        let passes_router = uplink_networks.contain(from) && !is_redirected(to.address());
         if passes_router && !service.state.read(|model| is_denied(model, route)) {
             routes.push(route);
         }
@@ -92,19 +92,19 @@ fn is_denied(model: &Model, route: Route) -> bool {
 
 /// Where this machine is attached to the gateway's uplinks. Only from there does it stand for a client: a management network
 /// need not reach the services.
-struct Place<'a> {
+struct UplinkNetworks<'a> {
     /// Its addresses in the networks of the gateway's next hops.
     ipv4_sources: Vec<IpAddr>,
     routing: &'a RoutingConfig,
 }
 
-impl<'a> Place<'a> {
+impl<'a> UplinkNetworks<'a> {
     fn of(routing: &'a RoutingConfig) -> Self {
         let ipv4_sources = routing.next_hop_addresses.values().filter_map(|hop| source_beside(*hop)).collect();
         Self { ipv4_sources, routing }
     }
 
-    fn is_beside_gateway(&self, source: IpAddr) -> bool {
+    fn contain(&self, source: IpAddr) -> bool {
         let IpAddr::V6(source) = source else { return self.ipv4_sources.contains(&source) };
         let mut of_gateway = self.routing.ipv6.iter().flat_map(|site| &site.addresses);
         of_gateway.any(|address| address.to_bits() >> INTERFACE_ID_BITS == source.to_bits() >> INTERFACE_ID_BITS)

@@ -49,7 +49,7 @@ impl OwnChecks<'_> {
                 continue;
             };
             let other_way = "give the group an anycast prefix without this gateway (`dmux prefix`)";
-            self.unserved(
+            self.report_unsupported(
                 severity,
                 Service::Group(*address),
                 &format!("{fault} of group {name} ({address})"),
@@ -60,7 +60,7 @@ impl OwnChecks<'_> {
         for service in filtered {
             if !has_filters && matches!(service, Service::Protocol(_)) {
                 let fault = format!("ignores the filters of protocol {service}");
-                self.unserved(
+                self.report_unsupported(
                     Severity::Warning,
                     service,
                     &fault,
@@ -71,7 +71,7 @@ impl OwnChecks<'_> {
     }
 
     /// `other_way` is the remedy that needs no other program.
-    fn unserved(&mut self, severity: Severity, service: Service, fault: &str, other_way: &str) {
+    fn report_unsupported(&mut self, severity: Severity, service: Service, fault: &str, other_way: &str) {
         // A Tofino has only one program.
         let remedy = if self.service.is_tofino {
             other_way.to_owned()

@@ -1,4 +1,5 @@
-//! For `dmux status`: the status of this controller's own gateway.
+//! For `dmux status`: runs all checks of this controller's own gateway. `mod.rs` calls it for each request, and
+//! periodically for the metrics.
 //!
 //! ```text
 //!   the actor, the switch, Raft ──▶ OwnChecks, Clients, … ──▶ findings: problems whose cause is known
@@ -8,6 +9,9 @@
 //!
 //! A promise is something that a gateway has to do, such as reaching a next hop. One without recent evidence becomes a
 //! finding, unless a known cause explains it. So the promises are judged after the other checks.
+//!
+//! The actor is the task that plans the switch's entries and watches routers and members. The agent is the daemon on
+//! the gateway's machine that has the tunnels to joined machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,12 +25,13 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::clients::Clients;
+use super::clients::{Clients, Offers};
 use super::findings::Findings;
 use super::own::OwnChecks;
-use super::promises::{Facts, Ledger, Queues, is_cut_off};
+use super::promises::{AgentState, Facts, Ledger, Queues, is_cut_off};
 use super::tunnels::Servers;
 use super::{priorities, services, versions};
+use crate::Additions;
 use crate::actor::client_view::ClientView;
 use crate::actor::evidence::Evidence;
 use crate::actor::groups::membership::Membership;
@@ -70,12 +75,15 @@ pub(super) struct GatewayStatus {
 struct Observed {
     /// Without the link to an agent, which has a promise of its own, and is no substitute for a router.
     next_hops: Vec<v1::NextHop>,
+    /// The servers of anycast groups that have joined at this gateway.
     members: Vec<ListedMember>,
+    /// Which routers are dead, which groups have faults, and who was refused.
     view: ClientView,
+    /// What has been seen to pass the switch, and when.
     evidence: Evidence,
 }
 
-/// The answers of the switch. Only a switch of dmux gives them.
+/// The answers of the switch to dmux's own queries. A field is `None` if the switch does not support its query.
 #[derive(Debug, Default)]
 struct SwitchReport {
     port_faults: Option<BTreeMap<u32, PortFaults>>,
@@ -95,9 +103,33 @@ struct Readings {
     switch: SwitchReport,
     /// The switch has not answered in time, so `switch` is empty.
     is_switch_silent: bool,
-    /// `None` if they were not known in time.
+    /// The faults of the queues that give metalinks priority; `None` if they were not known in time.
     queue_problems: Option<Vec<Problem>>,
     disk: WriteTest,
+}
+
+/// The results of the first checks, on which later ones depend.
+#[derive(Clone, Copy)]
+struct Health {
+    /// The gateway has not withdrawn its prefixes, so it may get clients.
+    is_announcing: bool,
+    /// The severity of a fault that fails clients. It is only a warning while the gateway gets none.
+    outage: Severity,
+    is_switch_down: bool,
+    is_disk_failing: bool,
+    /// `None` if the gateway has no agent.
+    agent: Option<AgentState>,
+}
+
+/// What the checks of services and the promises both need.
+struct CheckContext<'a> {
+    /// This gateway's name.
+    name: &'a str,
+    names: &'a GatewayNames,
+    observed: &'a Observed,
+    health: Health,
+    /// See [`DmuxService::gateway_status`].
+    checks_cluster: bool,
 }
 
 impl DmuxService {
@@ -112,33 +144,63 @@ impl DmuxService {
         // The checks that need no answer of the actor.
         let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
         self.check_controller_and_machine(&mut own, &readings);
-        let Readings { switch, is_switch_silent, queue_problems, disk, .. } = readings;
+        let mut health = self.check_health(&mut own);
+        let is_announcing = health.is_announcing;
+        let Some(observed) = observed else {
+            own.unanswered(ACTOR_DEADLINE);
+            return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
+        };
 
-        // A fault that fails clients is only a warning while the gateway gets none.
+        // A switch that has just frozen loses its next hops before it counts as hanging.
+        let has_lost_next_hop = observed.next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable);
+        if !health.is_switch_down && readings.is_switch_silent && has_lost_next_hop {
+            own.hung_switch(health.outage);
+            health.is_switch_down = true;
+        }
+        own.members(&observed.members, &observed.view.diagnosis);
+        if !health.is_switch_down {
+            own.ipv6(&observed.members);
+        }
+
+        // Only a switch that reports no links can suffer from offloaded checksums: dmux's own switch completes them,
+        // and a Tofino gets none.
+        let may_get_bad_checksums = readings.switch.links.is_none() && !health.is_switch_down;
+        self.remember_protocols(&observed.view.unrouted);
+        let context = CheckContext { name: &name, names, observed: &observed, health, checks_cluster };
+        let ledger = self.check_services_and_promises(&context, readings, &mut findings);
+        if may_get_bad_checksums {
+            OwnChecks { service: self, name: &name, findings: &mut findings }.checksums();
+        }
+
+        let unknown_protocols = self.unknown_protocols(&observed.view.unrouted);
+        GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
+    }
+
+    /// The checks that need no answer of the actor, and that either may be critical or have a result for later checks.
+    fn check_health(&self, own: &mut OwnChecks<'_>) -> Health {
         let is_announcing = own.announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
         own.replacement(outage);
         self.store.read(|model| own.features(model, outage));
+
         let is_disk_failing = own.disk();
         let agent = own.agent(outage);
-        let mut is_switch_down = own.switch(outage);
+        let is_switch_down = own.switch(outage);
+        Health { is_announcing, outage, is_switch_down, is_disk_failing, agent }
+    }
 
-        let Some(Observed { next_hops, members, view, evidence }) = observed else {
-            own.unanswered(ACTOR_DEADLINE);
-            return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
-        };
-        // A switch that has just frozen loses its next hops before it counts as hanging.
-        let has_lost_next_hop = next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable);
-        if !is_switch_down && is_switch_silent && has_lost_next_hop {
-            own.hung_switch(outage);
-            is_switch_down = true;
-        }
-        own.members(&members, &view.diagnosis);
-        if !is_switch_down {
-            own.ipv6(&members);
-        }
+    /// Runs [`Self::check_services`], and then judges the promises. Both see the same version of the replicated state.
+    fn check_services_and_promises(
+        &self,
+        context: &CheckContext<'_>,
+        readings: Readings,
+        findings: &mut Findings,
+    ) -> Ledger {
+        let CheckContext { name, names, observed, health, .. } = *context;
+        let Observed { next_hops, members, view, evidence } = observed;
+        let Health { outage, is_switch_down, is_disk_failing, agent, .. } = health;
+        let Readings { switch, queue_problems, disk, .. } = readings;
 
-        self.remember_protocols(&view.unrouted);
         let file = self.current.borrow().clone();
         let gateway = self.config.gateway_id();
         let queues = self.queues(queue_problems.as_deref());
@@ -147,40 +209,18 @@ impl DmuxService {
         let entrance = self.status.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
         let from_agent = self.status.agent_additions.lock().clone();
 
-        // The checks of clients and servers, and the promises, all see one version of the state.
-        let ledger = self.state.read(|model| {
-            let mut of_clients = Findings::default();
-            let clients = Clients { model, view: &view, names, outage };
-            let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
-            // If nothing passes the switch, routers and members only seem to fail.
-            if !is_cut_off(is_switch_down, &evidence) {
-                findings.extend(of_clients.into_list());
-            }
-
-            let servers = Servers { gateway, name: &name, offers: &offers, members: &members };
-            for machine in model.trusted_machines() {
-                if from_agent.silent_servers.contains(&machine.address()) {
-                    servers.check_silent(&mut findings, machine);
-                }
-            }
-
-            services::groups_at_peers(&mut findings, model);
-            services::drained_members(&mut findings, model, &members);
-            if checks_cluster {
-                services::routers(&mut findings, model, self.wall.unix_ms());
-                services::peers(&mut findings, model, self.wall.unix_ms());
-            }
-
+        self.state.read(|model| {
+            let offers = self.check_services(model, context, &from_agent, findings);
             let facts = Facts {
-                name: &name,
+                name,
                 names,
                 site: &file.site,
                 outage,
-                evidence: &evidence,
+                evidence,
                 is_switch_down,
                 ports_down: view.local.ports_down.iter().copied().collect(),
                 ports_of_switch: switch.links.as_ref().map(|links| links.keys().copied().collect()),
-                next_hops,
+                next_hops: next_hops.clone(),
                 // Without [announce], the site's routers go on sending clients here.
                 keeps_ipv6_clients: Ipv6View(model).announced_prefix().is_some() && self.announcement.via.is_none(),
                 probed: evidence.paths.keys().copied().filter(|id| model.foreign_gateway(*id).is_none()).collect(),
@@ -199,18 +239,46 @@ impl DmuxService {
                 disk,
                 is_disk_failing,
             };
-            let mut ledger = Ledger::of(&facts, gateway, &mut findings);
-            reveal_ipv6_addresses(model, &mut findings, &mut ledger);
+            let mut ledger = Ledger::of(&facts, gateway, findings);
+            reveal_ipv6_addresses(model, findings, &mut ledger);
             ledger
-        });
+        })
+    }
 
-        // dmux's switch completes offloaded checksums, and a Tofino gets none.
-        if switch.links.is_none() && !is_switch_down {
-            OwnChecks { service: self, name: &name, findings: &mut findings }.checksums();
+    /// Checks the protocols and anycast groups, with their routers and members. Returns those that clients may ask this
+    /// gateway for.
+    fn check_services(
+        &self,
+        model: &Model,
+        context: &CheckContext<'_>,
+        from_agent: &Additions,
+        findings: &mut Findings,
+    ) -> Offers {
+        let CheckContext { name, names, observed, health, checks_cluster } = *context;
+        let Observed { members, view, evidence, .. } = observed;
+
+        let mut of_clients = Findings::default();
+        let clients = Clients { model, view, names, outage: health.outage };
+        let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
+        // If nothing passes the switch, routers and members only seem to fail.
+        if !is_cut_off(health.is_switch_down, evidence) {
+            findings.extend(of_clients.into_list());
         }
 
-        let unknown_protocols = self.unknown_protocols(&view.unrouted);
-        GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
+        let servers = Servers { gateway: self.config.gateway_id(), name, offers: &offers, members };
+        for machine in model.trusted_machines() {
+            if from_agent.silent_servers.contains(&machine.address()) {
+                servers.check_silent(findings, machine);
+            }
+        }
+
+        services::groups_at_peers(findings, model);
+        services::drained_members(findings, model, members);
+        if checks_cluster {
+            services::routers(findings, model, self.wall.unix_ms());
+            services::peers(findings, model, self.wall.unix_ms());
+        }
+        offers
     }
 
     /// Asks all sources at once, each with a deadline, so that the report comes in time even if one of them hangs. The
@@ -306,7 +374,7 @@ impl DmuxService {
             return Queues::Unused;
         }
         if self.current.borrow().routing.has_priority_queues {
-            return Queues::Hidden;
+            return Queues::Vouched;
         }
         if problems.is_some() { Queues::InOrder } else { Queues::Unread }
     }

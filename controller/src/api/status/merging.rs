@@ -14,7 +14,7 @@ use super::findings::Findings;
 pub(super) fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     let (unreachable, others): (Vec<_>, Vec<_>) =
         of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
-    let (of_entrance, others): (Vec<_>, Vec<_>) =
+    let (failed_entrance_checks, others): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|finding| matches!(finding.kind(), Kind::Entrance | Kind::GroupEntrance));
     all.extend(others);
 
@@ -26,9 +26,9 @@ pub(super) fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Findin
     }
 
     // These checks pass any gateway, and some a member. So their silence points to the site's router only if those work.
-    let known: Vec<_> = all.listed().chain(&of_entrance).cloned().collect();
-    let is_explained = |silence: &Finding| known.iter().any(|other| explains(other, silence));
-    all.extend(of_entrance.into_iter().filter(|silence| !is_explained(silence)).collect());
+    let known: Vec<_> = all.listed().chain(&failed_entrance_checks).cloned().collect();
+    let is_explained = |failed_check: &Finding| known.iter().any(|other| explains(other, failed_check));
+    all.extend(failed_entrance_checks.into_iter().filter(|failed_check| !is_explained(failed_check)).collect());
 
     // Routers and members need the registration address, too, so their findings may only be its effects.
     let mut list = all.into_list();
@@ -37,14 +37,14 @@ pub(super) fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Findin
 }
 
 /// Whether another finding can be why a check of the entrance gets no answer.
-fn explains(other: &Finding, silence: &Finding) -> bool {
-    let is_of_group = silence.kind() == Kind::GroupEntrance;
+fn explains(other: &Finding, failed_check: &Finding) -> bool {
+    let is_of_group = failed_check.kind() == Kind::GroupEntrance;
     match other.kind() {
         Kind::ControllerSilent | Kind::SwitchDown | Kind::SwitchRefuses => true,
         Kind::Founders | Kind::NextHop | Kind::NotAnnounced | Kind::NoGateway => true,
         Kind::Entrance | Kind::GatewayUnreachable | Kind::Tunnel | Kind::TableFull => is_of_group,
         Kind::NoMember | Kind::MemberFailing | Kind::GroupUnserved => {
-            is_of_group && other.cause.contains(&silence.service)
+            is_of_group && other.cause.contains(&failed_check.service)
         }
         _ => false,
     }
@@ -77,10 +77,10 @@ mod tests {
     fn the_member_of_one_group_does_not_explain_the_silence_of_another() {
         let cause = "member 10.1.2.2:80 of 198.51.100.20:80/tcp fails its health checks".to_owned();
         let member = Finding { kind: Kind::MemberFailing.into(), cause, ..Finding::default() };
-        let silence =
+        let failed_check =
             |group: &str| Finding { kind: Kind::GroupEntrance.into(), service: group.into(), ..Finding::default() };
-        assert!(explains(&member, &silence("198.51.100.20:80/tcp")));
-        assert!(!explains(&member, &silence("198.51.100.20:443/tcp")));
+        assert!(explains(&member, &failed_check("198.51.100.20:80/tcp")));
+        assert!(!explains(&member, &failed_check("198.51.100.20:443/tcp")));
     }
 
     #[test]

@@ -97,7 +97,7 @@ async fn count_findings(service: &DmuxService) {
         if service.config.metrics.is_some() {
             let names = service.store.read(|r| GatewayNames::of(r));
             let GatewayStatus { findings, ledger, .. } = service.gateway_status(&names, true).await;
-            *service.status.counts.lock() = findings.counts();
+            *service.status.finding_counts.lock() = findings.counts();
             *service.status.promise_counts.lock() = ledger.counts;
         }
     }
@@ -124,10 +124,10 @@ impl DmuxService {
         let mut findings = Findings::default();
         for (node, answer) in peers {
             let gateway = gateways.get(&node).copied();
-            let peer = Peer { node, gateway, name: node_name(&names, node, gateway) };
+            let peer = OtherNode { node, gateway, name: node_name(&names, node, gateway) };
             match answer {
                 Ok(theirs) => add_report(&mut report, &peer, theirs),
-                Err(why) => self.add_silent_peer(&peer, why, &mut findings, &mut report),
+                Err(why) => self.add_missing_report(&peer, why, &mut findings, &mut report),
             }
         }
         if report.announcing == 0 {
@@ -236,8 +236,8 @@ impl DmuxService {
     }
 
     /// Adds the finding about a controller whose report is missing.
-    fn add_silent_peer(&self, peer: &Peer, why: NoReport, findings: &mut Findings, report: &mut StatusReport) {
-        let Peer { node, gateway, name } = peer;
+    fn add_missing_report(&self, peer: &OtherNode, why: NoReport, findings: &mut Findings, report: &mut StatusReport) {
+        let OtherNode { node, gateway, name } = peer;
         let snapshot = self.snapshot.borrow().clone();
         let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
         let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway));
@@ -261,7 +261,7 @@ impl DmuxService {
         } else {
             format!("{name}: its controller does not answer")
         };
-        let remedy = match self.store.read(|r| machine_of_up(r, *gateway)) {
+        let remedy = match self.store.read(|r| machine_of_one_address_gateway(r, *gateway)) {
             Some(machine) if has_left => {
                 format!("`dmux machine remove {machine}`; a new gateway can then join with a token")
             }
@@ -303,7 +303,7 @@ async fn report_of(peer: PeerChannel, request: GetRequest, deadline: Instant) ->
 }
 
 /// Adds the report of another controller about its gateway.
-fn add_report(all: &mut StatusReport, peer: &Peer, theirs: StatusReport) {
+fn add_report(all: &mut StatusReport, peer: &OtherNode, theirs: StatusReport) {
     // A controller that knows promises lists at least itself.
     if theirs.programs.is_empty() {
         all.programs.push(versions::program(&peer.name, "controller", ""));
@@ -334,19 +334,19 @@ pub(crate) fn failing_clients(
 }
 
 /// Whether `dmux up` or `dmux join` has made a gateway, so that remedies should name tokens and not hand-made files.
-fn has_gateways_of_up(model: &Model) -> bool {
+fn has_one_address_gateways(model: &Model) -> bool {
     model.issuers().any(|(_, issuer)| issuer.has_one_address)
 }
 
 /// The name of a gateway's machine, if `dmux up` or `dmux join` has made that gateway.
-fn machine_of_up(model: &Model, gateway: Option<GatewayId>) -> Option<String> {
+fn machine_of_one_address_gateway(model: &Model, gateway: Option<GatewayId>) -> Option<String> {
     let (gateway, _) = model.issuers().find(|(id, issuer)| Some(*id) == gateway && issuer.has_one_address)?;
     let machine = model.machines().values().find(|machine| machine.gateway() == Some(gateway))?;
     Some(machine.name.clone())
 }
 
 /// Another controller.
-struct Peer {
+struct OtherNode {
     node: NodeId,
     gateway: Option<GatewayId>,
     name: String,

@@ -18,7 +18,7 @@ use dmux_wire::units::counted;
 use super::clients::AFTER_REFUSAL;
 use super::findings::Findings;
 use super::promises::AgentState;
-use super::{has_gateways_of_up, switch_advice};
+use super::{has_one_address_gateways, switch_advice};
 use crate::actor::inbox::Snapshot;
 use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
@@ -59,9 +59,9 @@ fn lacks_bfd(session: &v1::RoutingSession, now_ms: u64) -> bool {
     is_settled && matches!(session.bfd(), BfdState::AdminDown | BfdState::Down | BfdState::Init)
 }
 
-/// How a node of a replaced cluster gets into the new one. `is_of_up`: `dmux up` has made the gateways.
-fn rejoin_remedy(node: NodeId, is_of_up: bool) -> String {
-    if is_of_up {
+/// How a node of a replaced cluster gets into the new one. `joins_by_token`: `dmux up` has made the gateways.
+fn rejoin_remedy(node: NodeId, joins_by_token: bool) -> String {
+    if joins_by_token {
         return "run `dmux leave --force` on that machine, and let it join with a new token".to_owned();
     }
     format!(
@@ -141,17 +141,20 @@ impl OwnChecks<'_> {
     /// Both sides of a cluster that `force-new-cluster` has replaced.
     pub fn replacement(&mut self, outage: Severity) {
         let store = &self.service.store;
-        let is_of_up = self.service.store.read(|r| has_gateways_of_up(r));
+        let joins_by_token = self.service.store.read(|r| has_one_address_gateways(r));
 
         if let Some(by) = store.replaced_by() {
             let cause = format!(
                 "the new cluster of node {by} has replaced this one, which neither announces nor takes changes"
             );
-            self.add(outage, Kind::OldCluster, &cause, &rejoin_remedy(store.id(), is_of_up));
+            self.add(outage, Kind::OldCluster, &cause, &rejoin_remedy(store.id(), joins_by_token));
         }
         for node in store.retired_nodes() {
             self.findings.add(Severity::Warning, Kind::OldCluster, None, || {
-                Problem::new(format!("node {node} of the replaced cluster runs again"), rejoin_remedy(node, is_of_up))
+                Problem::new(
+                    format!("node {node} of the replaced cluster runs again"),
+                    rejoin_remedy(node, joins_by_token),
+                )
             });
         }
     }
@@ -171,7 +174,7 @@ impl OwnChecks<'_> {
 
     /// Failed reloads, nodes that lag behind this leader, the clock and the certificates.
     pub fn controller(&mut self) {
-        let DmuxService { store, clocks, endings, wall, status, .. } = self.service;
+        let DmuxService { store, clocks, expiries, wall, status, .. } = self.service;
         for (what, failed, remedy) in [
             ("configuration", &status.failed_reload, "correct the file, and `systemctl reload dmux-controller`"),
             ("certificate", &status.failed_renewal, "correct the file; the controller then loads it"),
@@ -197,12 +200,12 @@ impl OwnChecks<'_> {
             self.warn(Kind::Clock, &format!("its clock is {offset}"), "set it, and keep it synchronised by NTP");
         }
         // A certificate that is not valid yet points to a clock that is behind.
-        let early = endings.read().iter().find_map(|expiry| expiry.earliness(wall.now()));
+        let early = expiries.read().iter().find_map(|expiry| expiry.earliness(wall.now()));
         if let Some(cause) = early {
             self.warn(Kind::Clock, &cause, "set the clock, and keep it synchronised by NTP");
         }
 
-        let causes: Vec<_> = endings.read().iter().filter_map(|expiry| expiry.cause(wall.now())).collect();
+        let causes: Vec<_> = expiries.read().iter().filter_map(|expiry| expiry.cause(wall.now())).collect();
         for cause in causes {
             self.warn(Kind::Certificate, &cause, "`dmux ca renew --ca DIR --cert FILE`; the controller then loads it");
         }

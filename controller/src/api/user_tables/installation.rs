@@ -58,14 +58,14 @@ pub(in crate::api) fn fault_sentence<'a>(
 
 impl TablesService {
     /// The deadline for this gateway's switch.
-    pub(super) fn switch_time(&self) -> Duration {
+    pub(super) fn own_switch_deadline(&self) -> Duration {
         let entries = self.cluster.store.read(|r| user_entries(r).all().len());
         SWITCH_TIME + TIME_PER_ENTRY * entries as u32
     }
 
     /// The deadline for another gateway's switch.
-    pub(super) fn peer_time(&self) -> Duration {
-        self.switch_time() + CALL_TIME
+    pub(super) fn other_switch_deadline(&self) -> Duration {
+        self.own_switch_deadline() + CALL_TIME
     }
 
     /// Waits until the switches have the entries of this controller's replica.
@@ -87,7 +87,8 @@ impl TablesService {
             self.await_own_switch(&request).await
         };
         let ask = |gateway: GatewayId, peer| ask_peer(peer, scope.contains(gateway), request.clone());
-        let (mut all, answers) = tokio::join!(here, self.cluster.call_other_gateways(self.peer_time(), ask));
+        let (mut all, answers) =
+            tokio::join!(here, self.cluster.call_other_gateways(self.other_switch_deadline(), ask));
 
         for (gateway, answer) in answers.into_iter().filter(|(gateway, _)| scope.contains(*gateway)) {
             all.switches += 1;
@@ -114,7 +115,7 @@ impl TablesService {
             let outcome = outcomes.wait_for(|outcome| outcome.revision >= request.revision).await;
             outcome.map(|outcome| outcome.clone())
         };
-        let Ok(Ok(outcome)) = tokio::time::timeout(self.switch_time(), reached).await else {
+        let Ok(Ok(outcome)) = tokio::time::timeout(self.own_switch_deadline(), reached).await else {
             installation.silent.push(unconfirmed(&name, "its switch is still being written"));
             return installation;
         };

@@ -109,8 +109,8 @@ impl TablesService {
             if only == Some(*own) {
                 return Vec::new();
             }
-            let ask = |gateway, peer| add_peer(peer, is_asked(gateway), tally.clone());
-            self.cluster.call_other_gateways(self.peer_time(), ask).await
+            let ask = |gateway, peer| add_other_switch(peer, is_asked(gateway), tally.clone());
+            self.cluster.call_other_gateways(self.other_switch_deadline(), ask).await
         };
         let ((), answers) = tokio::join!(here, elsewhere);
 
@@ -137,10 +137,11 @@ impl TablesService {
 
         let wanted = self.own.wanted().await;
         let session = session.borrow().clone();
-        let held = match tokio::time::timeout(self.switch_time(), self.own.read_counters(session, &wanted)).await {
-            Ok(held) => held.map_err(|error| error.to_string()),
-            Err(_) => Err("its switch does not answer".to_owned()),
-        };
+        let held =
+            match tokio::time::timeout(self.own_switch_deadline(), self.own.read_counters(session, &wanted)).await {
+                Ok(held) => held.map_err(|error| error.to_string()),
+                Err(_) => Err("its switch does not answer".to_owned()),
+            };
         let held = match held {
             Ok(held) => held,
             Err(why) => return v1::UserEntryList { silent: vec![uncounted(&name, why)], ..list },
@@ -161,7 +162,7 @@ impl TablesService {
 }
 
 /// Adds what another gateway's switch has, if the request is about that gateway.
-async fn add_peer(peer: PeerChannel, is_asked: bool, tally: Arc<Mutex<Tally>>) -> Result<(), CallError> {
+async fn add_other_switch(peer: PeerChannel, is_asked: bool, tally: Arc<Mutex<Tally>>) -> Result<(), CallError> {
     if !is_asked {
         return Ok(());
     }

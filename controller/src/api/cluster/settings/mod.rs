@@ -40,7 +40,7 @@ use crate::api::{audit, backend};
 use crate::internal::model::{Level, Model};
 
 /// Maximum size of the files of one call, in bytes: several times that of the largest cluster's settings.
-pub(crate) const MAX_FILES: usize = 64 << 20;
+pub(crate) const MAX_REQUEST_BYTES: usize = 64 << 20;
 /// Number of changes that the audit log describes, as far as its entry has room.
 const LOGGED_CHANGES: usize = 8;
 
@@ -49,12 +49,12 @@ pub(crate) struct SettingsService {
     groups: Arc<GroupsService>,
     tables: Arc<TablesService>,
     /// Held during a call, so that the large copy of the state exists only once.
-    turn: tokio::sync::Mutex<()>,
+    one_call_at_a_time: tokio::sync::Mutex<()>,
 }
 
 impl SettingsService {
     pub fn new(groups: Arc<GroupsService>, tables: Arc<TablesService>) -> Self {
-        Self { groups, tables, turn: tokio::sync::Mutex::default() }
+        Self { groups, tables, one_call_at_a_time: tokio::sync::Mutex::default() }
     }
 
     /// Computes something from a copy of the state, on a thread that may block.
@@ -74,7 +74,7 @@ impl Settings for SettingsService {
         if request.get_ref().up_to_date {
             backend::up_to_date(&self.groups.store, self.groups.within).await?;
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.one_call_at_a_time.lock().await;
         let text = self.with_copy(|model| export::text(&model)).await?;
         let text = text.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(v1::SettingsFile { name: String::new(), text }))
@@ -83,7 +83,7 @@ impl Settings for SettingsService {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyReply>, Status> {
         let v1::ApplyRequest { files, prune, gateways } = request.into_inner();
         let GroupsService { store, within, gateway, .. } = &*self.groups;
-        let turn = self.turn.lock().await;
+        let guard = self.one_call_at_a_time.lock().await;
         backend::up_to_date(store, *within).await?;
         // Only some settings need this version, and their refusal names the line.
         let _ = backend::require_format(store, Level::V20).await;
@@ -117,7 +117,7 @@ impl Settings for SettingsService {
         if audit::dry_run().is_none() {
             propose_all(store, steps, *within).await?;
             // The next call need not wait for the switches.
-            drop(turn);
+            drop(guard);
             if concerns_entries {
                 let installation = self.tables.await_switches(Concern::Everything).await;
                 warnings.extend(installation.faults);

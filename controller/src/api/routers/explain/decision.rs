@@ -15,15 +15,10 @@ use crate::selection::{LocalState, client_hash};
 const TICK_BITS: u32 = 20;
 
 /// The part of the answer that follows from the plan of gateway `own`.
-pub(super) fn explanation(
-    model: &Model,
-    own: GatewayId,
-    question: Question,
-    decision: &PlannedPath,
-) -> v1::Explanation {
+pub(super) fn explanation(model: &Model, own: GatewayId, question: Question, plan: &PlannedPath) -> v1::Explanation {
     let Question { client, client_port, service, destination, .. } = question;
-    let PlannedPath { local, choice, .. } = decision;
-    let walk = &decision.planned.there;
+    let PlannedPath { local, choice, .. } = plan;
+    let walk = &plan.planned.there;
     let explained = explain::explain(model, local, destination, choice.as_ref(), walk);
     let peer = explained.chosen.as_ref().and_then(|chosen| model.peer_at(chosen.registration.gateway));
 
@@ -45,13 +40,13 @@ pub(super) fn explanation(
         peer: peer.map(|peer| peer.name.clone()).unwrap_or_default(),
         peer_margin_ms: peer.map_or(0, |peer| peer.settings.margin_ms),
         draining: walk.leaving().map(|leaving| draining(model, leaving)),
-        next_gateway: decision.backup.as_ref().map(|backup| backup.gateway.0.into()),
+        next_gateway: plan.backup.as_ref().map(|backup| backup.gateway.0.into()),
         left_out: explained.left_out as u64,
         rejected: rejected_routers(explained),
 
         planned_outcome: outcome(walk, local),
-        switch_state: decision.switch.to_string(),
-        applied: decision.applied,
+        switch_state: plan.switch.to_string(),
+        applied: plan.applied,
         ..Default::default()
     }
 }

@@ -74,7 +74,7 @@ impl Explainer<'_> {
         &self,
         id: MetalinkId,
         walked: Option<&PacketPath>,
-        decision: &PlannedPath,
+        plan: &PlannedPath,
         there: &[v1::Proof],
         back: Vec<v1::Proof>,
     ) -> Result<v1::ExplainedMetalink, Status> {
@@ -86,7 +86,7 @@ impl Explainer<'_> {
 
         let differs =
             there.iter().chain(&back).any(|entry| entry.differs && OWN_TABLES.contains(&entry.table.as_str()));
-        if let Some(why) = &decision.not_programmed {
+        if let Some(why) = &plan.not_programmed {
             metalink.not_programmed.clone_from(why);
         } else if differs {
             metalink.not_programmed = "its entries in the switch differ from the plan".to_owned();
@@ -95,8 +95,8 @@ impl Explainer<'_> {
         }
 
         let mut explained = v1::ExplainedMetalink { metalink: Some(metalink), back, ..Default::default() };
-        if let Some(walk) = &decision.planned.back {
-            explained.planned_outcome = outcome(walk, &decision.local);
+        if let Some(walk) = &plan.planned.back {
+            explained.planned_outcome = outcome(walk, &plan.local);
         }
         let Some(path) = walked else { return Ok(explained) };
 
@@ -105,7 +105,7 @@ impl Explainer<'_> {
         if let Some(walk) = &path.back {
             let tx_key = first_hit(walk, |key| matches!(key, Key::MetalinkTx(_)));
             explained.tx = self.counters(tx_key, cell).await;
-            explained.outcome = outcome(walk, &decision.local);
+            explained.outcome = outcome(walk, &plan.local);
         }
         Ok(explained)
     }

@@ -9,7 +9,7 @@
 //! | `Failing(Some(…))` | there is evidence of a fault, and this is its finding |
 //! | `Failing(None)` | the same, but another check has made the finding |
 //! | `NotSeen` | there is no evidence yet, or it is too old |
-//! | `Hidden` | nothing passes the switch, so there can be no evidence |
+//! | `SwitchCutOff` | nothing passes the switch, so there can be no evidence |
 //! | `Unchecked` | a gateway has no way to find out |
 
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Facts<'_> {
     pub(super) fn judge(&self, promise: Promise<'_>) -> Verdict {
         let needs_frames = promise.needs_switch() && !self.has_no_link(promise);
         if needs_frames && is_cut_off(self.is_switch_down, self.evidence) {
-            return Verdict::Hidden;
+            return Verdict::SwitchCutOff;
         }
 
         match promise {
@@ -114,7 +114,7 @@ impl Facts<'_> {
             Queues::InOrder => Verdict::Working { evidence: "each port with metalinks has its queues", age: None },
             Queues::Faulty => Verdict::Failing(None),
             Queues::Unread => Verdict::NotSeen(None),
-            Queues::Unused | Queues::Hidden => Verdict::Unchecked("the queues of `has_priority_queues`"),
+            Queues::Unused | Queues::Vouched => Verdict::Unchecked("the queues of `has_priority_queues`"),
         }
     }
 

@@ -50,9 +50,9 @@ impl Ledger {
                     findings.add_about(promise.service(), severity, kind, of.or(Some(gateway)), || problem);
                 }
                 // Another check has made their finding.
-                Verdict::Failing(None) | Verdict::Hidden if !findings.is_empty() => {}
+                Verdict::Failing(None) | Verdict::SwitchCutOff if !findings.is_empty() => {}
                 // If that check has missed one, the gateway must still not be called well.
-                Verdict::Failing(None) | Verdict::Hidden | Verdict::NotSeen(_) => {
+                Verdict::Failing(None) | Verdict::SwitchCutOff | Verdict::NotSeen(_) => {
                     findings.add(Severity::Unknown, FindingKind::Unchecked, Some(gateway), || not_seen(facts, promise));
                 }
             }
@@ -82,7 +82,7 @@ fn row(facts: &Facts<'_>, promise: Promise<'_>, verdict: &Verdict) -> v1::Promis
         Verdict::Failing(None) => ("see its finding".to_owned(), None),
         Verdict::NotSeen(None) => ("none yet".to_owned(), None),
         Verdict::NotSeen(age) => ("the last is too old".to_owned(), *age),
-        Verdict::Hidden => ("nothing passes the switch".to_owned(), None),
+        Verdict::SwitchCutOff => ("nothing passes the switch".to_owned(), None),
         Verdict::Unchecked(what) => (format!("a gateway cannot check {what}"), None),
     };
     v1::Promise {

@@ -94,7 +94,7 @@ pub(super) enum Queues {
     /// No metalink has been promised anything.
     Unused,
     /// The operator has set them up where the controller cannot see it.
-    Hidden,
+    Vouched,
     /// The switch has not answered in time.
     Unread,
     /// They have a finding.
@@ -257,7 +257,7 @@ enum Verdict {
     /// With the age of the last evidence, which is too old.
     NotSeen(Option<Duration>),
     /// Nothing can be seen, because nothing passes the switch. That has a finding.
-    Hidden,
+    SwitchCutOff,
     /// The text completes "not checked:".
     Unchecked(&'static str),
 }
@@ -267,7 +267,7 @@ impl Verdict {
         match self {
             Self::Working { .. } => PromiseState::Working,
             Self::Failing(_) => PromiseState::Failing,
-            Self::NotSeen(_) | Self::Hidden => PromiseState::NotSeen,
+            Self::NotSeen(_) | Self::SwitchCutOff => PromiseState::NotSeen,
             Self::Unchecked(_) => PromiseState::Unchecked,
         }
     }
