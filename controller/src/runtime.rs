@@ -1,4 +1,6 @@
-//! The running controller, for `dmux controller` and for tests: its start, its reloads and its end.
+//! The running controller, for `dmux controller` and for tests: its start, its reloads and its end. A controller
+//! programs one P4 switch, and the two together are a gateway. The controllers of a cluster share their state through
+//! the store, which is replicated by Raft.
 //!
 //! One task, the actor, handles all inputs one at a time. Slow operations run in other tasks, and their outcomes come
 //! back as inputs. `runtime/tasks.rs` has a drawing of all tasks.
@@ -18,6 +20,9 @@
 //! | `shutdown` | the last messages before the process exits |
 //! | `preflight`, `recovery` | commands for a controller that does not run |
 //! | `simulated` | the controller without sockets |
+//!
+//! A node inherits a gateway when its machine has replaced a lost one: the cluster hands it that gateway's id, and the
+//! controller starts again under that id.
 
 mod credentials;
 mod error;
@@ -80,7 +85,7 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, PartialEq, Eq)]
 enum AfterStop {
     End,
-    /// This controller has taken over the gateway of a lost one, or its data directory can be written again.
+    /// This controller has inherited the gateway of a lost one, or its data directory can be written again.
     StartAgain,
 }
 
@@ -88,6 +93,7 @@ enum AfterStop {
 pub struct Controller {
     /// The configuration at the start, for the keys that no reload changes.
     config: Arc<ControllerConfig>,
+    /// The configuration after the last reload.
     configuration: Configuration,
     /// How the first start has found its cluster. A restart within this process does the same.
     started_by: Start,
@@ -126,8 +132,8 @@ impl Controller {
         self.run_with_reloads(shutdown, mpsc::channel(1).1).await
     }
 
-    /// As [`run`](Self::run), and adopts each received file as far as that needs no restart (docs/reference/configuration.md,
-    /// "Reloading"). The log has the outcome.
+    /// As [`run`](Self::run), and adopts each received file as far as that needs no restart
+    /// (docs/reference/configuration.md, "Reloading"). The log has the outcome.
     pub async fn run_with_reloads(
         self,
         shutdown: impl Future<Output = ()>,
@@ -136,7 +142,8 @@ impl Controller {
         self.run_with_read_files(shutdown, ReceiverStream::new(files).map(Ok)).await
     }
 
-    /// The same with the errors of files that cannot be read, which `dmux status` then shows.
+    /// As [`run_with_reloads`](Self::run_with_reloads), but an item of `files` may also be the reason why the file
+    /// could not be read, which `dmux status` then shows.
     pub async fn run_with_read_files(
         mut self,
         shutdown: impl Future<Output = ()>,

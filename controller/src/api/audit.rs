@@ -10,6 +10,9 @@
 //! The layer sees only a call's path and outcome. The service describes the change, and learns that the call is a dry
 //! run, through a task-local variable. A client asks for a dry run by calling the method in the package
 //! `DRY_RUN_PACKAGE`.
+//!
+//! A dry run shows what a change would do, without making it. The layer also marks the answers to calls that are no
+//! changes with [`NO_QUORUM_KEY`] while this controller has no quorum.
 
 mod changed_fields;
 mod descriptions;
@@ -43,8 +46,9 @@ use crate::internal::model::Command;
 use crate::replicated::Replicated;
 pub(super) use descriptions::describe;
 
-/// Calls that support a dry run: they propose one command and have no other effect. `Apply`, `PutEntry` and
-/// `RemoveEntries` have their own, and `RemoveMachine` leaves out its other step.
+/// Calls that support a dry run. Most propose one command and have no other effect, so `proposal::propose` can try the
+/// command instead. `Apply`, `PutEntry` and `RemoveEntries` implement the dry run themselves, and `RemoveMachine` skips
+/// the removal of the Raft node in one.
 const DRY_RUN_CALLS: [&str; 32] = [
     "AdjustMetalink",
     "Apply",
@@ -82,7 +86,8 @@ const DRY_RUN_CALLS: [&str; 32] = [
 /// Calls that are no changes by an operator: routers, members and pings make them all the time.
 const UNLOGGED_CALLS: [&str; 9] =
     ["AwaitMetalink", "Backup", "Deregister", "Join", "Keepalive", "Leave", "Probe", "Register", "Serve"];
-/// The exceptions among them, which are logged unless they repeat the last call about their member.
+/// The calls among [`UNLOGGED_CALLS`] that are logged all the same, unless they only repeat the last call about their
+/// member. A member is a server of an anycast group, and renews its lease by repeating `Join`.
 const MEMBER_CALLS: [&str; 2] = ["Join", "Leave"];
 
 /// Metadata key of the answers of a controller that has no quorum.
@@ -167,7 +172,8 @@ impl AuditLayer {
         AuditService { services, layer: self.clone() }
     }
 
-    /// Writes a finished call to both logs, unless it only repeats the last call about a member.
+    /// Writes a finished call to the process's log and to the audit log, unless it only repeats the last call about a
+    /// member.
     async fn record(&self, entry: LogEntry) {
         let is_about_member = MEMBER_CALLS.contains(&entry.call.as_str());
         if is_about_member && !self.memberships.lock().is_news(&entry) {

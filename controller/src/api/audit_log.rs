@@ -1,4 +1,6 @@
-//! The audit log's file, and its latest entries in memory. No call waits long for the disk.
+//! The audit log's file, and its latest entries in memory. The log has a line of JSON for each change that an operator
+//! has requested at this controller, and for each machine that joins or leaves here. A thread of its own writes the
+//! file, so that no call waits long for the disk.
 //!
 //! ```text
 //!   audit layer, joins ─▶ record ─┬─▶ the latest entries ─▶ GetChanges
@@ -21,7 +23,7 @@ use tokio::time::timeout;
 
 /// The file in the data directory.
 const FILE: &str = "changes.jsonl";
-/// Maximum size of a log file, in bytes. There are two.
+/// Maximum size of a log file, in bytes. A full file is renamed, and replaces the one older file that is kept.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Maximum number of changes in an answer, and of those that wait for the disk.
 pub(super) const MAX_CHANGES: usize = 1000;
@@ -107,7 +109,7 @@ fn older(file: &Path) -> PathBuf {
 /// The latest intact entries of both files.
 fn read(file: &Path) -> VecDeque<LogEntry> {
     let contents = [older(file), file.to_owned()].map(|file| fs::read(file).unwrap_or_default());
-    // Zeros end a line, too, because they may have replaced its end.
+    // A zero byte ends a line, too, because a crash may leave zeros in place of a line's end.
     let lines = contents.iter().flat_map(|bytes| bytes.split(|byte| matches!(byte, b'\n' | 0)));
 
     let mut entries = VecDeque::new();
@@ -166,7 +168,8 @@ mod tests {
         LogEntry { at_ms, by: "ann".into(), call: "Drain".into(), what: String::new(), refused: String::new() }
     }
 
-    /// The times of the entries that a start finds after the second of three was damaged, and before the third was added.
+    /// The times of the entries that a start finds after the second of three was damaged, and before the third was
+    /// added.
     fn survivors(damage: impl Fn(&mut Vec<u8>, usize)) -> Vec<Vec<u64>> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);

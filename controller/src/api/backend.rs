@@ -16,7 +16,8 @@ use crate::replicated::Replicated;
 
 /// Time that an election takes at most. It is below the timeout of `dmux`, so that the operator gets the answer.
 const ELECTION_TIME: Duration = Duration::from_secs(3);
-/// Number of consecutive disk syncs that a new cluster needs to raise its format version.
+/// Number of consecutive disk syncs that a new cluster needs to raise its format version. On a slow disk,
+/// [`require_format`] waits that much longer.
 const SYNCS_OF_A_RAISE: u32 = 5;
 
 /// The refusal of a command that the cluster's format version lacks.

@@ -7,6 +7,10 @@
 //!   guard ─▶ address ─▶ filter ─▶ the entries that IPv4 packets hit, too ─▶ source ─▶ route
 //!   └─────── entering ────────┘                                             └─ leaving ─┘
 //! ```
+//!
+//! The guard checks the client's source address. The address entry maps the service's address to its twin, and the
+//! source entry maps it back. The plan is the set of entries that the controller wants the switch to have. Each entry
+//! from the switch is returned beside the planned one, and the API calls such a pair a proof.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};

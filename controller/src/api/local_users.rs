@@ -1,5 +1,8 @@
-//! The permissions at the local API of a controller with `admin_group`: all users of the machine may read, and only root,
-//! the controller's own user and the members of that group may do more.
+//! The permissions at the local API of a controller with `admin_group`: all users of the machine may read, and only
+//! root, the controller's own user and the members of that group may do more.
+//!
+//! That API is plain TCP without credentials. The caller is the user who owns the client's socket, which the kernel
+//! knows. Without `admin_group`, every call is permitted. `server.rs` puts this layer in front of the local listener.
 
 use std::convert::Infallible;
 use std::future::{Future, ready};

@@ -1,8 +1,17 @@
-//! Metrics for Prometheus (docs/reference/metrics.md lists them), made from the controller's state. A scrape does not read the
-//! switch, and no series is per endpoint, metalink or router.
+//! Metrics for Prometheus (docs/reference/metrics.md lists them), made from the controller's state. A scrape does not
+//! read the switch, and no series is per endpoint, metalink or router.
 //!
-//! The scrape handler in `runtime.rs` joins the texts of the crate-wide functions here. A family is one metric with its
-//! help text and all its samples; it is written even if it has no samples.
+//! The scrape handler in `runtime/tasks.rs` joins the texts of the crate-wide functions here. A family is one metric
+//! with its help text and all its samples; it is written even if it has no samples.
+//!
+//! | term in the metrics | meaning |
+//! | --- | --- |
+//! | plan | the entries that the controller wants its switch to have |
+//! | snapshot | the figures that the actor, the controller's central task, has last published |
+//! | announcement | the routes to the anycast prefixes that this gateway advertises |
+//! | registration | the cluster's record of a protocol router, a daemon that serves clients' tunnelled packets |
+//! | endpoint, metalink | a host on a gateway's LAN; a rate that it has leased, whose number is the MLI |
+//! | finding, promise | a problem that `dmux status` lists; a duty of the gateway that it checks |
 
 mod access_links;
 mod groups;

@@ -10,7 +10,22 @@
 //!                                                       └─▶ other_controllers ──▶ their services
 //! ```
 //!
-//! `server` assembles the services, and is what `runtime.rs` starts. Each directory has the calls about one subject.
+//! `server` assembles the services, and is what `runtime/tasks.rs` starts. Each directory has the calls about one
+//! subject.
+//!
+//! | directory | subject |
+//! | --- | --- |
+//! | `access` | hosts on a gateway's LANs, and the rates that they lease |
+//! | `cluster` | Raft's nodes, the gateways, the configuration, and `dmux apply` |
+//! | `groups` | anycast groups (load-balanced addresses), their servers and their flows |
+//! | `machines` | hosts that join with a token |
+//! | `routers` | protocol routers: the daemons to which the gateways tunnel clients' packets |
+//! | `site` | a gateway's switch, ports, next hops and announcement |
+//! | `status` | the checks of `dmux status` |
+//! | `user_tables` | the entries of tables that users add to the P4 program |
+//!
+//! Two fields recur in the messages. `local` in a request asks only for the answering gateway's part. `silent` in an
+//! answer has a sentence for each part that is missing.
 
 pub(crate) mod access;
 mod audit;

@@ -1,4 +1,7 @@
 //! The names of gateways, invitations and other objects, as requests give them and messages show them.
+//!
+//! A gateway is a switch with its controller, and is stored by a numeric id. An invitation is the cluster's record of a
+//! token with which a machine may join.
 
 use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
@@ -57,8 +60,8 @@ pub(super) fn invitation_name(id: &Fingerprint) -> String {
     format!("{:.8}", id.to_string())
 }
 
-/// Refuses a name with control characters, unless the object had it `before`. The state machine cannot check this,
-/// because its log may have such names.
+/// Refuses a name with control characters, unless the object had that name `before`. The replicated state machine
+/// cannot check this: its log may have such names from earlier releases, and must replay with the same results.
 pub(super) fn check_name(name: &str, before: Option<&str>) -> Result<(), UnprintableName> {
     if name.chars().all(is_printable) || before == Some(name) {
         return Ok(());

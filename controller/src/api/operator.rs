@@ -37,12 +37,14 @@ impl DmuxService {
         }
     }
 
-    /// The actor's observations of gateways and routers.
-    async fn local(&self) -> Result<LocalState, Status> {
+    /// What the actor, the controller's central task, has observed of gateways and protocol routers. It is not
+    /// replicated.
+    async fn local_state(&self) -> Result<LocalState, Status> {
         backend::actor(&self.inputs, Input::Local).await
     }
 
-    /// The registered routers, and a sentence for the field `silent` if their packet counts are missing.
+    /// The registered protocol routers. If the switch gives no packet counts, also a sentence for the answer's field
+    /// `silent`, which lists what is missing.
     async fn routers(&self) -> Result<(impl Iterator<Item = v1::Router> + Send + 'static, Vec<String>), Status> {
         let counters = match self.session() {
             Some(session) => io::router_counters(&session).await.map_err(|e| e.to_string()),
@@ -54,11 +56,11 @@ impl DmuxService {
         }
 
         let counters = counters.unwrap_or_default();
-        let known = list::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
+        let known = list::RouterContext { local: self.local_state().await?, counters, now_ms: self.wall.unix_ms() };
         Ok((list::routers(self.state.clone(), known), silent))
     }
 
-    /// The distances between all gateways, or those from and to the gateway that the request names.
+    /// The round-trip times between all gateways, or those from and to the gateway that the request names.
     fn distances(&self, request: &GetRequest) -> Result<Distances, Status> {
         let only = match u16::try_from(request.gateway) {
             Ok(0) => None,

@@ -6,6 +6,9 @@
 //!
 //! A call may rightly take seconds. So a short check first finds the controllers that answer at all, and only those are
 //! called.
+//!
+//! "Peer" here, as in `PeerChannel`, means another controller of this cluster. It is reached over the connections that
+//! Raft uses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

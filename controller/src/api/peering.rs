@@ -1,8 +1,9 @@
 //! The `Peering` service, behind `dmux peer` (proto/dmux/api/v1/peering.proto).
 //!
-//! A peer is another operator's cluster. One side makes a token (`InvitePeer`), and the other accepts it
-//! (`AcceptPeer`). Each side then chooses the protocols whose routers it exports and imports (`PutPeer`). This file
-//! checks the requests and proposes the changes; `crate::peering` has the connections between the clusters.
+//! A peer is another operator's cluster, with which this one shares protocol routers: the daemons that serve clients'
+//! tunnelled packets. One side makes a token (`InvitePeer`), and the other accepts it (`AcceptPeer`). Each side then
+//! chooses the protocols whose routers it exports and imports (`PutPeer`). This file checks the requests and proposes
+//! the changes; `crate::peering` has the connections between the clusters.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -48,9 +49,10 @@ impl PeersService {
     async fn check_can_peer(&self) -> Result<(), Status> {
         let store = &self.service.store;
         backend::up_to_date(store, self.service.proposal_deadline()).await?;
+        // All controllers must support the format version that has peering.
         backend::require_format(store, Level::V21).await.map_err(|status| Status::unavailable(status.message()))?;
 
-        // A cluster introduces itself to a peer with its description.
+        // A cluster introduces itself to a peer with its description, so it can peer only if it can make one.
         match store.read(|r| r.description(None)) {
             Ok(_) => Ok(()),
             Err(refusal) => Err(Status::failed_precondition(refusal.text)),
@@ -157,6 +159,9 @@ impl Peering for PeersService {
 }
 
 impl DmuxService {
+    /// A peer as `dmux get peers` shows it. `exports` are the protocols that this cluster shares, `offers` those that
+    /// the peer shares, and `imports` those that this cluster takes. Guests are the peer's routers that have registered
+    /// at this cluster's gateways.
     fn peer_message(&self, model: &Model, peer: &PeerCluster) -> v1::Peer {
         let PeerCluster { description, settings, .. } = peer;
         let (state, detail) = peer_state(peer, self.store.has_quorum());

@@ -1,4 +1,5 @@
-//! For `dmux explain`: an entry that was read from the switch, beside the one that the controller has planned.
+//! For `dmux explain`: an entry that was read from the switch, beside the one that the controller wants the switch to
+//! have (its plan).
 //!
 //! Such a pair is called a proof, because it shows that the switch really does what the explanation says.
 

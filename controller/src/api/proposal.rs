@@ -50,8 +50,8 @@ fn partly_made(made: usize, total: usize, failure: &Status) -> Status {
     Status::new(failure.code(), text)
 }
 
-/// Proposes a command. Returns the log index at which it was applied, and its reply. A refusal is an error, and so is
-/// the result of a dry run.
+/// Proposes a command, with `within` as the deadline. Returns the log index at which it was applied, and its reply. A
+/// refusal is an error, and so is the result of a dry run.
 pub(crate) async fn propose(
     store: &Store<Replicated>,
     command: Command,
@@ -66,6 +66,7 @@ pub(crate) async fn propose(
     match store.propose_as::<Reply>(command, within).await {
         Ok((_, Reply::Refused(refusal))) => Err(store.read(|r| status_with_name(r, &refusal))),
         Ok((index, reply)) => {
+            // So that this node still has the change after a restart without a leader.
             store.persist(index, PERSIST_WITHIN).await;
             Ok((index, reply))
         }

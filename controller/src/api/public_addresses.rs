@@ -1,8 +1,9 @@
-//! The public addresses of gateways with one address, and of their groups: for `GetGateways` and `StreamGroups`.
+//! The public addresses of gateways with one address, and of their anycast groups (load-balanced addresses and ports):
+//! for `GetGateways` and `StreamGroups`.
 //!
-//! Such a gateway, for example a cloud VM, announces no prefix. Its switch has only inner addresses, and its agent
-//! translates between those and the address of the machine. Its issuer, the CA that `dmux up` has made there, records
-//! the machine's host name or IPv4 address.
+//! Such a gateway, for example a cloud VM, announces no prefix. Its switch has only private addresses, and its agent, a
+//! daemon on the same machine, translates between those and the address of the machine. Its issuer, the CA that
+//! `dmux up` has made there, records the machine's host name or IPv4 address.
 //!
 //! ```text
 //!  the issuer's host, in the replicated state ──────────────┐
@@ -45,7 +46,8 @@ struct PublicHost {
 #[derive(Debug)]
 pub(crate) struct PublicAddresses {
     hosts: BTreeMap<GatewayId, PublicHost>,
-    /// The inner address of the groups that those hosts offer.
+    /// The private address of the groups that those hosts offer. Clients reach such a group at a host's address, with
+    /// the group's port.
     group_address: Ipv4Addr,
     /// Another gateway has an uplink, and serves the groups at `group_address` itself.
     has_uplink: bool,
@@ -55,7 +57,7 @@ impl PublicAddresses {
     /// The addresses that the controller of gateway `own` knows by itself. `has_ipv6`: its site is configured for IPv6.
     pub fn known_here(store: &Store<Replicated>, own: GatewayId, has_ipv6: bool) -> Self {
         let mut addresses = store.read(|r| Self::replicated(r));
-        // The agent opens IPv6 ports under the same conditions.
+        // Only under these conditions does the agent open IPv6 ports.
         let serves_ipv6 = has_ipv6 && store.read(|r| Ipv6View(r).prefix().is_some());
         if serves_ipv6 && let Some(host) = addresses.hosts.get_mut(&own) {
             host.ipv6 = own_ipv6_address();

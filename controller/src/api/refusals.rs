@@ -1,5 +1,8 @@
 //! gRPC statuses for the cluster's refusals. A refusal is the reply of the replicated state machine to a command that
 //! it does not apply.
+//!
+//! A refused claim of a rate on a LAN also tells the client, as metadata, what it could ask for instead: a lower rate,
+//! or the same at a later time.
 
 use std::fmt::Display;
 

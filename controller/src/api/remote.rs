@@ -49,6 +49,7 @@ pub(crate) struct Remote {
     pub recheck: Recheck,
     /// The gateway of this controller.
     pub gateway: GatewayId,
+    /// Gets the expiry of each operator's certificate, for `dmux status`.
     pub status: Arc<StatusMemory>,
 }
 
@@ -132,7 +133,8 @@ fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream
     let Ok(not_after) = certificate.validity().not_after.timestamp().try_into() else { return };
 
     let seen = SeenCertificate {
-        // A joined operator renews at the next use, even after the expiry.
+        // An operator who has joined with a token has a certificate of a gateway's CA. It is renewed at its next use,
+        // even after its expiry, so it needs no early warning.
         warn_from: if is_of_site(&certificate) { not_after } else { warn_from(&certificate) },
         not_after,
         holder: format!("operator {}", operator.name),
@@ -149,6 +151,7 @@ fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream
 struct PermissionCheck<S> {
     services: S,
     gateway: GatewayId,
+    /// The CAs that may certify operators.
     authorities: Arc<[Authority]>,
     store: Store<Replicated>,
     /// Limits the rate at which refused calls are logged.

@@ -1,4 +1,4 @@
-//! The gRPC server of the operator API. `runtime.rs` starts it as one task.
+//! The gRPC server of the operator API. `runtime/tasks.rs` starts it as one task.
 //!
 //! ```text
 //!   local listener ──▶ LocalUserCheck ───┬─▶ audit layer ─┬─▶ all services
@@ -50,8 +50,9 @@ use crate::config::ConfigFile;
 use crate::machines::SiteIssuer;
 
 impl DmuxService {
-    /// Serves until a listener fails. `remote` is there if the remote API is configured, and `issuer`, with the socket
-    /// for joins, if this site issues certificates. Other controllers get the services through `offered`.
+    /// Serves until a listener fails. `remote` is there if the remote API is configured. `issuer` is there if this
+    /// gateway has CAs for machines that join with a token, and comes with the socket for those machines. `offered`
+    /// passes the services to the actor, which serves them to controllers of earlier releases.
     pub(crate) async fn serve(
         self,
         (listener, remote, issuer): (TcpListener, Option<Remote>, Option<(TcpListener, SiteIssuer)>),
@@ -75,7 +76,8 @@ impl DmuxService {
             background.spawn(super::machines::listener::serve(service.clone(), groups.clone(), socket, issuer));
         }
 
-        // Other controllers are served without the layers, which the controller that forwards a call has applied.
+        // `mount` serves the other controllers, over Raft's connections. Their calls pass no layers, because the
+        // controller that forwards a call has checked and logged it.
         let services = all_services(&service, groups, registry, access);
         store.mount(services.clone());
         offered.offer(services.clone());

@@ -1,7 +1,10 @@
-//! The state of the gRPC services whose calls are spread over several files. `runtime.rs` fills in these structs.
+//! The state of the gRPC services whose calls are spread over several files. `runtime/tasks.rs` fills in these structs.
 //!
 //! Their fields are handles to the other parts of the controller. The most important one is the actor: the task that
 //! plans the switch's entries, and owns all state that is not replicated.
+//!
+//! A gateway is a switch with its controller. Routers are the daemons to which it tunnels clients' packets. Groups are
+//! load-balanced addresses, and members their servers. A metalink is a rate that a host on its LAN has leased.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,11 +47,13 @@ pub(crate) struct DmuxService {
     pub store: Store<Replicated>,
     /// The P4Runtime session with this gateway's switch; `None` without one.
     pub session: watch::Receiver<Option<Session>>,
-    /// The layout of the switch's register that remembers the clients of draining routers.
+    /// The layout of the switch's register that remembers the clients of draining routers. Such a router keeps its
+    /// clients, and gets no new ones.
     pub client_seen: ClientSeen,
     /// Where the switch counts the packets that exceed a metalink's rate.
     pub red_counters: RedCounters,
-    /// The epoch in which this controller owns its gateway; `None` until the cluster has confirmed that.
+    /// The epoch in which this controller owns its gateway, a number that rises with each new owner. `None` until the
+    /// cluster has confirmed the ownership.
     pub epoch: watch::Receiver<Option<u64>>,
     /// The figures that the actor has last published.
     pub snapshot: watch::Receiver<Snapshot>,
@@ -73,7 +78,9 @@ pub(crate) struct DmuxService {
     pub expiries: Endings,
     /// The last comparison of this machine's clock with those of the other controllers.
     pub clocks: watch::Receiver<Comparison>,
+    /// The state of the routes that this gateway advertises.
     pub announcement: OwnAnnouncement,
+    /// What background tasks have observed for `dmux status`.
     pub status: Arc<StatusMemory>,
     /// The connections to other operators' clusters.
     pub peering: Peering,

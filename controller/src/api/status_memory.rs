@@ -2,6 +2,10 @@
 //!
 //! Background tasks, the remote API and the listener for machines write their observations here. The checks in
 //! `status/` read them, and turn them into findings, which are the problems that `dmux status` lists.
+//!
+//! The struct has no logic that connects its fields: each has its own lock and its own writer. A promise is a duty of
+//! the gateway that `dmux status` checks. An agent is the daemon on each machine that has joined with a token, and on
+//! the gateway's own machine. The actor is the controller's central task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -35,12 +39,13 @@ const FILE: &str = "protocols";
 pub(super) const MAX_CERTIFICATES: usize = 1000;
 /// Time for which the version of an agent is remembered. An agent asks its gateway at least every five minutes.
 const VERSION_KEPT_FOR: Duration = Duration::from_mins(11);
-/// Deadline for the actor, after which the last list is used.
+/// Deadline for the actor's list of certificates. After it, the last list is used.
 const ACTOR_DEADLINE: Duration = Duration::from_millis(300);
 
 /// The observations of one controller process.
 #[derive(Debug, Default)]
 pub(crate) struct StatusMemory {
+    /// The protocols that have had routers lately, so that the loss of the last router is reported.
     pub(super) protocols: Mutex<RecentProtocols>,
     /// What [`store_protocols`](Self::store_protocols) writes.
     pub(super) protocols_to_store: watch::Sender<Vec<ProtocolId>>,
@@ -48,8 +53,10 @@ pub(crate) struct StatusMemory {
     pub(super) finding_counts: Mutex<BTreeMap<FindingKind, u64>>,
     /// The number of this gateway's promises of each kind and state.
     pub(super) promise_counts: Mutex<BTreeMap<(PromiseKind, PromiseState), u64>>,
+    /// The results of periodic test writes to the data directory.
     pub(super) write_tests: WriteTests,
     pub(super) free_space: FreeSpace,
+    /// The results of the checks that this machine makes as a client of the anycast addresses.
     pub(super) entrance: EntranceChecks,
     pub(super) agent_versions: AgentVersions,
     /// A routing rule that this machine needs and lacks.
@@ -135,7 +142,7 @@ fn parse_protocols(bytes: &[u8]) -> Vec<ProtocolId> {
 pub(super) struct AgentVersions(Mutex<BTreeMap<Fingerprint, (String, Instant)>>);
 
 impl AgentVersions {
-    /// The version is a machine's own word, so it is cut to this many characters.
+    /// A machine can send any text as its version, so it is cut to this many characters.
     const MAX_LENGTH: usize = 32;
 
     /// Records the version that a machine's agent has just named.

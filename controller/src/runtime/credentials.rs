@@ -2,6 +2,19 @@
 //!
 //! The start and `dmux controller --check` read all of them through [`LoadedFiles::of`]. A reload and the renewal of
 //! certificates read single ones again.
+//!
+//! The configuration names these certificates:
+//!
+//! | setting | use |
+//! | --- | --- |
+//! | `authority` | the CAs of those who register here: protocol routers, servers of groups, and hosts on LANs |
+//! | `cluster.tls` | connections between the controllers of this cluster |
+//! | `switch.tls` | the P4Runtime connection to the switch |
+//! | `api.remote` | operators on other machines |
+//! | `peering.tls` | connections to other operators' clusters |
+//!
+//! A gateway may also have CAs of its own. `trust.rs` copies those of all gateways into the data directory, and they
+//! are appended to `authority` and to `cluster.tls.ca`.
 
 use std::path::Path;
 
@@ -21,12 +34,14 @@ use crate::switch::Pipeline;
 
 /// The loaded files.
 pub(super) struct LoadedFiles {
+    /// The switch's P4 program.
     pub(super) pipeline: Pipeline,
     /// The CAs of routers, members and endpoints.
     pub(super) authorities: Authorities,
-    /// Expected refusals by or of peers, routers and operators. They do not prevent a start, because existing
-    /// registrations continue, and not every peer checks certificates.
+    /// Faults that do not prevent a start, such as an expired certificate: existing registrations continue, and not
+    /// every peer checks certificates.
     pub(super) warnings: Vec<String>,
+    /// Whether each of this controller's own certificates is good.
     pub(super) own: OwnCertificates,
     /// Expiry of all configured certificates.
     pub(super) expiries: Vec<Expiry>,
@@ -65,8 +80,8 @@ impl LoadedFiles {
     }
 }
 
-/// The configured program, or else the built-in one. It needs cells for the flows of each of the gateway's flow
-/// addresses.
+/// The configured program, or else the built-in one. Flow addresses are the source addresses of the gateway's
+/// connections to the servers of anycast groups. The program needs register space for the connections of each.
 fn load_pipeline(config: &ControllerConfig, has_ipv6: bool) -> Result<Pipeline, ControllerError> {
     let flow_addresses = config.gateway.flow_addresses.map_or(0, |prefix| 1 << (32 - prefix.length()));
     let path = &config.switch.pipeline;
@@ -85,7 +100,8 @@ fn load_pipeline(config: &ControllerConfig, has_ipv6: bool) -> Result<Pipeline, 
 /// The file that a setting names, if it is set.
 type PathOfSetting = for<'a> fn(&'a ControllerConfig, Option<&'a PeeringTls>) -> Option<&'a Path>;
 
-/// All settings that name a file with certificates. [`read_pem`] reads no other certificate, so each one's expiry is watched.
+/// All settings that name a file with certificates. [`read_pem`] reads no other certificate, so each one's expiry is
+/// watched.
 const CERTIFICATE_SETTINGS: [(&str, PathOfSetting); 9] = [
     ("cluster.tls.cert", |config, _| Some(&config.cluster.tls.as_ref()?.cert)),
     ("cluster.tls.ca", |config, _| Some(&config.cluster.tls.as_ref()?.ca)),

@@ -17,7 +17,8 @@ pub enum ControllerError {
     /// The switch's program cannot be loaded.
     #[error("switch.pipeline: {0}")]
     Pipeline(#[from] PipelineError),
-    /// The switch's program has registers for fewer flow addresses.
+    /// The configuration has more flow addresses than the switch's program has registers for. They are the source
+    /// addresses of the gateway's connections to the servers of anycast groups.
     #[error(
         "gateway.flow_addresses: there are {wanted}, and the switch's program has cells for the flows of {has}; \
          remove switch.pipeline, because the default program has cells for all of them, or give fewer or no flow_addresses"

@@ -1,5 +1,13 @@
 //! The TCP listeners of a controller, except Raft's. `start` opens them before the store, so that a port in use ends
 //! the start at once.
+//!
+//! | listener | for whom |
+//! | --- | --- |
+//! | `api.listen` | operators on this machine |
+//! | `api.remote.listen` | operators elsewhere |
+//! | the issuer's, at `JOIN_PORT` | machines that join with a token, and get certificates from this gateway's CAs |
+//! | `metrics.listen` | Prometheus |
+//! | `peering.listen` | the controllers of other operators' clusters |
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,7 +28,7 @@ use crate::api::status_memory::StatusMemory;
 use crate::config::{ConfigFile, RemoteApiConfig};
 use crate::machines::{JOIN_PORT, SiteIssuer};
 
-/// Connections that wait to be accepted, as for the other listeners.
+/// Maximum number of connections that wait to be accepted at the issuer's listener.
 const BACKLOG: i32 = 1024;
 
 /// All listeners, and what their tasks need for TLS. One that the configuration does not ask for is `None`.
@@ -28,7 +36,7 @@ pub(super) struct Listeners {
     pub api: ApiListeners,
     /// Passes a renewed certificate to the remote operator API.
     pub remote_identity: Option<watch::Sender<TlsIdentity>>,
-    /// Passes revocations to the remote operator API.
+    /// Passes revocations to the remote operator API, which then checks its open connections again.
     pub operator_recheck: Recheck,
     pub metrics: Option<TcpListener>,
     /// For the controllers of other clusters.

@@ -1,8 +1,9 @@
 //! Validates this controller's own certificates as those who see them will: other controllers, the switch, and remote
 //! operators.
 //!
-//! The start checks all three, and `renewal` checks each again when its files change. [`OwnCertificate`] decides
-//! whether a faulty one is used with a warning, or refused.
+//! The start checks all three, and `renewal` checks each again when its files change. This file only reads the files.
+//! [`OwnCertificate`] decides about a faulty certificate: an unusable one is refused, and so is one that would replace
+//! a good one, unless it is merely not valid yet. Otherwise it is used with a warning.
 
 use super::ControllerError;
 use super::credentials::read_pem;

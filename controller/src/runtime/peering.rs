@@ -1,5 +1,6 @@
-//! Connects `crate::peering` to the machine: loads its certificates, follows their replacement, and feeds it the
-//! connections of the listener.
+//! Peering is the exchange of protocol routers with other operators' clusters, the peers. `crate::peering` has its
+//! logic. This file has its IO: it loads its certificates, follows their replacement, and feeds it the connections of
+//! the listener.
 //!
 //! ```text
 //!   files ──load──┬─▶ identity ──▶ TLS handshakes with other clusters
@@ -41,6 +42,7 @@ pub(super) struct PeeringFiles {
     identity: watch::Sender<Option<Identity>>,
     /// The description of this controller's listener; `None` without `[peering]`.
     listener: watch::Sender<Option<Listener>>,
+    /// Notices when one of the files is replaced.
     files: FileWatch,
 }
 

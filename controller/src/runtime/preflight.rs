@@ -24,6 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// prevent a start.
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
+    // `ControllerConfig` has no keys for peering or IPv6, so this assumes no `[peering.tls]`, and IPv6 clients.
     let LoadedFiles { mut warnings, expiries, pipeline, .. } = LoadedFiles::of(config, None, true, &wall)?;
     // A certificate that has expired has its warning already.
     if warnings.is_empty() {
@@ -40,8 +41,8 @@ pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> 
     Ok(warnings)
 }
 
-/// Authorities that certify both routers and controllers or operators: a certificate for one purpose would be accepted
-/// for the other.
+/// A warning for each CA of controllers or operators that also certifies protocol routers, because a certificate for
+/// one purpose would be accepted for the other.
 fn shared_authorities(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let of_routers = read_certificates("authority", &config.authority)?;
     let cluster = config.cluster.tls.iter().map(|tls| ("cluster.tls.ca", &tls.ca, "controllers"));
@@ -59,7 +60,7 @@ fn shared_authorities(config: &ControllerConfig) -> Result<Vec<String>, Controll
 }
 
 fn read_certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, ControllerError> {
-    // Files with other contents were refused before.
+    // `check` has refused files with other contents already, so errors are skipped here.
     Ok(CertificateDer::pem_slice_iter(read_pem(key, path)?.text.as_bytes()).flatten().collect())
 }
 

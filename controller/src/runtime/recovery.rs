@@ -1,5 +1,14 @@
 //! The ways back from a disaster, for a controller that does not run: a backup of its directory, a new cluster from a
 //! backup, and a new cluster from the directory of a survivor.
+//!
+//! | function | result |
+//! | --- | --- |
+//! | `backup_of_directory` | a backup, from the data directory |
+//! | `restore` | a new data directory, from a backup |
+//! | `force_new_cluster` | the existing directory, with this node as the only voter |
+//!
+//! A survivor is a node whose cluster has lost its majority for good. Forcing a new cluster while the old one still has
+//! a majority would leave two clusters, so `force_new_cluster` first asks the other voters.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -17,6 +26,7 @@ use crate::config::ControllerConfig;
 use crate::internal::model::NodeId;
 use crate::replicated::Replicated;
 
+/// The user id of root.
 const ROOT: u32 = 0;
 /// Timeout for another voter's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -31,7 +41,7 @@ pub enum RecoveryError {
          remove lost nodes with `dmux node remove`; if those that answer were rolled back, stop them first"
     )]
     NotLost { answering: Vec<NodeId> },
-    /// The nodes run, so they may have a majority among themselves.
+    /// Other voters run, but TLS with them fails. They may still have a majority among themselves.
     #[error(
         "node {node} is running, but a certificate is refused ({why}): check the clocks and the certificates; if the \
          other nodes are lost for good, stop them first"
@@ -131,7 +141,8 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
     let address = own_address(config).or(own_record.map(|member| member.addr));
     let address = address.unwrap_or_else(|| config.cluster.listen.to_string());
     node.force_new_cluster(&address)?;
-    // The survivor may lack revocations that peers have seen.
+    // The survivor may lack revocations that other operators' clusters have seen. The mark lets those clusters notice
+    // that the state has gone back.
     StoppedNode::open(dir)?.mark_restored(Replicated::default())?;
     Ok((address, others.into_keys().collect()))
 }

@@ -1,7 +1,7 @@
 //! Reloads of the configuration file, for `Controller::run_with_reloads`.
 //!
-//! A reload is checked completely before anything changes. Then the actor adopts it, and only after that the other
-//! tasks see it. Keys that need a restart keep their old values.
+//! A reload is checked completely before anything changes. Then the actor, the controller's central task, adopts it,
+//! and only after that the other tasks see it. Keys that need a restart keep their old values.
 
 use std::sync::Arc;
 
@@ -31,6 +31,7 @@ enum ReloadError {
 pub(super) struct Configuration {
     /// The tasks subscribe to this channel.
     pub current: watch::Sender<Arc<ConfigFile>>,
+    /// The actor's inbox.
     pub actor: mpsc::Sender<Input>,
     /// Keeps the error of the last reload for `dmux status`.
     pub status: Arc<StatusMemory>,
@@ -57,7 +58,7 @@ impl Configuration {
 
         let file = Arc::new(file);
         let (adopted, adoption) = oneshot::channel();
-        // A failure drops `adopted`.
+        // If the actor has ended, `adopted` is dropped, and the next line reports that.
         let _ = self.actor.send(Input::Reload(file.clone(), adopted)).await;
         adoption.await.map_err(|_| ControllerError::Ended("actor"))?;
         self.current.send_replace(file);

@@ -1,5 +1,6 @@
 //! The task that loads certificates which are replaced on disk, or by a reload of the configuration, while the
-//! controller runs.
+//! controller runs. It issues no certificates itself: "renew" here means to read the files again and pass their content
+//! on.
 //!
 //! ```text
 //!   files ──▶ renew ──┬─▶ the store: the certificate for other controllers

@@ -1,5 +1,12 @@
-//! The end of the process. Neighbours keep the announced routes while the controller restarts (RFC 4724), because the
-//! switch goes on forwarding. If the machine shuts down, the switch ends as well, so the routes are withdrawn.
+//! The last messages of a controller that is asked to stop. `Controller::serve` sends them before it ends the tasks.
+//!
+//! | what stops | the switch | the routes that the gateway announces by BGP |
+//! | --- | --- | --- |
+//! | only the controller | goes on forwarding | stay, by graceful restart (RFC 4724) |
+//! | the whole machine | stops, too | are withdrawn |
+//!
+//! In both cases the members, which are the servers of anycast groups, get shorter leases. The messages are sent by the
+//! actor, the controller's central task.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,12 +22,13 @@ const WITHDRAW_TIME: Duration = Duration::from_millis(300);
 const LAST_FRAMES_TIME: Duration = Duration::from_millis(20);
 /// Timeout of systemd's answer.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The variable that names a file which exists during a shutdown (deploy/systemd/dmux-shutdown.service).
+/// The environment variable that names a file which exists during a shutdown (deploy/systemd/dmux-shutdown.service).
 const SHUTDOWN_FILE_VARIABLE: &str = "DMUX_SHUTDOWN_FILE";
 
 /// Lets the actor send the last messages of this process to members of groups and to BGP neighbours.
 pub(super) async fn notify_neighbours(configuration: &Configuration) {
-    // Members with idle leases renew rarely. Without a shorter lease, the next controller would hear of them late.
+    // A restarted controller learns of members from their renewals. An idle member has a long lease and renews rarely,
+    // so the actor shortens its lease.
     let _ = configuration.actor.try_send(Input::ControllerStops);
     tokio::time::sleep(LAST_FRAMES_TIME).await;
 
@@ -40,7 +48,8 @@ async fn machine_shuts_down() -> bool {
     }
 }
 
-/// The way for units without the variable. It works for root; other users need D-Bus, which may have stopped already.
+/// Asks systemd, for units that do not set the variable. That works for root; other users need D-Bus, which may have
+/// stopped already.
 async fn systemd_is_stopping() -> bool {
     let state = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
     match tokio::time::timeout(SYSTEMD_TIMEOUT, state).await {

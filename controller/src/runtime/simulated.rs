@@ -1,5 +1,13 @@
-//! The controller without sockets, for simulated clusters. The actor and the announcement run as in production, over a
-//! store, a switch and a wall clock that the caller provides.
+//! The controller without sockets, for simulated clusters. The actor, which is the controller's central task, runs as
+//! in production. So do the tasks that renew and expire leases, and the one that claims the switch for this controller.
+//! The caller provides the store and the wall clock, and plays the switch:
+//!
+//! ```text
+//!   caller ──SwitchInputs: events──▶ actor ──SwitchAction: reads and writes──▶ caller
+//!                                      └─────packet-outs─────────────────────▶ Parts::frames
+//! ```
+//!
+//! There is no operator API, no BGP speaker and no peering.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,8 +69,8 @@ pub struct SimulatedController {
 }
 
 impl SimulatedController {
-    /// Starts the tasks. `prepare` may configure the reconciler before it runs. The receiver yields the actions for the
-    /// switch.
+    /// Starts the tasks. `prepare` may configure the reconciler, the part of the actor that writes the switch's tables,
+    /// before it runs. The receiver yields the actions for the switch.
     pub fn spawn(parts: Parts, prepare: fn(&mut Reconciler)) -> (Self, mpsc::Receiver<SwitchAction>) {
         Self::spawn_with(parts, RoutingConfig::default(), prepare)
     }
@@ -110,13 +118,14 @@ impl SimulatedController {
         (Self { inputs, epoch, state, recent: Mutex::default(), _tasks: tasks }, action_rx)
     }
 
-    /// The epoch under which this controller owns its switch; `None` until the cluster has granted one.
+    /// The epoch, a number that rises with each new owner, under which this controller owns its switch; `None` until
+    /// the cluster has granted one.
     pub fn epoch(&self) -> watch::Receiver<Option<u64>> {
         self.epoch.clone()
     }
 
-    /// Reads the state from which the gateway serves: its replica, with the registrations that it has accepted without a
-    /// quorum.
+    /// Reads the state from which the gateway serves: its replica, with the registrations that it has accepted without
+    /// a quorum.
     pub fn read_known_state<T>(&self, read: impl FnOnce(&Model) -> T) -> T {
         self.state.read(read)
     }
@@ -126,7 +135,8 @@ impl SimulatedController {
         SwitchInputs(self.inputs.clone())
     }
 
-    /// Connects a metanet owner that grants every request of an endpoint.
+    /// Connects a stand-in for the application that decides which hosts may attach to a network (a metanet). It grants
+    /// every request.
     pub fn grant_all(&self, metanet: Destination) {
         tokio::spawn(grant_requests(self.inputs.clone(), metanet));
     }

@@ -28,6 +28,7 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
     // The watch begins before the files are read, so that a certificate which is replaced meanwhile is noticed.
     let certificate_files = renewal::watch(&file);
     let LoadedFiles { pipeline, mut authorities, own, expiries, .. } = load_files(&file, &wall)?;
+    // The key of the cookies by which routers and hosts prove that they receive at their addresses.
     let secret = random_bytes().ok_or(ControllerError::Random)?;
 
     let (api_listener, api) = listen("api.listen", file.api.listen).await?;
@@ -35,6 +36,7 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
     let listeners = Listeners::open(&file, api_listener, &wall, &status).await?;
 
     let store = store::open(&file, started_by.clone()).await?;
+    // A machine that has replaced a lost one runs that one's gateway, whatever id its own file has.
     if let Some(gateway) = store::inherited_gateway(&file, &store) {
         tracing::warn!(
             "this controller has taken over gateway {gateway}; the gateway id {} in its file is ignored",
@@ -43,12 +45,13 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
         file.controller.gateway.id = gateway.0;
     }
 
-    // The files with the gateways' CAs are repaired now, before a router is refused because of a damaged one. The
-    // revocations' task reports a failure.
+    // The data directory has copies of the gateways' CAs. They are rewritten from the replicated state now, before a
+    // router is refused because of a damaged copy. If that fails, `trust::follow` tries again and logs it.
     let has_repaired = trust::write_files(&store, &file.data).await.unwrap_or(false);
     if has_repaired {
         (authorities, _) = credentials::authorities(&file, &wall)?;
     }
+    // An operator's drain of this gateway that the cluster had not recorded when the last process ended.
     let local_drain = LocalDrain::open(&file.data);
     let audit_log = open_audit_log(&file)?;
     let switch_target = credentials::switch_target(&file)?;

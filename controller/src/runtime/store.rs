@@ -1,4 +1,6 @@
-//! Opens the replicated store with the settings of the configuration file.
+//! Opens the store with the settings of the configuration file. The store is this controller's Raft node, with its
+//! replica of the cluster's state. `start.rs` opens it; the renewal of certificates and `--check` use only its
+//! settings.
 
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ pub(super) fn store_config(config: &ControllerConfig, start: Start) -> Result<St
 /// The gateway that this node owns according to the replica, if the cluster has no gateway with the file's id. That
 /// happens when a machine has replaced a lost one.
 pub(super) fn inherited_gateway(config: &ControllerConfig, store: &Store<Replicated>) -> Option<GatewayId> {
-    // With all nodes counted as members, only a completed hand-over matches.
+    // `gateway_to_inherit` also finds a gateway whose owner has left the cluster, and which is yet to be handed over.
+    // Counting all nodes as members excludes that case.
     let is_member = |_| true;
     store.read(|replica| {
         let gateway = gateway_to_inherit(replica, config.gateway_id(), config.gateway.address, config.node, is_member)?;

@@ -17,8 +17,25 @@
 //! The replicated store is not drawn: nearly every task reads it or proposes commands to it. The controller stops when
 //! any task ends, except the gateway's claim.
 //!
-//! The claim makes this controller the owner of its switch. Each claim gets the next epoch, and the switch obeys only
-//! the latest. Leases are those of metalinks: the renewals' task extends them, and the leases' task ends expired ones.
+//! The names are those that an error gives if a task ends:
+//!
+//! | task | job |
+//! | --- | --- |
+//! | actor | handles all inputs one at a time, and plans the switch's entries |
+//! | gateway's claim | makes this controller its switch's owner, with the next epoch; the switch obeys the latest |
+//! | switch session | keeps the P4Runtime connection |
+//! | links' task | follows the link states of the switch's ports |
+//! | user tables' task | writes the entries of the tables that users have added to the P4 program |
+//! | shapers' task, uplink's task | set the ports' rates; record in the cluster what the uplink can carry |
+//! | renewals' task, leases' task | extend, and end, the leases of metalinks: the rates that LAN hosts reserve |
+//! | renewal of certificates | loads certificate files that have been replaced; unrelated to leases |
+//! | certificates' task | warns daily of certificates that expire |
+//! | revocations' task | applies the cluster's revoked keys and CAs to TLS |
+//! | clocks' task | compares this machine's clock with those of the voters |
+//! | drain's task | proposes a drain of this gateway that was requested without a quorum |
+//! | rules' task | keeps the kernel's routing rules |
+//! | watchers' task | turns changes of the replicated state into events for `dmux watch` |
+//! | peering | talks to other operators' clusters |
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
-//! Passes trust from the replicated state to the TLS listeners.
+//! The task that keeps TLS in step with the replicated state, which says whom the cluster trusts.
+//!
+//! A gateway may have two CAs of its own: one for the machines that join there, and one for controllers. They have
+//! "ended" once that gateway is removed or revoked. Single keys are refused when an operator has revoked them, or has
+//! removed their machine.
 //!
 //! ```text
 //!  state ──▶ revoked and removed keys ──▶ Raft transport, remote API     in memory, whatever the files say
@@ -26,7 +30,8 @@ use crate::registration::Authorities;
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
 
-/// The authorities for machines and for controllers, in the data directory. A start needs them before the state.
+/// The files in the data directory with all gateways' CAs, for machines and for controllers. They exist because a start
+/// needs the CAs before it has the replicated state.
 pub(super) const FILES: [&str; 2] = [MACHINES_FILE, CONTROLLERS_FILE];
 pub(super) const MACHINES_FILE: &str = "machines.crt";
 pub(super) const CONTROLLERS_FILE: &str = "controllers.crt";
@@ -43,7 +48,7 @@ type Keys = Arc<BTreeSet<Fingerprint>>;
 
 /// Runs until the controller stops.
 pub(super) async fn follow(store: Store<Replicated>, config: Arc<ControllerConfig>, operators: Recheck) {
-    // Apart, so that no revocation waits for the disk.
+    // The two loops are separate, so that no revocation waits for the disk.
     tokio::join!(keep_refusals(store.clone(), config.gateway_id(), operators), keep_files(&store, &config.data));
 }
 
@@ -109,7 +114,7 @@ async fn keep_files(store: &Store<Replicated>, data: &Path) {
         has_failed = result.is_err();
 
         sleep(MIN_INTERVAL).await;
-        // Each outcome means the same: compare now.
+        // A change of the state and a timeout both lead to the next comparison.
         let _ = timeout(REPAIR_INTERVAL, changed.changed()).await;
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! [`Shared`] and [`Handles`] have what several tasks use, so each task takes a clone. [`ChannelEnds`] has the ends
 //! that belong to one task.
+//!
+//! The actor is the controller's central task, which plans the switch's entries. The table in `tasks.rs` says what each
+//! other task does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +49,7 @@ pub(super) struct Shared {
     pub status: Arc<StatusMemory>,
     /// When the certificates in use expire.
     pub expiries: Endings,
+    /// An operator's drain of this gateway that the cluster has not recorded yet.
     pub local_drain: LocalDrain,
 }
 
@@ -62,11 +66,14 @@ pub(super) struct Handles {
     pub inputs: mpsc::Sender<Input>,
     /// The P4Runtime session with the switch; `None` while there is none.
     pub session: watch::Receiver<Option<Session>>,
-    /// The epoch under which this controller owns its switch; `None` while it owns none.
+    /// The epoch under which this controller owns its switch; `None` while it owns none. The epoch rises with each new
+    /// owner, and the switch obeys only the latest.
     pub epoch: watch::Receiver<Option<u64>>,
     /// The last comparison of this machine's clock with those of the voters.
     pub clocks: watch::Receiver<Comparison>,
+    /// Writes the entries of the tables that users have added to the P4 program.
     pub user_tables: Arc<UserTables>,
+    /// Takes the renewals of LAN hosts' leases, which a task proposes in batches.
     pub lease_renewals: LeaseRenewals,
     /// The events for `dmux watch`.
     pub events: EventBus,
@@ -74,6 +81,7 @@ pub(super) struct Handles {
     pub probes: Probes,
     /// The operator API's services, which the actor offers to controllers of earlier releases.
     pub peer_services: PeerServices,
+    /// The connections to other operators' clusters.
     pub peering: Peering,
 }
 
@@ -97,8 +105,9 @@ pub(super) struct ClusterEnds {
     pub clocks: watch::Sender<Comparison>,
     /// The task behind [`Handles::lease_renewals`].
     pub lease_renewal_task: BoxFuture<'static, ()>,
-    /// For the gateway's claim: its result, and the later epoch because of which the switch refuses it.
+    /// For the task that claims the switch: it publishes the epoch that the cluster has granted.
     pub epoch: watch::Sender<Option<u64>>,
+    /// For the same task: the later epoch that the switch has accepted, if it refuses this controller's.
     pub accepted_epoch: watch::Receiver<u64>,
 }
 

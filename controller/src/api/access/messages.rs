@@ -1,9 +1,9 @@
 //! Conversions between the messages of the `Access` service and the replicated state. Pure.
 //!
-//! A metanet is a network that endpoints attach to, and an access link is a gateway's LAN for endpoints. A metalink
-//! joins one endpoint to one metanet with a promised rate, and is named by its gateway and a number, the MLI. The
-//! functions `…_of` check a request, and those named `…_to_api` make an answer, with the figures that follow from the
-//! state.
+//! An endpoint is a host on a gateway's LAN. A metanet is a network that endpoints attach to, and an access link is a
+//! gateway's LAN for endpoints. A metalink joins one endpoint to one metanet with a promised rate, and is named by its
+//! gateway and a number, the MLI. The functions `…_of` check a request, and those named `…_to_api` make an answer, with
+//! the figures that follow from the state.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -95,8 +95,9 @@ pub(crate) fn link_of(wanted: &v1::AccessLink) -> Result<AccessLink, RequestErro
     })
 }
 
-/// An access link, with what is promised on it. `in_site` and `lent` stay empty, because only its own gateway knows
-/// them.
+/// An access link, with the rates that are promised on it to long-term and short-term leases. `yielding` is the
+/// short-term rate that is not renewed because long-term claims are `waiting`. `in_site` and `lent` stay empty, because
+/// only its own gateway knows them.
 pub(crate) fn link_to_api(model: &Model, link: &AccessLink) -> v1::AccessLink {
     let promised = model.link_use(&link.key);
     let uplink = UplinkUse::of(model, link.key.gateway);
@@ -121,7 +122,8 @@ pub(crate) fn link_to_api(model: &Model, link: &AccessLink) -> v1::AccessLink {
     }
 }
 
-/// An operator's claim of a metalink. A request without a number gets the time in µs as its number.
+/// An operator's request for a metalink, which is called a claim. Each claim has a request number; one without gets the
+/// time in µs.
 pub(crate) fn claim_of(wanted: &v1::ClaimMetalinkRequest, now_ms: u64) -> Result<Claim, RequestError> {
     let port = u16::try_from(wanted.port).map_err(|_| RequestError::Port(wanted.port))?;
     Ok(Claim {

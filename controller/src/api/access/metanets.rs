@@ -10,6 +10,9 @@
 //! ```
 //!
 //! A `Hello` for another gateway is relayed to that gateway's controller, over the cluster's connections.
+//!
+//! The actor is the controller's central task. The protocol's messages call the owner an operator, as in `ToOperator`
+//! and `FromOperator`.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

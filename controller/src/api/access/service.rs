@@ -1,13 +1,17 @@
 //! The `Access` service: metanets, access links and metalinks for operators (proto/dmux/api/v1/access.proto).
 //!
-//! An access link is a gateway's LAN for endpoints, and a metanet is a network that they attach to. A metalink joins
-//! one endpoint to one metanet, with a promised rate for the time of a lease. All three are in the replicated state, so
-//! any controller takes their changes. A call that claims or adjusts a metalink also waits until that metalink's switch
-//! is programmed:
+//! An access link is a gateway's LAN, its hosts are endpoints, and a metanet is a network that they attach to. A
+//! metalink joins one endpoint to one metanet, with a promised rate for the time of a lease. All three are in the
+//! replicated state, so any controller takes their changes. A call that claims or adjusts a metalink also waits until
+//! that metalink's switch is programmed:
 //!
 //! ```text
 //!   claim ─▶ the cluster applies it ─▶ this gateway's actor, or `AwaitMetalink` at the other gateway ─▶ answer
 //! ```
+//!
+//! To claim a metalink is to request it. If the switch cannot take it, the claim is rolled back and the call fails. If
+//! the switch is only slow, the claim holds, and the answer says why the metalink is not programmed yet. The actor is
+//! the controller's central task, which writes the switch.
 
 use std::ops::Bound;
 use std::time::Duration;

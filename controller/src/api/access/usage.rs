@@ -5,6 +5,9 @@
 //! the promises on each access link. A loan is a rate that a metalink gets beyond its promise while others leave theirs
 //! unused. Only the gateway's own actor knows the loans, and the violations, which count how often an endpoint has
 //! exceeded its rate.
+//!
+//! An endpoint is a host on the LAN, and the MLI is a metalink's number at its gateway. The actor is the controller's
+//! central task. What cannot be read is no error: the answer's field `silent` gets a sentence about it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -158,6 +161,7 @@ impl AccessService {
         metalinks: &[Metalink],
         silent: &mut Vec<String>,
     ) -> counters::MetalinkCounters {
+        // A metalink's cell is its index in the switch's counter arrays.
         let numbers: Vec<_> = metalinks.iter().map(|metalink| (metalink.mli, metalink.cell)).collect();
         let why = match session {
             Some(session) => match counters::read(&session, self.red_counters, &numbers).await {

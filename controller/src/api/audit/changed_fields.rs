@@ -1,4 +1,5 @@
-//! For the descriptions of commands: the fields in which two versions of an object differ, as text. Pure.
+//! For the descriptions of commands in the audit log and in dry runs: the fields in which two versions of an object
+//! differ, as text. Pure.
 //!
 //! Both versions are turned into JSON, so that any stored type works. Their fields get the names and spellings of a
 //! settings file, and are then compared one by one:
@@ -42,7 +43,7 @@ fn as_in_settings(object: Value) -> Value {
     let mut renamed = Map::new();
     for (key, value) in fields {
         match as_in_settings(value) {
-            // A file has the fields of a group's policy beside the group's own.
+            // A stored anycast group nests its policy, but a file has those fields beside the group's own.
             Value::Object(policy) if key == "policy" => renamed.extend(policy),
             value => {
                 let (key, value) = field_as_in_settings(&key, value);
@@ -53,6 +54,8 @@ fn as_in_settings(object: Value) -> Value {
     renamed.into()
 }
 
+/// One field under its key in a file. A stored `NAME_ms` becomes `NAME` with a unit, and three fields have other names
+/// or values there.
 fn field_as_in_settings(key: &str, value: Value) -> (&str, Value) {
     if let Some(without_unit) = key.strip_suffix("_ms") {
         let time = value.as_u64().map(|ms| exact_time(Duration::from_millis(ms)));

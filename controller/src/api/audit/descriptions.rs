@@ -3,6 +3,19 @@
 //! A description names the object, what is done to it, and its values before and after, as in
 //! `group 198.51.100.20:80/tcp: name web → www`. The values before come from the state to which the command is yet to
 //! be applied.
+//!
+//! There is one function for each subject. The objects that they name are:
+//!
+//! | object | meaning |
+//! | --- | --- |
+//! | router | a daemon that serves one protocol's clients; its penalty grows when it flaps |
+//! | group, member | a load-balanced address and port; one of its servers |
+//! | scope | a rule that sends a prefix of a group's clients to another group |
+//! | twin | the IPv4 address under which groups with an IPv6 address are stored |
+//! | access link, endpoint | a gateway's LAN; a host on it |
+//! | metanet, metalink | a network that endpoints attach to; one attachment, with a leased rate |
+//! | invitation, grant | the record of a token for joining; a role that it gives a machine |
+//! | peer | another operator's cluster |
 
 use std::fmt::Display;
 use std::ops::Bound;
@@ -43,7 +56,8 @@ fn describe_as_stored(model: &Model, command: &Command) -> String {
         .unwrap_or_else(|| format!("{command:?}"))
 }
 
-/// The configuration, gateways and peers. As the next functions, it returns `None` for a command about another subject.
+/// The configuration, gateways and peers. Like the functions that follow, it returns `None` for a command about another
+/// subject.
 fn describe_cluster_change(model: &Model, command: &Command) -> Option<String> {
     let text = match command {
         Command::PutConfig { config, .. } => {

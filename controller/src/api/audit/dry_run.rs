@@ -29,7 +29,8 @@ const MAX_NAMED: usize = 16;
 /// Maximum length of a change's description, in characters.
 pub(super) const MAX_DESCRIPTION: usize = 400;
 
-/// Context of a dry run.
+/// What a plan needs beside the replicated state: the site's configuration, and the inbox of the actor, the task that
+/// has this controller's own observations.
 #[derive(Clone)]
 pub(crate) struct DryRun {
     pub(super) config: watch::Receiver<Arc<ConfigFile>>,

@@ -1,5 +1,8 @@
-//! For the audit layer: tells the `Join` and `Leave` calls of a group's members that belong in the audit log from
-//! renewals and retries, which repeat those calls every second. Pure.
+//! Keeps repetitions out of the audit log. Pure.
+//!
+//! A member is a server of an anycast group. It renews its lease by repeating `Join`, and retries a call that fails.
+//! The audit layer logs a `Join` or `Leave` only if it differs from the last call about that member in its method, its
+//! caller or its outcome, or if that call is a minute old.
 
 use std::collections::HashMap;
 
@@ -8,7 +11,7 @@ use crate::api::audit_log::LogEntry;
 /// Time after which a repeated call counts as a new one, in ms. It is far above a lease.
 const REMEMBERED_MS: u64 = 60_000;
 
-/// The last call about each member, by its description.
+/// The last call about each member. The key is the call's description, which names only the member and its group.
 #[derive(Debug, Default)]
 pub(super) struct RecentMemberships {
     last: HashMap<String, LogEntry>,

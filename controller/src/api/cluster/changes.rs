@@ -12,7 +12,7 @@ use crate::api::audit_log::{LogEntry, MAX_CHANGES};
 use crate::api::services::DmuxService;
 use crate::calls::PeerChannel;
 
-/// Deadline for another controller's changes.
+/// Deadline for another controller's changes. One that misses it is named in the answer's field `silent`.
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
 
 impl DmuxService {

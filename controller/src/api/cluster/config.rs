@@ -3,6 +3,15 @@
 //!
 //! A client reads the configuration, changes it, and writes it back with the version that it has read. The cluster
 //! refuses the write if another one has come first.
+//!
+//! | field | meaning |
+//! | --- | --- |
+//! | `dmux_prefix` | the anycast prefix that all gateways announce |
+//! | `services` | the addresses in it to which clients send their tunnelled packets, by index |
+//! | `registration` | the address in it at which routers, the daemons that serve those packets, register |
+//! | `policy`, `margin_ms` | how a gateway chooses among the routers of a protocol |
+//! | `buckets` | the number of hash buckets over which a protocol's clients are spread |
+//! | `drain_…` | the times that decide which clients stay with a router that leaves service |
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //! ```
 //!
 //! Each object has its own command. The gateway goes last, so a call that fails midway can be repeated.
+//!
+//! A gateway is a switch with its controller. Its objects are the protocol routers that have registered at it, its LANs
+//! (access links), and the rates that hosts have leased on those (metalinks). A gateway whose controller is still a
+//! Raft node is refused: the operator has to remove that node first.
 
 use std::time::Duration;
 
@@ -52,6 +56,7 @@ impl Cleanup {
         let mut cleanup = Self::default();
         for registered in model.registrations_at(gateway) {
             let Registration { key, sequence, .. } = registered.registration;
+            // "Excused" means that the router gets no penalty for flapping, because the end is not its fault.
             cleanup.registrations.push(Command::ExpireExcused { at, key, gateway, sequence });
         }
         for metalink in model.metalinks_of(gateway) {

@@ -5,7 +5,11 @@
 //! - A controller is reachable if it answers a short check. The Raft leader also knows for how long it has not.
 //! - Another gateway's switch is reachable if it answers the probes that this gateway sends through its own switch.
 //! - While the own switch cannot probe, a few other controllers are asked for their results. Their answers are the
-//!   reports.
+//!   reports. If reports disagree, [`ReportPriority`] decides.
+//!
+//! A gateway is a switch with its controller, and a node is that controller's membership in Raft. "Silent" means that a
+//! controller, or the own switch, does not answer. `peers` are the other gateways that this one probes; `foreign` ones
+//! belong to other operators' clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,7 +34,8 @@ use crate::probing::PeerView;
 const MAX_PROBE_SOURCES: usize = 3;
 
 impl DmuxService {
-    /// The gateways, by id. [`MAX_GATEWAYS`](crate::internal::model::MAX_GATEWAYS) of them fit into one message.
+    /// The gateways, by id. With `local`, no other controller is asked.
+    /// [`MAX_GATEWAYS`](crate::internal::model::MAX_GATEWAYS) of them fit into one message.
     pub(crate) async fn gateways(&self, local: bool) -> v1::Gateways {
         let own = self.config.gateway_id();
         let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
@@ -194,7 +199,8 @@ impl ControllerView<'_> {
         let ms = silent_ms(self.raft, self.reports, gateway)?;
         let is_silent = match self.answering {
             Some(_) => role == NodeRole::Silent,
-            // The caller is another controller, which learns from its leader which nodes are silent.
+            // A `local` request checks no controller, so the time alone decides. It comes from a controller that asks
+            // its leader which nodes are silent.
             None => gateway.node != self.node && Duration::from_millis(ms) > 2 * ANSWER_WITHIN,
         };
         if is_silent { Some(ms) } else { None }
@@ -245,7 +251,7 @@ fn gateways(
 
 /// The role of this controller. A leader without a majority is "cut off", because there may be another leader.
 fn own_role(raft: &Status) -> NodeRole {
-    // Only a leader has this time.
+    // The store reports a leader without a majority as a candidate. Only a leader has `quorum_ack_ms`.
     if raft.role == Role::Candidate && raft.quorum_ack_ms.is_some() { NodeRole::CutOff } else { node_role(raft.role) }
 }
 

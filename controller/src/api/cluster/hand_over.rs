@@ -37,6 +37,7 @@ pub(crate) async fn hand_over(
     }
 
     if from != to {
+        // All controllers must support the format version that has this command.
         require_format(store, Level::V16).await?;
         propose(store, command, within).await?;
     }

@@ -9,6 +9,8 @@
 //!
 //! A gateway's coordinate is a point in a space whose distances approximate round-trip times. It is trusted if its
 //! error is low.
+//!
+//! The API's field `reckoned_us` is the estimate, and `peers` are the other gateways that this one probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //!
 //! A node is a controller's membership in Raft, as a voter or as a learner. Only the leader knows how far each node has
 //! got, and only it can change votes or hand over its leadership, so other nodes forward such calls to it.
+//!
+//! `GetNodes` combines three sources: Raft's view, preferably the leader's; a report from each node about its
+//! certificates, clock and disk; and each node's release. A node that does not answer is listed as "silent". The
+//! service also makes backups of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,7 +59,7 @@ pub(crate) struct NodesService {
     /// Expiry of this controller's certificates.
     pub expiries: Endings,
     pub status: Arc<StatusMemory>,
-    /// The actor's inbox.
+    /// The inbox of the controller's central task, which knows the certificates that others have shown.
     pub inputs: mpsc::Sender<Input>,
     /// The last comparison of the controllers' clocks.
     pub clocks: watch::Receiver<Comparison>,

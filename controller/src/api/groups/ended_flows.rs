@@ -1,14 +1,17 @@
-//! A background task that ends the flows of members that have left and of groups that were removed, and the idlest
-//! flows of a full table.
+//! A background task that frees the switch's flow table: of the flows whose server has left, and of the idlest flows
+//! when the table is full.
 //!
-//! The switch keeps each flow to a member of an anycast group in a cell of its registers. It ends such a flow only with
-//! its client's next packet. An idle client may never send one, and its flow would keep a port for two hours. A client
-//! that repeats a segment sends it up to two minutes late. So this task clears the cells. It also has the actor prod
-//! both ends of each TCP connection: it makes them send a segment now, which gets a reset.
+//! An anycast group is a load-balanced address and port, and its members are its servers. The switch keeps each flow to
+//! a member in a cell, which is one index of its registers. When the member leaves, the switch ends the flow only with
+//! the client's next packet. An idle client may never send one, and its flow would keep a port for two hours. A client
+//! that repeats a segment sends it up to two minutes late.
+//!
+//! So this task clears the cells. It also has the actor, the controller's central task, "prod" both ends of each TCP
+//! connection: make them send a segment now, which gets a reset.
 //!
 //! ```text
-//!   the actor counts a departure ─▶ read all cells ─▶ those without a planned member ─▶ clear ─▶ prod
-//!   or the table is full ─────────▶ read all cells ─▶ the idlest ─────────────────────▶ clear ─▶ prod
+//!   the actor counts a departure ─▶ read all cells ─▶ those whose member is gone ─▶ clear ─▶ prod
+//!   or the table is full ─────────▶ read all cells ─▶ the idlest ─────────────────▶ clear ─▶ prod
 //! ```
 
 use std::collections::BTreeSet;
@@ -32,9 +35,11 @@ use crate::switch::flow_cells::{self, ReadError};
 
 /// Interval of questions to the actor. A member that returns within it keeps its idle flows.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Time after the start in which other gateways have reported their members.
+/// Wait after the start, in which other gateways report their members. Before that, their flows would seem to have
+/// none.
 const START_DELAY: Duration = Duration::from_secs(10);
-/// Connections that are ended together, and the pause after them. Their segments may be punted, which has a rate limit.
+/// Connections that are ended together, and the pause after them. The switch may pass their segments to the controller,
+/// which has a rate limit.
 const BURST: usize = 25;
 const BURST_PAUSE: Duration = Duration::from_millis(50);
 /// The most connections whose ends are prodded after one reading. Further ones get their reset with their next segment.
@@ -67,11 +72,13 @@ impl EndedFlowsTask {
         Self { session: service.session.clone(), inputs: service.inputs.clone() }
     }
 
-    /// Runs until the controller stops. The switch is read once at the start, after members have left, and while its table is full.
+    /// Runs until the controller stops. The switch is read once at the start, after members have left, and while its
+    /// table is full.
     pub(crate) async fn run(self) {
         sleep(START_DELAY).await;
 
-        // The counts of departures at the last reading, and at the last question.
+        // The actor has a counter that grows whenever a member or a gateway leaves. These are its values at two earlier
+        // times.
         let mut departures_swept = None;
         let mut departures_at_last_poll = None;
         loop {
@@ -81,7 +88,8 @@ impl EndedFlowsTask {
             let session = self.session.borrow().clone();
             let Some((departures, session)) = departures.zip(session) else { continue };
 
-            // By the count of the question before, so that each departed member has had one interval to return.
+            // This compares the count of the previous poll, and not the present one, so that each departed member has
+            // had one interval to return.
             let is_due = departures_at_last_poll != departures_swept || departures.is_full;
             departures_at_last_poll = Some(departures.count);
             if !is_due {
@@ -89,7 +97,7 @@ impl EndedFlowsTask {
             }
             match self.sweep(&session, departures.clock).await {
                 Ok(()) => departures_swept = departures_at_last_poll,
-                // Such a switch, as BMv2, frees the cells only when they expire.
+                // A switch whose registers can never be read, such as BMv2, frees the cells only when they expire.
                 Err(SweepError::Read(why)) if why.is_lasting() => departures_swept = departures_at_last_poll,
                 Err(why) => tracing::debug!(%why, "the flows of members that have left are not ended yet"),
             }
@@ -140,7 +148,7 @@ impl EndedFlowsTask {
         Ok(())
     }
 
-    /// The flows whose member is not in the plan.
+    /// The flows whose member is gone, so that the actor plans no entry for it in the switch.
     async fn without_member(&self, mut flows: Vec<(usize, Cell)>) -> Result<Vec<(usize, Cell)>, SweepError> {
         let gone = self.not_planned(flows.iter().map(|(_, cell)| member_key(cell)).collect()).await?;
         flows.retain(|(_, cell)| gone.contains(&member_key(cell)));

@@ -1,7 +1,11 @@
 //! The `Filters` service, behind `dmux filter` and `dmux get filters` (proto/dmux/api/v1/filters.proto).
 //!
-//! A filter allows or denies a prefix of clients the use of a service, which is a protocol or an anycast group. Filters
-//! are in the replicated state. Each switch counts the packets that hit them, and the list adds up those counts.
+//! A filter allows or denies a prefix of clients the use of a service, which is a tunnelled protocol or an anycast
+//! group (a load-balanced address and port). Filters are in the replicated state. Each switch counts the packets that
+//! hit them, and the list adds up those counts.
+//!
+//! A request with `local` gets only this switch's counts. Counts that are missing are no error: the answer's field
+//! `silent` gets a sentence about them.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,9 +1,10 @@
 //! A background task that periodically counts the flows of anycast group members, for `dmux get members` and the
 //! metrics.
 //!
-//! The switch keeps each flow in a cell of its registers, with an expiry by the switch's own clock. The task reads the
-//! used cells, lets a `FlowCensus` compare them with the last reading, and sends the counts to the actor, which keeps
-//! the statistics.
+//! A member is a server behind a load-balanced address. The switch keeps each flow to one in a cell, which is one index
+//! of its registers, with an expiry by the switch's own clock. The task reads the used cells, lets a `FlowCensus`
+//! compare them with the last reading, and sends the counts to the actor, the controller's central task, which keeps
+//! the statistics. The comparison shows which flows are new.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,11 @@ use crate::api::services::GroupsService;
 use crate::internal::census::{FlowCensus, FlowCounts, INTERVAL, UsedCells};
 use crate::switch::flow_cells;
 
-/// Waits this number of intervals after a switch has refused to show its flows, as BMv2 does.
+/// Number of intervals that the task waits after a switch has refused to show its flows, as BMv2 does.
 const INTERVALS_AFTER_REFUSAL: u32 = 6;
 
-/// Maximum flows that are counted on the runtime's thread. More would delay the actor's probes.
+/// Maximum flows that are counted on the runtime's thread. Counting more there would delay the probes that the actor
+/// sends to other gateways.
 const MAX_INLINE_FLOWS: usize = 10_000;
 
 /// Counts one reading. `now` is the time since the task began, and `clock_us` the switch's time. `None` if the thread
@@ -97,7 +99,7 @@ impl FlowCensusTask {
         }
     }
 
-    /// Tells the actor which flows a restarted switch has, if it asks for that.
+    /// Once at the start: tells the actor which flows a restarted switch has kept, if the actor needs that.
     async fn report_kept_flows(&self) {
         let (reply, is_needed) = oneshot::channel();
         if self.inputs.send(Input::Membership(Membership::CanReadFlows(reply))).await.is_err() {

@@ -1,9 +1,11 @@
 //! `ListFlows` of the `Groups` service, behind `dmux get flows`: the running flows to the members of anycast groups.
 //!
-//! A switch keeps each flow in a cell of its registers. The cell has the client, the member, and an expiry by the
-//! switch's clock; its index determines the source address and port that the gateway uses towards the member. Each
-//! controller reads its own switch and matches the cells with its members. The controller that the operator asks merges
-//! these lists.
+//! A group is a load-balanced address and port, and its members are its servers. A switch keeps each flow in a cell,
+//! which is one index of its registers. The cell has the client, the member, and an expiry by the switch's clock; its
+//! index determines the source address and port that the gateway uses towards the member. Each controller reads its own
+//! switch and matches the cells with its members. The controller that the operator asks merges these lists.
+//!
+//! A gateway whose flows cannot be read is no error: the answer's field `silent` gets a sentence about it.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -89,7 +91,8 @@ struct Ipv6Flow {
     client_port: u16,
 }
 
-/// The selected members by the address and port that their cells have. One server may be a member of several groups.
+/// The selected members, by the address and port under which cells name them. A member whose flows an operator has
+/// closed is left out. One server may be a member of several groups.
 fn members_by_cell_address(members: &[ListedMember], filter: FlowFilter) -> HashMap<SocketAddrV4, Vec<&ListedMember>> {
     let mut by_address: HashMap<_, Vec<_>> = HashMap::new();
     for listed in members {
@@ -103,7 +106,8 @@ fn members_by_cell_address(members: &[ListedMember], filter: FlowFilter) -> Hash
     by_address
 }
 
-/// Names the joined machines whose inner addresses the flows have.
+/// Adds a machine's name where a flow's client or member is a machine that has joined with a token, and so has an
+/// address inside the WireGuard tunnels.
 fn add_machine_names(model: &Model, flows: &mut [v1::MemberFlow]) {
     let names: HashMap<_, _> = model.machines().values().map(|machine| (machine.address(), &machine.name)).collect();
     for flow in flows {
@@ -166,7 +170,8 @@ impl GroupsService {
         for (index, cell) in cells.into_iter().filter(|(_, cell)| cell.is_running(clock_us)) {
             let mut candidates = members.get(&cell.member()).into_iter().flatten();
             let Some(listed) = candidates.find(|listed| cell.is_served_by(index, listed.group)) else { continue };
-            // The two groups differ if a scope has sent the client to another group's member.
+            // `flow.group` is the group that the client has addressed. It differs from the member's group if a scope, a
+            // rule for a prefix of clients, has redirected the client.
             let flow = cell.flow(index);
             if filter.group.is_some_and(|only| only != flow.group && only != listed.group) {
                 continue;
@@ -212,7 +217,7 @@ impl GroupsService {
     /// The first of the addresses from which this gateway sends to members.
     async fn first_flow_address(&self) -> Result<Ipv4Addr, NoFlows> {
         let local = backend::actor(&self.inputs, Input::Local).await?;
-        // Only a P4 program with `choices` uses the further addresses.
+        // `choices` says that the P4 program supports several source addresses. Others use the gateway's own address.
         if local.choices
             && let Some(prefix) = local.flow_addresses
         {

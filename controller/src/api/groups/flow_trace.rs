@@ -5,8 +5,11 @@
 //!   anycast address ─▶ group ─▶ scope ─▶ IPv6 scope ─▶ bucket ─▶ member
 //! ```
 //!
-//! The group's entry names a set of buckets. A scope replaces that set by another group's, for a prefix of clients. A
-//! hash of the flow selects one bucket of the set, and the bucket names the member.
+//! A group is a load-balanced address and port, and its members are its servers. The group's entry names a set of hash
+//! buckets. A scope replaces that set by another group's, for a prefix of clients. A hash of the flow selects one
+//! bucket of the set, and the bucket names the member, or another gateway that has members (a proxy).
+//!
+//! No packet is sent: this file repeats the switch's hash and its decisions.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -84,7 +87,8 @@ impl FlowTrace {
 
         let hash = if buckets.affinity { client_hash(*flow.client.ip()) } else { flow.hash() };
         let mut bucket = hash & buckets.mask;
-        // The switch adds the number of each copy to its bucket. The first copy is shown.
+        // Such a group sends each packet to several members. The switch adds each copy's number, from 1, to the bucket.
+        // The trace follows the first copy.
         if matches!(action, GroupAction::ToCopies { .. }) {
             bucket += 1;
         }
@@ -133,7 +137,7 @@ impl FlowTrace {
         let member = match action {
             GroupBucketAction::ToMember { dst, dst_port } => SocketAddrV4::new(dst, dst_port),
             GroupBucketAction::ToProxy { dst, number } => SocketAddrV4::new(dst, number),
-            // A member does not get its own packets.
+            // A member that is itself the client does not get its own packets, so the bucket names a second member.
             GroupBucketAction::ToMemberBy { dst, other, other_port, .. } if dst == *flow.client.ip() => {
                 SocketAddrV4::new(other, other_port)
             }

@@ -1,9 +1,13 @@
 //! `ExplainFlow` of the `Groups` service, behind `dmux explain`: how this gateway's switch forwards one client's flow
 //! to an anycast group.
 //!
+//! A group is a load-balanced address and port, and its members are its servers. The plan is the set of entries that
+//! the controller wants the switch to have.
+//!
 //! The answer has three parts: the member that a new flow would get (`flow_trace.rs` finds it in the switch's tables);
-//! each entry on that way beside the planned one, as proof; and the member that the flow already has, if a cell of the
-//! switch's registers holds it. A switch that cannot be read is no error: the answer then says why it has no proof.
+//! each entry on that way beside the planned one, as proof; and the member that the flow already has, if the switch
+//! remembers the flow in a cell, which is one index of its registers. A switch that cannot be read is no error: the
+//! answer then says why it has no proof.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV4};
 
@@ -168,7 +172,8 @@ impl GroupsService {
 #[derive(Clone, Copy)]
 struct Ipv6Keys {
     visit: Ipv6Visit,
-    /// The key of the group's most specific scope that contains the client.
+    /// The key of the group's most specific scope that contains the client. A scope sends a prefix of clients to
+    /// another group's members.
     scope: Option<Ipv6ScopeKey>,
 }
 
@@ -176,6 +181,7 @@ impl Ipv6Keys {
     /// `None` if the group has no IPv6 address.
     fn of(view: Ipv6View<'_>, group: GroupAddress, client: Ipv6Addr) -> Option<Self> {
         let dst = *group.address.ip();
+        // The twin is the IPv4 address that represents the group's IPv6 address inside the switch.
         let visit = Ipv6Visit { client, service: Service::Group(group), address: view.address_of(dst)?, twin: dst };
 
         let longest = view.scopes(group).map(|(clients, _)| clients).filter(|clients| clients.contains(client)).max();

@@ -4,6 +4,9 @@
 //! A group is a load-balanced address and port. Its IPv6 address and its range of ports are separate commands, so
 //! `PutGroup` checks everything before it proposes the first. A scope sends a prefix of a group's clients to the
 //! members of another group.
+//!
+//! Each change goes through the replicated state. `Level` is that state's format version: a command may be proposed
+//! only once all controllers support it.
 
 use dmux_api::v1;
 use dmux_wire::internal::twin;
@@ -39,6 +42,7 @@ impl GroupsService {
         if let Ipv6Change::Set(ipv6) = ipv6 {
             let text = ipv6.map_or("none".into(), |new| new.to_string());
             description = format!("{}; IPv6 address {text}", twin::revealed(&description, |_| ipv6));
+            // An IPv6 address is stored by its twin, which is the IPv4 address of its groups.
             commands.push(Command::SetIpv6Address { at, twin: *address.address.ip(), address: ipv6 });
         }
         if let Some(last_port) = last_port {
@@ -80,7 +84,7 @@ impl GroupsService {
             margin_ms: policy.margin_ms,
             within_ms: policy.within_ms,
             affinity: policy.affinity,
-            // An absent field is 0.
+            // The number of members that get each packet. An absent field is 0, and means 1.
             copies: u8::try_from(policy.copies.max(1)).unwrap_or(u8::MAX),
         })
     }

@@ -1,7 +1,8 @@
 //! `StreamGroups` of the `Groups` service, behind `dmux get groups`.
 //!
-//! The anycast groups and their settings come from the replicated state. The actor adds what it knows at this gateway:
-//! the number of members, and where it sends new flows.
+//! An anycast group is a load-balanced address and port, and its members are its servers. The groups and their settings
+//! come from the replicated state. The actor, the controller's central task, adds what it knows at this gateway: the
+//! number of members, and where it sends new flows.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -22,15 +23,18 @@ use crate::internal::model::{Group, GroupAddress, GroupPolicy, Model};
 #[derive(Clone, Copy, Default)]
 struct MemberCount {
     all: u32,
+    /// Those that get new flows only if there are no others.
     backups: u32,
 }
 
 /// A copy of the groups in the replicated state, so that the messages can be made without holding that state.
 struct StoredGroups {
     groups: Vec<Group>,
+    /// Each group's rules that send a prefix of its clients to another group.
     scopes: BTreeMap<GroupAddress, Vec<v1::GroupScope>>,
     /// The IPv6 addresses of groups, by their IPv4 addresses. Empty while the cluster announces no IPv6 prefix.
     ipv6_addresses: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// The ends of the port ranges, for the groups that have one.
     last_ports: BTreeMap<GroupAddress, u16>,
 }
 
@@ -91,6 +95,7 @@ impl GroupsService {
                 public_addresses: public.of_group(address, last_port),
                 ..Default::default()
             };
+            // The number of members at other gateways, and the gateways to which this one sends new flows.
             if let Some(targets) = flow_targets.get(&address) {
                 message.elsewhere = targets.elsewhere;
                 message.proxy = targets.proxy.map(|gateway| gateway.0.into());

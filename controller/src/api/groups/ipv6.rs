@@ -1,7 +1,9 @@
 //! The parts of the `Groups` service for IPv6.
 //!
-//! The cluster and its switches know each group by an IPv4 address. A group's IPv6 address is attached to that IPv4
-//! address, which is called its twin. A group that has only an IPv6 address gets a hidden twin, which users never see.
+//! A group is a load-balanced address and port. The cluster and its switches know each group by an IPv4 address. A
+//! group's IPv6 address is attached to that IPv4 address, which is called its twin. A group that has only an IPv6
+//! address gets a hidden twin from a reserved range, which users never see. IPv6 addresses lie in the cluster's one
+//! IPv6 anycast prefix, which this file changes, too.
 
 use std::net::Ipv6Addr;
 

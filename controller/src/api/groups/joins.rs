@@ -1,8 +1,8 @@
 //! `Join`, `Leave` and `Discover` of the `Groups` service: the calls of servers and clients, and not of operators.
 //!
-//! A server becomes a member of an anycast group at this gateway by `Join`, and repeats that call before its lease
-//! ends. The actor keeps the members; they are not in the replicated state. `Discover` returns a random sample of a
-//! group's members.
+//! An anycast group is a load-balanced address and port. A server becomes a member of one at this gateway by `Join`,
+//! and repeats that call before its lease ends. The actor, the controller's central task, keeps the members; they are
+//! not in the replicated state. `Discover` returns a random sample of a group's members.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -35,11 +35,14 @@ impl GroupsService {
         let member = parse_member(&request.member)?;
         self.check_member_by_api(group, member)?;
         let weight = parse_weight(request.weight)?;
+        // The payload with which the gateway checks the server, which the error calls a question.
         let check = request.check;
         if check.as_ref().is_some_and(|question| question.len() > MemberBody::MAX_QUESTION) {
             return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
         }
 
+        // A share says how the member takes part: its weight, whether it is only a backup, and whether it answers
+        // clients directly.
         let share = Share { weight, backup: request.backup, direct: request.direct, silent: false };
         let report = ServerReport {
             is_failing: request.draining,
@@ -67,8 +70,9 @@ impl GroupsService {
         Ok(())
     }
 
-    /// Names a member for the audit log, and refuses a joined machine. Its owner alone decides which of its ports are served,
-    /// and its agent joins with a certificate.
+    /// Describes the call for the audit log, and refuses a server on a machine that has joined the network with a
+    /// token. That machine's owner alone decides which of its ports are served, so its servers become members only
+    /// through its own agent, with a certificate.
     fn check_member_by_api(&self, group: GroupAddress, member: SocketAddrV4) -> Result<(), Status> {
         audit::describe_change(&format!("member {member} of {}", self.revealed(group)));
         let address = *member.ip();
@@ -88,7 +92,7 @@ impl GroupsService {
         }
     }
 
-    /// Draws members at this gateway, and then at others until there are enough.
+    /// Samples members at this gateway, and then at others until there are enough.
     pub(super) async fn discover_members(&self, request: v1::DiscoverRequest) -> Result<v1::Discovered, Status> {
         let mut query = member_query(&request)?;
         let wanted = query.count;

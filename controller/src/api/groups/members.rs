@@ -1,8 +1,15 @@
 //! The members of anycast groups, which are their servers, for operators: `StreamMembers`, `ListMembers`,
 //! `DrainMember`, `CloseFlows` and `SetMemberWeight` of the `Groups` service.
 //!
-//! A member is known only to the actor of the gateway at which it has joined, so lists and `CloseFlows` go to all
-//! controllers. An operator's drain and weight are in the replicated state, and so hold wherever the member joins.
+//! A member is known only to the gateway at which it has joined, in the controller's central task (the actor), so lists
+//! and `CloseFlows` go to all controllers. An operator's drain and weight are in the replicated state, and so hold
+//! wherever the member joins.
+//!
+//! A drained member keeps its flows and gets no new ones; `CloseFlows` then ends the old ones. A `direct` member
+//! answers its clients itself (direct server return).
+//!
+//! "Silent" has two meanings in the messages. A silent member is a last resort, because it has missed its renewals,
+//! fails its checks or is drained. The field `silent` of a list has a sentence for each part that is missing.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;

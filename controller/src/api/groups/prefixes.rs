@@ -1,7 +1,8 @@
 //! `PutPrefix`, `DeletePrefix` and `GetPrefixes` of the `Groups` service, behind `dmux prefix`.
 //!
-//! An anycast prefix is a further range of addresses for groups, which some or all gateways announce. A cluster may
-//! have several of IPv4, and one of IPv6. `ipv6.rs` changes the latter.
+//! An anycast prefix is a range of addresses for groups (load-balanced addresses and ports), beside the cluster's main
+//! prefix. Some or all gateways announce it. Each IPv4 prefix has a registration address, at which servers join its
+//! groups. A cluster may have several of IPv4, and one of IPv6. `ipv6.rs` changes the latter.
 
 use std::net::SocketAddrV4;
 
@@ -98,8 +99,8 @@ fn has_prefix(model: &Model, prefix: Ipv4Prefix) -> bool {
     model.anycast_prefixes().any(|known| known.prefix == prefix)
 }
 
-/// A router of this cluster with an address in the prefix. Routers that are imported from other clusters yield to a
-/// prefix.
+/// A router of this cluster with an address in the prefix. Routers that are imported from other operators' clusters do
+/// not prevent a prefix.
 fn own_router_in(model: &Model, prefix: Ipv4Prefix) -> Option<SocketAddrV4> {
     let own = model.registrations().filter(|registered| !model.is_imported(&registered.registration));
     own.map(|registered| registered.registration.key.router).find(|router| prefix.contains(*router.ip()))

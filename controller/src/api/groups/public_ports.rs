@@ -1,7 +1,9 @@
 //! For `PutGroup`: refuses a group whose ports the gateways with one address could not open. Pure.
 //!
-//! Such a gateway, for example a cloud VM, serves groups at the address of its own machine. The groups share that
-//! address's ports with the machine's ssh server and with dmux itself, and their number is limited.
+//! A group is a load-balanced address with a port or a range of ports. A gateway with one address, for example a cloud
+//! VM, announces no prefix, and serves groups at the address of its own machine. Those groups are stored under one
+//! private address, the `public_group_address`. The groups share that address's ports with the machine's ssh server and
+//! with dmux itself, and their number is limited.
 
 use std::net::SocketAddrV4;
 use std::ops::Bound;

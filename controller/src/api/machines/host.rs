@@ -1,7 +1,9 @@
 //! A background task that keeps a record of this gateway's machine in the replicated state: its IPv6 subnets, and the
 //! address and ports at which its agent serves groups.
 //!
-//! IPv6 routers use the record to keep their clients away from the gateways' machines, except from those ports.
+//! The agent is the daemon on that machine which opens the public ports of anycast groups, and reports them to the
+//! controller. The protocol routers for IPv6 forward clients' packets to the internet. They use the record to keep
+//! their clients away from the gateways' machines, except from those ports.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -17,9 +19,10 @@ use crate::internal::machines::{MAX_SUBNETS, MachinesView};
 use crate::internal::model::{Command, Level};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Time for which an agent's report of open ports holds. Another application may take the ports of an agent that is gone.
+/// Time for which an agent's report of open ports holds. Another application may take the ports of an agent that is
+/// gone.
 const REPORT_HOLDS_FOR: Duration = Duration::from_secs(10);
-/// Routers close all other addresses anyway.
+/// 2000::/3. Only subnets in it are published, because the routers block all other addresses anyway.
 const GLOBAL_UNICAST: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
 
 /// The age of the agent's last report, which decides what the record says about open ports.
@@ -63,6 +66,7 @@ pub(super) async fn keep_published(service: &DmuxService) {
 fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
     let DmuxService { store, config, status, wall, .. } = service;
     let gateway = config.gateway_id();
+    // The cluster's format version must have the command, and this node must own the gateway.
     let may_publish = store.read(|r| r.level() >= Level::V28 && r.is_held_by(gateway, config.node));
     if !may_publish {
         return None;
@@ -90,7 +94,8 @@ fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
     Some(Command::PutGatewayHost { at: wall.unix_ms(), gateway, host })
 }
 
-/// The global subnets among a machine's addresses. A direct member also has addresses in the `anycast` prefix.
+/// The global subnets among a machine's addresses. Addresses in the `anycast` prefix are left out: the machine has
+/// those only as a server with direct server return.
 fn subnets(addresses: &[InterfaceAddress], anycast: Option<Ipv6Prefix>) -> Vec<Ipv6Prefix> {
     let mut subnets = std::collections::BTreeSet::new();
     for own in addresses {

@@ -1,7 +1,11 @@
 //! The answer to `GetMachines`: the machines and invitations of the replicated state, with the traffic at all gateways.
 //!
-//! A machine has a tunnel to each gateway, and each gateway's agent counts only the traffic of its own tunnels. So the
-//! controller that an operator asks adds the other controllers' counts to its own.
+//! A machine is a host that has joined with a token, and an invitation is the record of such a token. Both have grants,
+//! which say what the machine may be.
+//!
+//! A machine has a WireGuard tunnel to each gateway, and each gateway's agent, the daemon that has the tunnels, counts
+//! only the traffic of its own tunnels. So the controller that an operator asks adds the other controllers' counts to
+//! its own. It shows each machine with the gateway whose tunnel the machine uses most.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,6 +68,7 @@ pub(super) fn own_list(model: &Model, own: GatewayId, tunnels: &[TunnelReport], 
             message.sent_bytes = tunnel.sent;
             message.received_bytes = tunnel.received;
         }
+        // A machine that is itself a gateway is shown with that gateway.
         if let Some(gateway) = machine.gateway() {
             message.gateway = gateway.0.into();
         } else if TunnelUse::of(&message) != TunnelUse::default() {
@@ -126,7 +131,8 @@ impl TunnelUse {
     }
 }
 
-/// `busiest` has, for each machine, the use of the tunnel to its `gateway`.
+/// Adds the counts of one other gateway. `busiest` has, for each machine, the use of its busiest tunnel so far, whose
+/// gateway is in the machine's field `gateway`.
 fn add_traffic(machines: &mut [v1::Machine], busiest: &mut [TunnelUse], at_other_gateway: &[v1::Machine]) {
     // By key, because a replica that is behind may still have a removed machine of the same name.
     let by_key: BTreeMap<_, _> = at_other_gateway.iter().map(|theirs| (theirs.fingerprint.as_str(), theirs)).collect();

@@ -1,6 +1,7 @@
 //! The port at which machines join, learn of the network, and renew their certificates. Only a join needs a quorum.
 //!
-//! This file has the IO; `machines/decision.rs` decides who gets what. A connection carries one request and its answer:
+//! This file has the IO; `crate::machines::decision` decides who gets what. A connection carries one request and its
+//! answer:
 //!
 //! ```text
 //!  handshake ──▶ request ──▶ join, if it has a token ──▶ decision ──▶ certificates ──▶ answer
@@ -8,6 +9,10 @@
 //!
 //! The applicant is the other side of a connection, known by the key of its TLS certificate. The issuer is this
 //! gateway's CA, which signs the machines' certificates, and which the listener also publishes in the replicated state.
+//!
+//! A machine's grants are the roles that its token has given it. Its agent is the daemon that makes these requests
+//! periodically. This gateway's own machine has an agent, too, whose requests also carry its report for `dmux status`.
+//! A request with `leaves` removes the machine instead.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -71,7 +76,8 @@ struct Listener {
     /// The file of the controllers' CAs.
     cluster_authorities: LastText,
     issuer: SiteIssuer,
-    /// When this process first saw its issuer in the replicated state.
+    /// When this process first saw its issuer in the replicated state. Until [`ESTABLISHED_AFTER`] later, the issuer
+    /// replaces no certificate that still works.
     published: OnceLock<Instant>,
 }
 
@@ -165,6 +171,7 @@ impl Listener {
         let additions: Additions = serde_json::from_slice(&received)?;
         let leaves = additions.leaves;
 
+        // `held` describes the certificates that the machine has, so it has joined before.
         if request.held.is_some() && self.service.store.read(|r| has_agent(r, &applicant)) {
             self.service.status.agent_versions.note(applicant.key, &additions.version);
         }
@@ -218,6 +225,7 @@ impl Listener {
         {
             files.push((RouterNotice::FILE.to_owned(), notice));
         }
+        // The file about those of a server's groups that have filters of clients.
         files.extend(store.read(|r| FilteredGroups::of_member(r, &network.own)).into_file());
         Ok(Answer { network, issue, files, applied, has_quorum: store.has_quorum() })
     }
@@ -253,7 +261,8 @@ impl Listener {
         backend::up_to_date(store, self.within()).await.map_err(refused)
     }
 
-    /// Removes a machine at its own request. Even a success is a refusal: that of any removed machine.
+    /// Removes a machine at its own request. The answer is always a refusal: after a success it is the one that every
+    /// removed machine gets.
     async fn remove(&self, applicant: &Applicant) -> Refused {
         let DmuxService { store, wall, .. } = &*self.service;
         let name = store.read(|r| match MachinesView(r).standing(&applicant.key) {
@@ -310,7 +319,8 @@ impl Listener {
     }
 }
 
-/// Whether the applicant is a trusted machine that runs an agent. One that is only an operator asks by its commands.
+/// Whether the applicant is a trusted machine that runs an agent. A machine that is only an operator runs none: its
+/// `dmux` commands make the requests.
 fn has_agent(model: &Model, applicant: &Applicant) -> bool {
     let Standing::Trusted(machine) = MachinesView(model).standing(&applicant.key) else { return false };
     machine.grants.iter().any(|grant| !matches!(grant, Grant::Operator { .. }))

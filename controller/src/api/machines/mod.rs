@@ -1,4 +1,6 @@
-//! Machines that join by a token.
+//! Machines that join the network with a token. An operator makes the token, which says what the machine may be, such
+//! as a client, a server or a gateway. The machine shows the token at a gateway's listener, and gets certificates and
+//! the data for its WireGuard tunnels.
 //!
 //! ```text
 //!  operator ──gRPC──▶ service ──▶ list, removal ──┐

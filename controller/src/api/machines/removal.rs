@@ -1,5 +1,7 @@
-//! `RemoveMachine`, behind `dmux machine remove` and `dmux leave`: takes a joined machine out of the network.
-//! `WithdrawGroup` takes only one group from it, and has the same steps except the second.
+//! `RemoveMachine`, behind `dmux machine remove` and `dmux leave`: takes a joined machine out of the network. A machine
+//! is a host that has joined with a token, and is known by its key. It may be a gateway, and then has a Raft node.
+//! `WithdrawGroup` takes only the right to serve one anycast group from a machine, and has the same steps except the
+//! second.
 //!
 //! ```text
 //!  checks ──▶ remove the Raft node of a gateway ──▶ Command::RemoveMachine ──▶ confirmations of the other gateways
@@ -56,10 +58,12 @@ pub(super) async fn remove(cluster: &GroupsService, key: Fingerprint) -> Result<
         if let Some(node) = node {
             remove_node(cluster, node).await?;
         }
-        // A voter may use this key although no gateway's entry leads to it, for example after a hand-over.
+        // Another voter may use this key, for example after a gateway was handed over to another node. The removal must
+        // not cost the cluster its quorum.
         check_quorum_without(store, key).await?;
     }
 
+    // The answer names the open tokens that end together with this machine.
     let invitations = store.read(|r| MachinesView(r).invitations_ending_with(&key, wall.unix_ms()));
     let (_, reply) = propose(store, command, *within).await?;
     let Reply::Revoked { registrations, metalinks } = reply else {
@@ -99,7 +103,7 @@ pub(super) async fn withdraw_group(
     })
 }
 
-/// The member of the cluster that goes with a gateway, if it has one. Fails if the removal could not be completed.
+/// The Raft node that is removed together with a gateway, if it has one. Fails if the removal could not be completed.
 async fn removable_node(cluster: &GroupsService, gateway: GatewayId) -> Result<Option<NodeId>, Status> {
     let store = &cluster.store;
     let name = gateway_name(store, gateway);

@@ -3,6 +3,9 @@
 //!
 //! A machine joins the network with a token, which is a secret together with the gateways' addresses and CAs. The
 //! cluster stores only the invitation: the token's id, its expiry, and its grants, which say what the machine may be.
+//!
+//! An issuer is a gateway with CAs of its own, at which machines can join. `Level` is the format version of the
+//! replicated state, which limits the commands that may be proposed.
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
@@ -32,8 +35,9 @@ const MAX_VALID_FOR_MS: u32 = 30 * 86_400_000;
 
 /// The implementation of the `Machines` service.
 pub(crate) struct MachinesService {
+    /// Used only for its handles to the store and the other controllers.
     pub cluster: Arc<GroupsService>,
-    /// Has the last report of this gateway's agent.
+    /// Has the last report of this gateway's agent, the daemon that counts the traffic in the machines' tunnels.
     pub status: Arc<StatusMemory>,
 }
 
@@ -70,7 +74,7 @@ fn new_token(model: &Model, invitation: &MachineInvitation) -> Result<Token, Sta
         return Err(Status::unavailable("the operating system provides no random numbers"));
     };
     Ok(Token {
-        // Only the tokens of peering name a cluster.
+        // The same type serves for tokens between operators' clusters. Only those name a cluster.
         cluster: ClusterId(0),
         name: Grant::list(&invitation.grants),
         addresses: model.issuers().map(|(_, issuer)| issuer.host.clone()).collect(),

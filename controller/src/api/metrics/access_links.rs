@@ -1,5 +1,8 @@
-//! Metrics of the site's access links. An access link is a LAN for endpoints, and a metalink is the rate that one
-//! endpoint has leased on it.
+//! Metrics of this gateway's access links, for `metrics.rs`.
+//!
+//! An access link is a LAN whose hosts, the endpoints, lease rates from its capacity. One such rate is a metalink, and
+//! its lease is long-term or short-term. A long-term claim that does not fit waits, and short-term leases yield to it.
+//! A violation is an endpoint's exceeding of a rate.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics, name: impl F
     if statistics.cells.is_some() {
         flows(text, statistics, name);
     } else {
-        // The families are declared even without samples.
+        // The switch does not show its flows. The metrics' help texts are still written, without samples.
         flows(text, &GroupStatistics::default(), name);
     }
     flow_cells(text, statistics);

@@ -1,4 +1,5 @@
-//! Metrics of peering. A peer is another operator's cluster, with which this one exchanges routers.
+//! Metrics of peering. A peer is another operator's cluster, with which this one exchanges protocol routers: the
+//! daemons that serve clients' tunnelled packets. Each cluster exports its routers, and imports the other's.
 
 use dmux_api::states::PeerState;
 use dmux_metrics::Text;

@@ -5,6 +5,10 @@
 //!                               ▲──────────── again, if they differ ────────────┘
 //! ```
 //!
+//! A router is a daemon that serves the tunnelled packets of one protocol. The actor is the controller's central task.
+//! A question describes the packet. It comes from a client, or by a metalink: the attachment of a host on this
+//! gateway's LAN.
+//!
 //! A walk is the series of table lookups that a packet makes. The plan is the set of entries that the actor wants the
 //! switch to have. The answer lists each lookup with the entry in the switch and that in the plan, as proof. If the
 //! switch cannot be read, the answer follows the plan alone.
@@ -110,6 +114,7 @@ impl Explainer<'_> {
         {
             answer.denied_by = prefix.to_string();
         }
+        // The switch has stopped answering, which the plan does not show.
         if self.snapshot.silent_since.is_some() {
             answer.switch_state = switches::state(&self.snapshot);
         }
@@ -120,6 +125,7 @@ impl Explainer<'_> {
         let mut proof_of_answer = Vec::new();
         match &in_switch {
             Ok(PacketPath { there, .. }) => {
+                // `there` is the packet's own walk. The lookups after it are those of the router's reply.
                 proof_of_answer = answer.proof.split_off(there.hops().len());
                 add_switch_outcome(&mut answer, there, &in_plan.local);
             }
@@ -194,7 +200,8 @@ impl Explainer<'_> {
     /// Gives a walk what it asks for from the switch, until it has an outcome.
     async fn complete_walk(&self, session: &Session, client: Ipv4Addr, mut walk: Walk) -> Result<Walk, NoProof> {
         loop {
-            // A client stays with a draining router if a register shows that it has sent recently.
+            // A draining router keeps the clients that have sent recently, and gets no new ones. A register of the
+            // switch has each client's last time, from which its "presence" follows.
             if let Some(leaving) = walk.awaited_presence() {
                 let cell = self.client_seen.cell(client, leaving.router);
                 let seen = io::client_seen(session, cell).await.map_err(NoProof::unreadable)?;

@@ -1,7 +1,18 @@
 //! `GetRouters` and `StreamRouters`, behind `dmux get routers`: the registered protocol routers, and suppressed ones.
 //!
-//! Each change of a router's registration adds to its penalty. A router with a high penalty is suppressed (dampened)
-//! until the penalty has decayed. A provisional registration is one that this gateway has accepted without a quorum.
+//! A protocol router is a daemon that serves one protocol's clients. Each change of a router's registration adds to its
+//! penalty. A router with a high penalty is suppressed (dampened) until the penalty has decayed. A provisional
+//! registration is one that this gateway has accepted without a quorum.
+//!
+//! A router's state is the first of these that applies:
+//!
+//! | state | meaning |
+//! | --- | --- |
+//! | dampened | it is suppressed |
+//! | silent | this gateway counts it as dead, because its keepalives or its answers to checks are missing |
+//! | suspect | its gateway does not answer, or the other cluster from which it is imported is not connected |
+//! | draining | it keeps its clients, and gets no new ones |
+//! | live | it gets clients |
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -9,6 +9,10 @@
 //!
 //! The client is this gateway: its unicast address, with one port for each probe. So the packet takes the hash bucket
 //! of that address, and no real client receives the answer.
+//!
+//! The router is the daemon that serves the probed protocol. The words in the two switch boxes are P4 tables. The
+//! switch punts the answer to the actor, the controller's central task, which finds the waiting call in `Probes` by its
+//! port.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::{Duration, Instant};

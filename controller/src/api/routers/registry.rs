@@ -1,8 +1,8 @@
-//! The `Registry` service: the registrations of protocol routers (proto/dmux/api/v1/registry.proto). It has two kinds
-//! of caller:
+//! The `Registry` service: the registrations of protocol routers (proto/dmux/api/v1/registry.proto). A protocol router
+//! is a daemon that serves one protocol's clients. The service has two kinds of caller:
 //!
-//! - Routers register, send keepalives and deregister. Their requests go through the actor to the registrar, which
-//!   checks their signatures and treats them like the same requests in UDP datagrams.
+//! - Routers register, send keepalives and deregister. Their requests go to the registrar, a part of the controller's
+//!   central task (the actor), which checks their signatures and treats them like the same requests in UDP datagrams.
 //! - Operators list and drain routers, clear the penalties of those that have flapped, and revoke keys. Their changes
 //!   are proposed to the cluster.
 
@@ -58,7 +58,8 @@ impl RegistryService {
         Self { config, store, inputs, wall }
     }
 
-    /// Passes a request to the registrar and returns its answer. Refusals become statuses.
+    /// Passes a request to the registrar and returns its answer. `Kind` is a message of the UDP protocol. Refusals
+    /// become statuses.
     async fn ask_registrar(&self, kind: Kind) -> Result<Kind, Status> {
         let (reply, answer) = oneshot::channel();
         // Reject requests when the queue is full, so that no further ones accumulate here.

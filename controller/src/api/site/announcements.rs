@@ -3,6 +3,12 @@
 //! A drained gateway withdraws its prefixes. A drain is normally a command of the cluster. But an operator must be able
 //! to drain a gateway during an outage, so a controller takes the drain of its own gateway even without a quorum. That
 //! local drain holds at once, and is proposed to the cluster later.
+//!
+//! | the gateway | the cluster | result |
+//! | --- | --- | --- |
+//! | any | takes the command | recorded in the replicated state |
+//! | this one | is unavailable, or an earlier local drain waits | a local drain; the answer has `unconfirmed` |
+//! | another | is unavailable | an error, which names the controller to ask |
 
 use std::time::Duration;
 
@@ -41,6 +47,7 @@ impl DmuxService {
         }
 
         let mut own = self.announcement.to_message(self.config.gateway_id(), &self.wall);
+        // Such a gateway, for example a cloud VM, is reached at its machine's address, and not by anycast.
         own.has_one_address = has_one_address(&self.current.borrow().site);
         all.announcements.push(own);
         all.announcements.sort_by_key(|announcement| announcement.gateway);
@@ -92,7 +99,8 @@ impl DmuxService {
         if self.store.has_quorum() && pending.is_none() {
             match self.propose_drain(command.clone()).await {
                 Ok(index) => {
-                    // The others commit without a controller whose disk hangs, and its replica then applies nothing.
+                    // If this controller's disk hangs, the others commit the drain, but the replica here never applies
+                    // it. A local drain then makes it take effect.
                     if !self.applies(index, deadline).await {
                         self.local_drain.request(draining, Instant::now()).await;
                     }

@@ -1,8 +1,8 @@
 //! `GetDifferences` and `SyncSwitch`: the differences between a switch and its plan, and their correction.
 //!
 //! The plan is the set of table entries that the controller wants the switch to have. This module reads the switch's
-//! entries, and lets the actor, which owns the plan, compare them. A request about another gateway is forwarded to its
-//! controller.
+//! entries, and lets the actor, the task that owns the plan, compare them. A request about another gateway is forwarded
+//! to its controller.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,8 @@ impl DmuxService {
         Ok(Response::new(self.differences_message(self.own_differences().await?)))
     }
 
-    /// Reads a switch and corrects it.
+    /// Reads a switch, and has the actor write what differs, until nothing does or the time is up. Returns what still
+    /// differs.
     pub(crate) async fn correct_switch(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
         let id = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
         let gateway = u16::try_from(id).map_or_else(|_| id.to_string(), |id| gateway_name(&self.store, GatewayId(id)));
@@ -89,7 +90,8 @@ impl DmuxService {
         }
     }
 
-    /// Reads the switch twice, because entries that are planned during a reading appear as a difference once.
+    /// The differences that two readings in a row show. An entry that is planned during a reading appears as a
+    /// difference in that one only.
     async fn own_differences(&self) -> Result<Found, Status> {
         let session = self.session().ok_or_else(|| {
             let why = self.snapshot.borrow().switch.detail.clone();

@@ -1,5 +1,8 @@
 //! `GetNextHops`, behind `dmux get next-hops`: the upstream routers to which each switch sends, and whether they
 //! answer.
+//!
+//! Each controller knows only its own gateway's next hops, in its central task (the actor). So this call merges the
+//! lists of all controllers.
 
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! The announcement of this gateway's prefixes, as the operator API and the metrics show it.
 //!
 //! A gateway attracts clients by announcing its anycast prefixes, either to BGP neighbours or as routes in the kernel.
+//!
+//! The controller's central task decides whether to announce, and publishes that as `AnnouncementStatus`. This file
+//! only turns it into a message. A drained gateway is one that an operator has taken out of service.
 
 use dmux_api::states::{self, AnnouncementState};
 use dmux_api::v1;
@@ -28,7 +31,8 @@ impl OwnAnnouncement {
         let AnnouncementStatus { state, mut reason, since_ms, prefixes, is_drained, ipv6, .. } =
             self.status.borrow().clone();
 
-        // The IPv6 prefix can be withdrawn on its own. Its fault is shown unless all prefixes have one.
+        // The IPv6 prefix can be withdrawn on its own. Its reason is shown only if there is no reason that concerns all
+        // prefixes.
         let mut prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
         if let Some((prefix, fault)) = ipv6 {
             prefixes.push(prefix.to_string());

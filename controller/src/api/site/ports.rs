@@ -1,5 +1,9 @@
 //! `GetPorts`, behind `dmux get ports`: the ports in each site's configuration, with their links and counters in the
 //! switch.
+//!
+//! A site is a gateway's location. A WAN port leads to upstream routers (next hops), and an access port to LANs (access
+//! links). A port's violations count how often hosts there have exceeded their leased rates. Each controller reads its
+//! own switch, and this call merges the lists.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,10 @@
 //! `GetSwitches`, behind `dmux get switches`: the state of each switch, as reported by its own controller.
 //!
-//! Most figures come from the actor's snapshot. The drop counters and the links are read from the switch for each call.
+//! Most figures come from the snapshot that the actor, the controller's central task, publishes. The drop counters and
+//! the links are read from the switch for each call.
+//!
+//! `planned` counts the entries that the controller wants the switch to have. "Silent" means that a switch or a
+//! controller has stopped answering. `peers` are the other gateways, which this one probes through its switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -100,6 +104,7 @@ impl DmuxService {
             resyncs: status.resyncs,
             resync_us: status.last_resync.map_or(0, |time| time.as_micros() as u64),
             tables: snapshot.tables,
+            // The programs that have this table also answer the test packets in tunnels between gateways.
             answers_tunnel_checks: self.tables.contains(&SecondChanceTable::TABLE_ID),
             drops_read: drops.is_some(),
             drops: drops.unwrap_or_default(),

@@ -1,7 +1,10 @@
 //! The findings of `dmux status` about the clients of one gateway: protocols without a live router, and anycast groups
 //! without a usable member. Pure.
 //!
-//! Each controller makes them for its own gateway, so the result does not depend on which one an operator asks.
+//! A router is a daemon that serves one protocol's tunnelled packets. A group is a load-balanced address and port, and
+//! its members are its servers. A finding is a problem with a severity, a cause and a remedy.
+//!
+//! Each controller makes the findings for its own gateway, so the result does not depend on which one an operator asks.
 //! Gateways with the same problem use the same cause, so that their findings are merged. One that knows more appends it
 //! after a colon.
 //!
@@ -46,14 +49,14 @@ pub(super) struct Offer<T> {
 pub(super) enum Supply<T> {
     /// The routers or members of this service. It is another one if a scope takes all clients.
     By(T),
-    /// It has a finding.
+    /// Nobody serves it well, which a finding reports.
     Failing,
 }
 
 /// The inputs of the checks.
 pub(super) struct Clients<'a> {
     pub model: &'a Model,
-    /// The actor's observations of routers and members.
+    /// What this controller has observed of routers and members.
     pub view: &'a ClientView,
     pub names: &'a GatewayNames,
     /// The severity of a failure: a warning while the gateway gets no clients.
@@ -79,7 +82,8 @@ impl Clients<'_> {
     /// Whether a router of the destination is alive. Drained and suppressed routers count, because they serve while
     /// there are no others.
     fn is_served(&self, destination: Destination) -> bool {
-        // A router that this gateway has found dead is alive again once it has registered with a later sequence number.
+        // `dead` has the routers whose keepalives or answers to checks are missing, each with the sequence number of
+        // its registration at that time. A router that has registered again since has a higher one, and is alive.
         let dead = &self.view.local.dead;
         self.routers_of(destination)
             .any(|router| dead.get(&router.key).is_none_or(|died_at| router.sequence > *died_at))
@@ -114,7 +118,8 @@ impl Clients<'_> {
                 || recent.0.contains_key(&destination)
                 || view.unrouted.contains(&destination.protocol);
             let severity = if model.metanet_use(destination).metalinks > 0 {
-                // Endpoints stay at their gateway even if it announces nothing.
+                // Hosts on LANs have leased links (metalinks) to this destination. Unlike clients, they stay at their
+                // gateway even if it announces nothing.
                 Severity::Critical
             } else if has_clients {
                 self.outage
@@ -135,7 +140,8 @@ impl Clients<'_> {
         let cause = format!("protocol {protocol} has no live router{of}");
         let own = self.own_name();
 
-        // A router that still renews its registration, but is dead by this gateway's checks.
+        // A router that still renews its registration, but is dead by this gateway's checks. `NOT_EXPIRED` marks such a
+        // router of this gateway.
         let is_registered = |router: &&Registration| {
             router.gateway != local.gateway || local.dead.get(&router.key) == Some(&NOT_EXPIRED)
         };

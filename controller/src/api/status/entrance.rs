@@ -38,7 +38,7 @@ pub(super) async fn check(service: &DmuxService) {
 /// The checks of the next round, each with the source address that the kernel would use.
 async fn routes(service: &DmuxService) -> Vec<Route> {
     let file = service.current.borrow().clone();
-    // The gateways of `dmux up` have no anycast prefix that a router knows.
+    // Gateways with one address, such as cloud VMs, have no anycast prefix that an upstream router knows.
     if file.routing.skips_entrance_checks || service.store.read(|r| has_one_address_gateways(r)) {
         return Vec::new();
     }
@@ -63,10 +63,12 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
     routes
 }
 
-/// The registration address, and each address of the served TCP `groups`.
+/// The addresses to check: the one at which routers and servers register, and those of the served TCP `groups`. A group
+/// is a load-balanced address and port.
 fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<Target> {
     let mut all = vec![Target::Registration(model.config().registration)];
-    // The members may be joined machines, whose idle traffic has to stay low.
+    // In a cluster that machines can join with a token, the groups' servers may be such machines. Their idle traffic
+    // has to stay low, so no group is checked.
     if model.issuers().next().is_some() {
         return all;
     }
@@ -90,8 +92,8 @@ fn is_denied(model: &Model, route: Route) -> bool {
     }
 }
 
-/// Where this machine is attached to the gateway's uplinks. Only from there does it stand for a client: a management network
-/// need not reach the services.
+/// The networks that this machine shares with the gateway's uplinks. Only a check from an address in them stands for a
+/// client, because a management network need not reach the services.
 struct UplinkNetworks<'a> {
     /// Its addresses in the networks of the gateway's next hops.
     ipv4_sources: Vec<IpAddr>,

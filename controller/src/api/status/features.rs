@@ -3,6 +3,14 @@
 //!
 //! Settings hold for the whole cluster, but a switch may run a reduced or older program. The tables that a program has
 //! tell which features it supports.
+//!
+//! A group is a load-balanced address and port. Three tables stand for its features:
+//!
+//! | a program without | cannot |
+//! | --- | --- |
+//! | `GroupTable` | serve groups at all |
+//! | `GroupScopeTable` | send a prefix of clients to another group (scopes), or a packet to several servers (copies) |
+//! | `GroupFilterTable` | deny prefixes of clients (filters), or serve a range of ports |
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

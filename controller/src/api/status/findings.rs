@@ -74,7 +74,8 @@ impl Findings {
         self.by_kind.values().flatten().any(|finding| finding.kind() == kind && finding.gateway == gateway)
     }
 
-    /// Adds another controller's findings. One that both have is listed once, with the worse severity and the fuller cause.
+    /// Adds another controller's findings. One that both have is listed once, with the worse severity and the fuller
+    /// cause.
     pub fn extend(&mut self, findings: Vec<Finding>) {
         for mut finding in findings {
             if let Some(known) = self.take_same(&finding) {
@@ -126,7 +127,8 @@ impl Findings {
         counts
     }
 
-    /// The worst first, and causes before their effects.
+    /// The worst first. Within a severity they are in the order of `FindingKind`, which puts causes before their
+    /// effects.
     pub fn into_list(self) -> Vec<Finding> {
         let mut all: Vec<_> = self.by_kind.into_values().flatten().collect();
         all.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));

@@ -1,7 +1,8 @@
 //! The finding of `dmux status` that the files of a cluster's first nodes, its founders, disagree about its addresses.
 //!
-//! The first proposal makes the cluster's configuration, so a slip in one file may give all gateways addresses that no
-//! client uses. No gateway can tell which file is right.
+//! Each founder proposes the table `[dmux]` of its file, with the anycast prefix and the addresses in it. The first
+//! proposal becomes the cluster's configuration, so a slip in one file may give all gateways addresses that no client
+//! uses. No gateway can tell which file is right.
 
 use dmux_api::states::FindingKind as Kind;
 

@@ -31,7 +31,6 @@ use super::own::OwnChecks;
 use super::promises::{AgentState, Facts, Ledger, Queues, is_cut_off};
 use super::tunnels::Servers;
 use super::{priorities, services, versions};
-use crate::Additions;
 use crate::actor::client_view::ClientView;
 use crate::actor::evidence::Evidence;
 use crate::actor::groups::membership::Membership;
@@ -47,6 +46,7 @@ use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::internal::model::{Destination, Model};
 use crate::internal::statistics::ListedMember;
+use crate::machines::internal::Additions;
 use crate::problem::Problem;
 
 /// Deadline for the actor.
@@ -65,7 +65,8 @@ pub(super) struct GatewayStatus {
     pub ledger: Ledger,
     /// The versions of the controller, the switch and the agents that this gateway knows.
     pub programs: Vec<v1::Program>,
-    /// The protocols that clients ask for, and that no router has ever served. Strangers can ask for any, so that is no fault.
+    /// The protocols that clients ask for, and that no router has ever served. Strangers can ask for any, so that is no
+    /// fault.
     pub unknown_protocols: Vec<ProtocolId>,
     /// The gateway may get clients.
     pub is_announcing: bool,

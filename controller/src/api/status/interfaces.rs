@@ -1,5 +1,6 @@
 //! The findings of `dmux status` about interfaces of this machine whose MTU is below that of a next hop in the
-//! configuration. No probe finds those, because all probes are short.
+//! configuration. Long packets get lost there, and none of the gateway's test packets shows that, because they are all
+//! short. This concerns a software switch, whose ports are interfaces of the machine.
 
 use dmux_api::states::FindingKind as Kind;
 use dmux_kernel::link::Link;
@@ -20,7 +21,8 @@ impl OwnChecks<'_> {
     }
 }
 
-/// A port is known to be on an interface only if it has that interface's MAC address.
+/// A problem for each next hop whose port is on an interface with a lower MTU. The configuration does not name a port's
+/// interface, so it is found by the port's MAC address.
 fn low_mtus(site: &SiteConfig, links: &[Link]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (name, hop) in &site.next_hops {

@@ -1,5 +1,9 @@
 //! The findings of `dmux status` about a gateway's IPv6: a prefix that it does not announce, and members of anycast
 //! groups that cannot get their group's IPv6 clients here.
+//!
+//! A group is a load-balanced address and port, and its members are its servers. A gateway serves IPv6 only if its P4
+//! program has the tables for it, and its configuration has `[site.ipv6]`. `gateway.rs` calls this check while the
+//! switch is up.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,13 @@
 //! A switch such as BMv2 has no shaper of its own, so HTB qdiscs of the kernel keep the rates that are promised to
 //! endpoints (metalinks). Each port has an output queue with the port's `rate`. One input queue in front of the switch
 //! limits all ports together to `max_packet_rate`.
+//!
+//! ```text
+//!   a port ─▶ the input queue of all ports ─▶ BMv2 ─▶ the output queue of a port ─▶ that port
+//! ```
+//!
+//! `dmux site queues` prints the shell commands that make the queues. This file reads them back from the kernel, and
+//! `priorities.rs` reports the problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +31,7 @@ pub(super) struct KernelQueues {
     /// The rates of the ports' output queues in bytes per second, which is HTB's unit.
     output_rates: BTreeMap<u16, u64>,
     input_rate: Option<u64>,
-    /// Whether metalinks have separate classes in the input queue.
+    /// Whether metalinks have separate classes in the input queue, so that one cannot displace the others.
     metalinks_take_turns: bool,
     /// The ports whose frames the switch takes from the input queue.
     ports_behind_input: BTreeSet<u16>,
@@ -82,7 +89,8 @@ impl KernelQueues {
         problems
     }
 
-    /// Checks that the frames of all `ports` pass an input queue with the configured rate, in which metalinks take turns.
+    /// Checks that the frames of all `ports` pass an input queue with the configured rate, in which metalinks take
+    /// turns.
     pub fn input_problem(&self, packet_rate: PacketRate, ports: &[u16]) -> Option<Problem> {
         let Some(actual) = self.input_rate else {
             let cause = "its switch has a `max_packet_rate`, but the kernel has no queue that keeps it";

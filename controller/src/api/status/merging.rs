@@ -1,7 +1,8 @@
 //! For `dmux status`: merges the findings of all gateways into one list, so that one fault is reported once. Pure.
 //!
-//! Some findings are only symptoms: a gateway that answers no probes, or an anycast address that does not answer a
-//! gateway's own machine (a check of the entrance). Those are dropped if another finding names their cause.
+//! A finding is a problem with its cause and its remedy. Some findings are only symptoms: a gateway that answers no
+//! probes, or an anycast address that does not answer a gateway's own machine (a check of the entrance). Those are
+//! dropped if another finding names their cause.
 
 use std::cmp::Reverse;
 
@@ -10,7 +11,7 @@ use dmux_api::v1::Finding;
 
 use super::findings::Findings;
 
-/// One list of the cluster's findings and those of all gateways.
+/// One list of the cluster's findings and those of all gateways. `all` has the findings about the cluster as a whole.
 pub(super) fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     let (unreachable, others): (Vec<_>, Vec<_>) =
         of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
@@ -18,19 +19,22 @@ pub(super) fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Findin
         others.into_iter().partition(|finding| matches!(finding.kind(), Kind::Entrance | Kind::GroupEntrance));
     all.extend(others);
 
-    // Each gateway misses one that is down. One of them is enough, and none if the cause is known.
+    // Every gateway reports one that does not answer its probes. One such finding is enough, and none is needed if that
+    // gateway itself reports that its switch is down.
     for finding in unreachable {
         if !all.has(Kind::SwitchDown, finding.gateway) && !all.has(Kind::GatewayUnreachable, finding.gateway) {
             all.extend(vec![finding]);
         }
     }
 
-    // These checks pass any gateway, and some a member. So their silence points to the site's router only if those work.
+    // A check of the entrance may arrive at any gateway, and that of an anycast group also needs one of its servers. So
+    // a failed check points to the upstream router only if those have no findings.
     let known: Vec<_> = all.listed().chain(&failed_entrance_checks).cloned().collect();
     let is_explained = |failed_check: &Finding| known.iter().any(|other| explains(other, failed_check));
     all.extend(failed_entrance_checks.into_iter().filter(|failed_check| !is_explained(failed_check)).collect());
 
-    // Routers and members need the registration address, too, so their findings may only be its effects.
+    // `Kind::Entrance` is about the address at which routers and servers register. Their findings may only be its
+    // effects, so it comes first within its severity.
     let mut list = all.into_list();
     list.sort_by_key(|finding| (Reverse(finding.severity()), finding.kind() != Kind::Entrance));
     list

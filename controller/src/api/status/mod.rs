@@ -1,8 +1,8 @@
 //! `GetStatus`, behind `dmux status`: the problems of the cluster. Each problem is a finding, with a severity, a cause
 //! and a remedy.
 //!
-//! Each controller checks its own gateway. The one that the operator asks collects the other controllers' reports, adds
-//! a finding for each that does not answer, and merges the lists.
+//! A gateway is a switch with its controller. Each controller checks its own gateway. The one that the operator asks
+//! collects the other controllers' reports, adds a finding for each that does not answer, and merges the lists.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -23,6 +23,9 @@
 //! | `versions` | programs that an upgrade has not reached |
 //! | `findings` | the list |
 //! | `merging` | one list from those of all gateways |
+//!
+//! Beside the findings, a report has notes, which are no faults, and promises: the duties of a gateway, each with the
+//! evidence that it works. `programs` are the running processes of dmux, with their versions.
 
 mod clients;
 mod entrance;
@@ -177,7 +180,8 @@ impl DmuxService {
         })
     }
 
-    /// What this gateway's owner has left open or has opened, and what works slowly.
+    /// Remarks that are no faults: those of the gateway's agent, a slow disk, and a local API that every user may
+    /// change.
     fn own_notes(&self) -> Vec<String> {
         let mut notes = self.status.agent_additions.lock().notes.clone();
         notes.extend(disk::slow_syncs(self.store.sync_times().repeated).map(|problem| problem.to_string()));
@@ -225,7 +229,8 @@ impl DmuxService {
         reports
     }
 
-    /// The first remedy for a controller that does not answer. Raft knows whether it is heard in the other direction.
+    /// The first remedy for a controller that does not answer. If Raft still hears from that node, it runs, and only
+    /// the calls towards it fail.
     fn silence_remedy(&self, node: NodeId) -> &'static str {
         match self.store.status().contacts.get(&node).and_then(|contact| contact.heard_ms) {
             Some(ms) if Duration::from_millis(ms) < PEER_DEADLINE => {
@@ -304,7 +309,8 @@ async fn report_of(peer: PeerChannel, request: GetRequest, deadline: Instant) ->
 
 /// Adds the report of another controller about its gateway.
 fn add_report(all: &mut StatusReport, peer: &OtherNode, theirs: StatusReport) {
-    // A controller that knows promises lists at least itself.
+    // Promises and `programs` came with the same release, whose controllers list at least themselves. So an empty list
+    // means an earlier release.
     if theirs.programs.is_empty() {
         all.programs.push(versions::program(&peer.name, "controller", ""));
         all.unchecked.push("the promises of gateways with an earlier release".to_owned());
@@ -333,7 +339,8 @@ pub(crate) fn failing_clients(
     findings.into_list().into_iter().filter(|finding| finding.severity() == Severity::Critical).collect()
 }
 
-/// Whether `dmux up` or `dmux join` has made a gateway, so that remedies should name tokens and not hand-made files.
+/// Whether the cluster has a gateway that is reached at its machine's address, as `dmux up` and `dmux join` make them.
+/// Remedies should then name tokens, and not hand-made files.
 fn has_one_address_gateways(model: &Model) -> bool {
     model.issuers().any(|(_, issuer)| issuer.has_one_address)
 }

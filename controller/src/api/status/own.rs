@@ -5,6 +5,10 @@
 //! A finding has a severity, a cause and a remedy. Some checks take `outage`, the severity of a fault that fails
 //! clients: critical if the gateway announces its prefixes, and a warning otherwise. The agent is the daemon of
 //! `dmux up` that has the tunnels to joined machines.
+//!
+//! Members are the servers of anycast groups, and metalinks are the rates that hosts lease on the gateway's LANs
+//! (access links). The actor is the controller's central task. Each method is one independent check, and is named for
+//! its subject.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -100,7 +104,7 @@ impl OwnChecks<'_> {
     /// reason why one of them refuses this node.
     pub fn quorum(&mut self, is_left_out: bool, refusal: Option<&str>, disk: &WriteTest) {
         let DmuxService { store, config, .. } = self.service;
-        // `replacement` has the finding then.
+        // `replacement` reports that case.
         if store.replaced_by().is_some() {
             return;
         }
@@ -138,7 +142,8 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Both sides of a cluster that `force-new-cluster` has replaced.
+    /// Reports an old cluster that `dmux node force-new-cluster` has replaced: either this node belongs to the old one,
+    /// or it belongs to the new one and a node of the old one runs again.
     pub fn replacement(&mut self, outage: Severity) {
         let store = &self.service.store;
         let joins_by_token = self.service.store.read(|r| has_one_address_gateways(r));
@@ -159,7 +164,7 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Returns whether the disk has a finding.
+    /// Reports a failed store or a nearly full disk. Returns whether it has.
     pub fn disk(&mut self) -> bool {
         if let Some(failure) = self.service.store.failure() {
             self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
@@ -298,7 +303,8 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Each flow to a group's member takes a cell, which stands for one source port of the gateway.
+    /// Reports a nearly full flow table. Each flow to a group's member takes one of its cells, which stands for one
+    /// source port of the gateway.
     fn flow_cells(&mut self, protocol: &str, cells: CellUse) {
         if cells.used * 100 > cells.all * FLOW_CELLS_PERCENT {
             let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);

@@ -1,10 +1,14 @@
 //! The findings of `dmux status` about ports at which other traffic can displace that of metalinks.
 //!
-//! A metalink is a rate that is promised to an endpoint. To keep it, the port must be fast enough for all promises, and
-//! its queues must serve metalinks first. dmux's switch has a shaper for that. BMv2 needs queues in the kernel, and a
-//! limit on its input (`max_packet_rate`). A `Line` is a port's rate together with the rate that is promised on it.
+//! A metalink is a rate that is promised to an endpoint, a host on the gateway's LAN. To keep it, the port must be fast
+//! enough for all promises, and its queues must serve metalinks first. dmux's switch has a shaper for that. BMv2 needs
+//! queues in the kernel, and a limit on its input (`max_packet_rate`). A `Line` is a port's rate together with the rate
+//! that is promised on it.
 //!
 //! Each metalink leases its rate from the capacity of an access link, which is a set of ports towards endpoints.
+//!
+//! [`problems`] checks in this order: the P4 program; the sums of capacities and leases; each port's rate; and the
+//! queues, unless the operator vouches for them with `has_priority_queues`.
 
 use dmux_p4rt::port_shaping::PortShaping;
 use dmux_tables::internal::{Table, TrafficClassTable};

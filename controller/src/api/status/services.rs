@@ -1,5 +1,10 @@
 //! The findings of `dmux status` that follow from the replicated state: about protocol routers, anycast groups, and
 //! peers, which are other operators' clusters. Pure.
+//!
+//! A finding is a problem with a severity, a cause and a remedy. A router is a daemon that serves one protocol's
+//! clients; it is suppressed while it flaps. A group is a load-balanced address and port, and its members are its
+//! servers. A drained router or member gets no new clients. A peer exports its routers to this cluster, and is "lost"
+//! while it is not connected.
 
 use std::ops::Bound;
 
@@ -91,7 +96,8 @@ fn last_recent_refusal(peer: &PeerCluster, now_ms: u64) -> Option<&RefusalCount>
     unreported.max_by_key(|refusal| refusal.at)
 }
 
-/// The members of this gateway that an operator has drained. The setting outlasts its member, and is no fault by itself.
+/// The members of this gateway that an operator has drained. Only present members are reported, because the setting
+/// stays after its member has left.
 pub(super) fn drained_members(findings: &mut Findings, model: &Model, members: &[ListedMember]) {
     for &ListedMember { group, member, .. } in members {
         if model.member_settings(group).get(&member).is_some_and(|settings| settings.draining) {

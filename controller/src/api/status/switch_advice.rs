@@ -29,8 +29,9 @@ pub(super) fn for_disconnection(why: &str, is_tofino: bool) -> &'static str {
     if why.contains("NotFound") { COMPARE_DEVICE } else { REMOVE_CAUSE }
 }
 
-/// For a switch that takes frames as the kernel passes them, such as BMv2. Anybody can send a wrong checksum, so that is
-/// reported only beside another finding of the gateway.
+/// The problem of a switch, such as BMv2, that takes frames from the kernel with their offloaded checksums unfinished.
+/// `last_ago` is the age of the last wrong checksum. Anybody can send a wrong checksum, so that is reported only beside
+/// another finding of the gateway.
 pub(super) fn for_bad_checksums(last_ago: Option<Duration>, has_other_finding: bool) -> Option<Problem> {
     let is_recent = last_ago.is_some_and(|age| age < BAD_CHECKSUM_COUNTS_FOR);
     if !is_recent || !has_other_finding {

@@ -1,5 +1,8 @@
-//! The findings of `dmux status` about joined machines that serve anycast groups, and do not answer in their tunnels.
-//! The gateway's agent, which has those tunnels, reports such machines. Pure.
+//! The findings of `dmux status` about servers that do not answer in their WireGuard tunnels. Pure.
+//!
+//! Such a server is a machine that has joined with a token, whose grants let it be a member of anycast groups
+//! (load-balanced addresses). The gateway's agent, the daemon that has the tunnels, reports the machines that do not
+//! answer, and `gateway.rs` passes each of them here.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::GatewayId;

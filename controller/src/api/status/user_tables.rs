@@ -1,5 +1,8 @@
 //! The findings of `dmux status` about the entries of users' own P4 tables: those that this gateway's switch lacks, and
 //! a failure of the task that writes them.
+//!
+//! Users may add tables to the P4 program. The cluster stores their entries, and a task of each controller writes them
+//! to its switch. An entry that the switch does not get is called a fault.
 
 use dmux_api::states::FindingKind as Kind;
 

@@ -19,7 +19,8 @@ fn numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }
 
-/// Lists each program once. A machine that has moved between gateways is known to both, and is never downgraded in between.
+/// Lists each program once. Two gateways may report different versions of one machine's agent. The higher one is taken
+/// to be the later one.
 pub(super) fn merged(programs: Vec<Program>) -> Vec<Program> {
     let mut latest = BTreeMap::<_, Program>::new();
     for program in programs {
@@ -31,8 +32,8 @@ pub(super) fn merged(programs: Vec<Program>) -> Vec<Program> {
     latest.into_values().collect()
 }
 
-/// A note that names the programs below the newest version. It is no finding, because the steps of an upgrade wait
-/// until all is well.
+/// A note that names the programs below the newest version. It is only a note, and no fault: each step of an upgrade
+/// waits until `dmux status` finds no fault, and would otherwise wait for ever.
 pub(super) fn note(programs: &[Program]) -> Option<String> {
     let newest = &programs.iter().max_by_key(|program| numbers(&program.version))?.version;
     let older: Vec<_> = programs.iter().filter(|program| numbers(&program.version) < numbers(newest)).collect();

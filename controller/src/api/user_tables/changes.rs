@@ -3,6 +3,10 @@
 //!
 //! The cluster stores an entry under an `EntryId`: its resource (a table, a default action, a meter, or the multicast
 //! groups), its slot, and a gateway unless it holds for all. The slot is the entry's key in a canonical form.
+//!
+//! `Program` is this gateway's P4 program. The cluster may also have entries that this program cannot take, because
+//! they are for another gateway's program or for an earlier one. Those must remain removable, so a removal also
+//! compares the stored texts. Users may shorten the dotted names of tables and fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,8 +75,8 @@ pub(in crate::api) enum NoRoom {
     Cluster,
 }
 
-/// Refuses a table that outgrows its size at `gateway`. `ids` are those of all entries after the change, and `grown` the
-/// resources that get new ones. The programs of other gateways are unknown here, so their switches report it.
+/// Refuses a table that outgrows its size at `gateway`. `ids` are those of all entries after the change, and `grown`
+/// the resources that get new ones. The programs of other gateways are unknown here, so their switches report it.
 pub(in crate::api) fn check_sizes<'a>(
     ids: impl Iterator<Item = &'a EntryId>,
     grown: &BTreeSet<&Resource>,
@@ -157,7 +161,7 @@ impl Removal {
             }
         }
 
-        // The short name of a field may fit several.
+        // A shortened field name may fit the fields of several stored entries.
         let is_ambiguous = !self.is_whole && checked.is_err() && ids.iter().any(|id| !id.has_same_slot(&ids[0]));
         if !ids.is_empty() && !is_ambiguous {
             return Ok(ids);

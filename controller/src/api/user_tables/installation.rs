@@ -1,8 +1,12 @@
-//! Waits until the switches have a change of users' entries, so that a command reports only what has been read back.
+//! Waits until the switches have a change of the entries in users' own P4 tables, so that a command reports only what
+//! has been read back.
 //!
 //! Each change raises the revision of the replicated entries. Each controller writes its own switch, and publishes the
 //! revision that it has reached, with the entries that the switch lacks (its faults). This module waits for that here,
 //! and asks the other controllers by `GetInstallation`.
+//!
+//! Each switch counts in the answer in one of three ways: as `confirmed`; with a sentence in `faults`, if it lacks an
+//! entry; or with one in `silent`, if its state is unknown. A `Scope` is the set of gateways that a change concerns.
 
 use std::time::Duration;
 
@@ -27,18 +31,14 @@ const TIME_PER_ENTRY: Duration = Duration::from_millis(1);
 /// Time for a call to another controller and its answer.
 const CALL_TIME: Duration = Duration::from_secs(2);
 
-/// What a change is about.
+/// Which switches a change waits for, and which of their faults it reports.
 #[derive(Debug)]
 pub(in crate::api) enum Concern {
     /// The switches of `scope`, and the faults of these entries alone.
-    Entries {
-        scope: Scope,
-        ids: Vec<EntryId>,
-    },
+    Entries { scope: Scope, ids: Vec<EntryId> },
     /// The switches of `scope`. Removed entries have no faults.
-    Removal {
-        scope: Scope,
-    },
+    Removal { scope: Scope },
+    /// All switches, and all their faults.
     Everything,
 }
 

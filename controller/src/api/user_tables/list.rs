@@ -1,5 +1,9 @@
 //! `StreamEntries`, behind `dmux get entries`: the stored entries of users' own P4 tables. Each controller reads its
 //! own switch, and this module adds up in how many switches each entry is installed, and its counters.
+//!
+//! An entry holds at all gateways, or at a named one. Its `switches` is the number of switches that should have it, and
+//! `installed` the number that do. A fault is a switch's reason for lacking it. A switch that cannot be read gets a
+//! sentence in the field `silent`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,7 +47,8 @@ impl Tally {
 
         let mut tally = Self::default();
         for (position, (id, entry)) in entries.iter().enumerate() {
-            // The entries for named gateways follow the one for all, and replace it there.
+            // An entry for a named gateway overrides the one with the same key for all gateways, and follows it in this
+            // list. So the one for all belongs in that many fewer switches.
             let later = entries[position + 1..].iter();
             let switches = match (only, id.gateway) {
                 (None, None) => gateways.saturating_sub(later.take_while(|(other, _)| id.has_same_slot(other)).count()),

@@ -5,6 +5,9 @@
 //!   a call ─▶ messages ─▶ changes, checked against this gateway's program ─▶ proposals ─▶ installation
 //!                                     `dmux apply` ──┘
 //! ```
+//!
+//! The names in the drawing are modules. "Installation" is the wait until the switches have the change. A `Scope` is
+//! the set of gateways for which an entry holds.
 
 pub(super) mod changes;
 mod installation;
@@ -36,6 +39,7 @@ const MAX_DESCRIBED: usize = 10_000;
 
 /// The implementation of the `Tables` service.
 pub(crate) struct TablesService {
+    /// Used only for its handles to the store, the switch and the other controllers.
     pub cluster: Arc<GroupsService>,
     /// The task that keeps the entries in this gateway's switch.
     pub own: Arc<UserTables>,
@@ -77,7 +81,7 @@ impl TablesService {
         }
 
         match steps.iter().flatten().next() {
-            // Its failure needs no count of the changes that are made.
+            // A single command is proposed directly, so that its error has no count of the changes that are made.
             Some(only) if total == 1 => propose(store, only.clone(), *within).await.map(drop)?,
             _ => propose_all(store, steps, *within).await?,
         }
@@ -97,7 +101,8 @@ impl Tables for TablesService {
         let mut checked = program.check(&written).map_err(refused)?;
         let scope = self.prepare(&message.gateways).await?;
 
-        // An earlier program may have given the same key another slot.
+        // An entry is stored under its slot, the canonical form of its key. An earlier P4 program may have given the
+        // same key another slot. That one is kept, so that the entry is replaced and not doubled.
         let GroupsService { store, gateway, .. } = &*self.cluster;
         let earlier_slot = store.read(|r| {
             let mut stored = user_entries(r).of(&checked.resource);

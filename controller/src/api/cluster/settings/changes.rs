@@ -2,6 +2,10 @@
 //!
 //! The commands form steps. Each step is computed by `differences.rs` from a copy of the state, and is then applied to
 //! that copy. So the next step sees its effects, and a file with any fault is refused before the cluster has changed.
+//!
+//! The order matters because switches follow each command at once. To prune is to remove what the files omit. A group
+//! is a load-balanced address in an anycast prefix; its parts are filters of clients, scopes (which send some clients
+//! to another group), and the settings of its servers. A drained gateway or router gets no new clients.
 
 use dmux_wire::internal::AnyPrefix;
 
@@ -187,7 +191,7 @@ fn needed_format(command: &Command) -> Level {
 
 fn new_prefixes(model: &Model, wanted: &Wanted<'_>) -> Vec<NewPrefix> {
     let mut new = Vec::new();
-    // The cluster refuses further ones anyway.
+    // The cluster refuses prefixes beyond its maximum anyway, so those need no check.
     for (&prefix, (place, _)) in wanted.prefixes.iter().take(MAX_PREFIXES) {
         if model.anycast_prefixes().all(|known| known.prefix != prefix) {
             new.push(NewPrefix { prefix, line: place.line() });

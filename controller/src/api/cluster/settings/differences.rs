@@ -3,6 +3,9 @@
 //! Each method compares one kind of object, and returns nothing for those that are already as wanted. `changes.rs`
 //! calls the methods in the right order, each with the state after the earlier commands. A command comes with the place
 //! in the files that asks for it, or with `None` if it removes something.
+//!
+//! To prune is to remove what the files omit. `file.rs` says what each kind of object is. The most frequent one is a
+//! group: a load-balanced address and port, whose servers are its members.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -124,7 +127,7 @@ impl<'a> Differences<'_, 'a> {
     pub fn removed_ipv6_addresses(&self, model: &Model) -> Vec<Placed<'a>> {
         let mut commands = Vec::new();
         for (&twin, old) in Ipv6View(model).given() {
-            // A hidden twin means groups without a public IPv4 address, which cannot lose their only address.
+            // Groups with only an IPv6 address have a twin from a reserved range. They cannot lose their only address.
             if twin::HIDDEN.contains(twin) {
                 continue;
             }

@@ -1,4 +1,7 @@
 //! The reasons why `dmux apply` refuses its files. It reports the first one that it finds, and changes nothing.
+//!
+//! `--prune` also removes the objects that the files omit. Entries are those of the tables that users add to the P4
+//! program; they may come as TOML, or as the runtime JSON of p4lang/tutorials.
 
 use std::fmt::Display;
 use std::net::Ipv6Addr;

@@ -1,7 +1,8 @@
 //! `dmux export`: the settings of a cluster as a file that `dmux apply` takes. Pure.
 //!
-//! Each function turns one kind of object of the replicated state into its form in `file.rs`. Values that are defaults
-//! are omitted.
+//! Each function turns one kind of object of the replicated state into its form in `file.rs`, which also says what each
+//! kind is. `Value`, `Flag` and `Millis` only wrap a value to give it the file's spelling. Values that are defaults are
+//! omitted.
 
 use std::convert::identity;
 use std::ops::Bound;
@@ -157,7 +158,8 @@ fn drained_routers(model: &Model) -> Vec<RouterEntry> {
 fn group(model: &Model, Group { address, name, policy }: &Group) -> GroupEntry {
     let default = GroupPolicy::default();
     let ipv6 = Ipv6View(model).given().get(address.address.ip()).copied();
-    // Then the key `address` has the IPv6 address.
+    // A group with only an IPv6 address is stored under an IPv4 address from a reserved range. Its key `address` then
+    // has the IPv6 address, and `ipv6` is omitted.
     let has_only_ipv6 = twin::HIDDEN.contains(*address.address.ip());
     GroupEntry {
         address: key(WrittenGroup { address: *address, ipv6 }),

@@ -104,7 +104,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// A metanet: 41, or 41:7.
+/// A protocol with an optional provider, such as `41` or `41:7`. The default provider, 1, stands for any.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MetanetId(pub Destination);
 
@@ -182,7 +182,7 @@ pub(super) struct SettingsFile {
     pub routers: Vec<RouterEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerEntry>,
-    /// `entries::export` writes these three.
+    /// This list and the next two are only read here. `entries::export` writes them by hand.
     #[serde(skip_serializing)]
     pub entries: Vec<TableEntry>,
     #[serde(skip_serializing)]
@@ -191,7 +191,7 @@ pub(super) struct SettingsFile {
     pub multicast_groups: Vec<MulticastEntry>,
 }
 
-/// How gateways select among the routers of a protocol.
+/// How gateways select among the routers of a protocol, which are the daemons that serve its clients.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProtocolEntry {
@@ -212,7 +212,8 @@ pub(super) struct PrefixEntry {
     pub shared: Optional<Flag>,
 }
 
-/// An anycast group: a load-balanced address and port.
+/// An anycast group: a load-balanced address and port. `policy`, `margin` and `within` select its servers by distance.
+/// With `affinity`, all flows of a client get the same server. `last_port` makes the port a range.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupEntry {
@@ -246,7 +247,7 @@ pub(super) struct MemberEntry {
     pub weight: Optional<u16>,
 }
 
-/// A network that endpoints may attach to, with the rules for their admission.
+/// A network that endpoints, the hosts on a gateway's LAN, may attach to, with the rules for their admission.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MetanetEntry {
@@ -275,7 +276,7 @@ pub(super) struct AccessLinkEntry {
     pub lend_unused: Optional<Flag>,
 }
 
-/// Whether a gateway is drained.
+/// Whether a gateway is drained, so that it withdraws its prefixes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GatewayEntry {
@@ -283,7 +284,7 @@ pub(super) struct GatewayEntry {
     pub drained: Value<Flag>,
 }
 
-/// Whether a registered router is drained.
+/// Whether a registered router is drained, so that it gets no new clients.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RouterEntry {

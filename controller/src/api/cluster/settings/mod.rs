@@ -9,6 +9,10 @@
 //! ```
 //!
 //! `entries/` has the same steps for the entries of users' tables.
+//!
+//! The names in the drawing are the modules. A fault in the files changes nothing, because all commands are tried
+//! before the first is proposed. The proposals are not atomic, however: after a failure among them, the operator
+//! repeats the command.
 
 mod changes;
 mod differences;
@@ -85,7 +89,8 @@ impl Settings for SettingsService {
         let GroupsService { store, within, gateway, .. } = &*self.groups;
         let guard = self.one_call_at_a_time.lock().await;
         backend::up_to_date(store, *within).await?;
-        // Only some settings need this version, and their refusal names the line.
+        // Gives a new cluster the time to reach this format version. A failure is ignored: only some settings need the
+        // version, and their refusal names the line.
         let _ = backend::require_format(store, Level::V20).await;
 
         let at = self.groups.wall.unix_ms();

@@ -17,7 +17,8 @@ use std::iter::Peekable;
 use toml_parser::Source;
 use toml_parser::lexer::{Lexer, TokenKind};
 
-/// Maximum words, signs and spaces of one object: those of a metanet with full lists and a comment on each line.
+/// Maximum number of TOML tokens of one object. It is enough for the largest one: a network with full lists of allowed
+/// and denied MAC addresses, and a comment on each line.
 pub(super) const MAX_TOKENS: usize = 1 << 16;
 
 /// A TOML document with a part of a file.
@@ -35,6 +36,13 @@ pub(super) fn pieces(file: &str) -> impl Iterator<Item = Piece<'_>> {
     Pieces { file, tokens: Source::new(file).lex().peekable(), is_in_table: false, open_array: None }
 }
 
+/// The lexer and its place in the file:
+///
+/// | `is_in_table` | `open_array` | place | the piece ends |
+/// | --- | --- | --- | --- |
+/// | false | `None` | before the first header | at the end of the line |
+/// | false | `Some` | in a top-level array | at the comma after an element, or at the end of its last line |
+/// | true | `None` | in a table | before the next object's header |
 struct Pieces<'a> {
     file: &'a str,
     tokens: Peekable<Lexer<'a>>,
@@ -50,6 +58,7 @@ impl<'a> Iterator for Pieces<'a> {
     fn next(&mut self) -> Option<Piece<'a>> {
         let file = self.file;
         let start = self.tokens.peek()?.span().start();
+        // A piece that begins inside an array repeats the array's start, so that it is valid TOML.
         let repeated = self.open_array.unwrap_or_default();
         let offset = start - repeated.len();
 

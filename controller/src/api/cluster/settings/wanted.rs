@@ -3,6 +3,10 @@
 //!
 //! The files are parsed twice. The first pass reads the objects that stand alone. The second reads filters, scopes and
 //! members, which may refer to a group by a name that a later line defines.
+//!
+//! A group is a load-balanced address and port, and its members are its servers. `file.rs` has the syntax, and says
+//! what each other kind of object is. The files are parsed in pieces of one object each, and `Objects` is a map whose
+//! values keep their place for error messages.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -128,7 +132,8 @@ fn parse(start: Place<'_>, piece: &Piece<'_>) -> Result<SettingsFile, SettingsEr
 }
 
 impl<'a> Wanted<'a> {
-    /// Reads files. Names in them refer to their own objects, and to those of the model that `prune` leaves.
+    /// Reads files. A group's name in them refers to a group of the files. It may also refer to one that only the
+    /// cluster has, unless `prune` is going to remove those.
     pub fn read(
         files: &'a [v1::SettingsFile],
         model: &Model,
@@ -290,7 +295,7 @@ impl<'a> Wanted<'a> {
             let server = parse_member(&entry.server.0.to_string());
             let server = server.map_err(|status| place.error(Fault::other(status.message())))?;
             let group = groups.resolve(place, entry.group.get_ref())?;
-            // A weight of 0 leaves the member its own.
+            // A weight of 0 is no setting: the member keeps the weight with which it joins.
             let weight = entry.weight.map(|Value(weight)| weight).filter(|weight| *weight > 0);
             let member = WantedMember { draining: flag_or(entry.drained, false), weight };
             insert(&mut self.members, place, (group, server), member)?;

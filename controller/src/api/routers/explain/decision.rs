@@ -1,6 +1,11 @@
 //! For `Explain`: the controller's decision about a packet, as a message. It names the router that the plan gives the
 //! client, and the reason against each other router of the protocol. `explain.rs` adds what it has read from the
 //! switch. Pure.
+//!
+//! A router is a daemon that serves one protocol's clients. The plan is the set of entries that the controller wants
+//! the switch to have, and a walk is the series of lookups that the packet makes in them. A hash puts each client into
+//! a bucket, and each bucket has one router. A router is "suspect" if its gateway does not answer. A peer is another
+//! operator's cluster, from which the chosen router may be imported.
 
 use dmux_api::v1;
 use dmux_wire::GatewayId;
@@ -60,6 +65,7 @@ fn rejected_routers(explained: explain::Explanation) -> Vec<v1::Rejected> {
         rejected.push(v1::Rejected { router, reason: reason.code().into(), detail: reason.to_string() });
     }
 
+    // These have flapped, and are not registered at present.
     for key in explained.held_out {
         rejected.push(v1::Rejected {
             router: Some(v1::Considered { address: key.router.to_string(), ..Default::default() }),
@@ -82,7 +88,8 @@ fn rejected_routers(explained: explain::Explanation) -> Vec<v1::Rejected> {
     rejected
 }
 
-/// The draining router in the client's bucket. It keeps its present clients, and its heir gets the new ones.
+/// The draining router in the client's bucket. It keeps its present clients, and another router, its heir, gets the new
+/// ones. The switch tells them apart by the time of each client's last packet, which is in the register `cell`.
 fn draining(model: &Model, leaving: explain::Leaving) -> v1::Draining {
     let router_at = |index| model.registrations().find(|registered| registered.router == index).map(to_considered);
     let silent_ms = match leaving.presence {

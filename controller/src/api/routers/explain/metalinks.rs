@@ -1,8 +1,11 @@
 //! `Explain` for packets that come by a metalink: the metalink, and whether the switch carries out its promise.
 //!
-//! A metalink is an endpoint's attachment at a gateway's LAN, with a promised rate; its number at that gateway is the
-//! MLI. It determines the packet's sender and destination. The explanation follows both directions: the endpoint's
-//! packet (rx), and the router's answer (tx).
+//! A metalink is the attachment of an endpoint, a host on a gateway's LAN, to a network, with a promised rate; its
+//! number at that gateway is the MLI. It determines the packet's sender and destination. The explanation follows both
+//! directions: the endpoint's packet (rx), and the router's answer (tx).
+//!
+//! The plan is the set of entries that the controller wants the switch to have, and a walk is the series of lookups
+//! that a packet makes. A metalink's `cell` is its index in the switch's counter arrays.
 
 use dmux_api::v1::{self, ExplainRequest};
 use dmux_tables::internal::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};

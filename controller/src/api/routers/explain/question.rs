@@ -1,5 +1,9 @@
 //! For `Explain` and `Probe`: turns a request into a `Question`, which describes one packet of a client to the routers
 //! of a protocol. Fields that the request leaves empty get their defaults. Pure.
+//!
+//! A client tunnels its packets to a service address, which lies in the anycast prefix of all gateways (the
+//! dmux-prefix). It asks for a destination: a protocol, from one provider or from any. A router is a daemon that serves
+//! such a destination.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -54,7 +58,9 @@ fn client_and_ingress(model: &Model, own: Ipv4Addr, text: &str) -> Result<(Ipv4A
         Ok(IpAddr::V6(_)) if Ipv6View(model).prefix().is_none() => Err(Status::failed_precondition(
             "the service has no IPv6 address; `dmux prefix create` with an IPv6 prefix gives it one",
         )),
-        // An IPv4 address stands in for the client. The switch makes it after `source_guard`, which would refuse it.
+        // Inside the switch, an IPv4 address stands in for the client. The switch substitutes it after the table
+        // `source_guard`, which would refuse it. So the packet enters like one of the controller, which skips that
+        // table.
         Ok(client @ IpAddr::V6(_)) => Ok((twin::tunnel_client(client), Ingress::Controller)),
         Err(_) => {
             let given: String = text.chars().take(64).collect();

@@ -1,6 +1,7 @@
-//! The promise of `dmux status` that frames pass between a gateway and each endpoint of a LAN. An endpoint is a host
-//! that leases a rate from the gateway, and keeps renewing it. Only faults can be observed, so the promise is never
-//! called working. Pure.
+//! One of the duties (promises) that `dmux status` checks: that frames pass between a gateway and each endpoint of a
+//! LAN. An endpoint is a host that leases a rate from the gateway, and keeps renewing it. Two faults can be observed:
+//! an endpoint stops renewing, or it repeats its messages as if it got no answers. A host without a lease shows
+//! nothing, so a LAN without a fault is "unchecked", and never "working". Pure.
 
 use dmux_api::states::{FindingKind, Severity};
 use dmux_wire::ethernet::SUBSTRATE;

@@ -1,7 +1,7 @@
 //! The verdict about each kind of promise of `dmux status`. A promise is something that a gateway has to do. Pure.
 //!
-//! Most rules look at a `Sign`, which is the actor's evidence: seen some time ago, still awaited, missing, or
-//! unobtainable.
+//! Most rules look at a `Sign`, which is the controller's last observation of one thing: seen some time ago, still
+//! awaited, missing, or unobtainable.
 //!
 //! | verdict | meaning |
 //! | --- | --- |
@@ -11,6 +11,9 @@
 //! | `NotSeen` | there is no evidence yet, or it is too old |
 //! | `SwitchCutOff` | nothing passes the switch, so there can be no evidence |
 //! | `Unchecked` | a gateway has no way to find out |
+//!
+//! `Promise` in `mod.rs` says what each promise means. `outage` is the severity of a fault that fails clients. The CPU
+//! port carries the frames between the switch and the controller, and so all evidence.
 
 use std::time::Duration;
 
@@ -32,7 +35,8 @@ use crate::site::AccessLan;
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(30);
 /// The same for a group, because idle members are checked only once a minute.
 const GROUP_FRESH_FOR: Duration = Duration::from_secs(150);
-/// Three times what a watched gateway adds to a round of probes, and a router or member to a round of checks.
+/// Further age that evidence may have for each probed gateway, and for each router or member. Each is three times the
+/// time that one of them adds to a round of probes or checks.
 const SLACK_FOR_A_GATEWAY: Duration = Duration::from_millis(150);
 const SLACK_FOR_A_SERVER: Duration = Duration::from_millis(6);
 /// Keepalives that a router's evidence may be old.
@@ -123,6 +127,7 @@ impl Facts<'_> {
         signs.get(&hop.name).copied().unwrap_or(Sign::Unobtainable("the next hops that are given by `mac`"))
     }
 
+    /// Whether a next hop has no link or does not answer.
     fn is_dead(&self, hop: &NextHop) -> bool {
         matches!(hop.state(), NextHopState::Unreachable | NextHopState::NoLink) || self.sign_of(hop) == Sign::Missing
     }
@@ -208,6 +213,7 @@ impl Facts<'_> {
     }
 
     fn protocol(&self, offer: Offer<Destination>) -> Verdict {
+        // A protocol that nobody serves has its finding from `clients.rs`. The same holds for groups below.
         let Supply::By(routers) = offer.state else { return Verdict::Failing(None) };
         let fresh_for = FRESH_FOR.max(self.keepalive * FRESH_KEEPALIVES) + self.slack();
         by_age(self.evidence.protocols.get(&routers).copied().unwrap_or_default(), fresh_for)

@@ -1,5 +1,9 @@
 //! The verdicts about all promises of a gateway, in the three forms that are needed: findings for `dmux status`, a list
 //! for `dmux status --all`, and counts for the metrics. A promise is something that a gateway has to do. Pure.
+//!
+//! A finding is a problem with its cause and its remedy. The main rule is that a promise which could be checked, but
+//! has not been seen to work, leaves the gateway with a finding: its own, that of another check, or a general one that
+//! nothing shows it to work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,9 +53,9 @@ impl Ledger {
                     let problem = Problem { cause: format!("{name}: {}", problem.cause), ..problem };
                     findings.add_about(promise.service(), severity, kind, of.or(Some(gateway)), || problem);
                 }
-                // Another check has made their finding.
+                // These verdicts rely on another check to have made a finding.
                 Verdict::Failing(None) | Verdict::SwitchCutOff if !findings.is_empty() => {}
-                // If that check has missed one, the gateway must still not be called well.
+                // There is no evidence, or that other check has made no finding. The gateway must not be called well.
                 Verdict::Failing(None) | Verdict::SwitchCutOff | Verdict::NotSeen(_) => {
                     findings.add(Severity::Unknown, FindingKind::Unchecked, Some(gateway), || not_seen(facts, promise));
                 }

@@ -2,7 +2,7 @@
 //! Pure.
 //!
 //! A promise is one such duty, for example that a next hop answers or that a group is served. Evidence is what the
-//! actor has observed to pass the switch. `gateway.rs` gathers it into [`Facts`].
+//! controller has observed to pass the switch. `gateway.rs` gathers it into [`Facts`].
 //!
 //! ```text
 //!   configuration, replicated state ──▶ `Promise::all` ──▶ `judge`, with the evidence ──▶ `Verdict`
@@ -10,8 +10,12 @@
 //!                                             `Ledger`: findings, counts, the list ◀────────┘
 //! ```
 //!
-//! "All is well" means that there is no finding, and each promise without fresh evidence has one. So a fault that nobody has
-//! thought of shows as a promise that is not seen.
+//! "All is well" means that there is no finding, and each promise without fresh evidence has one. So a fault that
+//! nobody has thought of shows as a promise that is not seen.
+//!
+//! A group is a load-balanced address and port, and its members are its servers. A router is a daemon that serves one
+//! protocol's clients. An access link is a LAN, its hosts are endpoints, and a metalink is a rate that one has leased.
+//! The agent is the daemon on the gateway's machine that has the tunnels to joined machines.
 
 mod endpoints;
 mod judge;
@@ -51,17 +55,18 @@ pub(super) struct Facts<'a> {
     pub evidence: &'a Evidence,
     /// The switch has a finding that explains why nothing passes it.
     pub is_switch_down: bool,
-    /// With those that the switch lacks.
+    /// The configured ports that have no link, or that the switch lacks.
     pub ports_down: Vec<u16>,
-    /// `None` if the switch does not list them.
+    /// The ports that the switch has; `None` if it does not list them.
     pub ports_of_switch: Option<Vec<u32>>,
-    /// Without the link to an agent.
+    /// The upstream routers. The link to the agent is left out.
     pub next_hops: Vec<v1::NextHop>,
     /// Whether IPv6 clients go on arriving when no IPv6 next hop answers.
     pub keeps_ipv6_clients: bool,
     /// The probed gateways of the own cluster, and those of them that count as unreachable.
     pub probed: Vec<GatewayId>,
     pub unreachable: Vec<GatewayId>,
+    /// The protocols and groups that clients may ask for, each with who serves it.
     pub offers: Offers,
     /// Interval of the routers' keepalives.
     pub keepalive: Duration,
@@ -73,7 +78,7 @@ pub(super) struct Facts<'a> {
     pub announcement: AnnouncementState,
     /// The checks that its machine makes as a client.
     pub entrance: Vec<(Route, Passage)>,
-    /// `None` if the gateway has none.
+    /// `None` if the gateway has no agent.
     pub agent: Option<AgentState>,
     /// At a gateway with one address: the address of the groups whose ports it opens there, and the tests of those.
     pub public_groups: Option<Ipv4Addr>,
@@ -83,7 +88,7 @@ pub(super) struct Facts<'a> {
     pub is_disk_failing: bool,
 }
 
-/// Whether nothing passes between the controller and its switch. That is then the only cause of all else.
+/// Whether nothing passes between the controller and its switch. All other failures are then only its effects.
 pub(super) fn is_cut_off(is_switch_down: bool, evidence: &Evidence) -> bool {
     is_switch_down || evidence.cpu_port == Sign::Missing
 }
@@ -126,7 +131,7 @@ pub(super) enum Promise<'a> {
     Announcement(AnnouncementState),
     /// The packets of clients arrive, wherever they come from.
     Entrance,
-    /// Those of this machine do, through the site's router.
+    /// The packets of this machine, acting as a client, arrive through the upstream router.
     EntranceFromSite(Route, Passage),
     /// UDP passes between this switch and another gateway's.
     Path(GatewayId),
@@ -252,13 +257,13 @@ enum Verdict {
         /// `None` for a state that holds at present.
         age: Option<Duration>,
     },
-    /// With its finding, unless another check has made one that knows more.
+    /// The promise is broken. `None` if another check has already made a finding that knows more.
     Failing(Option<Failure>),
-    /// With the age of the last evidence, which is too old.
+    /// There is no fresh evidence. Has the age of the last evidence, if there was any.
     NotSeen(Option<Duration>),
     /// Nothing can be seen, because nothing passes the switch. That has a finding.
     SwitchCutOff,
-    /// The text completes "not checked:".
+    /// A gateway has no way to check it. The text completes "not checked:".
     Unchecked(&'static str),
 }
 

@@ -1,5 +1,15 @@
-//! The promises of `dmux status` that the ports of anycast groups are open to visitors, at a gateway that serves them
-//! at the address of its own machine. The evidence is a test connection that a joined server makes from outside. Pure.
+//! One of the duties (promises) that `dmux status` checks: that the port of an anycast group is open to visitors. It
+//! applies to a gateway, such as a cloud VM, that serves groups at the address of its own machine. Pure.
+//!
+//! The gateway cannot test its provider's firewall from inside. So the evidence is a test connection that a joined
+//! server makes from outside.
+//!
+//! | the servers' recent tests | verdict |
+//! | --- | --- |
+//! | one was answered | working |
+//! | there are none | unchecked |
+//! | one was missed | not seen yet |
+//! | several in a row were missed | failing |
 
 use std::time::Duration;
 

@@ -40,7 +40,8 @@ fn fresh_evidence() -> Evidence {
     }
 }
 
-/// The findings and the ledger of a gateway with each kind of promise, after some changes to a state in which all is well.
+/// The findings and the ledger of a gateway with each kind of promise, after some changes to a state in which all is
+/// well.
 fn judged(
     change_evidence: impl FnOnce(&mut Evidence),
     change: impl FnOnce(&mut Facts<'_>),

@@ -1,5 +1,15 @@
 //! For `dmux export`: writes the entries of users' own P4 tables as TOML. The text is made by hand, because `toml`'s
 //! serialiser would give each `match` a section of its own. Pure.
+//!
+//! ```toml
+//! [[entries]]
+//! table = "acl"
+//! match = { port = 80 }
+//! action = "drop"
+//! gateways = ["berlin"]
+//! ```
+//!
+//! The cluster stores one copy of an entry for each gateway that it names, or a single one if it holds for all.
 
 use crate::api::names::GatewayNames;
 use crate::internal::model::Model;

@@ -9,6 +9,10 @@
 //! The cluster stores an entry under an `EntryId`: its resource (a table, a meter, or the multicast groups), its slot,
 //! and a gateway unless it holds for all. The slot is the entry's key in a canonical form, so that two spellings of a
 //! key are one entry.
+//!
+//! A `Scope` is the set of gateways for which an entry holds. To prune is to remove the stored entries that the files
+//! omit. Each entry is checked against the P4 program of the controller that reads the files; other gateways may run
+//! other programs.
 
 mod export;
 mod runtime_json;
@@ -124,8 +128,8 @@ impl<'a, 't> EntryReader<'a, 't> {
         by_key.get(key).copied()
     }
 
-    /// The stored copies of an entry, if the cluster has exactly this one. So an export can be applied again, although
-    /// it has entries for another gateway's program, or for an earlier one.
+    /// For an entry that this gateway's program refuses: its stored copies, if the cluster has exactly this entry. So
+    /// an export can be applied again, although it has entries for another gateway's program, or for an earlier one.
     fn unchanged(&self, entry: &UserEntry, scope: &Scope) -> Option<Vec<(EntryId, UserEntry)>> {
         let stored = self.stored.all();
         let EntryId { resource, slot, .. } = self.stored_id(&entry.key)?;

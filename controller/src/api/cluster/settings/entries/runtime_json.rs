@@ -18,11 +18,13 @@ pub(in super::super) fn is_runtime_json(file: &v1::SettingsFile) -> bool {
     file.text.trim_start().starts_with('{')
 }
 
-/// The entries stay text until their turn, which tells their place in the file.
+/// The whole file. Each entry stays a slice of its text until it is read, because the slice gives the line for an
+/// error.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RuntimeFile<'a> {
-    /// These three name the program, which a controller takes from its own configuration.
+    /// This field and the next two name the P4 program. They are ignored, because a controller takes the program from
+    /// its own configuration.
     #[serde(rename = "target")]
     _target: Option<IgnoredAny>,
     #[serde(rename = "p4info")]
