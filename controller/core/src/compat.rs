@@ -1,9 +1,11 @@
-//! Names and types of earlier releases, for programs that use `dmux_controller`. It offers [`explain`], [`model`] and
-//! [`plan`] from here, where released types hide the inner ones of the same name.
+//! Keeps programs compiling that were written for an earlier release of `dmux_controller`. dmux itself uses nothing
+//! that is defined here.
 //!
-//! This module depends on the rest of the crate, and nothing in the crate uses what it defines. The small modules below
-//! list the former names of renamed items, which the module of the same name re-exports. The methods below call their
-//! successors.
+//! - Where a type has gained variants, users get [`explain`], [`model`] and [`plan`] from here. In these modules a
+//!   frozen copy hides the type that dmux uses.
+//! - For a renamed type, constant or function, the small modules below have `new_name as old_name`. The crate's module
+//!   of the same name re-exports each.
+//! - For a renamed or replaced method, a deprecated method below calls its successor.
 
 pub mod explain;
 pub mod model;

@@ -1,6 +1,12 @@
 //! The state machines of the dmux controller. They take `now`, and have no IO, clock or randomness of their own.
 //!
-//! Not for direct use: programs find the same modules in `dmux_controller`, which also lists their purposes.
+//! Not for direct use: programs find the same modules in `dmux_controller`, which also lists their purposes. The
+//! controller's event loop feeds these state machines, and performs the actions that they return. The main path is:
+//!
+//! ```text
+//! registration ──▶ model ──────────▶ selection ─────────▶ plan ──────────────▶ switch
+//! of routers       replicated state  router of a client   its table entries
+//! ```
 
 mod admission;
 pub mod announce;

@@ -1,7 +1,21 @@
 //! This controller's own observations, which are not replicated.
 //!
-//! The actor fills a [`LocalState`] from probes, keepalives, the switch and the site's configuration. Together with the
-//! replicated state it is the input of `selection/` and `plan/`.
+//! The controller's event loop fills a [`LocalState`] from probes, keepalives, the switch and the site's configuration.
+//! Together with the replicated state it is the input of `selection/`, which picks a protocol router for each client,
+//! and of `plan/`, which computes the switch's entries.
+//!
+//! These words describe the state of a protocol router:
+//!
+//! | word | meaning | field |
+//! | --- | --- | --- |
+//! | *dead* | its keepalives to this gateway have stopped, or it answers no checks | `dead` |
+//! | *suppressed* | it has left or changed too often | `dampened` |
+//! | *live* | it is neither dead nor suppressed | |
+//! | *suspect* | its gateway answers no probes; the router itself may be well | `unreachable` |
+//! | *draining* | it keeps its clients and gets no new ones. At first the switch *learns* who those are | `learned` |
+//!
+//! An *endpoint* is a host on an access LAN, and a *metalink* is its virtual link with a promised rate. An *anycast
+//! group* is a load-balanced address and port, and its *members* are the backend servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -52,7 +66,8 @@ pub struct LocalState {
     pub elsewhere: Arc<BTreeMap<GroupAddress, MembersByGateway>>,
     /// The switch's program can forward a group's clients to other gateways, and accept clients from them.
     pub proxies: bool,
-    /// The switch's program supports policies of anycast groups, DSR members, and several source addresses for flows.
+    /// The switch's program supports policies of anycast groups, direct server return, and several source addresses for
+    /// flows.
     pub choices: bool,
     /// Path MTUs to other gateways, by address, where they are below the next hop's MTU.
     pub path_mtus: BTreeMap<Ipv4Addr, u16>,
@@ -69,7 +84,8 @@ pub struct LocalState {
     pub next_hops: BTreeMap<String, ArpEntry>,
 }
 
-/// In [`LocalState::dead`]: a router that answers no checks, but has not expired.
+/// In [`LocalState::dead`], in place of a sequence number: the router answers no checks or its keepalives are late, but
+/// its registration has not expired. As the highest number, it holds for every registration of the router.
 pub const NOT_EXPIRED: u64 = u64::MAX;
 
 impl LocalState {
@@ -98,7 +114,8 @@ impl LocalState {
         }
     }
 
-    /// The source of the checks of members: the first address at which they see their clients.
+    /// The source address of this gateway's health checks of members: the first one from which they also get their
+    /// clients' flows. `gateway` is the gateway's unicast address.
     #[doc(hidden)]
     pub fn check_source(&self, gateway: Ipv4Addr) -> Ipv4Addr {
         match self.flow_addresses {

@@ -1,8 +1,9 @@
-//! Provisional registrations: those that this gateway has accepted while the cluster could not record them.
+//! Provisional registrations: those of protocol routers that this gateway has accepted while the cluster had no quorum.
 //!
-//! The gateway plans from a copy of its replica with these registrations added, and proposes them once it has a quorum.
-//! Sequence numbers order them against everything that other gateways have recorded meanwhile, so a late proposal
-//! undoes nothing.
+//! The gateway goes on serving such routers. It computes its switch's entries (the *plan*) from a copy of its replica
+//! with these registrations added, and proposes them to Raft once there is a quorum. A router signs each request with a
+//! rising sequence number. That orders a late proposal against everything that other gateways have recorded meanwhile,
+//! so it undoes nothing.
 //!
 //! ```text
 //! replica: the state that the cluster has committed ──rebase──▶ copy: the replica and the waiting requests ──▶ plan
@@ -10,7 +11,9 @@
 //!    └── the cluster commits ◀──due── waiting requests ───accept──┘
 //! ```
 //!
-//! To *adopt* a router is to move its registration to the gateway that now receives its keepalives.
+//! The arrows are methods of [`Provisional`], which the controller's event loop calls. In them `at` is the wall clock
+//! in ms since the Unix epoch, and `now` the monotonic clock. To *adopt* a router is to move its registration to the
+//! gateway that now receives its keepalives.
 //!
 //! Removals are never provisional. A router that falls silent here may have moved to another gateway, so it stays in
 //! the replica, where the [rounds of checks](crate::path_checks::rounds) find it.
@@ -31,7 +34,7 @@ const MAX_PROPOSALS: usize = 256;
 /// What a router has requested.
 #[derive(Debug, Clone)]
 enum Request {
-    /// A registration, with the signed request if peers need that.
+    /// A registration. The router's signed request is kept if other operators' clusters have to verify it.
     Register(Box<Registration>, Option<Box<SignedRegistration>>),
     /// Only its keepalives have arrived, so the cluster's attributes hold.
     Adopt { gateway: GatewayId, sequence: u64 },
@@ -67,8 +70,8 @@ impl Provisional {
         self.waiting.is_empty()
     }
 
-    /// Applies a command to the copy, and keeps it for the cluster. Returns the registration's key and the reply; `None`
-    /// for a command that is not [supported](Self::supports).
+    /// Applies a command to the copy, and keeps it for the cluster. Returns the registration's key and the reply;
+    /// `None` for a command that is not [supported](Self::supports).
     pub fn accept(&mut self, copy: &mut Model, at: u64, command: &Command) -> Option<(RegistrationKey, Reply)> {
         let (key, request) = Request::of(command)?;
         let reply = request.apply_to(copy, key, at);
@@ -88,8 +91,8 @@ impl Provisional {
         self.waiting.remove(key).is_some()
     }
 
-    /// Drops the registrations that the replica has or refuses, and returns a copy of it with the others. `None` if none
-    /// is left.
+    /// Drops the registrations that the replica has or refuses, and returns a copy of it with the others. `None` if
+    /// none is left.
     pub fn rebase(&mut self, replica: &Model, at: u64) -> Option<Model> {
         self.waiting.retain(|key, waiting| {
             replica.own_registration(key).is_none_or(|known| known.registration.sequence < waiting.request.sequence())
@@ -153,7 +156,9 @@ impl Request {
     fn command(&self, model: &Model, key: RegistrationKey, at: u64) -> Command {
         match self {
             Self::Adopt { gateway, sequence } => adoption(model, at, key, *gateway, *sequence),
-            // The registration follows its adoption, because the previous gateway may record other attributes first.
+            // A registration at another gateway would count as a change, and cost a penalty. So the router is adopted
+            // first. Its registration still follows, because the previous gateway may record other attributes
+            // meanwhile.
             Self::Register(wanted, _) if is_only_moved(model, wanted) => {
                 adoption(model, at, key, wanted.gateway, wanted.sequence - 1)
             }
@@ -165,8 +170,8 @@ impl Request {
     }
 }
 
-/// The command that adopts a router. The move is excused from a penalty where the cluster's format allows that, because
-/// the cluster's fault may have caused it.
+/// The command that adopts a router. A router that moves often gets a penalty for flapping. But here the cluster's
+/// outage may be the cause, so the move is *excused* from that, if the cluster's format version has the command.
 fn adoption(model: &Model, at: u64, key: RegistrationKey, gateway: GatewayId, sequence: u64) -> Command {
     if model.level() >= Level::V16 {
         Command::AdoptExcused { at, key, gateway, sequence }
@@ -175,8 +180,8 @@ fn adoption(model: &Model, at: u64, key: RegistrationKey, gateway: GatewayId, se
     }
 }
 
-/// Whether the state has the registration with the same attributes at another gateway, and a sequence number is
-/// free for its adoption.
+/// Whether the state has the registration with the same attributes at another gateway. Its adoption also needs a
+/// sequence number between the recorded one and that of the request.
 fn is_only_moved(model: &Model, wanted: &Registration) -> bool {
     let Some(known) = model.own_registration(&wanted.key).map(|known| &known.registration) else { return false };
     let has_free_number = known.sequence < wanted.sequence.saturating_sub(1);

@@ -1,8 +1,13 @@
 //! Explains where the packets of a client go (`dmux explain`). [`explain`] gives a reason for each router. [`Walk`]
 //! finds the entries that a packet hits; it misses in the tables that [`Entry`] lacks.
 
-// This is the released form of `crate::explain`. It re-exports that module, and the types that are defined here hide
-// the `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+// This file keeps the programs of dmux's users compiling. They get it in place of `crate::explain`, which is called
+// `inner` here. Some inner types gain variants with new features, which would break a user's exhaustive `match`. So
+// this file re-exports the inner module, but hides each such type behind a frozen, *released* copy of the same name.
+// The methods here convert their arguments, call the inner code, and convert the result.
+//
+// `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
+// It takes the definition of the copy, or two existing types with a closure for each direction.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};

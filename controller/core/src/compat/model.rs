@@ -1,8 +1,13 @@
 //! The replicated state, on which all controllers agree. [`Model::apply`] is a pure function of it. A refusal that
 //! [`Refusal`] lacks becomes [`Refusal::BadConfig`] with its text.
 
-// This is the released form of `crate::model`. It re-exports that module, and the types that are defined here hide the
-// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+// This file keeps the programs of dmux's users compiling. They get it in place of `crate::model`, which is called
+// `inner` here. Some inner types gain variants with new features, which would break a user's exhaustive `match`. So
+// this file re-exports the inner module, but hides each such type behind a frozen, *released* copy of the same name.
+// The methods here convert their arguments, call the inner code, and convert the result.
+//
+// `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
+// It takes the definition of the copy, or two existing types with a closure for each direction.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -1,8 +1,13 @@
 //! The plan: the entries of a switch as a pure function of the replicated state, of this gateway's own observations,
 //! and of the site's cabling. Entries of tables that [`Entry`] lacks are neither shown nor written.
 
-// This is the released form of `crate::plan`. It re-exports that module, and the types that are defined here hide the
-// `inner` ones of the same name. `twin!` defines such a type with its conversions; see twin.rs.
+// This file keeps the programs of dmux's users compiling. They get it in place of `crate::plan`, which is called
+// `inner` here. Some inner types gain variants with new features, which would break a user's exhaustive `match`. So
+// this file re-exports the inner module, but hides each such type behind a frozen, *released* copy of the same name.
+// The methods here convert their arguments, call the inner code, and convert the result.
+//
+// `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
+// It takes the definition of the copy, or two existing types with a closure for each direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -73,7 +78,8 @@ fn pairs<V: Twin<I>, I>(released: BTreeMap<Key, V>) -> BTreeMap<inner::Key, I> {
     released.into_iter().map(|(key, value)| (key.into(), value.inner())).collect()
 }
 
-/// The batches, of at most `batch` updates each, that turn the read-back contents into the plan, in the order of writing.
+/// The batches, of at most `batch` updates each, that turn the read-back contents into the plan, in the order of
+/// writing.
 pub fn diff(read: ReadBack, plan: &Plan, batch: usize) -> Vec<Vec<Update>> {
     let batches = inner::diff(read.inner(), plan, batch).into_iter();
     let batches = batches.map(|updates| updates.into_iter().filter_map(Update::released).collect::<Vec<_>>());

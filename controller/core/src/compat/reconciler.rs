@@ -3,6 +3,9 @@
 //!
 //! A program that uses these methods cannot write the entries of tables that were added after the release. So the
 //! reconciler leaves such entries out, and reports the switch as synchronised without them.
+//!
+//! The reconciler makes a switch's entries equal to the planned ones. A *released* type is the frozen copy of one of
+//! its types that users' programs get; `inner` and `released` convert between the two (twin.rs).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -17,11 +17,13 @@ pub trait Twin<Inner>: Sized {
 
 /// Implements [`Twin`], in one of three forms:
 ///
-/// | form | effect |
-/// | --- | --- |
-/// | `enum Name of module { variants }` | defines the released enum, and converts it variant by variant to `module::Name`. The fields of tuple variants need names, as in `Refused(a: Refusal)`, because the conversions bind them |
-/// | `struct Name of module { fields }` | the same for a struct, field by field |
-/// | `Released, Inner, to_inner, to_released` | takes both conversions as closures, for types that exist already |
+/// - `enum Name of module { variants }` defines the released enum, and converts it variant by variant to
+///   `module::Name`. The fields of tuple variants need names, as in `Refused(a: Refusal)`, because the conversions bind
+///   them.
+/// - `struct Name of module { fields }` does the same for a struct, field by field.
+/// - `Released, Inner, to_inner, to_released` takes both conversions as closures, for types that exist already.
+///
+/// The first two forms expand to the third.
 #[macro_export]
 macro_rules! twin {
     ($(#[$attribute:meta])* enum $name:ident of $inner:ident {

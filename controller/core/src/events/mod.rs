@@ -1,7 +1,15 @@
-//! Events for operators (`dmux watch`), computed as differences between two states. Pure.
+//! Events for operators (`dmux watch`), computed as differences between two states. Nothing here does IO.
 //!
-//! The actor calls [`Follower::follow`] for changes of the replicated state, [`observation_events`] for those of its
-//! own observations, and [`choice_events`] for those of the selection. It creates the remaining kinds of events itself.
+//! The controller's event loop has three sources of differences:
+//!
+//! - [`Follower::follow`] compares the replicated state: the registrations of protocol routers, the gateways, and the
+//!   configuration.
+//! - [`observation_events`] compares this gateway's own observations: unreachable gateways, and routers that are
+//!   suppressed for flapping.
+//! - [`choice_events`] compares the gateways that this one has chosen for each *destination*, a pair of protocol and
+//!   provider.
+//!
+//! The event loop creates the remaining kinds of [`ClusterEvent`] itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +32,7 @@ pub enum ClusterEvent {
     Registered(Registered),
     /// A registration changed; the text lists the changes.
     Changed(Registered, String),
-    /// A different gateway adopted a router.
+    /// A router's keepalives arrive at a different gateway, which has taken its registration over.
     Adopted {
         /// The previous gateway.
         from: GatewayId,
@@ -73,11 +81,12 @@ pub enum ClusterEvent {
     Dampened(RegistrationKey, bool),
     /// The cluster's configuration was replaced; its version.
     Config(u64),
-    /// A metalink of this gateway cannot be programmed, so its claim is rolled back.
+    /// The switch cannot be programmed for a metalink, the virtual link of a host (*endpoint*) on an access LAN. So its
+    /// grant is rolled back.
     GivenBack { metalink: MetalinkId, endpoint: Endpoint, why: String },
     /// An endpoint exceeds its rate. At most one event a second for each metalink.
     Violation {
-        /// The metalink; `None` for the control MLI.
+        /// The metalink; `None` for the control channel on which the endpoint negotiates its metalinks.
         metalink: Option<MetalinkId>,
         endpoint: Endpoint,
         /// Number of violations since the controller started.
@@ -85,8 +94,8 @@ pub enum ClusterEvent {
     },
 }
 
-/// Computes events from changes of the replicated state. Holds a copy of all registrations, because the journal names
-/// only the changed items; so it exists only while there are subscribers.
+/// Computes events from changes of the replicated state. The model's journal names the changed items, but not their old
+/// values. So a follower holds a copy of all registrations and gateways, and exists only while there are subscribers.
 #[derive(Debug)]
 pub struct Follower {
     registrations: BTreeMap<RegistrationKey, Registered>,
@@ -133,9 +142,9 @@ impl Follower {
         let mut events = Vec::new();
         for change in changes {
             match change {
-                Change::Registration(key) => events.extend(self.registration(model, key)),
-                Change::Gateway(id) => events.extend(self.gateway(model, id)),
-                Change::Config => events.extend(self.configuration(model)),
+                Change::Registration(key) => events.extend(self.follow_registration(model, key)),
+                Change::Gateway(id) => events.extend(self.follow_gateway(model, id)),
+                Change::Config => events.extend(self.follow_config(model)),
                 _ => {}
             }
         }
@@ -156,7 +165,7 @@ impl Follower {
     }
 
     /// Updates the copy of a registration. Returns the event, if it has changed.
-    fn registration(&mut self, model: &Model, key: RegistrationKey) -> Option<ClusterEvent> {
+    fn follow_registration(&mut self, model: &Model, key: RegistrationKey) -> Option<ClusterEvent> {
         let Some(now) = model.registration(&key).cloned() else {
             return self.registrations.remove(&key).map(ClusterEvent::Gone);
         };
@@ -179,7 +188,7 @@ impl Follower {
     }
 
     /// Updates the copy of a gateway. Returns the event, if it has changed.
-    fn gateway(&mut self, model: &Model, id: GatewayId) -> Option<ClusterEvent> {
+    fn follow_gateway(&mut self, model: &Model, id: GatewayId) -> Option<ClusterEvent> {
         let Some(now) = model.gateway(id) else {
             return self.gateways.remove(&id).map(ClusterEvent::GatewayRemoved);
         };
@@ -190,7 +199,7 @@ impl Follower {
         }
     }
 
-    fn configuration(&mut self, model: &Model) -> Option<ClusterEvent> {
+    fn follow_config(&mut self, model: &Model) -> Option<ClusterEvent> {
         let version = model.config().version;
         if version == self.config {
             return None;

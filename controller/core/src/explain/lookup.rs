@@ -1,8 +1,8 @@
 //! One step of a packet's [walk](super::Walk): the lookup in one table.
 //!
-//! A plan and a switch can both be asked for the entry with a given key, but neither can be asked which entry matches a
-//! packet. So a lookup lists all keys that would match, such as every prefix of an address, and the first that has an
-//! entry wins.
+//! `dmux explain` follows a packet through the entries that the controller has planned, or through those that the
+//! switch has. Both can be asked for the entry with a given key, but not for the entry that matches a packet. So a
+//! lookup lists all keys that would match, such as every prefix of an address, and the first that has an entry wins.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

@@ -1,8 +1,10 @@
-//! [`Question`]s about packets that arrive by a metalink, and whether the switch has the metalink.
+//! The two things that the operator API asks about a metalink.
 //!
-//! A metalink is the virtual link of an endpoint on an access LAN. Its frames are *metaframes*, in whose header the
-//! *MLI* identifies the metalink. The operator API uses this file for `dmux explain`, and for the state in lists of
-//! metalinks.
+//! A *metalink* is a virtual link with a promised rate, from a host on an access LAN (an *endpoint*) to the network of
+//! one protocol. Its frames are *metaframes*, in whose header a number, the *MLI*, identifies the metalink.
+//!
+//! - [`Question::by_metalink`] describes a metaframe, so that `dmux explain` can follow it through the tables.
+//! - [`not_programmed`] says why the switch lacks a metalink that the cluster has granted, for lists of metalinks.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -29,8 +31,9 @@ pub struct Metaframe {
 }
 
 impl Question {
-    /// A question about the metaframes that an endpoint sends by a metalink, on the provisioned VLAN of its port. `own`
-    /// is the gateway's address. `None` for invalid port numbers and MLIs, which the model never assigns.
+    /// A question about the metaframes that an endpoint sends by a metalink, on the VLAN that its port has for
+    /// metalinks (the *provisioned* one). `own` is the gateway's address. `None` for invalid port numbers and MLIs,
+    /// which the model never assigns.
     pub fn by_metalink(metalink: &Metalink, site: &SiteConfig, own: Ipv4Addr) -> Option<Self> {
         let port = metalink.endpoint.port;
         let link = site.access_links.iter().find(|link| link.ports.contains(&port));
@@ -56,7 +59,8 @@ impl Question {
     }
 }
 
-/// The address and port that represent a metalink where hosts have theirs (p4src/metalink.p4).
+/// The address and port by which the switch names a metalink, which has neither: the MLI takes the place of the
+/// address, and the gateway's id that of the port (p4src/metalink.p4).
 pub(super) fn address(mli: dmux_tables::Mli, GatewayId(gateway): GatewayId) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::from_bits(mli.get()), gateway)
 }

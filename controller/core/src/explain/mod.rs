@@ -1,8 +1,15 @@
 //! Explains where the packets of a client go (`dmux explain`).
 //!
-//! Pure. [`explain`] gives a reason for each router of the protocol, from the replicated state, this gateway's
-//! observations and its selection. [`Walk`] finds the entries that a packet of the client hits, in a plan or in the
-//! contents of a switch.
+//! A client asks for a *destination*, a pair of protocol and provider, and the gateway sends it to one of the protocol
+//! routers for that. The answer to a [`Question`] has two parts:
+//!
+//! - A [`Walk`] finds the table entries that a packet of the client hits, and so its router. It works on the entries
+//!   that the controller wants in the switch (the *plan*), or on those that the switch has.
+//! - [`explain`] gives a [`Reason`] why each other router of the protocol does not get the client. It retraces the
+//!   decisions of `selection/`: health first, then distance, and last the hash *bucket* of the client's address.
+//!
+//! A client may also be a host on an access LAN, whose packets arrive by a virtual link: a *metalink*, numbered by its
+//! *MLI*. Nothing here does IO or changes state.
 
 mod lookup;
 mod metalink;
@@ -285,9 +292,12 @@ impl RouterReasons<'_> {
     fn reason_by_distance(&self, registered: &Registered, choice: &Choice) -> Reason {
         match self.chosen {
             Some(chosen) if self.policy == Policy::ClosestRouter => {
-                compare(self.total_distance(registered), self.total_distance(chosen))
+                reason_from_distances(self.total_distance(registered), self.total_distance(chosen))
             }
-            _ => compare(self.distances.to(registered.registration.gateway), self.distances.to(choice.gateway)),
+            _ => reason_from_distances(
+                self.distances.to(registered.registration.gateway),
+                self.distances.to(choice.gateway),
+            ),
         }
     }
 
@@ -300,17 +310,17 @@ impl RouterReasons<'_> {
 }
 
 /// The reason that follows from the distances of a rejected router and the chosen one.
-fn compare(rejected: Distance, chosen: Distance) -> Reason {
+fn reason_from_distances(rejected: Distance, chosen: Distance) -> Reason {
     let micros = Duration::from_micros;
     match (rejected, chosen) {
-        (Distance::Suspect(theirs), Distance::Suspect(ours))
-        | (Distance::Measured(theirs), Distance::Measured(ours)) => match theirs.cmp(&ours) {
-            std::cmp::Ordering::Less => Reason::NotMarkedlyCloser { by: micros(ours - theirs) },
+        (Distance::Suspect(rejected_us), Distance::Suspect(chosen_us))
+        | (Distance::Measured(rejected_us), Distance::Measured(chosen_us)) => match rejected_us.cmp(&chosen_us) {
+            std::cmp::Ordering::Less => Reason::NotMarkedlyCloser { by: micros(chosen_us - rejected_us) },
             std::cmp::Ordering::Equal => Reason::AsFar,
-            std::cmp::Ordering::Greater => Reason::Farther { by: micros(theirs - ours) },
+            std::cmp::Ordering::Greater => Reason::Farther { by: micros(rejected_us - chosen_us) },
         },
         (Distance::Suspect(_), _) => Reason::Suspect,
-        (Distance::Measured(theirs), Distance::Own) => Reason::Farther { by: micros(theirs) },
+        (Distance::Measured(rejected_us), Distance::Own) => Reason::Farther { by: micros(rejected_us) },
         (Distance::Unknown, Distance::Unknown) => Reason::AsFar,
         (Distance::Unknown, _) => Reason::Unmeasured,
         // Selection prefers such a distance without hysteresis, so the plan is not updated yet.

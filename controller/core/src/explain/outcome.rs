@@ -1,4 +1,7 @@
 //! The end of a packet's [walk](super::Walk) through the tables, and its text for `dmux explain`.
+//!
+//! `walk.rs` produces it from the last table that the packet meets. A packet goes to a protocol router. That router's
+//! answer may go to an *endpoint*: a host on an access LAN, at the end of a virtual link called a *metalink*.
 
 use std::fmt;
 use std::net::SocketAddrV4;

@@ -1,8 +1,15 @@
 //! Whether a client still belongs to a draining router, according to the switch (p4src/demux.p4).
 //!
-//! A draining router keeps its clients and gets no new ones. The switch tells them apart by the register `client_seen`:
-//! a hash of client and router selects a *cell*, which holds the time of the client's last packet, in *ticks* of about
-//! a second. This file interprets a cell as the P4 program does, for `dmux explain`.
+//! A draining router keeps its clients and gets no new ones. The switch tells them apart by the register `client_seen`.
+//! A hash of client and router selects one of its elements, a *cell*, which holds the time of the client's last packet
+//! in *ticks* of about a second. This file interprets a cell as the P4 program does, for `dmux explain`:
+//!
+//! | situation | [`Presence`] | the client goes to |
+//! | --- | --- | --- |
+//! | the draining has just begun, and the switch records every client | `Learning` | the draining router |
+//! | the cell was written within the idle time | `Present` | the draining router |
+//! | the cell is older | `Idle` | its successor, the *heir* |
+//! | the cell was never written | `New` | the heir |
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -17,7 +24,7 @@ pub struct ClientSeen {
     /// Number of cells, a power of two.
     cells: u32,
     /// The value written for the clock's first tick; 0 means that a cell was never written.
-    first: u32,
+    first_tick_value: u32,
     clock: ClockUnit,
     /// Whether the switch can read the cells that the client's packets use. Each pipe of a Tofino has separate cells,
     /// and Stratum reads those of the first pipe.
@@ -30,12 +37,12 @@ const PORTS_OF_A_PIPE: u16 = 128;
 impl ClientSeen {
     /// For the v1model program, with this number of cells.
     pub fn v1model(cells: u32) -> Self {
-        Self { cells, first: 1, clock: ClockUnit::Micros, readable: true }
+        Self { cells, first_tick_value: 1, clock: ClockUnit::Micros, readable: true }
     }
 
     /// For the Tofino program.
     pub fn tofino(cells: u32) -> Self {
-        Self { cells, first: 1 << 18, clock: ClockUnit::Nanos, readable: true }
+        Self { cells, first_tick_value: 1 << 18, clock: ClockUnit::Nanos, readable: true }
     }
 
     /// The same for packets that arrive at these ports of a Tofino.
@@ -78,7 +85,7 @@ impl ClientSeen {
             ClockUnit::Micros => (now_us & STAMP_MASK) >> 20,
             ClockUnit::Nanos => (now_us.wrapping_mul(1000) & STAMP_MASK) >> 30,
         };
-        ticks as u32 + self.first
+        ticks as u32 + self.first_tick_value
     }
 
     fn tick(self) -> Duration {

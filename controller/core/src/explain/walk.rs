@@ -1,4 +1,8 @@
-//! The path of one client's packet through the tables, as in p4src: the entry that each stage hits, and the result.
+//! Follows one packet through the switch's tables, for `dmux explain`: the entry that it hits in each, and the result.
+//!
+//! This file mirrors the control flow of p4src. Each `after_…` function does what the program does after that table. A
+//! packet comes tunnelled from a client, or as a *metaframe* by a *metalink*: the virtual link of a host on an access
+//! LAN, which its *MLI* identifies. The words in the drawing are the names of tables:
 //!
 //! ```text
 //! client:   source_guard ─▶ local_service ──────────────────────────────────────┐
@@ -11,10 +15,13 @@
 //! an answer by a metalink: return_source ─▶ metalink_tx ─▶ delivered
 //! ```
 //!
-//! A [`Walk`] returns the keys to look up and receives the entries, so the same code walks through a plan in memory and
-//! through a switch that has to be read. If the client's bucket has a draining router, it also needs the client's state
-//! in the switch ([`Walk::awaited_presence`]). It ignores conditions that are in no table: a client's port and its role, rates, TTL
-//! and MTU.
+//! A [`Walk`] does no lookups itself. [`Walk::next`] returns the keys to look up, and [`Walk::found`] takes the entry.
+//! So the same code walks through planned entries in memory and through a switch that has to be read.
+//!
+//! If the client's hash bucket has a draining router, the walk pauses at [`Walk::awaited_presence`]. The caller then
+//! has to say whether that router still has the client, which the register `client_seen` shows.
+//!
+//! A walk ignores conditions that are in no table: a client's port and its role, rates, TTL and MTU.
 
 use std::net::SocketAddrV4;
 
@@ -48,11 +55,12 @@ enum Stage {
     SourceGuard,
     LocalService,
     Demux,
-    /// The set, and its number of buckets minus one.
+    /// The set of hash buckets, and the mask for the client's hash: the number of buckets minus one.
     Bucket(dmux_tables::internal::SetId, u16),
     /// Waits for the client's state at a draining router.
-    Leaving(Leaving),
+    AwaitPresence(Leaving),
     Router(RouterIndex),
+    /// The table `ipv4_route`, for the tunnel to this router at this address.
     Route(RouterIndex, SocketAddrV4),
     Nexthop(RouterIndex, SocketAddrV4, NexthopIndex),
     /// For an answer: its sender, and the metalink that it leaves by.
@@ -121,7 +129,7 @@ impl Walk {
     /// The draining router for which the client's state is needed. No lookup is possible until then.
     pub fn awaited_presence(&self) -> Option<Leaving> {
         match self.at {
-            Next(Stage::Leaving(leaving)) => Some(leaving),
+            Next(Stage::AwaitPresence(leaving)) => Some(leaving),
             _ => None,
         }
     }
@@ -136,11 +144,11 @@ impl Walk {
     /// Provides the state requested by [`Walk::awaited_presence`], as read from this cell.
     pub fn set_presence_of_cell(&mut self, cell: u32, presence: Presence) {
         if let Some(leaving) = self.awaited_presence() {
-            self.leave(Leaving { cell, presence, ..leaving });
+            self.continue_with_presence(Leaving { cell, presence, ..leaving });
         }
     }
 
-    fn leave(&mut self, leaving: Leaving) {
+    fn continue_with_presence(&mut self, leaving: Leaving) {
         self.leaving = Some(leaving);
         self.at = Next(Stage::Router(leaving.router_of_client()));
     }
@@ -169,7 +177,7 @@ impl Walk {
                 Lookup::one(DemuxKey { protocol, provider })
             }
             Stage::Bucket(set, mask) => Lookup::one(BucketKey { set, bucket: client_hash(question.client) & mask }),
-            Stage::Leaving(_) => return None,
+            Stage::AwaitPresence(_) => return None,
             Stage::Router(router) => Lookup::one(RouterKey { router: dmux_tables::internal::RouterIndex(router.0) }),
             Stage::Route(_, to) => Lookup::longest(*to.ip(), |dst| Ipv4RouteKey { dst }.into()),
             Stage::Nexthop(_, _, nexthop) => Lookup::one(NexthopKey { nexthop }),
@@ -189,7 +197,7 @@ impl Walk {
         if let Some(leaving) = self.awaited_presence()
             && leaving.presence == Presence::Learning
         {
-            self.leave(leaving);
+            self.continue_with_presence(leaving);
         }
         self.hops.push(Hop { lookup, hit });
     }
@@ -209,7 +217,7 @@ impl Walk {
             Stage::Demux => after_demux(hit),
             Stage::Bucket(..) => self.after_bucket(hit),
             // This stage has no lookup.
-            Stage::Leaving(_) => Next(stage),
+            Stage::AwaitPresence(_) => Next(stage),
             Stage::Router(router) => self.after_router(router, hit),
             Stage::Route(router, to) => self.after_route(router, to, hit),
             Stage::Nexthop(router, to, _) => after_nexthop(router, to, hit),
@@ -243,7 +251,7 @@ impl Walk {
             Some(Entry::Bucket(_, BucketAction::ToRouter { router })) => Next(Stage::Router(RouterIndex(router.0))),
             Some(Entry::Bucket(_, BucketAction::ToDraining { leaving, router, idle, learning })) => {
                 let leaving = RouterIndex(leaving.0);
-                Next(Stage::Leaving(Leaving {
+                Next(Stage::AwaitPresence(Leaving {
                     router: leaving,
                     heir: RouterIndex(router.0),
                     idle,

@@ -1,6 +1,9 @@
-//! Loans: assignable capacity of an access link that is currently unused goes to short-term metalinks that need more
-//! ("Network Access in a Diversified Internet", §3.3: short-term leases are for "dynamic redistribution of bandwidth
-//! among metanets on a shorter timeframe").
+//! Lends unused capacity of an access link to the hosts that need more.
+//!
+//! A *metalink* is a host's virtual link, identified by its *MLI*. It has a *promised* rate, for the time of a
+//! short-term or a long-term lease. The metalinks of an *access link* share its capacity. Short-term metalinks lend the
+//! part of their promise that they do not use, and may borrow beyond it ("Network Access in a Diversified Internet",
+//! §3.3: short-term leases are for "dynamic redistribution of bandwidth among metanets on a shorter timeframe").
 //!
 //! ```text
 //! │◀──────────────────────── capacity of an access link ────────────────────────▶│
@@ -15,19 +18,20 @@
 //! | event | outcome |
 //! | --- | --- |
 //! | a metalink uses its whole promise again | it can at once; the next calculation adjusts the loans |
-//! | a claim needs lent capacity | it is granted as if there were no loans; the next calculation adjusts them |
-//! | the borrower's lease yields, ends, or becomes long-term | the next calculation adjusts the loans |
+//! | a new metalink needs lent capacity | it is granted as if there were no loans; the next calculation adjusts them |
+//! | a borrower's lease ends, becomes long-term, or may not be renewed (*yields*) | its loan ends |
 //! | the controller restarts | the meters are reset to the promised rates, and loans start again |
 //! | the switch refuses a loan | the loan is withdrawn, and that metalink gets no further ones |
 //! | the switch cannot be read | loans stay, because the switch could not be written either |
 //!
-//! The loans of all access links together also stay within the idle capacity of the gateway's uplink, where that is known.
+//! Loans follow use with a delay. So for one [`PERIOD`], and the duration of a write, an access link may carry more
+//! than its capacity, by at most the sum of its loans. Because of that, operators have to enable lending for each
+//! access link. The loans of all access links together also stay within the idle capacity of the gateway's uplink,
+//! where that is known.
 //!
-//! So for one [`PERIOD`], and the duration of a write, an access link may carry more than its assignable capacity, by
-//! at most the sum of its loans. Because of that, operators enable lending for each access link.
-//!
-//! [`Lending`] is pure: it takes the time, the replicated state and the counters, and returns the counters to read and
-//! the loans.
+//! [`Lending`] does no IO. Once a period, the controller's event loop calls [`Lending::start_period`], reads the
+//! counters that it names, and passes them to [`Lending::end_period`]. `record.rs` turns counters into demand, and
+//! `shares.rs` divides the unused capacity.
 
 mod record;
 mod shares;
@@ -52,8 +56,8 @@ pub use crate::compat::lending::*;
 
 /// Interval between two readings of the counters.
 pub const PERIOD: Duration = Duration::from_secs(2);
-/// Minimum increase of a metalink's rate, as a fraction 1/n. Smaller changes are not written to the meters.
-const MIN_RAISE: u64 = 8;
+/// A loan grows only by at least the metalink's current rate divided by this, to save writes to the meters.
+const MIN_RAISE_DIVISOR: u64 = 8;
 
 /// Loans to this gateway's metalinks in addition to their promised rates, in bit/s; without zeros.
 pub type Loans = BTreeMap<Mli, u64>;
@@ -112,6 +116,7 @@ impl Lending {
 
         let mut offers: Vec<_> = links.iter().flat_map(|link| self.offers_on_link(model, link)).collect();
         if let Some(uplink) = UplinkUse::of(model, self.gateway) {
+            // The uplink has room for its capacity, less the part of all promises that is needed.
             let idle: u64 = metalinks_on(&links).map(|metalink| metalink.rate - self.demand(metalink)).sum();
             cut_to(uplink.capacity.saturating_sub(uplink.promised - idle), &mut offers);
         }
@@ -210,13 +215,13 @@ impl Lending {
             return 0;
         }
         let needed = self.records.get(&metalink.mli).map_or(0, |record| record.extra_demand(metalink.rate));
-        needed.min(admitted(model, metalink).saturating_sub(metalink.rate))
+        needed.min(max_rate_by_policy(model, metalink).saturating_sub(metalink.rate))
     }
 
     /// The new loan, or the current one if the increase is insignificant.
     fn significant_loan(&self, metalink: &Metalink, loan: u64) -> u64 {
         let before = self.loan(metalink.mli);
-        let min_increase = metalink.rate.saturating_add(before) / MIN_RAISE;
+        let min_increase = metalink.rate.saturating_add(before) / MIN_RAISE_DIVISOR;
         if loan > before && loan - before < min_increase { before } else { loan }
     }
 }
@@ -247,9 +252,9 @@ fn cut_to(pool: u64, offers: &mut [Offer<'_>]) {
     }
 }
 
-/// The metanet's maximum for one endpoint, in bit/s. If the metanet's owner decides about admission, that applies to
-/// the promised rate only.
-fn admitted(model: &Model, metalink: &Metalink) -> u64 {
+/// The highest rate, with its loan, that the policy of the metalink's network (its *metanet*) allows, in bit/s. If the
+/// metanet's owner admits each endpoint by hand, that decision limits only the promised rate.
+fn max_rate_by_policy(model: &Model, metalink: &Metalink) -> u64 {
     if PolicyEffect::at_next_renewal(model, metalink) == PolicyEffect::Ends {
         return 0;
     }

@@ -1,7 +1,11 @@
-//! Recent use of a metalink, from the switch's counters.
+//! Estimates from the switch's byte counters how much bandwidth a metalink needs.
 //!
-//! [`Lending`](super::Lending) keeps one [`UsageHistory`] for each short-term metalink. It asks how much of its
-//! *promised* rate the metalink needs, because the rest can be lent, and how much it needs beyond that rate, as a loan.
+//! A *metalink* is a host's virtual link with a *promised* rate. It may be *allowed* more than that, by a loan from the
+//! unused promises of others. [`Lending`](super::Lending) keeps one [`UsageHistory`] for each short-term metalink, adds
+//! a reading once a *period*, and asks two questions:
+//!
+//! - How much of its promise does the metalink need? The rest can be lent.
+//! - How much does it need beyond its promise, as a loan?
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +20,7 @@ struct UsagePeriod {
     /// Rate in the busier direction, in bit/s.
     used: u64,
     /// Nine tenths or more of the allowed rate was used.
-    full: bool,
+    is_saturated: bool,
     /// The allowed rate, in bit/s.
     allowed: u64,
 }
@@ -55,7 +59,7 @@ impl UsageHistory {
         if self.periods.len() == PERIODS_COUNTED {
             self.periods.pop_front();
         }
-        self.periods.push_back(UsagePeriod { used, full: used >= allowed - allowed / 10, allowed });
+        self.periods.push_back(UsagePeriod { used, is_saturated: used >= allowed - allowed / 10, allowed });
         self.at = now;
         self.bytes = bytes;
     }
@@ -71,16 +75,16 @@ impl UsageHistory {
 
     /// The rate that it needs beyond its promised rate, in bit/s: unlimited if it used all that was allowed.
     pub(super) fn extra_demand(&self, promise: u64) -> u64 {
-        if self.periods.iter().any(|period| period.full) {
+        if self.periods.iter().any(|period| period.is_saturated) {
             return u64::MAX;
         }
 
-        // With less headroom than a quarter, it would soon use all of its rate again.
+        // The metalink gets a quarter above its peak. With less, it would soon count as saturated again.
         let peak = self.peak();
         let mut needed = peak.saturating_add(peak / 4);
 
-        // A borrower that uses half of its allowed rate keeps that rate. A sender on a busy machine misses a part of
-        // any limit, and would otherwise lose its loan step by step.
+        // A borrower that uses half of its allowed rate keeps that rate. A sender on a busy machine always stays
+        // somewhat below its limit. If the limit followed its use, it would lose its loan step by step.
         let allowed = self.periods.back().map_or(0, |period| period.allowed);
         if peak >= allowed / 2 {
             needed = needed.max(allowed);

@@ -1,5 +1,8 @@
 //! Division of unused capacity: max-min fair, weighted by promised rates, in integers.
 //!
+//! `Lending` calls [`share`] once a period. A *borrower* is a metalink, the virtual link of a host (*endpoint*), that
+//! needs more than its promised rate. What it gets beyond that rate is its *loan*.
+//!
 //! The method is water-filling. At a given *level*, each borrower gets a loan in proportion to its promised rate, up to
 //! its own limit. [`share`] searches the highest level at which all loans together fit the capacity. An endpoint whose
 //! borrowers would exceed their common limit at that level gets a lower level of its own.

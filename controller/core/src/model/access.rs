@@ -1,9 +1,17 @@
-//! Access links: the capacity that may be promised in total and to one endpoint ("Network Access in a Diversified
-//! Internet", §3.2). VLANs and ports are in the site configuration; only values that all controllers have to agree on
-//! are replicated.
+//! Access links in the replicated state: the bandwidth that a gateway may promise to the hosts on its LANs ("Network
+//! Access in a Diversified Internet", §3.2).
 //!
-//! An access link is the part of a gateway's access LAN whose capacity is divided among metalinks, the virtual links of
-//! the LAN's endpoints. This file has the commands that add and remove access links; `metalink.rs` has the claims.
+//! | term | meaning |
+//! | --- | --- |
+//! | access link | ports of a gateway's LAN that share one capacity |
+//! | endpoint | a host at such a port |
+//! | metanet | the network of one protocol |
+//! | metalink, MLI | a virtual link with a promised rate from an endpoint to a metanet, and its number |
+//! | claim, lease | the request for a metalink, and the time for which it is granted |
+//!
+//! The main rule is that the promises never exceed the capacity, nor the maximum for one endpoint. This file has the
+//! operator's commands that add, change and remove access links; `metalink.rs` has the claims. VLANs and ports are in
+//! each gateway's own configuration, because the other controllers need not agree on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -199,7 +207,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The metanets, access links and metalinks of a snapshot.
+/// The part of the replicated state that is about access LANs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Access {
     pub(super) metanets: BTreeMap<Destination, Metanet>,
@@ -300,7 +308,7 @@ impl Model {
         // Of a link's settings, only the treatment of frames above their rate is in the switch.
         let old = self.state.access.links.insert(key.clone(), link.clone());
         if old.is_none_or(|old| old.out_of_profile != link.out_of_profile) {
-            self.note(Change::AccessLinks(key.gateway));
+            self.record_change(Change::AccessLinks(key.gateway));
         }
         Ok(Reply::Done)
     }
@@ -313,7 +321,7 @@ impl Model {
         }
         self.state.access.links.remove(key);
         self.state.access.waiting.remove(key);
-        self.note(Change::AccessLinks(key.gateway));
+        self.record_change(Change::AccessLinks(key.gateway));
         Ok(Reply::Done)
     }
 

@@ -1,8 +1,14 @@
-//! Anycast prefixes besides the dmux-prefix. Some of the gateways announce such a prefix, and serve the groups in it
-//! ("Towards a Global IP Anycast Service", §3.4).
+//! Anycast prefixes that only some of the gateways announce ("Towards a Global IP Anycast Service", §3.4), and the
+//! operator's commands that add and remove them.
 //!
-//! The *dmux-prefix* is the anycast prefix of the cluster's configuration, which every gateway announces. An anycast
-//! group needs an address in it or in one of the prefixes here.
+//! An *anycast group* is a load-balanced address and port. Its address has to lie in one of these prefixes, or in the
+//! *dmux-prefix*, which is in the cluster's configuration. The prefix decides which gateways *announce* the address by
+//! BGP, and which *serve* the group, by having its entries in their switches:
+//!
+//! | longest prefix with the address | announced by | served by |
+//! | --- | --- | --- |
+//! | the dmux-prefix | all gateways | all gateways |
+//! | an [`AnycastPrefix`] | its `gateways` | its `gateways`, or all while it is `shared` |
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -66,6 +72,7 @@ impl AnycastPrefix {
         if let Some(inside) = model.gateways().find(|gateway| prefix.contains(gateway.unicast)) {
             return Err(format!("{prefix} holds {}, the unicast address of gateway {}", inside.unicast, inside.id));
         }
+        // A twin is the IPv4 address of groups that also have an IPv6 address.
         if let Some(twin) = Ipv6View(model).given().keys().find(|twin| prefix.contains(**twin)) {
             return Err(format!("{prefix} holds {twin}, whose IPv6 address every gateway serves"));
         }
@@ -129,8 +136,8 @@ impl Model {
 
         let old = prefixes.insert(wanted.prefix, wanted.clone());
         if old.as_ref() != Some(wanted) {
-            self.note(Change::Config);
-            self.own_addresses_changed(at);
+            self.record_change(Change::Config);
+            self.recheck_foreign_addresses(at);
         }
         Ok(Reply::Done)
     }
@@ -148,7 +155,7 @@ impl Model {
             return Err(Refusal::BadPrefix(format!("{prefix} has groups, as at {address}; delete them first")));
         }
 
-        self.note(Change::Config);
+        self.record_change(Change::Config);
         Ok(Reply::Done)
     }
 

@@ -3,6 +3,9 @@
 //! The Raft store calls [`Model::apply_command`] for each committed log entry, on every controller. It dispatches to a
 //! method in the file of the command's subject, which returns a reply or a refusal. `at` is the proposer's time in ms
 //! since the Unix epoch.
+//!
+//! A command must give the same result on every controller, also on those of an older release. So new behaviour depends
+//! on the cluster's *level*: the format version that all its controllers support.
 
 use super::register::{Blame, check_buckets};
 use super::{Change, Command, Config, Level, Model, Refusal, Reply};
@@ -94,6 +97,7 @@ impl Model {
     }
 
     fn raise_level(&mut self, level: Level) -> Result<Reply, Refusal> {
+        // From this version on, the state records which metalinks a policy has admitted (`policy.rs`).
         if self.level() < Level::V27 && level >= Level::V27 {
             self.find_automatic_metalinks();
         }
@@ -102,7 +106,7 @@ impl Model {
     }
 
     /// Records a change in the journal, from which the planner learns what to plan again.
-    pub(super) fn note(&mut self, change: Change) {
+    pub(super) fn record_change(&mut self, change: Change) {
         self.journal.push(self.state.applied, change);
     }
 
@@ -127,8 +131,8 @@ impl Model {
         self.check_prefixes(config)?;
 
         self.state.config = config.clone();
-        self.note(Change::Config);
-        self.own_addresses_changed(at);
+        self.record_change(Change::Config);
+        self.recheck_foreign_addresses(at);
         Ok(Reply::Done)
     }
 }

@@ -1,8 +1,13 @@
-//! Capacity totals of access links, derived from the metalinks: not in snapshots, rebuilt on restore. The cost of a
-//! claim is logarithmic in the number of metalinks.
+//! Totals and indexes of the promised bandwidth, so that a request for more needs no scan of all promises. They are
+//! derived from the state: not in snapshots, and rebuilt on restore.
 //!
-//! `metalink.rs` adds and removes each metalink here, and `lease.rs` reads the totals for admission control. A
-//! short-term lease *yields* when a long-term claim needs its capacity: it runs to its end, but is not renewed.
+//! A *metalink* is a virtual link with a promised rate, from a host (*endpoint*) to the network of one protocol
+//! (*metanet*). It takes its rate from an *access link*, for the time of a lease. A short-term lease *yields* when a
+//! long-term one needs its capacity: it runs to its end, but is not renewed. Each metalink has two numbers at its
+//! gateway: its *MLI* in frames, and the *cell* of its counters in the switch.
+//!
+//! `metalink.rs` adds and removes each metalink here, and `lease.rs` reads the totals for admission control.
+//! `snapshot.rs` calls [`CapacityTotals::of`], which also checks a restored state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +97,7 @@ impl LinkTotals {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FreeMetalinkNumbers {
     pub(super) mlis: IdAllocator,
-    /// Cell numbers plus one.
+    /// Cell numbers plus one, because cells count from 0 and the allocator from 1.
     pub(super) cells: IdAllocator,
 }
 

@@ -1,7 +1,11 @@
-//! The CA that has certified each router and each metalink's endpoint, from format version 28 on.
+//! Records which CA (*authority*) has certified each protocol router, and the host of each *metalink*, a virtual link
+//! on an access LAN. The records exist from format version 28 on.
 //!
-//! Only the gateway that has verified a chain knows its CA, and forgets that when it restarts. With the record, the command
-//! that ends a CA also ends all that the CA has certified, at every controller.
+//! A CA *ends* when its key is revoked, or when the gateway that runs it is revoked or removed. All that it has
+//! certified has to end with it. But only the gateway that has verified a chain knows its CA, and forgets that when it
+//! restarts. So that gateway wraps its command in [`Command::Certified`], which applies the command and records the CA.
+//! [`Model::remove_certified_by_ended_cas`] then finds the routers and metalinks of an ended CA, on every controller
+//! alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +38,7 @@ pub enum AuthorityRecord {
     Known(Fingerprint),
     /// The router has registered before the cluster kept records.
     Missing,
-    /// The cluster's format has no records, or the router has the certificate of a peer.
+    /// The cluster's format has no records, or another operator's cluster has certified the router.
     NotKept,
 }
 
@@ -75,7 +79,7 @@ impl Model {
         authority: Fingerprint,
         change: &Certified,
     ) -> Result<Reply, Refusal> {
-        if self.is_refused(&authority) || self.ended_issuer_keys().contains(&authority) {
+        if self.is_key_refused(&authority) || self.ended_issuer_keys().contains(&authority) {
             return Err(Refusal::Revoked(authority));
         }
 
@@ -106,11 +110,11 @@ impl Model {
         }
     }
 
-    /// Removes all that a revoked CA, or that of a revoked or removed gateway, has certified. To be called after each change
-    /// that can end a CA. The routers get no penalty, because they may return with another certificate.
-    pub(super) fn end_certified(&mut self, at: u64) -> Ended {
+    /// Removes all that a revoked CA, or that of a revoked or removed gateway, has certified. To be called after each
+    /// change that can end a CA. The routers get no penalty, because they may return with another certificate.
+    pub(super) fn remove_certified_by_ended_cas(&mut self, at: u64) -> Ended {
         let of_gateways = self.ended_issuer_keys();
-        let has_ended = |authority: &Fingerprint| of_gateways.contains(authority) || self.is_refused(authority);
+        let has_ended = |authority: &Fingerprint| of_gateways.contains(authority) || self.is_key_refused(authority);
         let routers = certified_by(&self.state.certifiers.routers, has_ended);
         let metalinks = certified_by(&self.state.certifiers.metalinks, has_ended);
 

@@ -1,4 +1,20 @@
-//! Commands of the replicated state machine, and their replies.
+//! Commands of the replicated state machine, and their replies. A controller proposes a command to Raft, and each
+//! controller applies it in `apply.rs`. The variants are in the order of their introduction, because their numbers are
+//! stored.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | gateway, node | a switch with its controller, and that controller's membership in Raft |
+//! | registration | a protocol router's entry. Its *owner* is the gateway that receives the router's keepalives |
+//! | penalty | what a router gets for leaving or changing. With too much of it the router is suppressed (RFC 2439) |
+//! | metalink, MLI | a host's virtual link with a promised rate, and its number |
+//! | access link | the ports of a LAN whose capacity metalinks share |
+//! | metanet | the network of one protocol, to which a metalink leads |
+//! | group, member | a load-balanced anycast address and port, and one of its backend servers |
+//! | dmux-prefix | the anycast prefix that all gateways announce |
+//! | peer | another operator's cluster |
+//! | machine | a host that has joined by a token. Its *grants* say what it may be |
+//! | level | the format version that all controllers of the cluster support |
 
 use std::net::SocketAddrV4;
 
@@ -76,7 +92,7 @@ pub enum Command {
         at: u64,
         /// The measuring gateway.
         from: GatewayId,
-        /// One sample for each peer.
+        /// One sample for each other gateway.
         samples: Vec<LatencySample>,
     },
     /// Replaces the configuration, if its version is the current one plus one.
@@ -268,11 +284,12 @@ pub enum Command {
     /// Removes a joined machine for good, with its gateway and the tokens that it may have: [`Reply::Revoked`].
     #[doc(hidden)]
     RemoveMachine { at: u64, key: Fingerprint },
-    /// Takes the grant of one anycast group from a joined machine, with the tokens by which it could get the grant back.
+    /// Takes the grant of one anycast group from a joined machine, with the tokens by which it could get the grant
+    /// back.
     #[doc(hidden)]
     WithdrawGroup { at: u64, key: Fingerprint, group: GroupAddress },
-    /// Sets the maximum sum of the rates of a gateway's metalinks in bit/s, or removes it. Proposed by the gateway's own
-    /// controller. Existing metalinks do not change.
+    /// Sets the maximum sum of the rates of a gateway's metalinks in bit/s, or removes it. Proposed by the gateway's
+    /// own controller. Existing metalinks do not change.
     #[doc(hidden)]
     SetUplinkCapacity { at: u64, gateway: GatewayId, capacity: Option<u64> },
     /// Registers a router or claims a metalink, and records the key of the CA that has certified it.

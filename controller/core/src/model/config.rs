@@ -2,6 +2,10 @@
 //!
 //! It is a part of the replicated state, and [`Command::PutConfig`](super::Command::PutConfig) replaces it as a whole.
 //! The file of one controller is read by [`crate::config`].
+//!
+//! Clients tunnel their packets to a *service address*, and ask for a *destination*: a pair of protocol and provider.
+//! The switch hashes each client to one of the *buckets* in the destination's *set*, and each bucket leads to a
+//! protocol router. A *draining* router keeps its clients and gets no new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,8 +36,8 @@ pub const MAX_MARGIN_MS: u32 = 1_000;
 pub const MAX_DRAIN_MS: u32 = 86_400_000;
 /// Minimum idle time after which a client counts as gone, in ms, because switches count in ticks of a second.
 pub const MIN_IDLE_MS: u32 = 2_000;
-/// Maximum buckets of all destinations together: half the switches' `bucket` table, because each destination also has a
-/// standby set.
+/// Maximum buckets of all destinations together. It is half of the switches' `bucket` table, because each destination
+/// has a second set that is kept ready for a failover.
 pub const MAX_BUCKETS: usize = 131_072;
 
 /// Timers that decide which clients a draining router keeps.
@@ -146,9 +150,10 @@ pub struct Config {
     pub version: u64,
     /// The anycast prefix that every gateway announces.
     pub dmux_prefix: Ipv4Prefix,
-    /// The service addresses, by the index that origin headers carry.
+    /// The service addresses. The switch passes an address's index to the router with each packet, so that the answer
+    /// gets the same address as its source.
     pub services: BTreeMap<ServiceIndex, Ipv4Addr>,
-    /// The address at which IPvN routers register.
+    /// The address at which protocol routers register.
     pub registration: Ipv4Addr,
     pub timers: Timers,
     /// The protocols with settings other than the defaults.

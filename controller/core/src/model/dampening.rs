@@ -1,16 +1,20 @@
-//! Route flap dampening (RFC 2439) for routers. A router's flaps raise a penalty that decays exponentially. Above
-//! *suppress* the router is suppressed, below *reuse* it is used again.
+//! Route flap dampening (RFC 2439) for protocol routers, so that an unstable router does not move clients again and
+//! again.
 //!
-//! | flap | penalty |
+//! Each *flap* adds to a router's penalty, which decays exponentially. When the penalty reaches *suppress*, the router
+//! is suppressed: it gets clients only as a last resort. When the penalty has fallen below *reuse*, the router is used
+//! again. `register.rs` reports these flaps:
+//!
+//! | event | penalty |
 //! | --- | --- |
 //! | the registration ends by deregistration or expiry | [`Dampening::flap`] |
 //! | it is replaced by one with different attributes | [`Dampening::change`] |
-//! | it is adopted by another gateway, again within [`MOVE_HOLD_INTERVALS`](super::MOVE_HOLD_INTERVALS) | [`Dampening::change`] |
-//! | keepalives, late or not; any other adoption; the same registration again | none |
-//! | it expires or moves, and its gateway, the switch there or the network path may be the cause (`ExpireExcused`, `AdoptExcused`) | none |
+//! | it moves to another gateway twice within a [hold time](super::MOVE_HOLD_INTERVALS) | [`Dampening::change`] |
+//! | keepalives, late or not; a first move; the same registration again | none |
+//! | it expires or moves, but a gateway or the network may be the cause | none |
 //!
-//! Penalties belong to the key and outlive the registration. Integer arithmetic only, so that all controllers get the
-//! same results.
+//! A penalty belongs to the router's *key*, its protocol, address and port, and outlives the registration. The
+//! arithmetic uses only integers, so that all controllers get the same results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,8 +115,8 @@ impl Dampening {
     }
 }
 
-/// 2^(-k/16) in units of 2^-32.
-const SIXTEENTHS: [u64; 17] = [
+/// The share of a penalty that is left after k sixteenths of a half-life: 2^(-k/16), in units of 2^-32.
+const DECAY_BY_SIXTEENTHS: [u64; 17] = [
     4_294_967_296,
     4_112_874_773,
     3_938_502_376,
@@ -132,8 +136,8 @@ const SIXTEENTHS: [u64; 17] = [
     2_147_483_648,
 ];
 
-/// A penalty after `elapsed_ms`. Interpolates linearly between sixteenths of a half-life, with an error of at most 0.03
-/// %. Never increases with `elapsed_ms`.
+/// A penalty after `elapsed_ms`. Interpolates linearly between sixteenths of a half-life, with an error of at most
+/// 0.03%. Never increases with `elapsed_ms`.
 fn decayed(penalty: u64, elapsed_ms: u64, half_life_ms: u64) -> u64 {
     let halvings = elapsed_ms / half_life_ms;
     if halvings >= 64 {
@@ -146,8 +150,8 @@ fn decayed(penalty: u64, elapsed_ms: u64, half_life_ms: u64) -> u64 {
     let step = (position >> 16) as usize & 15;
     let fraction = position & 0xffff;
 
-    let drop_in_step = SIXTEENTHS[step] - SIXTEENTHS[step + 1];
-    let factor = SIXTEENTHS[step] - ((drop_in_step * fraction) >> 16);
+    let drop_in_step = DECAY_BY_SIXTEENTHS[step] - DECAY_BY_SIXTEENTHS[step + 1];
+    let factor = DECAY_BY_SIXTEENTHS[step] - ((drop_in_step * fraction) >> 16);
     ((u128::from(penalty) * u128::from(factor)) >> 32 >> halvings) as u64
 }
 
@@ -253,7 +257,7 @@ pub struct Penalty {
 
 impl Model {
     /// Adds a penalty to a router's key. `penalty` picks its amount from the configuration.
-    pub(super) fn flapped(&mut self, at: u64, key: RegistrationKey, penalty: impl Fn(&Dampening) -> u32) {
+    pub(super) fn add_penalty(&mut self, at: u64, key: RegistrationKey, penalty: impl Fn(&Dampening) -> u32) {
         let config = self.state.config.dampening;
         self.state.flaps.add(at, key, penalty(&config), &config);
     }
@@ -261,7 +265,7 @@ impl Model {
     /// Clears a penalty at an operator's request.
     pub(super) fn clear_penalty(&mut self, key: &RegistrationKey) -> Result<Reply, Refusal> {
         if self.state.flaps.forget(key).is_some() {
-            self.note(Change::Registration(*key));
+            self.record_change(Change::Registration(*key));
         }
         Ok(Reply::Done)
     }
@@ -331,7 +335,7 @@ mod tests {
     #[test]
     fn a_router_is_suppressed_until_reuse_or_the_maximum_time() {
         let mut model = Model::new();
-        let flap = |model: &mut Model, at| model.flapped(at, key(1), |d| d.flap);
+        let flap = |model: &mut Model, at| model.add_penalty(at, key(1), |d| d.flap);
         flap(&mut model, 0);
         flap(&mut model, 1_000);
         flap(&mut model, 2_000);
@@ -359,11 +363,11 @@ mod tests {
     fn recorded_flaps_are_bounded_and_expire() {
         let mut model = Model::new();
         for n in 0..=MAX_FLAPPING as u32 {
-            model.flapped(n.into(), key(n), |d| d.flap);
+            model.add_penalty(n.into(), key(n), |d| d.flap);
         }
         assert_eq!(model.state.flaps.len(), MAX_FLAPPING);
         assert_eq!(model.penalty(&key(0), 5), None);
-        model.flapped(2_000_000, key(1), |d| d.flap);
+        model.add_penalty(2_000_000, key(1), |d| d.flap);
         assert_eq!(model.state.flaps.len(), 1);
         assert!(model.state.flaps.is_consistent());
     }

@@ -1,7 +1,10 @@
-//! The allowed and denied clients of groups and protocols, and the ranges of ports of groups.
+//! Filters of clients and ranges of ports, in the replicated state. `plan/filters.rs` makes their table entries.
 //!
-//! A filter allows or denies the clients in one prefix. The longest matching prefix decides, and a client without one
-//! is allowed. A group with a range of ports is stored under its first port, and its last port is stored here.
+//! A *filter* allows or denies the clients in one prefix, for a protocol or for an anycast group (a load-balanced
+//! address and port). The longest matching prefix decides, and a client without one is allowed.
+//!
+//! A *range of ports* lets one group serve several adjacent ports. The group is stored under its first port, and its
+//! last port is stored here. Ranges must not overlap other groups.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -105,7 +108,7 @@ impl Model {
             Some(is_allowed) => filters.insert((service, clients), is_allowed),
             None => filters.remove(&(service, clients)),
         };
-        self.note(Change::Filters);
+        self.record_change(Change::Filters);
         Ok(Reply::Done)
     }
 
@@ -148,7 +151,7 @@ impl Model {
         } else {
             self.state.last_ports.remove(&group);
         }
-        self.note(Change::Filters);
+        self.record_change(Change::Filters);
         Ok(Reply::Done)
     }
 
@@ -157,7 +160,7 @@ impl Model {
         let removed = self.state.filters.extract_if(.., |(service, _), _| *service == Service::Group(gone)).count();
         let had_range = self.state.last_ports.remove(&gone).is_some();
         if had_range || removed > 0 {
-            self.note(Change::Filters);
+            self.record_change(Change::Filters);
         }
     }
 }

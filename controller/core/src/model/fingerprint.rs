@@ -12,7 +12,7 @@ use thiserror::Error;
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// The first bytes, which distinguish a few keys but prove nothing.
+    /// The first eight bytes. They tell a few known keys apart, but are too short to prove a key's identity.
     pub(crate) fn short(&self) -> u64 {
         self.0.first_chunk().copied().map_or(0, u64::from_be_bytes)
     }

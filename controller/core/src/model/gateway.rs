@@ -1,4 +1,9 @@
-//! Gateways, the owners of their switches, and the distances between them.
+//! The replicated types for gateways, the owners of their switches, and the distances between them.
+//! `gateway_commands.rs` has the commands that change them.
+//!
+//! A *gateway* is a switch with its controller. Gateways probe each other, so that each can send its clients to the
+//! closest protocol router. A measurement is replicated only if it is *news*: if it differs from the recorded one by
+//! more than jitter.
 
 use std::net::Ipv4Addr;
 
@@ -16,13 +21,14 @@ pub(super) const MAX_API_ADDRESS: usize = 256;
 /// The Raft node id of a controller.
 pub type NodeId = u64;
 
-/// A site: one switch and its controller.
+/// One switch and its controller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gateway {
     pub id: GatewayId,
     /// Display name; at most [`MAX_GATEWAY_NAME`] bytes.
     pub name: String,
-    /// Its unicast address, the destination of returned packets and probes.
+    /// The address of this gateway alone, unlike the anycast addresses. Routers send their answers to it, and other
+    /// gateways their probes.
     pub unicast: Ipv4Addr,
     /// The address of the controller's API (`host:port`), for `dmux get`.
     pub api: String,
@@ -41,7 +47,8 @@ pub struct SwitchOwner {
     pub claim: u64,
 }
 
-/// Whether a round trip, in µs, differs enough from the known one to be recorded.
+/// Whether a round trip, in µs, differs enough from the known one to be recorded: by more than a tenth, and by more
+/// than half a millisecond.
 pub fn is_news(known_us: u32, rtt_us: u32) -> bool {
     known_us.abs_diff(rtt_us) > (known_us / 10).max(500)
 }
@@ -76,15 +83,17 @@ pub struct Latency {
 
 impl Latency {
     /// Whether a sample is recorded: the round trip differs by more than a tenth or half a millisecond, whichever is
-    /// more, or the loss by [`LOSS_NEWS`](Self::LOSS_NEWS). So jitter does not cause planning on every controller.
+    /// more, or the loss by [`MIN_LOSS_CHANGE`](Self::MIN_LOSS_CHANGE). So jitter does not cause planning on every
+    /// controller.
     pub(crate) fn is_news(&self, sample: &LatencySample) -> bool {
-        is_news(self.rtt_us, sample.rtt_us) || self.loss_permille.abs_diff(sample.loss_permille) >= Self::LOSS_NEWS
+        is_news(self.rtt_us, sample.rtt_us)
+            || self.loss_permille.abs_diff(sample.loss_permille) >= Self::MIN_LOSS_CHANGE
     }
 
     /// Minimum change of the loss, in thousandths, that is recorded.
-    const LOSS_NEWS: u16 = 30;
+    const MIN_LOSS_CHANGE: u16 = 30;
 
-    /// Up to this age difference, a sample older than the recorded one is a retried proposal that arrived late. Above
-    /// it, the gateway's clock was set back, and the sample is the best available.
-    pub(super) const LATE_MS: u64 = 60_000;
+    /// Tells two causes of a sample that is older than the recorded one apart, in ms. Up to this age difference, it is
+    /// a retried proposal that arrived late, and is ignored. Above it, the gateway's clock was set back, and it counts.
+    pub(super) const MAX_RETRY_DELAY_MS: u64 = 60_000;
 }

@@ -1,7 +1,15 @@
 //! The commands about gateways: adding, removing, draining and handing over a gateway, claiming its switch, and
 //! recording its measurements. `apply.rs` calls them, and `gateway.rs` has the types.
 //!
-//! A gateway is a switch with its controller, and a *node* is that controller's membership in Raft.
+//! A *gateway* is a switch with its controller, and a *node* is that controller's membership in Raft. Two rules keep
+//! two controllers from writing to one switch:
+//!
+//! - A gateway belongs to one node. Only that node may change it or claim its switch, until it is handed over.
+//! - Each new claim gets a higher *epoch*, which is a part of the P4Runtime election id. So the switch itself refuses
+//!   the previous claimant.
+//!
+//! A *peer* is another operator's cluster, whose gateways are *foreign*. They borrow free gateway ids here
+//! (`peering/`). `at` is a command's time stamp, in ms since the Unix epoch.
 
 use std::net::Ipv4Addr;
 
@@ -44,11 +52,11 @@ impl Model {
         }
 
         // A peer's gateway or router may have had the id or the address so far.
-        self.make_way_for(at, gateway);
+        self.displace_foreign_gateways(at, gateway);
         let old = self.state.gateways.insert(id, gateway.clone());
         self.index.move_gateway(id, old.map(|old| old.unicast), Some(gateway.unicast));
-        self.note(Change::Gateway(id));
-        self.settle_all(at);
+        self.record_change(Change::Gateway(id));
+        self.reconsider_all_offers(at);
         Ok(Reply::Done)
     }
 
@@ -72,7 +80,7 @@ impl Model {
         }
 
         gateway.node = to;
-        self.note(Change::Gateway(id));
+        self.record_change(Change::Gateway(id));
         Ok(Reply::Done)
     }
 
@@ -93,8 +101,8 @@ impl Model {
         let Some(removed) = self.state.gateways.remove(&id) else { return Ok(Reply::Done) };
         self.index.move_gateway(id, Some(removed.unicast), None);
         self.remove_listener(at, id);
-        self.remove_site(id);
-        self.end_certified(at);
+        self.forget_machine_of_gateway(id);
+        self.remove_certified_by_ended_cas(at);
         self.forget_user_entries(id);
 
         // The switch's owner stays: if epochs restarted, a deposed controller could write again.
@@ -106,7 +114,7 @@ impl Model {
             known.gateways.remove(&id);
         }
 
-        self.note(Change::Gateway(id));
+        self.record_change(Change::Gateway(id));
         Ok(Reply::Done)
     }
 
@@ -116,7 +124,7 @@ impl Model {
         let drained = &mut self.state.drained;
         let has_changed = if draining { drained.insert(id) } else { drained.remove(&id) };
         if has_changed {
-            self.note(Change::Gateway(id));
+            self.record_change(Change::Gateway(id));
         }
         Ok(Reply::Done)
     }
@@ -133,7 +141,7 @@ impl Model {
             None => 1,
         };
         self.state.owners.insert(gateway, SwitchOwner { node, epoch, claim });
-        self.note(Change::Owner(gateway));
+        self.record_change(Change::Owner(gateway));
         Ok(Reply::Claimed { epoch })
     }
 
@@ -152,7 +160,7 @@ impl Model {
                 continue;
             }
             if let Some(old) = self.state.latencies.get(&(from, to)) {
-                let is_late_retry = at < old.measured_at && old.measured_at - at <= Latency::LATE_MS;
+                let is_late_retry = at < old.measured_at && old.measured_at - at <= Latency::MAX_RETRY_DELAY_MS;
                 if is_late_retry || !old.is_news(sample) {
                     continue;
                 }
@@ -160,7 +168,7 @@ impl Model {
 
             let loss_permille = sample.loss_permille.min(1000);
             self.state.latencies.insert((from, to), Latency { rtt_us: sample.rtt_us, loss_permille, measured_at: at });
-            self.note(Change::Latency(from, to));
+            self.record_change(Change::Latency(from, to));
         }
         Ok(Reply::Done)
     }
@@ -173,7 +181,7 @@ impl Model {
             return Err(Refusal::BadGateway { gateway: from, why });
         }
         if self.state.coordinates.insert(from, coordinate) != Some(coordinate) {
-            self.note(Change::Coordinate(from));
+            self.record_change(Change::Coordinate(from));
         }
         Ok(Reply::Done)
     }

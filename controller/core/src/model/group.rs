@@ -1,7 +1,11 @@
 //! Anycast groups: one address, load-balanced over many ordinary IPv4 hosts ("Towards a Global IP Anycast Service",
 //! §3.1).
 //!
-//! The replicated state has the groups. Their members are known only to the gateways at which they joined.
+//! A group's *members* are its backend servers. The replicated state has only the groups themselves, which operators
+//! add and remove by the commands here. A member is known only to the gateway at which it has joined.
+//!
+//! A group's address lies in an anycast prefix: the *dmux-prefix*, which all gateways announce, or one of
+//! `anycast_prefix.rs`.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -45,8 +49,8 @@ impl Transport {
     }
 }
 
-/// The transport address of a group, to which clients send. Written `198.51.100.20:80/tcp`. An IPv6
-/// address is read as an address in 248.0.0.0/6 that represents it.
+/// The transport address of a group, to which clients send. Written `198.51.100.20:80/tcp`. Groups are always stored
+/// under IPv4 addresses, so an IPv6 address is read as its hash in the reserved range 248.0.0.0/6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupAddress {
     /// An address in the dmux-prefix or an anycast prefix, and a port.
@@ -202,7 +206,7 @@ impl Model {
         // A group's name is not in the switch, so only a new policy needs planning.
         let before = groups.insert(group.address, group.clone());
         if before.is_none_or(|before| before.policy != group.policy) {
-            self.note(Change::Group(group.address));
+            self.record_change(Change::Group(group.address));
         }
         Ok(Reply::Done)
     }
@@ -214,7 +218,7 @@ impl Model {
             self.forget_filters(address);
             self.forget_ipv6(address);
             self.state.members.remove(&address);
-            self.note(Change::Group(address));
+            self.record_change(Change::Group(address));
         }
         Ok(Reply::Done)
     }

@@ -1,4 +1,4 @@
-//! Allocation of free numbers: router indices, MLIs, counter cells and the numbers of endpoints.
+//! Allocates small numbers, such as the indices by which the switch's tables name routers, links and counters.
 //!
 //! Callers search [`after`](IdAllocator::after) the number that they assigned last, so a released number is reused as
 //! late as possible.

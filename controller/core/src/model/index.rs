@@ -1,8 +1,13 @@
-//! Indexes derived from the state: not in snapshots, rebuilt on restore.
+//! Indexes of the registrations of protocol routers. They are derived from the state: not in snapshots, and rebuilt on
+//! restore.
 //!
 //! They answer the queries of `state.rs` without a scan of all registrations. `register.rs` removes and inserts a
 //! registration here whenever it changes. No map keeps an empty set or a count of zero, so the presence of a key is
-//! itself an answer. A *destination* is a pair of protocol and provider.
+//! itself an answer.
+//!
+//! A *destination* is what a client asks for: a protocol, of one provider or of any. So each registration *serves* two
+//! destinations. A *draining* router gets no new clients. The gateways of *peers*, other operators' clusters, are
+//! listed under an *alias*: a gateway id that is free in this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,7 +1,8 @@
-//! The IPv6 prefix of the gateways, the IPv6 addresses in it, and the scopes of IPv6 clients.
+//! The IPv6 side of the replicated state: the prefix of the gateways, the addresses in it, and the scopes of IPv6
+//! clients.
 //!
-//! Services and groups are stored under IPv4 addresses. An IPv6 address is attached to one of these, its
-//! [*twin*](twin):
+//! Services and anycast groups are always stored under IPv4 addresses, and the switch translates between the two
+//! families. So each IPv6 address is attached to one IPv4 address, its [*twin*](twin):
 //!
 //! | IPv6 address | twin |
 //! | --- | --- |
@@ -9,7 +10,10 @@
 //! | *given* by an operator to groups that have an IPv4 address | that address |
 //! | given to groups without an IPv4 address | a *hidden* address: a hash of the IPv6 address, in a reserved range |
 //!
-//! A scope sends the clients from one prefix that visit a group to the members of another group.
+//! *Public groups* are for gateways without an anycast prefix: these offer them at the public address of their own
+//! machine. Inside the cluster all public groups share one address.
+//!
+//! A *scope* sends the clients from one prefix that visit a group to the servers of another group.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -23,7 +27,8 @@ use super::{Change, Command, GroupAddress, Model, Refusal, Reply};
 const MAX_ADDRESSES: usize = 16_384;
 /// The allowed lengths of the IPv6 prefix.
 const LENGTHS: std::ops::RangeInclusive<u8> = 19..=124;
-/// The prefix of a network of `dmux up` without one of its own. It stays between agents and switches.
+/// The private prefix that public groups use if no operator has set a prefix. It is never announced, and occurs only
+/// between the gateways' machines and switches.
 const INNER_PREFIX: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0xfd64, 0x6d75, 0x7801, 0, 0, 0, 0, 0), 48);
 
 /// This module's part of the replicated state.
@@ -36,7 +41,7 @@ pub(super) struct Ipv6State {
     pub(super) scopes: BTreeMap<(GroupAddress, Ipv6Prefix), GroupAddress>,
 }
 
-/// The IPv6 side of a model.
+/// The queries about IPv6. They are no methods of [`Model`], whose public methods cannot change after a release.
 #[derive(Debug, Clone, Copy)]
 pub struct Ipv6View<'a>(pub &'a Model);
 
@@ -59,7 +64,7 @@ impl<'a> Ipv6View<'a> {
         self.0.issuers().any(|(_, issuer)| issuer.has_one_address)
     }
 
-    /// The addresses that come with the prefix, each after its twin.
+    /// The addresses that come with the prefix, as pairs of twin and address.
     fn fixed(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
         let mut service = None;
         let mut public_groups = None;
@@ -73,7 +78,7 @@ impl<'a> Ipv6View<'a> {
         service.into_iter().chain(public_groups)
     }
 
-    /// All IPv6 addresses, each after its twin.
+    /// All IPv6 addresses, as pairs of twin and address.
     pub fn addresses(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
         self.given().iter().map(|(twin, address)| (*twin, *address)).chain(self.fixed())
     }
@@ -227,7 +232,7 @@ impl Model {
         }
 
         self.state.ipv6.prefix = prefix;
-        self.note(Change::Ipv6);
+        self.record_change(Change::Ipv6);
         Ok(Reply::Done)
     }
 
@@ -245,7 +250,7 @@ impl Model {
             Some(address) => self.state.ipv6.addresses.insert(twin, address),
             None => self.state.ipv6.addresses.remove(&twin),
         };
-        self.note(Change::Ipv6);
+        self.record_change(Change::Ipv6);
         Ok(Reply::Done)
     }
 
@@ -254,12 +259,12 @@ impl Model {
         let removed = self.state.ipv6.scopes.extract_if(.., |(group, _), to| *group == gone || *to == gone);
         let changed_groups: Vec<_> = removed.map(|((group, _), _)| group).collect();
         for group in changed_groups {
-            self.note(Change::Group(group));
+            self.record_change(Change::Group(group));
         }
 
         let twin = *gone.address.ip();
         if !self.has_groups_at(twin) && self.state.ipv6.addresses.remove(&twin).is_some() {
-            self.note(Change::Ipv6);
+            self.record_change(Change::Ipv6);
         }
     }
 

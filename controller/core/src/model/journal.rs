@@ -1,4 +1,8 @@
 //! A journal of recent changes, so that the cost of planning depends on the size of the change.
+//!
+//! Each command records here which items it has changed. The planner and the source of events remember the Raft log
+//! index up to which they have read, and ask for the changes since. The journal is bounded, so a reader that has fallen
+//! too far behind gets `None`, and has to look at the whole state.
 
 use std::collections::VecDeque;
 
@@ -23,11 +27,12 @@ pub enum Change {
     Config,
     /// A gateway's network coordinate changed.
     Coordinate(GatewayId),
-    /// A metanet got or lost its shared MLI.
+    /// A protocol's network got or lost the number under which the hosts of a LAN exchange its frames directly.
     SharedMlis,
-    /// A metalink was added, changed or removed, or its lease yields. Renewals do not count.
+    /// A metalink, the virtual link of a host on an access LAN, was added, changed or removed, or may no longer be
+    /// renewed. Renewals do not count.
     Metalink(MetalinkId),
-    /// One of the gateway's access links was added or removed, or has another out-of-profile policy.
+    /// One of the gateway's access links was added or removed, or treats frames above their rate differently.
     AccessLinks(GatewayId),
     /// An anycast group was added, changed or removed.
     Group(GroupAddress),
@@ -41,15 +46,15 @@ pub enum Change {
 /// journals.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Journal {
-    /// `entries` is complete above this index.
-    floor: u64,
+    /// `entries` has all changes after this log index.
+    complete_after: u64,
     entries: VecDeque<(u64, Change)>,
 }
 
 impl Journal {
-    /// A journal that begins after `floor`.
-    pub(super) fn starting_at(floor: u64) -> Self {
-        Self { floor, entries: VecDeque::new() }
+    /// A journal that begins after `complete_after`.
+    pub(super) fn starting_at(complete_after: u64) -> Self {
+        Self { complete_after, entries: VecDeque::new() }
     }
 
     /// Records a change by the command at a log index, and drops the oldest change if the journal is full.
@@ -58,14 +63,14 @@ impl Journal {
         while self.entries.len() > MAX_JOURNAL {
             if let Some((dropped, _)) = self.entries.pop_front() {
                 // Further changes of the same index are useless without the dropped one.
-                self.floor = self.floor.max(dropped);
+                self.complete_after = self.complete_after.max(dropped);
             }
         }
     }
 
     /// The changes after a log index; `None` if some of them are no longer in the journal.
     pub(super) fn since(&self, index: u64) -> Option<Vec<Change>> {
-        if index < self.floor {
+        if index < self.complete_after {
             return None;
         }
         let first = self.entries.partition_point(|&(at, _)| at <= index);

@@ -1,15 +1,19 @@
-//! Leases, and the admission control between short-term and long-term ones.
+//! Admission control between short-term and long-term leases of bandwidth.
 //!
-//! Every lease ends unless it is renewed. Short-term leases may use the capacity that long-term ones leave. The rules:
+//! A *claim* asks for a *metalink*: a virtual link with a promised rate, which it takes from the capacity of an *access
+//! link*. Its *owner* is the host that asks, together with the network that it asks for. A metalink is granted for the
+//! time of a *lease*, which ends unless it is renewed. Short-term leases may use the capacity that long-term ones
+//! leave, but have to give it back. `metalink.rs` calls [`Model::reserve`] for a long-term claim that does not fit. The
+//! rules are:
 //!
 //! 1. No claim ends another lease early.
-//! 2. A long-term claim that would fit without the short-term leases is refused, and waits. Capacity of the access link is
-//!    reserved for it: the youngest short-term leases, as many as necessary, *yield*. A lease that yields is not renewed and
-//!    gets no higher rate.
-//! 3. The refusal contains the end of the last of them. The claimant has to repeat the claim within [`WAIT_GRACE_MS`] after that;
-//!    until then no other claim gets the reserved capacity. Waiting claims are served in order of arrival.
-//! 4. A lease that yields does so to its end, even if the long-term claim is never repeated. Long-term leases never yield,
-//!    and an operator's adjustment of a rate makes no lease yield.
+//! 2. A long-term claim that would fit without the short-term leases is refused, and *waits*. Capacity of the access
+//!    link is reserved for it: the youngest short-term leases, as many as necessary, *yield*. A lease that yields is
+//!    not renewed and gets no higher rate.
+//! 3. The refusal says when those leases have ended. The claimant has to repeat the claim within [`WAIT_GRACE_MS`]
+//!    after that; until then no other claim gets the reserved capacity. Waiting claims are served in order of arrival.
+//! 4. A lease that yields does so to its end, even if the long-term claim is never repeated. Long-term leases never
+//!    yield, and an operator's adjustment of a rate makes no lease yield.
 //! 5. The same holds for the capacity of the gateway's uplink, for which the leases of all its access links yield.
 
 use std::collections::BTreeSet;
@@ -33,7 +37,7 @@ pub const MAX_WAITING: usize = 16;
 /// The kind of a metalink's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LeaseKind {
-    /// Short-term, so that bandwidth can move between metanets quickly. May have to yield.
+    /// Short-term, so that bandwidth can move between networks quickly. May have to yield.
     Short,
     /// Long-term. Renewable without limit.
     Long,

@@ -1,4 +1,4 @@
-//! Operators' settings of anycast group members: draining, and the weight.
+//! An operator's settings for the backend servers (*members*) of anycast groups: draining, and the weight.
 //!
 //! Members are not replicated, but these settings are. So they hold at each gateway where the server joins, and survive
 //! restarts of the server and of controllers.
@@ -91,7 +91,7 @@ impl Model {
         if members.is_empty() {
             self.state.members.remove(&group);
         }
-        self.note(Change::Group(group));
+        self.record_change(Change::Group(group));
         Ok(Reply::Done)
     }
 }

@@ -1,12 +1,21 @@
 //! Metalinks, and the commands that claim, renew, adjust and remove them.
 //!
-//! A metalink is a virtual link with a promised rate, from an endpoint on an access LAN to a *metanet*: a protocol's
-//! network. The endpoint and the metanet together are its *owner*, and its *MLI* identifies it in frames. It has a
-//! lease, which *yields* if a long-term claim needs its capacity (`lease.rs`).
+//! A *metalink* is a virtual link with a promised rate. It leads from a host on an access LAN (an *endpoint*) to a
+//! *metanet*, the network of one protocol. The endpoint and the metanet together are its *owner*. It has two numbers at
+//! its gateway: its *MLI* in frames, and the *cell* of its counters. A *claim* asks for a metalink, and gets it for the
+//! time of a *lease*:
+//!
+//! ```text
+//! claim ──▶ granted ◀── renew, adjust
+//!              ├──▶ yields: a long-term claim needs the capacity, so it is not renewed (lease.rs) ──┐
+//!              └──▶ released, revoked, rolled back, or its lease ends ──────────────────────────────┴──▶ removed
+//! ```
 //!
 //! One command claims capacity, numbers and lease together, so that concurrent claims by several controllers never
 //! promise the same capacity twice. A rate has to be within four limits: the metanet's policy, the maximum for one
 //! endpoint, the rest of the access link, and the rest of the gateway's uplink.
+//!
+//! `at` is a command's time stamp, in ms since the Unix epoch.
 
 use std::fmt;
 use std::ops::Bound;
@@ -55,7 +64,8 @@ pub struct Claim {
     /// Request number, which increases with each new claim of an owner. A retry repeats the number and gets the same
     /// metalink again.
     pub request: u64,
-    /// Claimed by the metanet's owner: the metanet's policy does not apply, only capacity does.
+    /// Claimed by an operator of the metanet, not by the endpoint: the metanet's policy does not apply, only capacity
+    /// does.
     pub by_operator: bool,
     /// The keys of the endpoint's certificates, if it had to authenticate. Revoking one removes the metalink. If empty,
     /// an existing metalink keeps its keys.
@@ -347,7 +357,7 @@ impl Model {
         Ok(reply)
     }
 
-    /// Changes a metalink's rate. The metanet's policy does not apply, because its owner asks.
+    /// Changes a metalink's rate. The metanet's policy does not apply, because its operator asks.
     pub(super) fn adjust_metalink(&mut self, at: u64, id: MetalinkId, rate: u64) -> Result<Reply, Refusal> {
         let mut metalink = self.metalink(id).ok_or(Refusal::NoSuchMetalink)?.clone();
         check_rate(rate)?;
@@ -422,8 +432,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// The highest rates that the owner can have on the access link now. Its current rate counts as free and, unless its
-    /// lease yields, is not reserved for waiting claims.
+    /// The highest rates that the owner can have on the access link now. Its current rate counts as free and, unless
+    /// its lease yields, is not reserved for waiting claims.
     fn available(&self, link: &AccessLink, owner: &Owner, by_policy: u64) -> Available {
         let own = self.metalink_of(owner).filter(|own| own.link == link.key);
         let own_rate = own.map_or(0, |own| own.rate);
@@ -434,10 +444,12 @@ impl Model {
         let of_endpoint = totals.and_then(|totals| totals.endpoints.get(&owner.endpoint));
         let to_other_metanets = of_endpoint.map_or(0, |rate| rate - own_rate);
         let reserved = self.reserved_before(&link.key, owner);
+        // Waiting claims come before the owner for all capacity but the part that it retains.
+        let contested = free + own_rate - retained;
         Available {
             by_policy,
             for_endpoint: link.endpoint_maximum.saturating_sub(to_other_metanets),
-            on_link: retained + (free + own_rate - retained).saturating_sub(reserved),
+            on_link: retained + contested.saturating_sub(reserved),
             on_uplink: self.available_on_uplink(&link.key, owner).unwrap_or(u64::MAX),
         }
     }
@@ -447,7 +459,7 @@ impl Model {
         let old = self.state.access.metalinks.get(&metalink.id());
         let is_only_renewed = old.is_some_and(|old| old.needs_same_entries(&metalink) && old.yields == metalink.yields);
         if !is_only_renewed {
-            self.note(Change::Metalink(metalink.id()));
+            self.record_change(Change::Metalink(metalink.id()));
         }
 
         if let Some(old) = self.state.access.metalinks.get(&metalink.id()) {
@@ -475,7 +487,7 @@ impl Model {
             self.state.certifiers.metalinks.remove(&id);
             let numbers = self.state.access.numbers.entry(id.gateway).or_default();
             numbers.quarantine(at, id.mli, old.owner(), old.request, why);
-            self.note(Change::Metalink(id));
+            self.record_change(Change::Metalink(id));
         }
     }
 }

@@ -1,4 +1,9 @@
-//! Metanets: the networks that endpoints of access LANs may have metalinks to, with their admission policies.
+//! Metanets and their admission policies, with the operator's commands that add and remove them.
+//!
+//! A *metanet* is the network of one protocol, of one provider or of any. A host on an access LAN (an *endpoint*)
+//! reaches it by a *metalink*: a virtual link with a promised rate. The metanet's policy says which endpoints get one
+//! automatically, and up to which rate. Beyond that, the metanet's *owner*, the operator who runs it, can grant
+//! metalinks by hand.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -9,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::access::MAX_RATE;
 use super::{Destination, MAX_DESTINATIONS, Model, Refusal, Reply};
 
-/// Maximum metanets: the same as destinations.
+/// Maximum metanets: as many as there can be pairs of protocol and provider with routers.
 pub const MAX_METANETS: usize = MAX_DESTINATIONS;
 /// Maximum length of a metanet's name in bytes.
 pub const MAX_METANET_NAME: usize = 64;
@@ -40,7 +45,7 @@ pub struct Metanet {
     pub allow: BTreeSet<MacAddr>,
     /// Endpoints that are never admitted without the metanet owner.
     pub deny: BTreeSet<MacAddr>,
-    /// Endpoints of a LAN may communicate directly within the metanet, best effort: it has a shared MLI.
+    /// Endpoints of one LAN may also exchange this metanet's frames directly, without a promised rate (`shared.rs`).
     pub multipoint: bool,
 }
 

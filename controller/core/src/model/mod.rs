@@ -1,8 +1,8 @@
-//! The replicated state, on which all controllers agree.
+//! The replicated state, on which all controllers agree by Raft.
 //!
-//! [`Model`] is a value and [`Model::apply_command`] a pure function of it: the same commands in the same order give the same
-//! model, and the same snapshot bytes, on every controller. It reads no clock (commands carry their time stamps) and
-//! iterates over ordered maps only.
+//! [`Model`] is a value and [`Model::apply_command`] a pure function of it: the same commands in the same order give
+//! the same model, and the same snapshot bytes, on every controller. It reads no clock (commands carry their time
+//! stamps) and iterates over ordered maps only. Each file adds the commands and queries of its subject to [`Model`].
 //!
 //! ```text
 //! Command ──apply──▶ State (in snapshots) ──▶ Index, CapacityTotals (derived, rebuilt on restore)
@@ -11,10 +11,13 @@
 //!
 //! | subject | files |
 //! | --- | --- |
-//! | the state, its commands and its stored form | `state.rs`, `command.rs`, `refusal.rs`, `apply.rs`, `snapshot.rs`, `format/` |
+//! | the state and its stored form | `state.rs`, `snapshot.rs`, `format/` |
+//! | commands | `command.rs`, `refusal.rs`, `apply.rs` |
 //! | gateways, and the cluster's configuration | `gateway.rs`, `gateway_commands.rs`, `config.rs` |
-//! | protocol routers | `registration.rs`, `register.rs`, `tombstones.rs`, `dampening.rs`, `revocation.rs`, `certified.rs` |
-//! | access LANs | `access.rs`, `metanet.rs`, `metalink.rs`, `lease.rs`, `policy.rs`, `uplink.rs`, `numbers.rs`, `shared.rs` |
+//! | protocol routers | `registration.rs`, `register.rs`, `tombstones.rs`, `dampening.rs` |
+//! | keys and CAs | `revocation.rs`, `certified.rs` |
+//! | access LANs | `access.rs`, `uplink.rs`, `metanet.rs`, `shared.rs` |
+//! | their hosts' virtual links | `metalink.rs`, `lease.rs`, `policy.rs`, `numbers.rs` |
 //! | anycast groups | `group.rs`, `scope.rs`, `filters.rs`, `member_settings.rs`, `anycast_prefix.rs`, `ipv6.rs` |
 //! | other clusters, joined machines, users' tables | `peering/`, `machines/`, `user_entries.rs` |
 

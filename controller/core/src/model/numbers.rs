@@ -1,7 +1,14 @@
-//! The numbers of a gateway's metalinks: MLIs, which are quarantined after use, and counter cells.
+//! Assigns the two numbers of each *metalink*, the virtual link of a host on an access LAN. Both are unique at a
+//! gateway.
 //!
-//! An MLI identifies a metalink in frames. After the metalink's removal it is not reused for [`MLI_QUARANTINE_MS`], so
-//! that late answers to the old owner do not reach a new one. A counter cell is free at once.
+//! | number | purpose | free again after the metalink's removal |
+//! | --- | --- | --- |
+//! | *MLI* | identifies the metalink in frames | after a quarantine, so that late answers reach no other host |
+//! | *cell* | selects its counters in the switch | at once |
+//!
+//! The quarantine also remembers the metalink's *owner*, its host and network. So `metalink.rs` can refuse a delayed
+//! duplicate of the request (*claim*) that created the metalink. The state machine has no timer, so later claims
+//! release the MLIs whose quarantine has ended.
 
 use std::collections::BTreeMap;
 

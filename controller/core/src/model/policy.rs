@@ -1,8 +1,12 @@
-//! A metanet's policy and the metalinks that exist already.
+//! Applies a changed admission policy to the metalinks that exist already.
 //!
-//! A metalink is *automatic* if the policy has admitted it. Each of its renewals is judged by the policy of that moment,
-//! like a new claim. A metalink that the metanet's owner or an operator has granted is exempt, because their decision is
-//! the way to make an exception from the policy.
+//! A *metalink* is a virtual link with a promised rate, from a host (*endpoint*) to the network of one protocol
+//! (*metanet*). The metanet's *policy* says which endpoints get one, and up to which rate. A metalink has a lease,
+//! which `metalink.rs` renews again and again.
+//!
+//! A metalink is *automatic* if the policy has admitted it. Each of its renewals is judged by the policy of that
+//! moment, like a new request. A metalink that an operator has granted is exempt, because that is the way to make an
+//! exception from the policy.
 
 use dmux_wire::MacAddr;
 

@@ -1,4 +1,16 @@
-//! Refusals of the replicated state machine.
+//! Refusals: the reasons why the replicated state machine does not apply a command. Their texts go to operators,
+//! routers and hosts, so most also name a remedy. The variants are in the order of their introduction, because their
+//! numbers are stored.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | registration | a protocol router's entry. Its *owner* is the gateway that receives the router's keepalives |
+//! | set, bucket | the hash buckets that distribute the clients of one protocol and provider over its routers |
+//! | metalink, MLI | the virtual link of a host (*endpoint*) with a promised rate, and its number |
+//! | metanet | the network of one protocol, to which a metalink leads |
+//! | access link | the ports of a LAN whose capacity metalinks share |
+//! | claim, lease | the request for a metalink, and the time for which it is granted |
+//! | machine, grant | a host that has joined by a token, and a role that it may have |
 
 use std::net::Ipv4Addr;
 

@@ -1,12 +1,20 @@
 //! The commands about protocol routers: register, deregister, expire, adopt and drain. `apply.rs` calls them.
 //!
-//! A registration is *owned* by the gateway that receives the router's keepalives. If they arrive at another gateway,
-//! that one *adopts* the router. A router signs each request with a rising sequence number, and a command with an old
-//! number is refused as a replay. A router that *flaps*, by leaving or changing, gets a penalty (`dampening.rs`). An
-//! *imported* registration is that of a peer's router (`peering/`).
+//! | term | meaning |
+//! | --- | --- |
+//! | owner | the gateway that receives a router's keepalives. Only it can report that they have stopped |
+//! | to adopt | to become the owner, because anycast now brings the keepalives here |
+//! | sequence number | rises with each request that a router signs, so that a replay is refused |
+//! | tombstone | the last sequence number of a removed registration, kept against replays |
+//! | penalty | what a router gets for leaving, changing or moving often (`dampening.rs`) |
+//! | to drain | to keep its clients and get no new ones |
+//! | offer, import | a router that another operator's cluster (a *peer*) exports, and the registration made from it |
 //!
-//! Each registration has a router index, and each pair of protocol and provider that it serves has a set id. All
-//! switches use these numbers in their tables.
+//! Each registration has a *router index*. It serves two *destinations*, its protocol of its own provider and of any,
+//! and each served destination has a *set id*. All switches use these numbers in their tables. Every change goes
+//! through [`Model::replace`], which keeps the set ids and the indexes up to date.
+//!
+//! `at` is a command's time stamp, in ms since the Unix epoch.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +28,10 @@ use super::{
     MAX_ROUTER_NAME, Model, Refusal, Registered, Registration, RegistrationKey, Reply, RouterIndex, SetId,
 };
 
-/// In this number of keepalive intervals, a registration moves between live gateways once without a penalty. Another
-/// gateway adopts the router earlier only if the owner is dead or if it receives successive keepalives, which counts as
-/// a change ([`Dampening::change`](super::Dampening::change)). So flapping anycast routes cost the cluster one write in
-/// that time.
+/// The *hold time* after a registration has moved between gateways, in keepalive intervals. A second move within it
+/// costs a penalty ([`Dampening::change`](super::Dampening::change)). Within it, another gateway adopts the router only
+/// if the owner is dead or if it receives successive keepalives. So flapping anycast routes cost the cluster one write
+/// in that time.
 pub const MOVE_HOLD_INTERVALS: u32 = 120;
 
 /// Whether a router is held responsible for its expiry or its move.
@@ -75,7 +83,7 @@ impl Model {
             self.state.moves.insert(key, at);
         }
         if is_penalised {
-            self.flapped(at, key, |dampening| dampening.change);
+            self.add_penalty(at, key, |dampening| dampening.change);
         }
         Ok(Reply::Registered { router })
     }
@@ -92,8 +100,8 @@ impl Model {
     /// Refuses a replay of a request that is older than the registration, or than its removal.
     fn check_sequence(&self, at: u64, old: Option<&Registration>, new: &Registration) -> Result<(), Refusal> {
         let last_sequence = match old {
-            // The number of an import counts only if this router has signed it, because a peer could lock the router
-            // out.
+            // The number of an import counts only if this same router has signed it. Otherwise a peer could lock the
+            // router out, by exporting its address with a very high number.
             Some(old) if !self.is_imported(old) || old.public_key == new.public_key => Some(old.sequence),
             _ => self.state.tombstones.sequence(&new.key, at),
         };
@@ -143,7 +151,7 @@ impl Model {
         }
 
         self.remove_registration(at, *key, sequence);
-        self.flapped(at, *key, |dampening| dampening.flap);
+        self.add_penalty(at, *key, |dampening| dampening.flap);
         Ok(Reply::Done)
     }
 
@@ -170,7 +178,7 @@ impl Model {
         // The gateway may have received higher numbers than it recorded; none of them may be replayed.
         self.remove_registration(at, *key, sequence);
         if blame == Blame::Router {
-            self.flapped(at, *key, |dampening| dampening.flap);
+            self.add_penalty(at, *key, |dampening| dampening.flap);
         }
         Ok(Reply::Done)
     }
@@ -210,7 +218,7 @@ impl Model {
             return;
         }
         if self.moved_recently(&key, at) {
-            self.flapped(at, key, |dampening| dampening.change);
+            self.add_penalty(at, key, |dampening| dampening.change);
         }
         self.state.moves.insert(key, at);
     }
@@ -246,7 +254,7 @@ impl Model {
 
         if self.is_imported(&changed.registration) {
             // The registration is derived from the peer's offer again, so that the peer's own draining stays.
-            self.settle(at, *key);
+            self.reconsider_offers(at, *key);
         } else if since != wanted {
             changed.registration.draining = wanted;
             self.replace(*key, Some(changed));
@@ -268,7 +276,7 @@ impl Model {
             if is_owner && old.is_none_or(|old| is_news(old, rtt_us)) {
                 self.state.router_rtts.insert(key, rtt_us);
                 self.index.update_rtt(registered, old, Some(rtt_us));
-                self.note(Change::Registration(key));
+                self.record_change(Change::Registration(key));
             }
         }
         Ok(Reply::Done)
@@ -329,14 +337,14 @@ impl Model {
 
         for registered in [&old, &new].into_iter().flatten() {
             for destination in Destination::served_by(&registered.registration) {
-                self.sync_set(destination);
+                self.update_set_id(destination);
             }
         }
-        self.note(Change::Registration(key));
+        self.record_change(Change::Registration(key));
     }
 
     /// Assigns a set id to a served destination, and releases that of an unserved one.
-    fn sync_set(&mut self, destination: Destination) {
+    fn update_set_id(&mut self, destination: Destination) {
         if !self.index.is_served(destination) {
             self.state.sets.remove(&destination);
         } else if !self.state.sets.contains_key(&destination) {

@@ -1,4 +1,8 @@
-//! Registrations in the replicated state (IPdmux §III-A: `register(proto id, router id, credentials)`).
+//! The replicated entry of a protocol router: a host that takes the tunnelled packets of one protocol's clients.
+//!
+//! A router registers at a gateway with a certificate, and then sends it keepalives (IPdmux §III-A:
+//! `register(proto id, router id, credentials)`). `register.rs` has the commands that add, move and remove these
+//! entries.
 
 use std::net::SocketAddrV4;
 
@@ -10,7 +14,7 @@ use super::Fingerprint;
 /// Maximum keys in a registration's certificate chain.
 pub const MAX_ROUTER_CHAIN: usize = 4;
 
-/// The key of a registration: one IPvN router serves one protocol at one address and UDP port.
+/// The key of a registration: one protocol router serves one protocol at one address and UDP port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RegistrationKey {
     /// The protocol that the router serves.
@@ -19,7 +23,7 @@ pub struct RegistrationKey {
     pub router: SocketAddrV4,
 }
 
-/// One registered IPvN router.
+/// One registered protocol router.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     pub key: RegistrationKey,
@@ -48,8 +52,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Whether two registrations with the same key differ at most in their time stamps. Then only the gateway that
-    /// receives the keepalives needs the newer one.
+    /// Whether two registrations differ at most in their sequence numbers and time stamps. Such a repeated registration
+    /// changes nothing for other gateways, and costs the router no penalty for flapping.
     pub fn has_same_attributes(&self, other: &Self) -> bool {
         let Self {
             key,

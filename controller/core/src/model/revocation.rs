@@ -1,4 +1,14 @@
 //! Revoked keys. Certificates for a revoked key are refused, whichever authority issued them.
+//!
+//! An operator revokes a key by its fingerprint. The same command removes all that depends on the key, on every
+//! controller:
+//!
+//! - the registrations of protocol routers with the key in their chain;
+//! - likewise the *metalinks*, the virtual links of hosts on access LANs;
+//! - the invitations whose tokens the key's holder may have, by which it could join under another key;
+//! - if the key is that of a CA, or of the machine that runs one, all that this CA has certified.
+//!
+//! The key of a machine that was removed from the network is refused in the same way, but that cannot be undone.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +84,7 @@ impl Model {
         let metalinks = self.revoke_metalinks(at, &fingerprint);
 
         // The key may be that of a CA, or of a gateway's machine.
-        let certified = self.end_certified(at);
+        let certified = self.remove_certified_by_ended_cas(at);
         Ok(Reply::revoked(gone.len() + certified.registrations, metalinks + certified.metalinks))
     }
 
@@ -108,18 +118,18 @@ impl Model {
             return Err(Refusal::MachineRemoved);
         }
         self.state.revocations.remove(fingerprint);
-        self.settle_all(at);
+        self.reconsider_all_offers(at);
         Ok(Reply::Done)
     }
 
     /// Whether a key is revoked, or is that of a removed machine.
-    pub(super) fn is_refused(&self, fingerprint: &Fingerprint) -> bool {
+    pub(super) fn is_key_refused(&self, fingerprint: &Fingerprint) -> bool {
         self.state.revocations.contains_key(fingerprint) || self.state.machines.is_removed(fingerprint)
     }
 
     /// The first key of a chain that is revoked, or is that of a removed machine.
     pub fn revoked<'a>(&self, chain: &'a [Fingerprint]) -> Option<&'a Fingerprint> {
-        chain.iter().find(|fingerprint| self.is_refused(fingerprint))
+        chain.iter().find(|fingerprint| self.is_key_refused(fingerprint))
     }
 
     /// The registrations of a protocol that were removed by a revocation, each with the revoked key. Routers that have

@@ -1,7 +1,10 @@
-//! Scopes of anycast groups: the members of one group serve some clients of another.
+//! Scopes of anycast groups, and the operator's commands that add and remove them.
 //!
-//! An operator uses a scope to send the clients from one prefix to particular servers. The IPv4 scopes are stored by
-//! group; the IPv6 scopes are in the state of `ipv6.rs`. Each family has its own limit.
+//! An anycast group is a load-balanced address and port, and its *members* are the backend servers. A *scope* makes an
+//! exception for the clients from one prefix: they still send to the group's address, but the members of another group
+//! (`to`) serve them.
+//!
+//! The IPv4 scopes are stored by group; the IPv6 scopes are in the state of `ipv6.rs`. Each family has its own limit.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -65,7 +68,7 @@ impl Model {
         } else {
             self.state.ipv6.scopes.remove(&(group, clients));
         }
-        self.note(Change::Group(group));
+        self.record_change(Change::Group(group));
         Ok(Reply::Done)
     }
 
@@ -84,7 +87,7 @@ impl Model {
         }
 
         if scopes.insert(clients, to) != Some(to) {
-            self.note(Change::Group(group));
+            self.record_change(Change::Group(group));
         }
         Ok(Reply::Done)
     }
@@ -113,7 +116,7 @@ impl Model {
         });
 
         for group in changed {
-            self.note(Change::Group(group));
+            self.record_change(Change::Group(group));
         }
     }
 

@@ -1,8 +1,9 @@
-//! Shared MLIs: they identify metanets on multipoint VLANs ("shared mode"; "Network Access in a Diversified Internet",
-//! §3.2), the same at every gateway and for every endpoint.
+//! Assigns the *shared MLIs* ("shared mode"; "Network Access in a Diversified Internet", §3.2).
 //!
-//! An MLI is the number in a frame's header that normally identifies one endpoint's metalink. On a multipoint VLAN,
-//! endpoints exchange frames directly, so all of them need the same number for a metanet.
+//! An *MLI* is a number in a frame's header. Normally it identifies one host's virtual link to a *metanet*, the network
+//! of one protocol. But in a *multipoint* metanet the hosts of a LAN may also exchange frames directly, on a VLAN for
+//! that purpose. All of them then need the same number for the metanet. So each multipoint metanet has one shared MLI,
+//! which is the same at every gateway. `metanet.rs` calls [`Model::set_shared`] whenever a metanet changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Destination, MAX_METANETS, Mli, Model};
 
-// There is one for each possible metanet.
+// The range has an MLI for each possible metanet, so `assign` always finds one.
 const _: () = assert!(MAX_METANETS <= (*SHARED_MLIS.end() - *SHARED_MLIS.start()) as usize);
 
 /// The MLI of each multipoint metanet.
@@ -68,6 +69,6 @@ impl Model {
             }
             (true, true) | (false, false) => return,
         }
-        self.note(Change::SharedMlis);
+        self.record_change(Change::SharedMlis);
     }
 }

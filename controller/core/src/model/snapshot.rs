@@ -4,6 +4,9 @@
 //! ```text
 //! format version (1) | CRC-32 of the body (4, big-endian) | body: State in that version
 //! ```
+//!
+//! The format version is also called the *level*. A snapshot is written in the highest one that all controllers of the
+//! cluster support, so that each of them can read it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +22,7 @@ use super::{Destination, Level, MAX_DESTINATIONS, MAX_REGISTRATIONS, Model};
 /// The newest snapshot version that this program supports. Written once all controllers of the cluster support it.
 pub const SNAPSHOT_VERSION: u8 = Level::NEWEST.0;
 /// Length of the version and the checksum, in bytes.
-const HEADER: usize = 5;
+const HEADER_LEN: usize = 5;
 
 /// The error for bytes that are not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -67,14 +70,14 @@ impl Model {
             "`apply` wrote what the cluster's level lacks ({left_out:?}), and a restart loses it: ask `self.level()` first"
         );
 
-        let crc = crc32fast::hash(&bytes[HEADER..]).to_be_bytes();
-        bytes[1..HEADER].copy_from_slice(&crc);
+        let crc = crc32fast::hash(&bytes[HEADER_LEN..]).to_be_bytes();
+        bytes[1..HEADER_LEN].copy_from_slice(&crc);
         Ok(bytes)
     }
 
     /// Restores a model from a snapshot. Its journal starts there, so readers of an earlier state plan from scratch.
     pub fn restore(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let Some((&[version, ref checksum @ ..], body)) = bytes.split_first_chunk::<HEADER>() else {
+        let Some((&[version, ref checksum @ ..], body)) = bytes.split_first_chunk::<HEADER_LEN>() else {
             return Err(SnapshotError::Truncated(bytes.len()));
         };
         let level = Level(version);
@@ -135,7 +138,8 @@ fn index_of(state: &State) -> Result<Index, &'static str> {
     Ok(index)
 }
 
-/// Checks that exactly the `served` destinations have a set id, and each a different one.
+/// Checks that exactly the `served` pairs of protocol and provider have a set id, and each a different one. The id
+/// names their hash buckets in the switches.
 fn check_sets(state: &State, served: &BTreeSet<Destination>) -> Result<(), &'static str> {
     let ids: BTreeSet<_> = state.sets.values().collect();
     if ids.len() != state.sets.len() || ids.iter().any(|id| !(1..=MAX_DESTINATIONS as u32).contains(&id.0)) {

@@ -2,6 +2,10 @@
 //!
 //! [`State`] is what a snapshot contains. [`Model`] adds the indexes, and is what the rest of the controller reads.
 //! This file has its queries about gateways and registrations; each other subject has its queries in its own file.
+//!
+//! A *registration* is the entry of a protocol router, at the gateway that receives its keepalives. Clients ask for a
+//! [`Destination`], and the switch distributes them over the routers that *serve* it by a *set* of hash buckets. A
+//! *peer* is another operator's cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -98,16 +102,21 @@ pub(super) struct State {
     pub(super) applied: u64,
     pub(super) config: Config,
     pub(super) gateways: BTreeMap<GatewayId, Gateway>,
+    /// The controller that may write to each gateway's switch.
     pub(super) owners: BTreeMap<GatewayId, SwitchOwner>,
     /// Boxed, because up to half of a map's slots are empty.
     pub(super) registrations: BTreeMap<RegistrationKey, Box<Registered>>,
+    /// The set id of each destination that has a router.
     pub(super) sets: BTreeMap<Destination, SetId>,
+    /// Round trips between gateways, by the measuring gateway and its target.
     pub(super) latencies: BTreeMap<(GatewayId, GatewayId), Latency>,
+    /// The last sequence numbers of removed registrations, against replays.
     pub(super) tombstones: Tombstones,
     /// Round trips in µs between registered routers and their gateways.
     pub(super) router_rtts: BTreeMap<RegistrationKey, u32>,
     /// Registrations that an operator drains, regardless of their routers' requests.
     pub(super) drains: BTreeSet<RegistrationKey>,
+    /// The penalties of routers that have left or changed recently.
     pub(super) flaps: Flaps,
     /// Time of each registration's last move between gateways, in ms since the Unix epoch.
     pub(super) moves: BTreeMap<RegistrationKey, u64>,
@@ -118,12 +127,14 @@ pub(super) struct State {
     /// The last assigned set id, for the same purpose.
     pub(super) last_set: u32,
     pub(super) coordinates: BTreeMap<GatewayId, Coordinate>,
+    /// Access LANs, and the bandwidth that is promised on them.
     pub(super) access: Access,
     #[serde(default)]
     pub(super) groups: BTreeMap<GroupAddress, Group>,
-    /// The scopes of each group that has any.
+    /// For each anycast group, the prefixes whose clients another group serves. Groups without any are left out.
     #[serde(default)]
     pub(super) scopes: BTreeMap<GroupAddress, Scopes>,
+    /// Anycast prefixes that only some gateways announce.
     #[serde(default)]
     pub(super) prefixes: BTreeMap<Ipv4Prefix, AnycastPrefix>,
     /// Gateways that an operator drains.
@@ -134,16 +145,20 @@ pub(super) struct State {
     pub(super) members: BTreeMap<GroupAddress, BTreeMap<SocketAddrV4, MemberSettings>>,
     #[serde(default)]
     pub(super) peering: PeeringState,
+    /// The hosts that have joined by a token.
     #[serde(default)]
     pub(super) machines: MachinesState,
     #[serde(default)]
     pub(super) filters: Filters,
+    /// The last port of each anycast group that has a range of ports.
     #[serde(default)]
     pub(super) last_ports: BTreeMap<GroupAddress, u16>,
     #[serde(default)]
     pub(super) ipv6: super::ipv6::Ipv6State,
+    /// The CA behind each router, and behind each host with a virtual link.
     #[serde(default)]
     pub(super) certifiers: Certifiers,
+    /// The entries of tables that users have added to the P4 program.
     #[serde(default)]
     pub(super) user_entries: UserEntries,
 }

@@ -1,8 +1,9 @@
-//! Limits of registrations from the sizes of the switches' tables, which may be below those of the replicated state.
+//! Refuses the registration of a protocol router for which some switch has no room. The replicated state has limits of
+//! its own, but a switch's tables may be smaller.
 //!
-//! The controller checks a new registration against the smallest switch before it proposes it. `router` has an entry
-//! for each registration, and `bucket` has the hash buckets of each destination (a pair of protocol and provider) with
-//! several routers.
+//! The controller checks a new registration against the smallest switch before it proposes it. The table `router` has
+//! an entry for each registration. The table `bucket` has a *set* of hash buckets for each *destination*, a pair of
+//! protocol and provider, that has several routers to distribute its clients over.
 
 use super::{Destination, MAX_BUCKETS, Model, Refusal, Registration};
 

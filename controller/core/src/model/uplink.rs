@@ -1,12 +1,12 @@
-//! The capacity of a gateway's uplink, which the metalinks of all its access links share.
+//! The capacity of a gateway's uplink, as a second limit on the bandwidth that it promises.
 //!
-//! ```text
-//!   site::lines::uplink_capacity ──▶ Command::SetUplinkCapacity ──▶ claims, adjustments and loans
-//! ```
+//! A *metalink* is a host's virtual link with a promised rate, for the time of a lease. It takes that rate from its
+//! *access link*, but the metalinks of all access links also share the uplink. A *claim* is the request for a metalink;
+//! one that *waits* has capacity reserved for it (`lease.rs`).
 //!
-//! Only a gateway's own controller knows its lines, but any controller may propose a claim. So the capacity is
-//! replicated, and checked in the same step as that of the access link. It may fall below the promised rates: leases
-//! that exist go on then, and no rate grows.
+//! Only a gateway's own controller knows the rates of its ports, but any controller may propose a claim. So the gateway
+//! replicates the capacity by `Command::SetUplinkCapacity`, and each claim is checked against both limits in one step.
+//! The capacity may fall below the promised rates: leases that exist go on then, and no rate grows.
 
 use dmux_wire::GatewayId;
 
@@ -57,8 +57,8 @@ impl Model {
         self.totals.links_of(gateway).map(total).fold(0, u64::saturating_add)
     }
 
-    /// The highest rate that the uplink has for an owner on this access link, in bit/s; `None` without a limit. The
-    /// owner's current rate always fits, unless its lease yields.
+    /// The highest rate that the uplink has for the metalink of `owner`, a host and its network, in bit/s; `None`
+    /// without a limit. That metalink's current rate always fits, unless its lease has to yield to a waiting claim.
     pub(super) fn available_on_uplink(&self, link: &LinkKey, owner: &Owner) -> Option<u64> {
         let uplink = UplinkUse::of(self, link.gateway)?;
         let own = self.metalink_of(owner);

@@ -2,6 +2,10 @@
 //!
 //! They are stored by names, with the values as the user wrote them, because gateways may run different programs and a
 //! program may change. Each controller translates them for its own switch (`crate::user_tables`).
+//!
+//! Entries are grouped by *resource*, such as one table. While a resource has an entry here, controllers delete all
+//! others from it; a resource without entries is left alone. A *slot* is one key in a resource. It can have an entry
+//! for all gateways, and entries for single gateways, which take precedence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -230,7 +234,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// A removal after `revision` may have left a further entry behind, so the record then stays.
+    /// Records that a gateway's switch has none of the entries that were removed from a resource up to `revision`. A
+    /// later removal may have left a further entry behind, so then the gateway stays listed.
     pub(super) fn confirm_emptied(
         &mut self,
         gateway: GatewayId,

@@ -1,5 +1,7 @@
-//! Translates changes of the replicated state and of this gateway's observations into the parts of the plan that depend
-//! on them. The planner then plans only those parts again.
+//! Finds out which parts of the *plan*, the entries that the switch should have, depend on a change.
+//!
+//! For each update, `planner.rs` builds one [`AffectedParts`] from the changes of the replicated state and from the
+//! differences in this gateway's own observations. It then computes only those parts again.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +14,21 @@ use crate::selection::LocalState;
 /// The parts of the plan to update.
 #[derive(Debug, Default)]
 pub(super) struct AffectedParts {
-    /// The entries of `gateway.rs`, and all anycast groups.
+    /// The entries that belong to the gateway as a whole (`gateway.rs`), and all anycast groups.
     pub gateway: bool,
     /// A port's link went down or came up, or the ARP entry of a next hop changed.
     pub next_hops: bool,
     /// The distance to some gateway may have changed.
     pub distances: bool,
+    /// The choice of routers for every *destination*: a pair of protocol and provider.
     pub all_destinations: bool,
     /// These registrations, and the destinations that they serve.
     pub registrations: BTreeSet<RegistrationKey>,
-    /// Metalinks of this gateway.
+    /// These metalinks of this gateway: virtual links of the hosts on its access LANs.
     pub metalinks: BTreeSet<Mli>,
     /// An access link of this gateway has changed, which affects all its metalinks.
     pub access_links: bool,
+    /// These anycast groups.
     pub groups: BTreeSet<GroupAddress>,
 }
 
@@ -61,6 +65,7 @@ impl AffectedParts {
             Change::Group(address) => {
                 self.groups.insert(address);
             }
+            // No entry depends on which controller writes to a switch, or on the metalinks of other gateways.
             Change::Owner(_) | Change::Metalink(_) => {}
         }
     }

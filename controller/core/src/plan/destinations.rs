@@ -1,14 +1,17 @@
-//! The entries of one destination: `demux`, and the buckets of its two sets. They render the result of
-//! [`selection`](crate::selection), which makes all decisions.
+//! Turns the choice of routers for one *destination*, a pair of protocol and provider, into table entries. The planner
+//! calls it for each destination that a change affects; [`selection`](crate::selection) makes all decisions.
 //!
-//! A destination is a pair of protocol and provider. It has two sets of hash buckets, one for each [`Side`]. `demux`
-//! refers to the active set. The standby set is ready in the switch, so that a failover changes only the entry of
-//! `demux`.
+//! The table `demux` maps a destination to a *set* of hash buckets, and a client's address selects one of them. Each
+//! destination has two sets, one for each [`Side`]. The *active* set is in use. The *standby* set leads to the routers
+//! of the backup gateway and is ready in the switch, so that a failover changes only the entry of `demux`.
 //!
 //! ```text
 //! demux ──▶ active set ──▶ bucket ──▶ router          a single router needs no set: demux ──▶ router
 //!           standby set ─▶ bucket ──▶ router of the backup gateway
 //! ```
+//!
+//! A *draining* router keeps its clients and gets no new ones. So a bucket that it has lost names both it and the
+//! successor.
 
 use std::collections::BTreeSet;
 
@@ -66,8 +69,8 @@ impl Planner {
         self.served.insert(destination, new);
     }
 
-    /// Removes a destination's entries if their set id is no longer its `set`, because another destination may have it
-    /// now.
+    /// Removes a destination's entries if they use another set id than `set`, its current one. The model releases the
+    /// id of a destination that loses its last router, so another destination may have the old id now.
     pub(super) fn remove_moved_sets(&mut self, destination: Destination, set: Option<SetId>) {
         let Some(served) = self.served.get_mut(&destination) else { return };
         let is_in_other_set =
@@ -142,8 +145,8 @@ impl Planner {
         }
 
         if let Some(set) = old.standby {
-            self.plan.backups.remove(&set);
+            self.plan.standby_sets.remove(&set);
         }
-        self.plan.backups.extend(new.standby);
+        self.plan.standby_sets.extend(new.standby);
     }
 }

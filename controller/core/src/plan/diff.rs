@@ -1,14 +1,20 @@
-//! The difference between the contents of a switch and the plan, in the order in which to write it.
+//! Compares the contents of a switch with the *plan*, which is what it should have, and orders the updates.
 //!
-//! The reconciler keeps a [`SwitchContents`], and asks it for the [`Update`] and the [`Phase`] of each item.
+//! The reconciler keeps a [`SwitchContents`], and asks it for the [`Update`] and the [`Phase`] of each *item*: a table
+//! entry, the rate of packets to the controller (*punts*), or a *fixture*, which is a multicast group or a subscription
+//! to digests. A *read-back* is a read of the whole switch.
 //!
-//! Make before break: entries that are referred to are inserted first, then the referring entries are inserted or
-//! modified, and last the unused ones are deleted, the referring ones first. P4Runtime leaves the order within a batch
-//! to the switch (§12.1), so all updates of a batch have the same phase.
+//! P4Runtime leaves the order within a batch to the switch (§12.1), so all updates of a batch have the same phase. The
+//! phases make before they break. They use each table's *stage*: an entry refers only to tables of lower stages.
 //!
-//! There are two exceptions. Failover comes first: a `demux` entry that is redirected to routers or buckets which the
-//! switch already holds, and a cell of an ECMP group that gets a different next hop. The standby sets, which nothing
-//! refers to yet, are written last.
+//! | phase | updates |
+//! | --- | --- |
+//! | `FAIL_OVER` | a changed next hop, or a `demux` entry that now leads to routers which the switch has already |
+//! | `INDEPENDENT` | items that refer to nothing |
+//! | from `FIRST_INSERT` up | inserted and modified entries, the lowest stage first |
+//! | `STANDBY_SETS` | the hash buckets that are kept ready for a failover, which nothing refers to yet |
+//! | up to `LAST_DELETE` | deleted entries, the highest stage first |
+//! | `UNUSED_FIXTURES` | deleted fixtures |
 //!
 //! A refused update does not block other updates. An entry that refers to a missing one misses there, and the switch
 //! counts such misses by reason; all other entries work.
@@ -144,8 +150,6 @@ pub(super) struct SwitchContents {
 /// Position in the write order. Updates of the same phase may be written in any order.
 pub(super) type Phase = u8;
 
-// An entry's *stage* is its table's depth in the references between tables: an entry refers only to lower stages.
-
 /// Redirects a destination to entries that are ready, or an ECMP group's cell to a different next hop.
 const FAIL_OVER: Phase = 0;
 /// Items without references: meters, and the multicast groups that entries may refer to.
@@ -153,11 +157,11 @@ const INDEPENDENT: Phase = 1;
 /// The first phase of inserted and modified entries; the table's stage is added.
 const FIRST_INSERT: Phase = 2;
 /// Standby sets, which nothing refers to yet.
-const BACKUP: Phase = 128;
+const STANDBY_SETS: Phase = 128;
 /// The last phase of deleted entries: the tables that other entries refer to.
 const LAST_DELETE: Phase = Phase::MAX - 1;
 /// Multicast groups that no entry refers to.
-const UNUSED_GROUPS: Phase = Phase::MAX;
+const UNUSED_FIXTURES: Phase = Phase::MAX;
 /// Maximum stage. It keeps the phases of inserts and of deletes apart; there are few tables, so real stages are small.
 const MAX_STAGE: u8 = 120;
 
@@ -279,17 +283,18 @@ impl SwitchContents {
             (Some(StaticEntity::Digest(_, None)), None) => None,
 
             (Some(_), Some(new)) => Some((INDEPENDENT, Update::ModifyFixture(new.clone()))),
-            (Some(old), None) => Some((UNUSED_GROUPS, Update::DeleteFixture(old.clone()))),
+            (Some(old), None) => Some((UNUSED_FIXTURES, Update::DeleteFixture(old.clone()))),
         }
     }
 
     fn entry_update(&self, plan: &Plan, key: &Key) -> Option<(Phase, Update)> {
         let stage = key.stage().min(MAX_STAGE);
         let write_phase = match key {
-            Key::Bucket(key) if plan.backups.contains(&key.set) => BACKUP,
+            Key::Bucket(key) if plan.standby_sets.contains(&key.set) => STANDBY_SETS,
             // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
             Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
-            // A switch may have kept flows through its restart, and would end those whose members have no entry yet.
+            // An anycast group comes after its members. A switch may have kept flows through its restart, and would end
+            // those whose members have no entry yet.
             Key::Group(_) if !self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
             _ => FIRST_INSERT + stage,
         };

@@ -1,8 +1,16 @@
 //! Numbers of the endpoints at this gateway. They are not replicated: a restarted controller reads them back from its
 //! switch, so a restart interrupts no metalink.
 //!
-//! An endpoint is a host on an access LAN. The switch maps its port and MAC address to its number, which is a part of
-//! the keys of its metalinks. `metalinks.rs` takes and releases the numbers.
+//! An *endpoint* is a host on an access LAN, and its *metalinks* are its virtual links. The switch maps its port and
+//! MAC address to its number, which is a part of the keys of its metalinks. `metalinks.rs` takes and releases the
+//! numbers.
+//!
+//! The number also selects a *cell*, one element of the switch's array of counters for traffic above a rate:
+//!
+//! ```text
+//! │ one cell for each metalink │ one cell for the control messages of each endpoint, by its number │
+//! 0                            METALINK_CELLS
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,18 @@
 //! Constructors for each kind of planned entry, in the order of a packet's way through the switch. They decide nothing:
 //! the other files of the plan call them, and p4src/ describes the tables.
 //!
-//! A *punt* entry sends the packets that it matches to the controller. An *MLI* identifies a metalink in a frame's
-//! header.
+//! | term | meaning |
+//! | --- | --- |
+//! | punt | to send a packet to the controller |
+//! | endpoint | a host on an access LAN |
+//! | access link | some ports of such a LAN, which share a capacity |
+//! | metalink, MLI | an endpoint's virtual link with a promised rate, and its number in its frames (*metaframes*) |
+//! | destination | what a client asks for: a pair of protocol and provider |
+//! | set | the hash buckets that distribute a destination's clients over its routers |
+//! | standby | a destination's second set, which is kept ready for a failover |
+//! | draining router | a router that keeps its clients and gets no new ones |
+//! | member | a backend server of an anycast group |
+//! | cell | a numbered element of a counter array, or of the table `nexthop` |
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -49,7 +59,7 @@ pub(super) fn access_port(port: PortId, link: AccessLinkIndex, gateway: GatewayI
     (AccessPortKey { port }, AccessPortAction::SetAccessLink { link, flood_group, gateway, gateway_addr }).into()
 }
 
-/// Allows substrate discovery on a port of an access link, at the rate of the entry's meter.
+/// Lets the hosts at a port of an access link ask for the gateway and its offers, at the rate of the entry's meter.
 pub(super) fn discovery_port(port: PortId) -> Entry {
     (DiscoveryPortKey { port }, DiscoveryPortAction::Discover).into()
 }
@@ -64,7 +74,7 @@ pub(super) fn access_vlan(link: AccessLinkIndex, vid: VlanId, action: AccessVlan
     (AccessVlanKey { link, vid }, action).into()
 }
 
-/// An MLI of a multipoint VLAN.
+/// Admits an MLI on the *multipoint* VLAN, on which endpoints exchange frames directly.
 pub(super) fn shared_mli(link: AccessLinkIndex, mli: Mli) -> Entry {
     (SharedMliKey { link, mli }, SharedMliAction::Shared).into()
 }
@@ -87,7 +97,7 @@ pub(super) fn endpoint_key(port: PortId, mac: MacAddr) -> Key {
     EndpointKey { port, src: mac }.into()
 }
 
-/// The control MLI of an endpoint.
+/// Admits the control messages by which an endpoint negotiates its metalinks. They have an MLI of their own.
 pub(super) fn metalink_control(endpoint: EndpointIndex, cell: u32) -> Entry {
     (MetalinkRxKey { endpoint, mli: Mli::CONTROL }, MetalinkRxAction::MetalinkControl { cell }).into()
 }

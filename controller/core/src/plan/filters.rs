@@ -1,7 +1,10 @@
-//! The entries for filters of clients, and for ranges of ports. `gateway.rs` plans them.
+//! The table entries for filters of clients, and for ranges of ports. `gateway.rs` adds them to the plan.
 //!
-//! A filter allows or denies the clients from one prefix for a protocol or an anycast group. A group with a range of
-//! ports has its entries at the first port, to which the table `group_ports` maps the other ports.
+//! A *filter* allows or denies the clients from one prefix for a *service*: a protocol, or an anycast group (a
+//! load-balanced address and port). The longest matching prefix decides.
+//!
+//! A group with a range of ports has all its entries at the first port. The table `group_ports` maps the range to that
+//! port, by prefixes of the port number.
 
 use std::net::Ipv4Addr;
 
@@ -73,9 +76,9 @@ pub(super) fn entries(model: &Model, has_ipv6: bool) -> Vec<Entry> {
 
 /// The entries of one filter.
 ///
-/// The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the operator's
-/// IPv4 prefixes only 0.0.0.0/0 may match that, so a prefix around the range gets a more specific entry that shields
-/// the range.
+/// The switch gives each IPv6 client a *stand-in*, an IPv4 address from a reserved range, and also looks that up in the
+/// IPv4 filters. Only 0.0.0.0/0 is meant for those clients. So if another IPv4 prefix contains the range, a more
+/// specific entry gives the range the verdict of 0.0.0.0/0.
 fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_allowed: bool) -> Vec<Entry> {
     let own = filter_entry(service, clients, is_allowed);
     let AnyPrefix::V4(prefix) = clients else { return vec![own] };

@@ -1,5 +1,19 @@
-//! The entries that do not depend on registrations: ports, source guards, punts, services, peers, routes. They are few
-//! and change rarely, so all are planned again when a gateway or the configuration changes.
+//! The table entries that belong to the gateway as a whole: ports, routes, its own addresses, and the packets that it
+//! sends to the controller (*punts*).
+//!
+//! They are few and change rarely, so the planner calls [`gateway_entries`] for all of them whenever a gateway, the
+//! configuration or a next hop changes.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | site | the gateway's own configuration: its ports, next hops, routes and access links |
+//! | cell | a numbered entry of the table `nexthop`. A route names one, or a range for ECMP |
+//! | dmux-prefix | the anycast prefix that all gateways announce |
+//! | access link | LAN ports whose hosts get virtual links (*metalinks*) to the networks of protocols (*metanets*) |
+//! | shared MLI | a metanet's number on the *multipoint* VLAN, on which those hosts exchange frames directly |
+//! | ARP standby | a gateway that leaves ARP for the dmux-prefix to another gateway on the same LAN |
+//!
+//! `local.proxies`, `local.choices` and the site's `has_…` flags say which features the switch's P4 program has.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -24,7 +38,7 @@ const MARTIANS: [Ipv4Prefix; 5] = [
     Ipv4Prefix::containing(Ipv4Addr::new(240, 0, 0, 0), 4),
 ];
 
-/// The last cell of the `nexthop` table. The site configuration leaves some cells free for paths with a lower MTU than
+/// The last cell of the `nexthop` table. The cells after those of the site are used for paths with a lower MTU than
 /// their next hops.
 const LAST_NEXT_HOP: u16 = 4095;
 
@@ -73,7 +87,8 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
 /// Entries by key. A later entry replaces an earlier one of the same key, so the gateway's own entries come last.
 struct GatewayEntries {
     entries: BTreeMap<Key, Entry>,
-    /// Added to the numbers of all `nexthop` cells.
+    /// Added to the numbers of all `nexthop` cells. It is 0 except while the site's routes are replaced
+    /// (`site_change.rs`).
     cell_offset: u16,
 }
 
@@ -223,9 +238,10 @@ impl GatewayEntries {
             self.put(entries::service_source(index, address));
         }
 
-        for peer in model.gateways().filter(|gateway| gateway.unicast != unicast) {
-            self.put(entries::probe_peer(peer.unicast));
+        for other in model.gateways().filter(|gateway| gateway.unicast != unicast) {
+            self.put(entries::probe_peer(other.unicast));
         }
+        // The switch also answers some gateways of other operators' clusters.
         self.extend(model.reflected_gateways(unicast).map(entries::probe_peer));
     }
 
@@ -241,8 +257,9 @@ impl GatewayEntries {
         }
     }
 
+    /// Accepts the flows of anycast groups that the other gateways tunnel to this one.
     fn proxy_sources(&mut self, model: &Model, unicast: Ipv4Addr) {
-        let peers = model.gateways().filter(|gateway| gateway.unicast != unicast);
-        self.extend(peers.map(|peer| entries::proxy_source(peer.unicast, unicast)));
+        let others = model.gateways().filter(|gateway| gateway.unicast != unicast);
+        self.extend(others.map(|other| entries::proxy_source(other.unicast, unicast)));
     }
 }

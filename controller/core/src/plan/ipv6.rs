@@ -1,7 +1,13 @@
-//! The entries for IPv6 (p4src/arch/v1model/ipv6/), except those of filters, scopes and members.
+//! The table entries for IPv6 (p4src/arch/v1model/ipv6/): the gateway's addresses, its routes, and the checks of
+//! sources. `gateway.rs` adds them to the plan. Those of filters and anycast groups are planned with their IPv4
+//! entries.
 //!
-//! The switch handles IPv6 in terms of IPv4. Each IPv6 address of a service or group has an IPv4 address as its *twin*,
-//! and each IPv6 client gets an IPv4 address from [`twin::STAND_INS`] as its *stand-in*.
+//! The switch handles IPv6 in terms of IPv4, so that it needs most tables only once:
+//!
+//! | IPv6 address of | is replaced by |
+//! | --- | --- |
+//! | a service or an anycast group | its *twin*: the IPv4 address under which the cluster stores it |
+//! | a client | its *stand-in*: an IPv4 address from the reserved range [`twin::STAND_INS`] |
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -23,7 +29,7 @@ use crate::site::ipv6::{Ipv6Route, link_local};
 const MARTIANS: [Ipv6Prefix; 3] = [
     // Unspecified, loopback, IPv4-compatible and IPv4-mapped addresses.
     Ipv6Prefix::containing(Ipv6Addr::UNSPECIFIED, 64),
-    // A direct member's answer to such a client would go to the controller.
+    // The source of the controller's health checks. A server's answer to such a client would go to the controller.
     Ipv6Prefix::containing(IPV6_CHECK_SOURCE, 64),
     // Multicast.
     Ipv6Prefix::containing(Ipv6Addr::from_bits(u128::MAX), 8),
@@ -112,6 +118,7 @@ fn twin_entries(address: Ipv6Addr, twin: Ipv4Addr, advertised: bool) -> [Entry; 
     // The switch splits a packet that has become too long by making two copies of it.
     let pieces = static_entities::copy_group(2);
     [
+        // The address is no valid source, except in the answers of other gateways that pass in transit.
         (Ipv6GuardKey { src: host }, Ipv6GuardAction::DenyIpv6 { answers: true }).into(),
         (Ipv6AddressKey { dst: host }, Ipv6AddressAction::ToTwin { twin, advertised }).into(),
         (Ipv6SourceKey { twin }, Ipv6SourceAction::FromTwin { src: address, pieces }).into(),

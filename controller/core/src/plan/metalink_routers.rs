@@ -1,14 +1,16 @@
-//! Protocol routers that this gateway reaches by a metalink, the virtual link of an endpoint on an access LAN, instead
-//! of a UDP tunnel.
+//! Plans how the switch reaches a protocol router: by a UDP tunnel, or by a metalink.
 //!
-//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The planner finds the
-//! metalink from the router's address:
+//! A *metalink* is the virtual link of a host on an access LAN (an *endpoint*) to the network of one protocol (a
+//! *metanet*), and its *MLI* identifies it. A router on such a host asks for its metalink to be used by registering
+//! with the port [`METALINK_ROUTER_PORT`]. It also has to be a next hop in the gateway's configuration, because the
+//! planner finds the metalink from the router's address:
 //!
 //! ```text
-//! address ──host route──▶ next hop ──port and MAC address──▶ endpoint ──▶ its metalink to a metanet that the router serves
+//! address ──host route──▶ next hop ──port, MAC──▶ endpoint ──▶ its metalink to a metanet that the router serves
 //! ```
 //!
-//! Other gateways tunnel to the router's address, and so does this one while there is no metalink.
+//! Other gateways tunnel to the router's address, and so does this one while there is no metalink. The table `router`
+//! has the way to a router, and `return_source` accepts its answers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -36,7 +38,7 @@ impl Planner {
         }
         self.put(self.router_entry(registered.router, &key));
         if let Some(mli) = mli {
-            self.put(entries::return_source(&self.as_metalink(&key, mli)));
+            self.put(entries::return_source(&self.key_as_metalink_source(&key, mli)));
         }
     }
 
@@ -63,13 +65,13 @@ impl Planner {
         let Some(Some(mli)) = self.metalink_routers.remove(key) else { return };
         // A host with several addresses has one metalink for its routers.
         if !self.metalink_routers.values().any(|other| *other == Some(mli)) {
-            self.remove(&entries::return_source_key(&self.as_metalink(key, mli)));
+            self.remove(&entries::return_source_key(&self.key_as_metalink_source(key, mli)));
         }
     }
 
     /// A router's key with the source that the program gives to frames from a metalink: the MLI as the address, and the
     /// gateway's id as the port (p4src/normalise.p4).
-    fn as_metalink(&self, key: &RegistrationKey, mli: Mli) -> RegistrationKey {
+    fn key_as_metalink_source(&self, key: &RegistrationKey, mli: Mli) -> RegistrationKey {
         RegistrationKey { router: SocketAddrV4::new(Ipv4Addr::from_bits(mli.0), self.local.gateway.0), ..*key }
     }
 

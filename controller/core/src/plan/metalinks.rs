@@ -1,14 +1,17 @@
-//! The metalinks of this gateway, planned incrementally: a change costs only its own entries.
+//! The table entries of this gateway's metalinks. The planner calls these methods for each change, which costs only its
+//! own entries.
 //!
-//! A metalink is a virtual link with a promised rate from an endpoint on an access LAN to a metanet. Its MLI identifies
-//! it in frames. An endpoint negotiates its metalinks on the *control MLI*.
+//! A *metalink* is a virtual link with a promised rate, from a host on an access LAN (an *endpoint*) to the network of
+//! one protocol. Its *MLI* identifies it in frames. An endpoint first *attaches* to the gateway, and then negotiates
+//! its metalinks on the *control MLI*. A metalink may also have a *loan*: bandwidth that other metalinks leave unused.
 //!
 //! | for | entries |
 //! | --- | --- |
-//! | each endpoint that is attached or has a metalink | `endpoint`; `metalink_rx` of its control MLI, with a small meter |
+//! | each endpoint that is attached or has a metalink | `endpoint`; a metered `metalink_rx` of its control MLI |
 //! | each metalink | `metalink_rx` and `metalink_tx`, each with a meter of its rate plus borrowed bandwidth |
 //!
-//! A metalink that does not match the site configuration is not planned, and its claim is rolled back.
+//! The cluster grants a metalink without knowing this gateway's ports. One that does not match them, or for whose
+//! endpoint the switch has no room, is *unfit*. It gets no entries, and `provisioning/` rolls its grant back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -255,7 +258,7 @@ impl Planner {
     /// The entries of a metalink. Also plans the metalink's endpoint, whose number is in their keys.
     fn entries_for(&mut self, model: &Model, metalink: &Metalink) -> Result<[Entry; 2], PlanError> {
         let lan_port = self.metalinks.port(metalink)?.clone();
-        let police = match policy(model, &metalink.link) {
+        let police = match out_of_profile_action(model, &metalink.link) {
             OutOfProfile::Drop => dmux_tables::OutOfProfile::Drop,
             OutOfProfile::ReportOnly => dmux_tables::OutOfProfile::ReportOnly,
         };
@@ -295,6 +298,7 @@ impl Planner {
     }
 }
 
-fn policy(model: &Model, link: &LinkKey) -> OutOfProfile {
+/// What an access link does with frames above their metalink's rate.
+fn out_of_profile_action(model: &Model, link: &LinkKey) -> OutOfProfile {
     model.access_link(link).map_or(OutOfProfile::default(), |link| link.out_of_profile)
 }

@@ -1,5 +1,5 @@
-//! The plan: the entries of a switch as a pure function of the replicated state, of this gateway's own observations,
-//! and of the site's cabling.
+//! The *plan*: the entries that a switch should have. It is a pure function of the replicated state (`Model`), of this
+//! gateway's own observations (`Local`), and of its ports and routes (`Site`).
 //!
 //! ```text
 //! Model ─┐                      ┌─▶ Plan ──┐
@@ -8,9 +8,12 @@
 //!                                                  └── Event: the switch's answer
 //! ```
 //!
-//! The controller's actor owns one [`Planner`] and one [`Reconciler`]. It reports each change to the planner, passes
-//! the resulting [`Delta`] to the reconciler, and performs the reconciler's actions by P4Runtime. Besides table
-//! entries, a plan has meter rates and *fixtures*: multicast groups and subscriptions to digests.
+//! The controller's event loop owns one [`Planner`] and one [`Reconciler`]. It reports each change to the planner,
+//! which updates the [`Plan`] and returns the changed keys as a [`Delta`]. The reconciler compares these with the
+//! switch, and returns the actions that the event loop performs by P4Runtime.
+//!
+//! Besides table entries, a plan has the rates of meters, among them those for packets to the controller (*punts*). It
+//! also has *fixtures*: multicast groups and subscriptions to digests.
 
 mod affected;
 mod destinations;
@@ -63,8 +66,9 @@ pub struct Plan {
     pub(crate) meters: WithView<BTreeMap<Key, MeterRate>>,
     punt_rates: BTreeMap<PuntReason, PuntRate>,
     fixtures: BTreeMap<FixtureKey, StaticEntity>,
-    /// The standby sets in `bucket`, which nothing refers to yet.
-    backups: BTreeSet<SetId>,
+    /// The sets of hash buckets that are kept ready for a failover. Nothing refers to them yet, so they are written
+    /// late.
+    standby_sets: BTreeSet<SetId>,
     applied: u64,
 }
 

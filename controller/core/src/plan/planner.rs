@@ -1,14 +1,20 @@
-//! The incremental planner: a change updates only the entries that depend on it.
+//! The incremental planner. It keeps the *plan*, the entries that the switch should have, and updates only those that
+//! depend on a change.
 //!
-//! The actor reports changes of the replicated state and of its own observations. The planner collects the
-//! [`AffectedParts`], and plans each of them again. All entries enter and leave the plan through [`Planner::put`] and
-//! [`Planner::remove`], which record the changed keys in the [`Delta`] that the public method returns. A *destination*
-//! is a pair of protocol and provider that clients can request.
+//! The controller's event loop reports changes of the replicated state and of its own observations. The planner
+//! collects the [`AffectedParts`], and plans each of them again. All entries enter and leave the plan through
+//! [`Planner::put`] and [`Planner::remove`], which record the changed keys in the [`Delta`] that the public method
+//! returns. If the model no longer knows all changes since the last call, the planner starts over.
+//!
+//! A *destination* is a pair of protocol and provider that clients can request, and the *selection* is the choice of
+//! routers for each. A *metalink* is the virtual link of a host (*endpoint*) on an access LAN, and an *MLI* is its
+//! number.
 //!
 //! | change | updates |
 //! | --- | --- |
 //! | a registration | its `router` and `return_source`; `demux` and `bucket` of the two destinations that it serves |
-//! | a gateway, the configuration, a shared MLI | the entries of `gateway.rs`; with the configuration, all destinations |
+//! | a gateway, the configuration, a shared MLI | the entries of `gateway.rs` |
+//! | the configuration | also all destinations |
 //! | a port's link, or the ARP entry of a next hop | cells of the next hop and of its ECMP groups |
 //! | a round trip, a coordinate, a gateway's reachability | the destinations with a changed choice |
 //! | a router's failure, recovery or draining | the two destinations that it serves |
@@ -54,7 +60,8 @@ pub struct Planner {
     pub(super) selection: Selection,
     /// The last result of [`gateway::gateway_entries`].
     gateway_entries: BTreeMap<Key, Entry>,
-    planned: BTreeMap<RegistrationKey, PlannedRegistration>,
+    /// The registrations as last planned, to find the entries and destinations of one that changes.
+    registrations: BTreeMap<RegistrationKey, PlannedRegistration>,
     /// The destinations that have live routers.
     pub(super) served: BTreeMap<Destination, DestinationPlan>,
     pub(super) plan: Plan,
@@ -87,7 +94,7 @@ impl Planner {
             distances: Distances::new(model, &local),
             selection: previous.clone(),
             gateway_entries: BTreeMap::new(),
-            planned: BTreeMap::new(),
+            registrations: BTreeMap::new(),
             served: BTreeMap::new(),
             plan: Plan {
                 punt_rates: punt_rates(&site.config),
@@ -107,7 +114,7 @@ impl Planner {
 
         // A plan from scratch is large and has no delta; later changes are small and need one.
         *planner.plan.entries = compact(std::mem::take(&mut planner.plan.entries));
-        planner.planned = compact(planner.planned);
+        planner.registrations = compact(planner.registrations);
         planner.records_delta = true;
         planner
     }
@@ -261,8 +268,9 @@ impl Planner {
         self.plan_loans_since(&old.loans);
     }
 
-    /// Plans from scratch, starting from the entries found in a switch, so that a controller's restart moves no client.
-    /// Only for the first read-back: later the planner's own state is more complete.
+    /// Plans from scratch, but continues with the routers and endpoint numbers that a switch's entries show, so that a
+    /// controller's restart moves no client. Only for the first read of the switch: later the planner's own state is
+    /// more complete.
     pub fn adopt_entries<'a>(&mut self, model: &Model, held: impl Iterator<Item = &'a Entry>) -> Delta {
         let held: Vec<&Entry> = held.collect();
         // An empty switch has no clients to keep, and planning 100,000 registrations again would delay its first entry.
@@ -316,11 +324,11 @@ impl Planner {
             self.replan_metalink_routers(model);
         }
 
-        let moved = if affected.distances { self.update_distances(model) } else { BTreeSet::new() };
-        if affected.all_destinations || !moved.is_empty() {
+        let with_new_distance = if affected.distances { self.update_distances(model) } else { BTreeSet::new() };
+        if affected.all_destinations || !with_new_distance.is_empty() {
             for (destination, _) in model.destinations() {
                 let mut gateways = model.gateways_serving(destination);
-                if affected.all_destinations || gateways.any(|gateway| moved.contains(&gateway)) {
+                if affected.all_destinations || gateways.any(|gateway| with_new_distance.contains(&gateway)) {
                     destinations.entry(destination).or_default();
                 }
             }
@@ -344,7 +352,7 @@ impl Planner {
     ) -> BTreeMap<Destination, BTreeSet<RegistrationKey>> {
         let mut destinations: BTreeMap<Destination, BTreeSet<RegistrationKey>> = BTreeMap::new();
         for key in keys {
-            let served_before = self.planned.get(&key).map(|planned| planned.serves);
+            let served_before = self.registrations.get(&key).map(|planned| planned.serves);
             let registered = model.registration(&key);
             match registered {
                 Some(registered) => self.plan_router(model, registered),
@@ -393,7 +401,7 @@ impl Planner {
         let key = registered.registration.key;
         let planned =
             PlannedRegistration { router: registered.router, serves: Destination::served_by(&registered.registration) };
-        if let Some(old) = self.planned.insert(key, planned)
+        if let Some(old) = self.registrations.insert(key, planned)
             && old.router != registered.router
         {
             self.remove_router_entry(old.router, &key);
@@ -403,7 +411,7 @@ impl Planner {
     }
 
     fn drop_router(&mut self, key: &RegistrationKey) {
-        if let Some(old) = self.planned.remove(key) {
+        if let Some(old) = self.registrations.remove(key) {
             self.remove_router_entry(old.router, key);
             self.drop_metalink_of_router(key);
             self.remove(&entries::return_source_key(key));

@@ -1,21 +1,29 @@
-//! Makes the contents of a switch equal to the plan and keeps them so. Decides only; the caller does the IO.
+//! Makes the contents of a switch equal to the *plan*, which is what it should have, and keeps them so. It only
+//! decides; the caller does the IO.
 //!
 //! ```text
-//!                 Connected             pipeline is ours        something differs
-//! Disconnected ─────────────▶ Pipeline ─────────────────▶ Reading ───────▶ Writing ──▶ Verifying ──▶ Synced
-//!      ▲                         ▲  │ set it if not            │               ▲  │         │           │
-//!      │ Disconnected            │  └──────────────────────────┘               │  └ refused ┴▶ Refused ─┤
-//!   (any state)                  └─ a read failed                              └── Delta, retry, audit ─┘
+//! Disconnected ──▶ Pipeline ──▶ Reading ──▶ Writing ──▶ Verifying ──▶ Synced or Refused
 //! ```
 //!
-//! The caller performs the [`Action`] that [`Reconciler::next_action`] returns and reports the outcome to [`Reconciler::handle`].
-//! One action is pending at a time, except that one write may run beside a verifying read-back: reading a full switch
-//! takes long, and a failover cannot wait. An update is done when the switch has accepted it, and a synchronisation
-//! when a read-back matches the plan.
+//! | state | action | next state |
+//! | --- | --- | --- |
+//! | `Pipeline` | check the switch's P4 program, and set ours if it differs | `Reading` |
+//! | `Reading` | read the whole switch (a *read-back*) | `Writing` |
+//! | `Writing` | write the queued differences | `Verifying` if that is due; else `Synced` or `Refused` |
+//! | `Verifying` | read back again | `Synced` if all matches; else `Writing` |
+//! | `Synced` | wait | `Writing` if the plan changes; `Verifying` for the periodic *audit* |
+//! | `Refused` | wait, with some failed updates | the same, and `Writing` for their retry |
 //!
-//! An *item* is an entry, a punt rate or a fixture (a multicast group or a digest). An *audit* is a periodic read-back
-//! of a switch that is in sync. This file chooses the next action, `outcomes.rs` handles the answers, and `status.rs`
-//! has the queries.
+//! From any state, a disconnect leads to `Disconnected`, a failed read-back to `Pipeline`, and a write with an unknown
+//! outcome to `Reading`.
+//!
+//! The caller performs the [`Action`] that [`Reconciler::next_action`] returns, and reports the outcome to
+//! [`Reconciler::handle`]. One action is pending at a time, except that one write may run beside a verifying read-back:
+//! reading a full switch takes long, and a failover cannot wait.
+//!
+//! An *item* is a table entry, the rate of packets to the controller (*punts*), or a *fixture*: a multicast group or a
+//! digest. Items are written in the order of their *phases* (`diff.rs`). This file chooses the next action,
+//! `outcomes.rs` handles the answers, and `status.rs` has the queries.
 
 mod outcomes;
 mod status;
@@ -68,18 +76,18 @@ pub struct Reconciler {
     options: ReconcilerOptions,
     state: State,
     /// The switch runs a different pipeline, so ours has to be set.
-    set_pipeline: bool,
+    must_set_pipeline: bool,
     pending_action: Option<PendingAction>,
     /// The pending write.
-    writing: Option<PendingUpdates>,
+    pending_write: Option<PendingUpdates>,
     /// The contents of the switch, as far as known.
     actual: SwitchContents,
     /// The items to write, in the order of their phases.
     queue: BTreeSet<(Phase, Item)>,
     /// Keys changed in the plan since the last call of `next_action`, not yet compared with the switch.
-    touched: BTreeSet<Key>,
+    changed_keys: BTreeSet<Key>,
     /// Punt rates, multicast groups or digests changed in the plan, and are not yet compared with the switch.
-    is_static_touched: bool,
+    has_static_changes: bool,
     /// The items whose last update failed.
     failures: WithView<BTreeMap<Item, Failure>>,
     /// Failure of a step (pipeline, read) rather than of a single update.
@@ -87,7 +95,7 @@ pub struct Reconciler {
     /// The whole plan was written since the switch connected.
     fully_programmed: bool,
     /// Written but not verified: a read-back has to match before the state is `Synced`.
-    unverified: bool,
+    needs_verification: bool,
     /// Consecutive verifications with unexpected differences.
     unexpected_rounds: u32,
     /// The time of the connect, until the first synchronisation after it is complete.
@@ -108,17 +116,17 @@ impl Reconciler {
         Self {
             options,
             state: State::Disconnected,
-            set_pipeline: false,
+            must_set_pipeline: false,
             pending_action: None,
-            writing: None,
+            pending_write: None,
             actual: SwitchContents::default(),
             queue: BTreeSet::new(),
-            touched: BTreeSet::new(),
-            is_static_touched: false,
+            changed_keys: BTreeSet::new(),
+            has_static_changes: false,
             failures: WithView::default(),
             step_failure: None,
             fully_programmed: false,
-            unverified: false,
+            needs_verification: false,
             unexpected_rounds: 0,
             connected_at: None,
             next_audit: Duration::ZERO,
@@ -169,15 +177,15 @@ impl Reconciler {
     pub fn on_plan_change(&mut self, delta: &Delta) {
         // The first read-back will compare everything.
         if !matches!(self.state, State::Disconnected | State::Pipeline | State::Reading) {
-            self.touched.extend(delta.changed_keys());
-            self.is_static_touched |= delta.has_static_changes;
+            self.changed_keys.extend(delta.changed_keys());
+            self.has_static_changes |= delta.has_static_changes;
         }
     }
 
     /// The next action. `plan` is the current plan; each change of it has to be reported to
     /// [`Reconciler::on_plan_change`] first.
     pub fn next_action(&mut self, now: Duration, plan: &Plan) -> Action {
-        if self.writing.is_some() || self.state == State::Disconnected {
+        if self.pending_write.is_some() || self.state == State::Disconnected {
             return Action::Wait { until: None };
         }
         match &self.pending_action {
@@ -195,7 +203,7 @@ impl Reconciler {
 
         match self.state {
             State::Disconnected => Action::Wait { until: None },
-            State::Pipeline if self.set_pipeline => self.begin(PendingAction::SetPipeline),
+            State::Pipeline if self.must_set_pipeline => self.begin(PendingAction::SetPipeline),
             State::Pipeline => self.begin(PendingAction::CheckPipeline),
             State::Reading => self.begin(PendingAction::Read(PendingReadBack::default())),
             State::Writing | State::Verifying | State::Refused | State::Synced => self.write_or_wait(now, plan),
@@ -214,8 +222,8 @@ impl Reconciler {
 
     /// The next action once the switch's contents are known: a write, else a verifying read-back if one is due.
     fn write_or_wait(&mut self, now: Duration, plan: &Plan) -> Action {
-        self.queue_touched_static_items(plan);
-        self.queue_touched(plan);
+        self.queue_changed_static_items(plan);
+        self.queue_changed_keys(plan);
         self.queue_retries(now, plan);
         let batch = self.next_batch(plan);
         if !batch.is_empty() {
@@ -224,7 +232,7 @@ impl Reconciler {
         }
 
         self.fully_programmed = true;
-        if self.unverified || now >= self.next_audit {
+        if self.needs_verification || now >= self.next_audit {
             self.state = State::Verifying;
             return self.begin(PendingAction::Read(PendingReadBack { verifies: true, ..PendingReadBack::default() }));
         }
@@ -236,7 +244,7 @@ impl Reconciler {
 
     /// Writes changes of the plan during a verifying read-back. All other differences wait for its result.
     fn write_during_read_back(&mut self, plan: &Plan) -> Action {
-        self.queue_touched(plan);
+        self.queue_changed_keys(plan);
         let batch = self.next_batch(plan);
         if batch.is_empty() {
             return Action::Wait { until: None };
@@ -250,24 +258,24 @@ impl Reconciler {
 
     fn write(&mut self, batch: PendingUpdates) -> Action {
         let updates = batch.iter().map(|(_, update)| update.clone()).collect();
-        self.writing = Some(batch);
+        self.pending_write = Some(batch);
         Action::Write(updates)
     }
 
     /// Queues the punt rates and fixtures that differ, if the plan has changed any.
-    fn queue_touched_static_items(&mut self, plan: &Plan) {
-        if !self.is_static_touched {
+    fn queue_changed_static_items(&mut self, plan: &Plan) {
+        if !self.has_static_changes {
             return;
         }
-        self.is_static_touched = false;
+        self.has_static_changes = false;
 
         let differing = self.actual.differing_items(plan).into_iter();
         self.queue.extend(differing.filter(|(_, item)| matches!(item, Item::Rate(_) | Item::Fixture(_))));
     }
 
     /// Queues changed keys. Each is tried at once, even if an earlier update of the key failed.
-    fn queue_touched(&mut self, plan: &Plan) {
-        for key in std::mem::take(&mut self.touched) {
+    fn queue_changed_keys(&mut self, plan: &Plan) {
+        for key in std::mem::take(&mut self.changed_keys) {
             let item = Item::Entry(key);
             self.failures.remove(&item);
             self.enqueue(plan, item);

@@ -1,8 +1,16 @@
-//! Restores the selection and the endpoint numbers from a switch's entries, so that a restarted controller continues
-//! with them. [`Planner::adopt_entries`](super::Planner::adopt_entries) calls it after the first read-back.
+//! Recovers from a switch's entries what a restarted controller has forgotten, so that the restart moves no client.
+//! [`Planner::adopt_entries`](super::Planner::adopt_entries) calls it after the first read of the switch.
 //!
-//! This is the inverse of `destinations.rs`. A destination's `demux` entry names its active set, the set's buckets name
-//! router indices, and the `router` entries give the addresses by which the model knows these routers.
+//! Two things are not replicated: the numbers of the hosts on access LANs (*endpoints*), and the *selection*, which
+//! says which router has which hash bucket of each *destination*, a pair of protocol and provider. For the selection
+//! this file is the inverse of `destinations.rs`:
+//!
+//! ```text
+//! demux: destination ──▶ set of buckets ──▶ bucket: router index ──▶ router: address ──▶ registration in the model
+//! ```
+//!
+//! Each destination has two sets, its *sides*. `demux` names the *active* one. The other is the *standby*, which shows
+//! the backup gateway.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddrV4;
@@ -17,7 +25,7 @@ use crate::selection::{BucketOwners, Choice, Selection, SelectionState, Side};
 
 /// The choices and the bucket assignment. Buckets of routers that are no longer registered have no owner.
 pub(super) fn selection<'a>(model: &Model, held: impl Iterator<Item = &'a Entry>) -> Selection {
-    let mut found = HeldEntries::default();
+    let mut found = SwitchEntries::default();
     for entry in held {
         found.add(model, entry);
     }
@@ -43,7 +51,7 @@ pub(super) fn numbering<'a>(held: impl Iterator<Item = &'a Entry>) -> EndpointNu
 
 /// The entries of a switch that show its selection.
 #[derive(Default)]
-struct HeldEntries {
+struct SwitchEntries {
     destinations: Vec<(Destination, DemuxAction)>,
     /// The address of each router.
     routers: HashMap<RouterIndex, SocketAddrV4>,
@@ -53,7 +61,7 @@ struct HeldEntries {
     draining: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
 }
 
-impl HeldEntries {
+impl SwitchEntries {
     fn add(&mut self, model: &Model, entry: &Entry) {
         match *entry {
             Entry::Demux(key, action) => {

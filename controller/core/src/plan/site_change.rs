@@ -1,9 +1,12 @@
-//! The site as the planner knows it: its configuration, and the features of its switch's program. The actor sets both
-//! by the methods here, and can replace the configuration while the switch forwards.
+//! The *site* as the planner knows it: the gateway's ports, routes and access links, and the features of its switch's
+//! P4 program. The controller's event loop sets both by the methods here, and can replace the configuration while the
+//! switch forwards.
 //!
-//! The numbers of `nexthop` cells and of access links depend on the configuration alone, so that a restarted controller
-//! finds them again. A cell that is renumbered in place would send the packets of its routes to another next hop until
-//! the routes have followed; the same holds for a link and its ports. So they move twice, each time make before break:
+//! The entries of the table `nexthop` (*cells*) and the access links are numbered by their order in the configuration,
+//! so that a restarted controller finds the same numbers. A new configuration may shift them. A cell that is
+//! overwritten in place would send the packets of its routes to another next hop until the routes have followed; the
+//! same holds for a link and its ports. So they first move to unused, *spare* numbers, and back once the switch has
+//! those. Each move makes before it breaks:
 //!
 //! ```text
 //!   old site, numbers from 1 ──replace_site──▶ new site, spare numbers ──leave_spare_numbers──▶ numbers from 1
@@ -21,9 +24,9 @@ use crate::site::AccessLan;
 use crate::site::next_hop_cells::{NextHopCells, Reachability};
 
 /// Offset of the spare cells: the upper half of the `nexthop` table. Sites that need it are renumbered in place.
-const SPARE_CELLS: u16 = 2_048;
+const SPARE_CELL_OFFSET: u16 = 2_048;
 /// Offset of the spare indices of access links. Each link has a port, so there are fewer links than this.
-const SPARE_LINKS: u16 = 512;
+const SPARE_LINK_OFFSET: u16 = 512;
 
 /// The site, as the plan has it.
 #[derive(Debug, Clone)]
@@ -31,11 +34,11 @@ pub(super) struct PlannedSite {
     pub(super) config: SiteConfig,
     /// The gateway's addresses in the networks of its uplinks.
     pub(super) port_addresses: BTreeSet<Ipv4Addr>,
-    /// The program reports suspicions about routers and members.
+    /// The program reports *suspicions*: signs that a router or a backend server does not answer its clients.
     pub(super) has_suspicions: bool,
     /// The program has tables for anycast groups.
     pub(super) has_groups: bool,
-    /// The program has the table `second_chance`.
+    /// The program can try the segments of unknown TCP connections at other gateways (table `second_chance`).
     pub(super) has_second_chance: bool,
     /// The program has tables for filters, and for ranges of ports.
     pub(super) has_filters: bool,
@@ -43,7 +46,7 @@ pub(super) struct PlannedSite {
     pub(super) ipv6: Option<super::ipv6::PlannedIpv6>,
     /// Another gateway of the LAN answers ARP for the dmux-prefix.
     pub(super) is_arp_standby: bool,
-    /// `None` if the program has no table for them.
+    /// The settings for queues and DSCP. `None` if the program has no table for them.
     pub(super) classes: Option<TrafficClasses>,
     /// Added to the numbers of all `nexthop` cells.
     pub(super) cell_offset: u16,
@@ -143,13 +146,13 @@ impl Planner {
         let renumbers_cells = !old.next_hops.keys().eq(site.next_hops.keys()) || old.routes != site.routes;
         if renumbers_cells {
             let has_spare_cells = leaves_spare_cells(old) && leaves_spare_cells(&site);
-            self.site.cell_offset = if has_spare_cells { SPARE_CELLS } else { 0 };
+            self.site.cell_offset = if has_spare_cells { SPARE_CELL_OFFSET } else { 0 };
         }
 
         // The index of an access link is its position in the configuration.
         let renumbers_links = old.access_links.iter().zip(&site.access_links).any(|(old, new)| old.name != new.name);
         if renumbers_links {
-            self.site.link_offset = SPARE_LINKS;
+            self.site.link_offset = SPARE_LINK_OFFSET;
         }
 
         self.site.config = site;
@@ -172,5 +175,5 @@ impl Planner {
 /// Whether a site's cells fit the lower half of the `nexthop` table.
 fn leaves_spare_cells(site: &SiteConfig) -> bool {
     let reachability = Reachability { ports_down: &BTreeSet::new(), arp: &BTreeMap::new() };
-    NextHopCells::new(site, reachability).len() < usize::from(SPARE_CELLS)
+    NextHopCells::new(site, reachability).len() < usize::from(SPARE_CELL_OFFSET)
 }

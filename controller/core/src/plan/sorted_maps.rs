@@ -11,7 +11,7 @@ pub(super) fn differing<'a, K: Ord, V: PartialEq>(
     differing_sorted(one.iter(), other.iter())
 }
 
-/// Rebuilds a map with full nodes. Insertions in key order leave them half empty.
+/// Rebuilds a map with full B-tree nodes, to save memory. Insertions in key order leave the nodes half empty.
 pub(super) fn compact<K: Ord, V>(mut map: BTreeMap<K, V>) -> BTreeMap<K, V> {
     // Unlike `collect`, a merge needs no buffer for all elements.
     let mut full: BTreeMap<_, _> = map.pop_first().into_iter().collect();

@@ -1,5 +1,8 @@
-//! Static switch configuration besides entries and meters: multicast groups and digest subscriptions. It depends on the
-//! site's cabling and the switch's program only. The plan calls these entities *fixtures*.
+//! What a switch needs besides table entries and meters: multicast groups, and subscriptions to P4Runtime digests.
+//! *Fixture* and *static entity* both mean one of these.
+//!
+//! They depend only on the gateway's ports and on the switch's program. So the planner calls [`site_entities`] only
+//! when it plans from scratch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,12 +35,13 @@ impl DigestRate {
 pub const MAC_LEARNING_DIGESTS: DigestRate =
     DigestRate { list: 64, wait: Duration::from_millis(10), ack: Duration::from_secs(1) };
 
-/// For endpoints that exceed their rate. Not urgent: the switch sends at most one message a second for each metalink.
+/// For hosts that exceed the rate of their virtual link (*metalink*). Not urgent: the switch sends at most one message
+/// a second for each.
 pub const VIOLATION_DIGESTS: DigestRate =
     DigestRate { list: 256, wait: Duration::from_millis(100), ack: Duration::from_secs(1) };
 
-/// For members whose clients get no answers. A failover waits for it, and BMv2 keeps a list that is not full for 100 to
-/// 200 ms.
+/// For backend servers whose clients get no answers. A failover waits for this message, and BMv2 keeps a list that is
+/// not full for 100 to 200 ms. So one message fills a list.
 const SUSPICION_DIGESTS: DigestRate =
     DigestRate { list: 1, wait: Duration::from_millis(1), ack: Duration::from_millis(100) };
 
@@ -83,13 +87,13 @@ impl StaticEntity {
     }
 }
 
-/// The first multicast group for copies of packets to anycast groups. Access links use lower ids, and PI reserves those
-/// from 0x8000.
-const FIRST_COPIES: u16 = 0x7f00;
+/// The base of the ids of the multicast groups that copy a packet to several servers of an anycast group. Access links
+/// use lower ids, and the P4Runtime server of BMv2 (PI) reserves those from 0x8000.
+const COPY_GROUPS_BASE: u16 = 0x7f00;
 
 /// The multicast group that makes this number of copies.
 pub(super) fn copy_group(copies: u8) -> MulticastGroup {
-    MulticastGroup(FIRST_COPIES + u16::from(copies))
+    MulticastGroup(COPY_GROUPS_BASE + u16::from(copies))
 }
 
 /// The static configuration of a site: a multicast group for each access link, digests if there are access links, and

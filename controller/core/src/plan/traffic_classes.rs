@@ -1,10 +1,20 @@
-//! The entries of `traffic_class`: queues and DSCP of the packets that do not leave by a metalink.
+//! The entries of the table `traffic_class`, which gives packets their egress queue and DSCP. `gateway.rs` adds them to
+//! the plan.
 //!
-//! | packets | queue | DSCP |
-//! | --- | --- | --- |
-//! | from a metalink, within its rate | that of the access links | the site's, on the way to a router |
-//! | vital: the controller's, answers to probes and to ARP | the next lower one, because strangers can cause them; the port's shaper serves it first within its [reserve](crate::site::lines::Reserves) | |
-//! | others with the site's DSCP | 0 | 0, except in transit from a WAN port, where the network's edge has checked it |
+//! A *metalink* is a host's virtual link with a promised rate, and its packets within that rate are *conforming*. They
+//! keep their promise only if they come first at each port. (Packets that leave by a metalink get their queue from its
+//! own entry.) The first matching row applies:
+//!
+//! | priority | packets | queue | DSCP |
+//! | --- | --- | --- | --- |
+//! | 50 | conforming, on the way to a protocol router | the highest of the access links | set to `metalink_dscp` |
+//! | 40 | other conforming ones | the same | unchanged |
+//! | 30 | *vital*: the controller's, and answers to probes and to ARP | the next lower one | unchanged |
+//! | 20 | with `metalink_dscp`, in transit from a WAN port | 0 | unchanged, because the network's edge has checked it |
+//! | 10 | all others with `metalink_dscp` | 0 | cleared |
+//!
+//! Vital packets rank below conforming ones, because strangers can cause them. But the port's shaper serves them first
+//! within a [reserve](crate::site::lines::Reserves).
 
 use dmux_tables::internal::{Dscp, PortRole, Priority, Priority8, Ternary, TrafficClassAction, TrafficClassKey};
 use dmux_wire::GatewayId;
@@ -13,15 +23,15 @@ use super::{Entry, SiteConfig};
 use crate::model::Model;
 use crate::site::lines::vital_queue;
 
-/// Values of `Path` in p4src/include/headers.p4.
-const TRANSIT: u8 = 0;
-const TUNNEL: u8 = 1;
-const REFLECT: u8 = 3;
-const ARP: u8 = 8;
+/// A packet's way through the switch: `TRANSIT`, `TUNNEL`, `REFLECT` and `ARP` of `Path` in p4src/include/headers.p4.
+const PATH_TRANSIT: u8 = 0;
+const PATH_TO_ROUTER: u8 = 1;
+const PATH_PROBE_ANSWER: u8 = 3;
+const PATH_ARP: u8 = 8;
 /// The bits of the DSCP in the IP header's byte, above the two of ECN.
 const DSCP_MASK: u128 = 0xfc;
 
-/// The keys of a site's file that decide its classes, besides the access links.
+/// The settings of a gateway that decide about queues and DSCP, besides those of its access links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrafficClasses {
     /// The DSCP that marks conforming packets from metalinks on their way to a router.
@@ -51,13 +61,13 @@ impl TrafficClasses {
         let mut entries = vec![
             (conforming, SetQueue { queue }),
             (TrafficClassKey { port_role: Ternary::exact(PortRole::Cpu as u8), ..vital }, to_vital_queue),
-            (TrafficClassKey { path: Ternary::exact(REFLECT), ..vital }, to_vital_queue),
-            (TrafficClassKey { path: Ternary::exact(ARP), ..vital }, to_vital_queue),
+            (TrafficClassKey { path: Ternary::exact(PATH_PROBE_ANSWER), ..vital }, to_vital_queue),
+            (TrafficClassKey { path: Ternary::exact(PATH_ARP), ..vital }, to_vital_queue),
         ];
 
         if let Some(dscp) = self.metalink_dscp {
             let to_router =
-                TrafficClassKey { priority: Priority::of::<50>(), path: Ternary::exact(TUNNEL), ..conforming };
+                TrafficClassKey { priority: Priority::of::<50>(), path: Ternary::exact(PATH_TO_ROUTER), ..conforming };
             entries.push((to_router, Mark { queue, dscp }));
 
             // All other packets with this DSCP lose it, except those in transit.
@@ -65,7 +75,7 @@ impl TrafficClasses {
             let with_dscp = TrafficClassKey { dscp_ecn: Ternary::new(dscp.get() << 2, DSCP_MASK)?, ..any };
             let in_transit = TrafficClassKey {
                 priority: Priority::of::<20>(),
-                path: Ternary::exact(TRANSIT),
+                path: Ternary::exact(PATH_TRANSIT),
                 port_role: Ternary::exact(PortRole::Wan as u8),
                 ..with_dscp
             };

@@ -1,7 +1,9 @@
-//! A collection that can keep one view of itself, such as a copy with converted keys.
+//! A wrapper that caches one derived copy of a collection, its *view*.
 //!
-//! A method that returns a reference to such a view needs a place in which the view lives. The plan and the reconciler
-//! offer that place without knowing the view's type. Only `compat/` asks for views, so dmux itself never computes one.
+//! Released methods such as `Plan::entries` return a reference to a map whose types dmux no longer uses itself.
+//! `compat/` converts the map for them, and the result has to be stored somewhere for the reference to live.
+//! [`WithView`] is that place, and the plan and the reconciler can offer it without knowing the view's type. Only
+//! `compat/` asks for views, so dmux itself never computes one.
 
 use std::any::Any;
 use std::fmt;

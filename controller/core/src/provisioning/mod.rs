@@ -1,18 +1,24 @@
 //! Provisioning: tracks granted metalinks until the switch has them, answers the callers that wait for that, and rolls
 //! back claims that cannot be programmed.
 //!
+//! A *metalink* is a virtual link with a promised rate for a host on an access LAN, and its *MLI* identifies it at this
+//! gateway. A *claim* is the request for one. The cluster grants a claim before any switch is asked, so the switch may
+//! still refuse it:
+//!
 //! ```text
 //! claimed ──▶ planned ──▶ written ──▶ programmed: waiting callers get success
 //!               │            └─ permanently refused ─┐
 //!               └─ not in the site configuration ────┴─▶ GiveMetalinkBack ──▶ gone: waiting callers get the reason
 //! ```
 //!
-//! A metalink is an endpoint's virtual link with a promised rate, and its MLI identifies it at this gateway. The
-//! cluster grants a claim before any switch is asked, so the switch may still refuse it. If the switch refuses only a
-//! change of the rate, the metalink keeps its previous rate.
+//! If the switch refuses only a change of the rate, the metalink keeps its previous rate. A *loan* is a rate that a
+//! metalink may use beyond its promise (`lending/`). If the switch refuses a metalink with a loan, the loan is
+//! withdrawn first.
 //!
-//! Pure: compares the model, the plan and the known contents of the switch, and returns proposals and answers. A
-//! restart loses nothing, because metalinks that cannot be programmed are found again.
+//! The controller's event loop calls [`Programming::rollbacks`] and [`Programming::answers`]. Both compare three
+//! things: the replicated state (`Model`), the entries that the switch should have (`Planner`), and those that it has
+//! accepted or refused (`Reconciler`). They do no IO. A restart loses nothing, because metalinks that cannot be
+//! programmed are found again.
 
 mod violations;
 
@@ -43,7 +49,8 @@ const MAX_REASONS: usize = 1_024;
 pub struct Waiter<W> {
     /// The metalink.
     pub metalink: MetalinkId,
-    /// The log index of the claim, if known. In an older state, a missing metalink means nothing.
+    /// The Raft log index of the claim, if known. The caller gets no answer until the plan has reached it, because the
+    /// metalink would seem to be gone.
     pub applied: u64,
     /// The time after which the caller is dropped without an answer.
     pub until: Duration,
@@ -69,14 +76,14 @@ pub struct Programming<W> {
     /// Time at which each rollback may be proposed again.
     retry_at: BTreeMap<MetalinkId, Duration>,
     /// The reasons of the latest rollbacks, the oldest first.
-    reasons: VecDeque<Reason>,
+    reasons: VecDeque<RollbackReason>,
     /// Number of rollbacks since the controller started.
     rollback_count: u64,
 }
 
 /// The reason for a rollback.
 #[derive(Debug)]
-struct Reason {
+struct RollbackReason {
     metalink: MetalinkId,
     /// The rate that could not be programmed, in bit/s.
     rate: u64,
@@ -185,13 +192,13 @@ impl<W> Programming<W> {
 
             let rollback = rollback_of(metalink, why, now, planner, reconciler);
             let applied = planner.plan().applied();
-            self.remember(Reason { metalink: id, rate: metalink.rate, applied, why: rollback.why.clone() });
+            self.remember(RollbackReason { metalink: id, rate: metalink.rate, applied, why: rollback.why.clone() });
             rollbacks.push(rollback);
         }
         rollbacks
     }
 
-    fn remember(&mut self, reason: Reason) {
+    fn remember(&mut self, reason: RollbackReason) {
         if self.reasons.len() >= MAX_REASONS {
             self.reasons.pop_front();
         }

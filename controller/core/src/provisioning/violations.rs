@@ -1,8 +1,8 @@
-//! Counts reports by the switch of endpoints that exceed their rate.
+//! Counts how often the hosts on access LANs (*endpoints*) exceed their rates, for events and metrics.
 //!
-//! The switch reports at most once a second for each metalink, which is an endpoint's virtual link with a promised
-//! rate. The *control MLI*, on which an endpoint negotiates its metalinks, has a rate too. The counts go into events
-//! and metrics.
+//! An endpoint has a promised rate on each of its virtual links, the *metalinks*. It also has a small rate on the
+//! *control MLI*, the channel on which it negotiates them. The switch reports each of these at most once a second, and
+//! the controller's event loop passes each report to [`Violations::count`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ type Violator = (Endpoint, Option<MetalinkId>);
 #[derive(Debug, Clone, Copy)]
 struct Record {
     times: u64,
-    /// The value of [`Violations::total`] at the last violation.
+    /// The value of [`Violations::total`] at the last violation. It serves as a clock, to find the oldest record.
     last: u64,
 }
 

@@ -1,7 +1,14 @@
 //! The hashes by which the switch distributes packets (`p4src/arch/v1model/objects.p4`), with identical results.
 //!
-//! The controller computes them only to explain a packet's path (`explain/`). A *set* is a range of hash buckets, each
-//! of which leads to a protocol router.
+//! The controller computes them only to explain a packet's path (`explain/`). The switch hashes at three places:
+//!
+//! - [`client_hash`] selects the client's bucket in a *set*: a range of hash buckets, each of which leads to a protocol
+//!   router.
+//! - [`client_cell`] selects the element (*cell*) of the register `client_seen` that has the time of the client's last
+//!   packet to a draining router.
+//! - [`flow_hash`] selects the next hop of an ECMP route.
+//!
+//! A draining router keeps its clients and gets no new ones. The register tells the switch which clients are new.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -24,7 +31,7 @@ pub fn client_cell(client: Ipv4Addr, leaving: RouterIndex) -> u32 {
     client_and_router_hash(client, leaving) & (CLIENT_SEEN_CELLS - 1)
 }
 
-/// The full hash. A switch uses as many low bits as its `client_seen` has address bits.
+/// All 32 bits of the hash behind [`client_cell`], for switches whose `client_seen` has another size.
 pub(crate) fn client_and_router_hash(client: Ipv4Addr, leaving: RouterIndex) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&client.octets());

@@ -1,7 +1,15 @@
 //! Distances from this gateway to the others, and the hysteresis that keeps jitter from moving clients.
 //!
 //! The planner computes [`Distances`] again when a measurement changes. `gateways.rs` ranks gateways by them, and so do
-//! anycast groups. A *peer* is another operator's cluster, whose gateways count as farther by a configured margin.
+//! anycast groups. A distance comes from the first source that has one:
+//!
+//! 1. this gateway's own probes;
+//! 2. a round trip that either of the two gateways has recorded in the replicated state;
+//! 3. an estimate from the network coordinates of both. In a cluster that is too large to probe all pairs, this comes
+//!    before the recorded round trip.
+//!
+//! A *peer* is another operator's cluster. Its gateways count as farther by a configured margin, so that own routers
+//! are preferred. Here they have an *alias*: a gateway id that is free in this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +33,7 @@ pub enum Distance {
     Measured(u64),
     /// Not measured yet.
     Unknown,
-    /// The gateway does not answer. Its last distance in µs, if any, ranks it among suspect gateways.
+    /// The gateway answers no probes. Its last distance in µs, or else `u64::MAX`, ranks it among such gateways.
     Suspect(u64),
 }
 
@@ -111,16 +119,16 @@ pub(crate) fn margin_us(model: &Model, gateway: GatewayId) -> u64 {
     model.peer_at(gateway).map_or(0, |peer| u64::from(peer.settings.margin_ms) * 1_000)
 }
 
-/// Minimum improvement in µs that justifies a change.
-pub(super) fn hysteresis(rtt: u64) -> u64 {
-    (HYSTERESIS_FLOOR.as_micros() as u64).max(rtt / 10)
+/// The largest difference from a distance that still counts as jitter: a tenth, but at least [`HYSTERESIS_FLOOR`].
+pub(super) fn jitter_allowance_us(distance_us: u64) -> u64 {
+    (HYSTERESIS_FLOOR.as_micros() as u64).max(distance_us / 10)
 }
 
-/// Whether a change from `old` to `new` is worth it.
+/// Whether `new` is closer than `old` by more than jitter, so that moving clients there is worth it.
 pub(super) fn is_markedly_closer(new: Distance, old: Distance) -> bool {
     match (new, old) {
         (Distance::Measured(new), Distance::Measured(old)) | (Distance::Suspect(new), Distance::Suspect(old)) => {
-            old.saturating_sub(new) > hysteresis(old)
+            old.saturating_sub(new) > jitter_allowance_us(old)
         }
         (Distance::Unknown, Distance::Unknown) => false,
         _ => new < old,

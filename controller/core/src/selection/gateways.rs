@@ -1,18 +1,22 @@
 //! Step 1 of selection: the gateways that serve a destination, which is a pair of protocol and provider.
 //!
-//! Criteria, in this order:
+//! Each protocol router is registered at one gateway. [`choose_gateways`] picks the gateway whose routers get this
+//! gateway's clients, and then runs again without that one to find the *backup*. The criteria are, in this order:
 //!
 //! | criterion | rule |
 //! | --- | --- |
-//! | this gateway's failed routers | do not count |
-//! | draining routers; then suppressed ones; then those that answer no checks | count only if no gateway has others ([`Tier`]) |
-//! | reachability | a gateway that does not answer is chosen only if no other has a router that counts |
+//! | expiry | a router of this gateway whose keepalives have stopped never counts |
+//! | health of the routers | only those of the best [`Tier`] that any gateway has count |
+//! | reachability | a gateway that answers no probes is chosen only if no other has a router that counts |
 //! | distance | the closest gateway by the protocol's [`Policy`], but the previous one if it is nearly as close |
 //! | ties | the lowest gateway id |
+//!
+//! The tiers are: serving, draining, suppressed for flapping, and answering no checks. A backup needs a router of the
+//! first two.
 
 use dmux_wire::GatewayId;
 
-use super::distance::{hysteresis, is_markedly_closer};
+use super::distance::{is_markedly_closer, jitter_allowance_us};
 use super::tier::Tier;
 use super::{Distance, Distances, LocalState, SelectionState};
 use crate::model::{Destination, Model, Policy, Registered};
@@ -47,7 +51,7 @@ struct Chooser<'a> {
     destination: Destination,
     /// A gateway to exclude.
     except: Option<GatewayId>,
-    /// The last tier whose routers count.
+    /// The worst tier whose routers count.
     tier: Tier,
 }
 
@@ -127,8 +131,7 @@ impl Chooser<'_> {
         self.model.gateways_serving(self.destination).filter(move |&gateway| Some(gateway) != self.except)
     }
 
-    /// Whether a gateway has a router that counts.
-    fn is_served(self, gateway: GatewayId) -> bool {
+    fn has_router_that_counts(self, gateway: GatewayId) -> bool {
         // Avoids a scan of all routers if all of them drain.
         if self.tier == Tier::Serving && self.model.all_drain(self.destination, gateway) {
             return false;
@@ -140,14 +143,14 @@ impl Chooser<'_> {
     /// that counts.
     fn compared_distance(self, policy: Policy, gateway: GatewayId, to_gateway: Distance) -> Option<Distance> {
         if policy != Policy::ClosestRouter {
-            return if self.is_served(gateway) { Some(to_gateway) } else { None };
+            return if self.has_router_that_counts(gateway) { Some(to_gateway) } else { None };
         }
 
         let mut by_rtt = self.model.closest(self.destination, gateway);
         let closest = by_rtt.find(|(_, registered)| self.counts(registered));
         let rtt_us = closest.map(|(rtt_us, _)| u64::from(rtt_us));
         // The gateway may also have routers whose round trip is not measured.
-        if rtt_us.is_none() && !self.is_served(gateway) {
+        if rtt_us.is_none() && !self.has_router_that_counts(gateway) {
             return None;
         }
         Some(to_gateway.plus_router(rtt_us))
@@ -166,8 +169,8 @@ impl Chooser<'_> {
 
             let (Some(max_us), Some(us)) = (max_us, self.distance_us(gateway)) else { continue };
             let was_in_pool = previous.is_some_and(|choice| choice.pool.contains(&gateway));
-            let slack = if was_in_pool { hysteresis(us) } else { 0 };
-            if us <= max_us.saturating_add(slack) && self.is_served(gateway) {
+            let slack = if was_in_pool { jitter_allowance_us(us) } else { 0 };
+            if us <= max_us.saturating_add(slack) && self.has_router_that_counts(gateway) {
                 pool.push(gateway);
             }
         }

@@ -1,14 +1,15 @@
 //! Pseudorandom numbers for the assignment of buckets, identical on every machine.
 //!
-//! `owners.rs` uses consistent hashing: routers and buckets have positions on a ring of 64-bit numbers, and a bucket
-//! goes to the next router on the ring. [`mix`] is the finaliser of SplitMix64.
+//! A hash of each client selects a *bucket*, and each bucket belongs to a protocol router. `owners.rs` assigns them by
+//! consistent hashing: routers and buckets have positions on a ring of 64-bit numbers, and a bucket goes to the next
+//! router on the ring. [`mix`] is the finaliser of SplitMix64.
 
 use dmux_wire::splitmix::mix;
 
 use crate::model::RegistrationKey;
 
-/// The seed of a router. It depends on the key, not on the index, so a router that registers again gets the same
-/// numbers.
+/// The seed of a router. It depends only on the router's address, port and protocol, so a router that registers again
+/// gets the same numbers.
 pub(super) fn router_seed(key: &RegistrationKey) -> u64 {
     let address = u64::from(key.router.ip().to_bits());
     mix(mix(address << 32 | u64::from(key.router.port()) << 16 | u64::from(key.protocol.0)))

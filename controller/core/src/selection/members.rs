@@ -3,6 +3,9 @@
 //! A *set* is a range of hash buckets over which the switch distributes clients, and its *members* are the routers that
 //! get those buckets. A member's *quota* is its share of the buckets by weight, rounded down or up. `owners.rs` then
 //! decides which buckets each member gets. Anycast groups use the same code for their servers.
+//!
+//! Quotas follow the method of largest remainders, with one exception: a member that has the additional bucket already
+//! keeps it, so that none of its clients has to move.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -30,7 +33,7 @@ struct Precedence {
 /// A member's claim to one of the buckets that remain when all shares are rounded down. The lowest claim is served
 /// first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
+struct ExtraBucketClaim {
     /// False if the member has that further bucket already, so that no client has to move.
     is_new: bool,
     /// The part of its share that was rounded away, times the sum of all weights.
@@ -84,7 +87,7 @@ impl Members {
             return false;
         }
         if let Some(old) = old {
-            self.unrank(&key, old.weight);
+            self.remove_from_ranking(&key, old.weight);
         }
         self.ranking.insert(rank(key, member.weight));
         self.weight += u64::from(member.weight);
@@ -94,18 +97,18 @@ impl Members {
     /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, key: &RegistrationKey) -> bool {
         let Some(old) = self.by_key.remove(key) else { return false };
-        self.unrank(key, old.weight);
+        self.remove_from_ranking(key, old.weight);
         true
     }
 
-    fn unrank(&mut self, key: &RegistrationKey, weight: u16) {
+    fn remove_from_ranking(&mut self, key: &RegistrationKey, weight: u16) {
         self.ranking.remove(&rank(*key, weight));
         self.weight -= u64::from(weight);
     }
 
     /// The quota of each member, without members that get no bucket. The sum is `buckets`.
     ///
-    /// `holders` are the members that have buckets now, and `held` gives their number.
+    /// `holders` are the members that have buckets now, and `held` gives the number of buckets of a member.
     pub(super) fn quotas(
         &self,
         buckets: usize,
@@ -131,16 +134,20 @@ impl Members {
                 }
             }
             if remainder > 0 {
-                claims.push(Claim { is_new: held(&member.key) <= whole, remainder: Reverse(remainder), member });
+                claims.push(ExtraBucketClaim {
+                    is_new: held(&member.key) <= whole,
+                    remainder: Reverse(remainder),
+                    member,
+                });
             }
         }
 
-        // Members that have a bucket may be in that rest.
+        // The unread rest of the ranking may include members that have a bucket now. They claim to keep it.
         for key in holders {
             let Some(Member { weight, .. }) = self.get(&key) else { continue };
             let (whole, remainder) = self.share(buckets, weight);
             if whole == 0 {
-                claims.push(Claim {
+                claims.push(ExtraBucketClaim {
                     is_new: held(&key) == 0,
                     remainder: Reverse(remainder),
                     member: rank(key, weight),

@@ -1,4 +1,8 @@
-//! Selection of the router for each client, in two steps:
+//! Selection: decides to which protocol router this gateway sends each client.
+//!
+//! A client asks for a *destination*: a protocol, of one provider or of any. Routers for it may be registered at any
+//! gateway. The switch hashes the client's address to a *bucket*, and each bucket leads to one router. A *draining*
+//! router keeps its clients and gets no new ones. The buckets are filled in two steps:
 //!
 //! ```text
 //! destination: protocol and provider
@@ -17,7 +21,8 @@
 //! | step | files |
 //! | --- | --- |
 //! | 1 | `gateways.rs`, with the distances and the hysteresis of `distance.rs`, and the order of `tier.rs` |
-//! | 2 | `routers.rs`, with the candidates in `pool.rs`. `members.rs` and `owners.rs` distribute the buckets, and are separate because anycast groups use them, too |
+//! | 2 | `routers.rs`, with the candidates in `pool.rs` |
+//! | 2, and anycast groups | `members.rs` and `owners.rs`, which distribute the buckets |
 //! | result | `state.rs`; `client.rs` has the hashes by which the switch finds a client's bucket |
 
 mod client;

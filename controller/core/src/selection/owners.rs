@@ -1,12 +1,17 @@
-//! Assignment of a set's hash buckets to members: balanced to within one bucket, and stateful, so that a change moves
-//! as few clients as possible.
+//! Assigns hash buckets to the routers that share them, so that a change moves as few clients as possible.
 //!
-//! Each member gets its share by weight, to within one bucket, and keeps its current buckets up to that share. All
-//! other buckets are assigned by consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, SODA 2018):
-//! members have points on a ring, and a bucket goes to the next point whose member has room. So the assignment of a new
-//! set depends on its members only, and that of a changed set also on its history. A stateless assignment cannot be
-//! both balanced and consistent: plain rendezvous hashing moves no bucket needlessly, but gives four equal routers 256
-//! buckets with a standard deviation of a tenth.
+//! The switch hashes each client to one bucket of a *set*. The routers of the set are its *members*, and the member
+//! that gets a bucket's clients is that bucket's *owner*. `pool.rs` and large anycast groups call
+//! [`Members::assign_buckets`], which has three steps:
+//!
+//! 1. Each member gets a *quota*: its share of the buckets by weight, to within one bucket.
+//! 2. Each member keeps its current buckets, up to its quota.
+//! 3. All other buckets are assigned by consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, SODA
+//!    2018): members have points on a ring, and a bucket goes to the next point whose member has room.
+//!
+//! So the assignment of a new set depends on its members only, and that of a changed set also on its history. A
+//! stateless assignment cannot be both balanced and consistent: plain rendezvous hashing moves no bucket needlessly,
+//! but gives four equal routers 256 buckets with a standard deviation of a tenth.
 
 use std::collections::HashMap;
 

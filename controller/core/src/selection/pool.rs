@@ -1,19 +1,23 @@
-//! The routers that share a destination's clients, maintained incrementally: the cost of a change does not depend on
-//! the number of routers.
+//! The protocol routers that share the clients of a *destination*, which is a pair of protocol and provider.
 //!
-//! A destination is a pair of protocol and provider. Its [`Pool`] has the routers at the gateways that
-//! `gateways.rs` has chosen for it. The *members*, which get the clients, are those of the first [`Tier`] that has any
-//! router: serving, draining, suppressed for flapping, or answering no checks.
+//! `gateways.rs` chooses the gateways for a destination. A [`Pool`] has the routers that are registered at those
+//! gateways, and narrows them down to the *members*, which get the clients:
 //!
-//! With [`Policy::ClosestRouter`] they are further limited to the routers that are about as close to their gateway as
-//! the closest. A router without a measured round trip is then a member only if none of its tier has one.
+//! 1. The routers are sorted by health into [tiers](Tier): serving, draining, suppressed for flapping, and answering no
+//!    checks. Only the first tier that has any router counts.
+//! 2. With [`Policy::ClosestRouter`], only the routers count that are about as close to their gateway as the closest
+//!    one. A router without a measured round trip is then a member only if none of its tier has one.
+//!
+//! The planner keeps each pool, and reports changed routers one by one, so that a change needs no scan of all routers.
+//! Only a change of the shortest round trip costs more: it visits each router that becomes close enough, or ceases to
+//! be.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_wire::{GatewayId, ProtocolId};
 
-use super::distance::hysteresis;
+use super::distance::jitter_allowance_us;
 use super::tier::Tier;
 use super::{BucketOwners, LocalState, Member, Members};
 use crate::model::{Destination, Model, Policy, Registered, Registration, RegistrationKey};
@@ -117,7 +121,7 @@ fn counted_rtt(model: &Model, policy: Policy, key: &RegistrationKey) -> Option<u
     model.router_rtt(key).map(u64::from)
 }
 
-/// Routers, and which of them are close enough to be members.
+/// The routers of one tier, and which of them are close enough to be members.
 #[derive(Debug, Default)]
 struct Candidates {
     all: Members,
@@ -125,8 +129,8 @@ struct Candidates {
     rtts: HashMap<RegistrationKey, u64>,
     by_rtt: BTreeSet<(u64, RegistrationKey)>,
     /// Maximum round trip of a member; `None` if none is known, or if the policy does not use it.
-    limit: Option<u64>,
-    /// The routers within the limit.
+    max_rtt_us: Option<u64>,
+    /// The routers whose round trip is at most `max_rtt_us`.
     close: Members,
 }
 
@@ -136,31 +140,31 @@ impl Candidates {
         let rtts: HashMap<_, _> = routers.iter().filter_map(|(key, _)| Some((*key, rtt_of(key)?))).collect();
         let by_rtt = rtts.iter().map(|(key, rtt)| (*rtt, *key)).collect();
         let mut candidates = Self { all: routers.into_iter().collect(), rtts, by_rtt, ..Self::default() };
-        candidates.follow_limit();
+        candidates.update_max_rtt();
         candidates
     }
 
     fn members(&self) -> &Members {
-        if self.limit.is_some() { &self.close } else { &self.all }
+        if self.max_rtt_us.is_some() { &self.close } else { &self.all }
     }
 
     /// Adds or updates a router with its round trip, or removes it. Returns whether the members may have changed.
     fn set(&mut self, key: RegistrationKey, new: Option<(Member, Option<u64>)>) -> bool {
         let Some((member, rtt)) = new else {
             let was_known = self.all.remove(&key);
-            let has_limit_changed = self.set_rtt(key, None);
+            let has_max_changed = self.set_rtt(key, None);
             let was_close = self.close.remove(&key);
-            return was_known || has_limit_changed || was_close;
+            return was_known || has_max_changed || was_close;
         };
 
         let has_member_changed = self.all.insert(key, member);
-        let has_limit_changed = self.set_rtt(key, rtt);
-        let is_close = rtt.zip(self.limit).is_some_and(|(rtt, limit)| rtt <= limit);
+        let has_max_changed = self.set_rtt(key, rtt);
+        let is_close = rtt.zip(self.max_rtt_us).is_some_and(|(rtt, max_rtt_us)| rtt <= max_rtt_us);
         let has_close_changed = if is_close { self.close.insert(key, member) } else { self.close.remove(&key) };
-        has_member_changed || has_limit_changed || has_close_changed
+        has_member_changed || has_max_changed || has_close_changed
     }
 
-    /// Returns whether the limit has changed.
+    /// Records or removes a router's round trip. Returns whether `max_rtt_us` has changed.
     fn set_rtt(&mut self, key: RegistrationKey, rtt: Option<u64>) -> bool {
         let old = match rtt {
             Some(rtt) => self.rtts.insert(key, rtt),
@@ -176,15 +180,15 @@ impl Candidates {
         if let Some(rtt) = rtt {
             self.by_rtt.insert((rtt, key));
         }
-        self.follow_limit()
+        self.update_max_rtt()
     }
 
-    /// Follows a change of the shortest round trip: adds or removes the routers between the old limit and the new one.
-    /// Returns whether the limit has changed.
-    fn follow_limit(&mut self) -> bool {
-        // `hysteresis` is the least difference that matters, so routers within it count as equally close.
-        let new = self.by_rtt.first().map(|&(shortest, _)| shortest.saturating_add(hysteresis(shortest)));
-        let old = std::mem::replace(&mut self.limit, new);
+    /// Derives `max_rtt_us` from the shortest round trip, and adds to `close` or removes from it the routers between
+    /// the old maximum and the new one. Returns whether the maximum has changed.
+    fn update_max_rtt(&mut self) -> bool {
+        // Routers whose round trips differ by no more than jitter count as equally close.
+        let new = self.by_rtt.first().map(|&(shortest, _)| shortest.saturating_add(jitter_allowance_us(shortest)));
+        let old = std::mem::replace(&mut self.max_rtt_us, new);
         match (old, new) {
             (_, None) => self.close = Members::default(),
             (Some(old), Some(new)) if new < old => {
@@ -243,7 +247,7 @@ mod tests {
                 let least = all.values().filter_map(|(_, rtt)| *rtt).min();
                 let expected = |n: u8| {
                     let (member, rtt) = *all.get(&n)?;
-                    let close = least.is_none_or(|least| rtt.is_some_and(|rtt| rtt <= least + hysteresis(least)));
+                    let close = least.is_none_or(|least| rtt.is_some_and(|rtt| rtt <= least + jitter_allowance_us(least)));
                     close.then_some(member)
                 };
                 let after: Vec<_> = (0..12).map(|n| group.members().get(&key(n))).collect();

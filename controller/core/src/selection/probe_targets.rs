@@ -1,7 +1,8 @@
-//! The gateways that [`probing`](crate::probing) probes often, because a destination depends on them.
+//! Chooses the gateways that [`probing`](crate::probing) probes often, which are called *watched*.
 //!
-//! Such a gateway is *watched*: its failure has to be noticed quickly, since clients are sent to it or would fail over
-//! to it.
+//! This gateway sends the clients of each *destination*, a pair of protocol and provider, to the routers at some chosen
+//! gateways, and keeps a backup ready. It has to notice quickly if one of those gateways fails. The controller's event
+//! loop passes the result to the prober.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ pub fn watched(own: GatewayId, selection: &Selection) -> BTreeSet<GatewayId> {
     watched_with(own, selection, std::iter::empty())
 }
 
-/// As [`watched`], with further gateways in `others`, each repeated for every dependent.
+/// As [`watched`], with the gateways that anycast groups depend on. `others` names a gateway once for each such group.
 pub fn watched_with(
     own: GatewayId,
     selection: &Selection,

@@ -1,11 +1,15 @@
 //! Step 2 of selection: the router for each client.
 //!
 //! Clients are hashed to buckets, and each bucket belongs to a router at the gateways of step 1. [`Pool`] has the
-//! routers that may share the buckets, and [`Members::assign_buckets`](super::Members::assign_buckets) distributes them.
+//! routers that may share the buckets, and [`Members::assign_buckets`](super::Members::assign_buckets) distributes
+//! them.
 //!
-//! A destination, which is a pair of protocol and provider, has two sets of buckets, called [sides](Side). The active
-//! side leads to the chosen gateways. The standby side leads to the backup, so that a failover only has to swap the
-//! sides.
+//! A destination, which is a pair of protocol and provider, has two sets of buckets in the switch, called
+//! [sides](Side). The *active* side is in use, and leads to the chosen gateways. The *standby* side leads to the backup
+//! gateways, so that a failover only has to swap the sides.
+//!
+//! A *draining* router gets no new clients. It loses its buckets to other routers, but stays noted at each of them
+//! (`SelectionState::leaving`), because the switch goes on sending it the clients that it has.
 
 use std::collections::BTreeMap;
 

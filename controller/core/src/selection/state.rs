@@ -1,8 +1,17 @@
 //! The result of selection, which is also an input of the next one: the previous gateways for hysteresis, and the
 //! routers that already have clients.
 //!
-//! A destination is a pair of protocol and provider. It has two sets of hash buckets, each of which leads to some
-//! routers, so that its clients move to the backup by the change of a single table entry.
+//! A *destination* is a pair of protocol and provider. The switch hashes each of its clients to a bucket, and the
+//! router that gets the bucket's new clients is its *owner*. A destination has two sets of buckets, its *sides*, so
+//! that all its clients move to the backup by the change of a single table entry:
+//!
+//! ```text
+//! destination ──▶ active side:  buckets ──▶ routers at the gateways of `choice`
+//!                 standby side: buckets ──▶ routers at the gateways of `backup`
+//! ```
+//!
+//! Either of the sides A and B can be the active one. `routers.rs` computes this state, and `plan/destinations.rs`
+//! turns it into table entries.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +73,7 @@ pub struct SelectionState {
     pub side: Side,
     /// The bucket assignment of each side, by its number.
     pub owners: [BucketOwners; 2],
-    /// Draining routers that still have clients in these buckets of the active side, besides the owners.
+    /// By bucket of the active side, the draining router that has lost the bucket but keeps its present clients.
     pub leaving: BTreeMap<usize, RegistrationKey>,
 }
 
@@ -92,8 +101,9 @@ impl SelectionState {
         draining
     }
 
-    /// The previous assignment for a set of these gateways: that of their own side, if they had one. Else that of the
-    /// active side, because routers that moved to a different gateway keep their clients.
+    /// The bucket owners from which a new assignment for the gateways in `pool` starts. If those gateways were the
+    /// backup, these are the owners of the standby side. Otherwise they are those of the active side, because routers
+    /// that have moved to a different gateway keep their clients.
     pub fn memory(&self, pool: &[GatewayId]) -> &BucketOwners {
         let was_backup = self.backup.as_ref().is_some_and(|backup| pool.contains(&backup.gateway));
         let side = if was_backup && !pool.contains(&self.choice.gateway) { self.side.other() } else { self.side };

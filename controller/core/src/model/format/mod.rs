@@ -1,21 +1,22 @@
 //! Serialisation format of the replicated state, commands and replies. It can grow while controllers of several
 //! releases form one cluster.
 //!
-//! All data is postcard, which writes no names: a struct is its fields in order, an enum is the number of its variant.
-//! Each release that adds something has a [`Level`], and controllers write in the highest one that all of them support.
-//! `types.txt` lists what each level contains, so the same Rust types read and write every level.
+//! All data is postcard, which writes no names: a struct is its fields in order, and an enum is the number of its
+//! variant. Each release that adds something has a new format version, its [`Level`]. The *cluster's level* is the
+//! highest one that all its controllers support, and they all write in that. `types.txt` lists what each level
+//! contains, so the same Rust types read and write every level.
 //!
 //! # To add something
-//! 1. Add a field at the end of its struct or variant, with `#[serde(default)]`: data of an older level gets that value. Add a
-//!    variant at the end of its enum.
+//! 1. Add a field at the end of its struct or variant, with `#[serde(default)]`: data of an older level gets that
+//!    value. Add a variant at the end of its enum.
 //! 2. Do not remove, rename, move or retype anything. Obsolete fields and variants stay and are ignored.
 //! 3. Add a line to `types.txt` under [`Level::NEWEST`]; a test prints it.
-//! 4. All controllers have to compute the same state, also those of the previous release. So where `apply` changes, use the
-//!    new behaviour only if `self.level()` has reached the new level. A new variant of [`Reply`](super::Reply) is such
-//!    a change too. Below its level, a new [`Refusal`](super::Refusal) travels as its text.
+//! 4. All controllers have to compute the same state, also those of the previous release. So where `apply` changes, use
+//!    the new behaviour only if `self.level()` has reached the new level. A new variant of [`Reply`](super::Reply) is
+//!    such a change too. Below its level, a new [`Refusal`](super::Refusal) travels as its text.
 //! 5. A command that the cluster's level lacks, or that sets a field which it lacks, is not proposed:
-//!    [`Store::propose`](dmux_raft_store::Store::propose) reports which controllers to upgrade. Code that proposes without an
-//!    operator's request checks the level first.
+//!    [`Store::propose`](dmux_raft_store::Store::propose) reports which controllers to upgrade. Code that proposes
+//!    without an operator's request checks the level first.
 //!
 //! The level of a release is frozen: later additions get the next one (raft-store/FORMAT.md lists them).
 
@@ -67,9 +68,11 @@ impl Level {
     pub const V25: Self = Self(25);
     /// Adds the withdrawal of a group from a machine.
     pub const V26: Self = Self(26);
-    /// Adds the capacities of uplinks. A metanet's policy applies to the renewals of the metalinks that it has admitted.
+    /// Adds the capacities of uplinks. A metanet's policy applies to the renewals of the metalinks that it has
+    /// admitted.
     pub const V27: Self = Self(27);
-    /// Adds the CAs of routers and metalinks, which end with their CA, and the IPv6 addresses of the gateways' machines.
+    /// Adds the CAs of routers and metalinks, which end with their CA, and the IPv6 addresses of the gateways'
+    /// machines.
     pub const V28: Self = Self(28);
     /// Adds the entries of users' tables, meters and multicast groups.
     pub const V29: Self = Self(29);

@@ -4,6 +4,9 @@
 //! A [`Tracer`] poses as a deserializer. It answers each request with a sample (a zero, a collection of one element,
 //! one variant of an enum), and notes the requested type in the notation of `types.txt`. One run visits one variant of
 //! each enum, so [`Trace::add`] repeats the runs until it has seen all variants.
+//!
+//! In that notation, `T?` is an option, `[T]` a sequence, `{K: V}` a map, and `text` a string. The *parts* of a type
+//! are its fields or variants.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use serde::de::{VariantAccess, Visitor};
 use super::types::OlderTypes;
 
 /// Sample strings, because some types deserialise only from a specific syntax.
-const TEXTS: [&str; 4] = ["", "0.0.0.0/0", "02:00:00:00:00:01", "::/0"];
+const SAMPLE_STRINGS: [&str; 4] = ["", "0.0.0.0/0", "02:00:00:00:00:01", "::/0"];
 
 /// Fields or variants, with their types.
 pub(super) type Parts = Vec<(String, String)>;
@@ -27,12 +30,12 @@ pub(super) struct Trace {
     older: Option<&'static OlderTypes>,
     /// Number of visited variants of each enum, and the total.
     visits: BTreeMap<&'static str, (usize, usize)>,
-    /// The current field.
-    place: String,
-    /// Index of the sample in [`TEXTS`] that a field accepts.
-    texts: BTreeMap<String, usize>,
+    /// The field that is being traced, as `Struct.field`.
+    current_field: String,
+    /// Index of the sample in [`SAMPLE_STRINGS`] that a field accepts.
+    sample_by_field: BTreeMap<String, usize>,
     /// The field that has asked for a string last.
-    last_text: String,
+    last_string_field: String,
 }
 
 impl Trace {
@@ -48,12 +51,12 @@ impl Trace {
             if let Err(error) = T::deserialize(Tracer { trace: self, notation: &mut String::new() }) {
                 // The last string may have had the wrong syntax, so the run is repeated with the next sample.
                 self.visits = before;
-                let text = self.texts.entry(self.last_text.clone()).or_default();
+                let text = self.sample_by_field.entry(self.last_string_field.clone()).or_default();
                 *text += 1;
                 assert!(
-                    *text < TEXTS.len(),
+                    *text < SAMPLE_STRINGS.len(),
                     "{} does not read what an older level has: {error}. Has each new field its #[serde(default)]?",
-                    self.place
+                    self.current_field
                 );
             } else if self.visits.values().all(|(visits, all)| visits >= all) {
                 return;
@@ -94,7 +97,7 @@ struct Tracer<'a> {
 }
 
 impl Tracer<'_> {
-    /// The types of `count` parts.
+    /// Runs the visitor of a tuple or struct with `count` parts, and also returns their types. `of` is as in [`Items`].
     fn parts<'de, V: Visitor<'de>>(
         self,
         of: (&'static str, &'static [&'static str]),
@@ -146,14 +149,14 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, Error> {
-        panic!("{} has a type that the trace does not know yet: add it to `plain!`", self.trace.place)
+        panic!("{} has a type that the trace does not know yet: add it to `plain!`", self.trace.current_field)
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         "text".clone_into(self.notation);
-        self.trace.last_text = self.trace.place.clone();
-        let text = self.trace.texts.get(&self.trace.place).copied().unwrap_or(0);
-        visitor.visit_str(TEXTS[text])
+        self.trace.last_string_field = self.trace.current_field.clone();
+        let text = self.trace.sample_by_field.get(&self.trace.current_field).copied().unwrap_or(0);
+        visitor.visit_str(SAMPLE_STRINGS[text])
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -265,12 +268,12 @@ struct Items<'a> {
 impl Items<'_> {
     fn next<'de, S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         if let Some(field) = self.of.1.get(self.parts.len()) {
-            self.trace.place = format!("{}.{field}", self.of.0);
+            self.trace.current_field = format!("{}.{field}", self.of.0);
         }
         let mut notation = String::new();
-        let place = self.trace.place.clone();
+        let current_field = self.trace.current_field.clone();
         let value = seed.deserialize(Tracer { trace: self.trace, notation: &mut notation })?;
-        self.trace.place = place;
+        self.trace.current_field = current_field;
         self.parts.push(notation);
         Ok(value)
     }

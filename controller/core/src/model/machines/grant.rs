@@ -1,4 +1,7 @@
-//! Grants: what a token allows a machine to be. The API and the lists of `dmux get` carry them as text.
+//! *Grants*: the roles that a machine may have in the network, such as gateway or client.
+//!
+//! An operator makes an *invitation* with some grants, and hands its token to a machine. The machine gets the grants
+//! when it joins with that token (`join.rs`). The API and the lists of `dmux get` carry grants as text.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,24 +21,18 @@ const ROLES: [&str; 3] = ["read", "operate", ADMIN];
 /// One thing that a machine may be. Written as in `router 41:2`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Grant {
-    /// In an invitation, gateway 0 is the next free one.
-    Site {
-        gateway: GatewayId,
-    },
-    Router {
-        protocol: ProtocolId,
-        provider: ProviderId,
-    },
-    Member {
-        group: GroupAddress,
-    },
+    /// The machine runs this gateway. In an invitation, gateway 0 is the next free one.
+    Site { gateway: GatewayId },
+    /// It runs a protocol router of this protocol and provider.
+    Router { protocol: ProtocolId, provider: ProviderId },
+    /// It is a backend server of this anycast group.
+    Member { group: GroupAddress },
+    /// It is a client of the network.
     Client,
-    Endpoint {
-        mac: MacAddr,
-    },
-    Operator {
-        role: String,
-    },
+    /// It is the host with this MAC address on an access LAN.
+    Endpoint { mac: MacAddr },
+    /// It may use the operator API, as `read`, `operate` or `admin`.
+    Operator { role: String },
 }
 
 /// All grants of a machine or an invitation.

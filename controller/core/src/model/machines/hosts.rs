@@ -1,5 +1,10 @@
-//! The IPv6 addresses of the gateways' machines. Each gateway publishes those of its own machine, so that all IPv6
-//! routers can keep their clients away from these addresses, except from the open ports.
+//! The IPv6 subnets of the machines on which gateways run, and the notice that tells IPv6 routers about them.
+//!
+//! An IPv6 router of the network forwards its clients' packets to the Internet. It must not let them reach a gateway's
+//! own machine, except at the ports that are open to all. So each gateway publishes its machine's subnets and open
+//! ports here, and each router gets them in a [`RouterNotice`].
+//!
+//! The notice also lists the *inner addresses* of removed machines: those that they had inside the network's tunnels.
 
 use std::collections::BTreeSet;
 

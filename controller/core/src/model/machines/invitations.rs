@@ -1,7 +1,11 @@
-//! Invitations, and who has their tokens.
+//! Invitations, and who may have their tokens.
 //!
-//! A token admits any new key. So shutting out a key is worth nothing unless the tokens that its holder may have end
-//! with it. `may_have_token` has that rule.
+//! An operator makes an *invitation*, and gets a secret *token* for it. A machine that presents the token joins the
+//! network, and gets the invitation's *grants*: the roles that it may have. The cluster stores only the hash of the
+//! token, which is the invitation's id.
+//!
+//! A token admits any new key. So revoking or removing a machine is worth nothing unless the tokens that it may have
+//! end with it. [`MachinesState::may_have_token`] decides which those are. If in doubt, it ends too many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,6 +94,7 @@ impl MachinesState {
         }
     }
 
+    /// Ends an invitation.
     pub(super) fn withdraw(&mut self, id: &Fingerprint) {
         self.invitations.remove(id);
         self.token_holders.remove(id);
@@ -119,7 +124,8 @@ impl MachinesState {
             return holders.include(key);
         }
 
-        // Without a record, the machine's grants show what it can have done.
+        // An invitation of an older format version has no record of its holders. Then the machine's grants show whether
+        // it can have made the token or joined by it.
         let Some(machine) = machine else { return false };
         let may_have_made_it = machine.grants.iter().any(Grant::is_admin);
         let may_have_used_it = machine.grants.is_superset(&invitation.grants);
@@ -154,7 +160,7 @@ impl Model {
     fn check_maker(&self, maker: &TokenMaker) -> Result<(), Refusal> {
         match maker {
             TokenMaker::Operator { key, .. } => {
-                if self.is_refused(key) {
+                if self.is_key_refused(key) {
                     return Err(Refusal::Revoked(*key));
                 }
             }
@@ -181,6 +187,7 @@ impl Model {
         known
     }
 
+    /// Ends the invitations whose tokens the holder of a key may have.
     pub(in crate::model) fn withdraw_invitations_known_to(&mut self, key: &Fingerprint) {
         for id in self.invitations_known_to(key) {
             self.state.machines.withdraw(&id);

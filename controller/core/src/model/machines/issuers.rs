@@ -1,4 +1,13 @@
-//! The CAs of the gateways that machines can join. Each such gateway publishes its own.
+//! The CAs of the gateways that machines can join. Each such gateway runs two, one for machines and one for
+//! controllers, and publishes them as its [`Issuer`]. All controllers trust the published CAs.
+//!
+//! | state of an issuer | cause | its CAs |
+//! | --- | --- | --- |
+//! | trusted | its gateway has published it | are accepted |
+//! | revoked | the key of its gateway's machine is revoked | are refused until the revocation is undone |
+//! | retired | its gateway was removed, or has published other CAs | are refused |
+//!
+//! A revoked or retired issuer has *ended*. The routers and links that it has certified end with it (`certified.rs`).
 
 use std::collections::BTreeSet;
 
@@ -11,7 +20,7 @@ use crate::model::{Change, Fingerprint, Level, Model, Refusal};
 /// Maximum retired issuers that are remembered. An issuer matters only while an outdated file still has its CAs.
 const MAX_RETIRED_ISSUERS: usize = 128;
 
-/// The public part of a site's issuer.
+/// The public part of a gateway's CAs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
     /// The address or name of its machine.
@@ -21,7 +30,7 @@ pub struct Issuer {
     /// Certificates in PEM.
     pub machines_authority: String,
     pub controllers_authority: String,
-    /// Clients reach the site at its machine's address, and not by anycast.
+    /// Clients reach the gateway at its machine's address, and not by anycast.
     pub has_one_address: bool,
 }
 
@@ -40,7 +49,8 @@ impl Model {
         revoked_machines.filter_map(Machine::gateway).collect()
     }
 
-    /// The keys of the CAs for machines of removed and revoked gateways, unless a trusted gateway publishes the same CA.
+    /// The keys of the CAs for machines of removed and revoked gateways, unless a trusted gateway publishes the same
+    /// CA.
     pub(in crate::model) fn ended_issuer_keys(&self) -> BTreeSet<Fingerprint> {
         let state = &self.state.machines;
         let all = state.retired_issuers.iter().chain(state.issuers.values());
@@ -51,6 +61,7 @@ impl Model {
         ended
     }
 
+    /// Publishes a gateway's issuer. A previous one with other CAs is retired.
     pub(super) fn put_issuer(&mut self, at: u64, gateway: GatewayId, issuer: &Issuer) -> Result<(), Refusal> {
         self.known_gateway(gateway)?;
         let others = self.issuers().filter(|(other, _)| *other != gateway).count();
@@ -63,10 +74,10 @@ impl Model {
             && !has_same_authorities(&replaced, issuer)
         {
             self.retire_issuer(replaced);
-            self.end_certified(at);
+            self.remove_certified_by_ended_cas(at);
         }
         // The plan for IPv6 depends on `has_one_address`.
-        self.note(Change::Ipv6);
+        self.record_change(Change::Ipv6);
         Ok(())
     }
 

@@ -1,11 +1,20 @@
-//! Joins: a key presents a token, and gets the token's grants, a name and an inner address.
+//! The *join* of a machine: it presents its key and the token of an invitation, and becomes a part of the network.
+//!
+//! It gets the invitation's *grants*, which are the roles that it may have. A new machine also gets a unique name, and
+//! a number that determines its *inner address*, the one inside the network's tunnels. A machine that has joined before
+//! keeps both, and only gains grants.
+//!
+//! [`Model::check_join`] computes the result without changing anything, so the API can call it before it proposes the
+//! command. In both methods `id` is the hash of the token, and `key` the fingerprint of the machine's key.
 
 use std::collections::BTreeSet;
 
 use dmux_wire::GatewayId;
 
 use super::grant::NEXT_FREE_GATEWAY;
-use super::{FIRST_GATEWAY, Grant, Grants, MAX_GRANTS, MAX_ISSUERS, MAX_MACHINES, MAX_NAME, Machine, MachineRefusal};
+use super::{
+    FIRST_GATEWAY_NUMBER, Grant, Grants, MAX_GRANTS, MAX_ISSUERS, MAX_MACHINES, MAX_NAME, Machine, MachineRefusal,
+};
 use crate::model::{Fingerprint, Model};
 
 /// Checks a name that a machine asks for.
@@ -30,7 +39,7 @@ impl Model {
         let Some(invitation) = self.machine_invitations().get(&id) else {
             return Err(MachineRefusal::UnknownToken);
         };
-        if self.is_refused(&key) {
+        if self.is_key_refused(&key) {
             return Err(MachineRefusal::Revoked);
         }
 
@@ -60,6 +69,7 @@ impl Model {
         Ok(Some(machine))
     }
 
+    /// Applies a join, and counts it as a use of the invitation.
     pub(super) fn join(
         &mut self,
         at: u64,
@@ -109,14 +119,15 @@ impl Model {
         Ok(Machine { name, number, public_key, grants: Grants::new() })
     }
 
+    /// The first free number after the one that was assigned last, with wrap-around.
     fn next_machine_number(&self) -> Option<u16> {
         let state = &self.state.machines;
         let mut taken: BTreeSet<_> = state.by_key.values().map(|machine| machine.number).collect();
         // Certificates, filters and settings may still name the address of a removed machine.
         taken.extend(state.removed.values().map(|removed| removed.number));
 
-        let after_the_last = state.last_number + 1..FIRST_GATEWAY;
-        after_the_last.chain(1..FIRST_GATEWAY).find(|number| !taken.contains(number))
+        let after_the_last = state.last_number + 1..FIRST_GATEWAY_NUMBER;
+        after_the_last.chain(1..FIRST_GATEWAY_NUMBER).find(|number| !taken.contains(number))
     }
 
     /// An id that no gateway and no node has had, because a joined gateway uses its id for both.
@@ -125,7 +136,7 @@ impl Model {
             return Err(MachineRefusal::TooManySites);
         }
 
-        // The owner of a switch stays in the state when its gateway is removed.
+        // The owner of a switch stays in the state when its gateway is removed, so the owners show the past ids too.
         let mut highest: u64 = 0;
         for (gateway, owner) in &self.state.owners {
             highest = highest.max(owner.node).max(u64::from(gateway.0));
@@ -137,7 +148,7 @@ impl Model {
 
         // A removed machine may have had a node without ever owning a switch.
         let removed: BTreeSet<_> = self.state.machines.removed.values().filter_map(|removed| removed.gateway).collect();
-        let free = (first..FIRST_GATEWAY).map(GatewayId).find(|id| !removed.contains(id));
+        let free = (first..FIRST_GATEWAY_NUMBER).map(GatewayId).find(|id| !removed.contains(id));
         free.ok_or(MachineRefusal::TooManySites)
     }
 }

@@ -1,11 +1,15 @@
-//! The grants of members: their withdrawal from one machine, and their enforcement.
+//! The right of a joined machine to be a backend server (*member*) of an anycast group: its withdrawal, and its
+//! enforcement.
 //!
-//! A server keeps its certificate for a group until that expires, and may ignore the withdrawal. So the controller's
-//! actor asks [`MemberGrants`] about each member, after the certificate has been verified.
+//! That right is one of the machine's *grants*, and the machine has a certificate for it. It keeps the certificate
+//! until that expires, and may ignore a withdrawal. So the controller also asks [`MemberGrants`] about each member,
+//! after the certificate has been verified.
 //!
 //! ```text
 //!  Command::WithdrawGroup ──▶ Machine::grants ──follow──▶ MemberGrants ──permits──▶ joins, renewals, present members
 //! ```
+//!
+//! A withdrawal also ends the invitations by whose tokens the machine could get the grant back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -86,7 +90,8 @@ impl MemberGrants {
         true
     }
 
-    /// Whether a server may be a member of a group. For a server that is no joined machine, its certificate alone decides.
+    /// Whether a server may be a member of a group. For a server that is no joined machine, its certificate alone
+    /// decides.
     pub fn permits(&self, server: Ipv4Addr, group: GroupAddress) -> bool {
         self.by_address.get(&server).is_none_or(|groups| groups.contains(&group))
     }

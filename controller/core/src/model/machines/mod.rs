@@ -1,11 +1,17 @@
 //! Machines that have joined by a token, the invitations for them, and the gateways that issue their certificates.
 //!
+//! An operator makes an *invitation* and gets a secret token for it. A *machine* is a host that has joined with such a
+//! token. It gets three things: *grants*, which are the roles that it may have; an *inner address*, which it has inside
+//! the network's tunnels; and certificates from a gateway's CAs, which are that gateway's *issuer*.
+//!
 //! The controller's `api/machines/` proposes these changes, and answers the machines from this state.
 //!
 //! ```text
 //!  invite ──▶ invitation ──join──▶ trusted ◀──revoke, undo──▶ revoked
 //!                                     └───remove──▶ removed ◀──remove──┘     no way leads back
 //! ```
+//!
+//! Names and messages say *site* for a machine that runs a gateway.
 
 mod grant;
 pub(crate) mod hosts;
@@ -34,14 +40,14 @@ use super::{Command, Fingerprint, Model, Refusal, Reply};
 
 /// Maximum machines that are not revoked.
 pub(crate) const MAX_MACHINES: usize = 4096;
-/// Maximum sites with an issuer. Their authorities leave room for four of an operator's own.
+/// Maximum gateways with an issuer. The limit on trusted CAs then leaves room for four of an operator's own.
 pub(crate) const MAX_ISSUERS: usize = 12;
 const MAX_INVITATIONS: usize = 4096;
 /// Maximum grants of one machine, whose certificate must fit a datagram.
 const MAX_GRANTS: usize = 12;
 const MAX_NAME: usize = 48;
-/// The first inner address of gateways. Those of machines are below it.
-const FIRST_GATEWAY: u16 = 0x8000;
+/// The host part of the first inner address of gateways. The numbers of machines are below it.
+const FIRST_GATEWAY_NUMBER: u16 = 0x8000;
 /// The host part, in the dmux-prefix, of [`Model::public_group_address`].
 const PUBLIC_GROUP_HOST: u32 = 3;
 
@@ -50,7 +56,7 @@ const PUBLIC_GROUP_HOST: u32 = 3;
 pub struct Machine {
     /// Unique. A machine that asks for a name in use gets `NAME+NUMBER`.
     pub name: String,
-    /// The end of its inner address.
+    /// The host part of its inner address.
     pub number: u16,
     pub public_key: [u8; 32],
     pub grants: Grants,
@@ -72,9 +78,9 @@ fn inner_address(number: u16) -> Ipv4Addr {
     Ipv4Addr::from_bits(INNER_PREFIX.address().to_bits() | u32::from(number))
 }
 
-/// The address of a gateway whose machine has no second one.
+/// The unicast address of a gateway whose machine has only one public address, and so none to spare for the switch.
 pub fn inner_gateway_address(gateway: GatewayId) -> Ipv4Addr {
-    inner_address(FIRST_GATEWAY | gateway.0)
+    inner_address(FIRST_GATEWAY_NUMBER | gateway.0)
 }
 
 /// The changes of [`Command::Machines`]. This type is released, so later changes are commands of their own.
@@ -129,7 +135,8 @@ pub(super) struct MachinesState {
     issuers: BTreeMap<GatewayId, Issuer>,
     invitations: BTreeMap<Fingerprint, MachineInvitation>,
     by_key: BTreeMap<Fingerprint, Machine>,
-    /// An inner address is used again as late as possible.
+    /// The number that a joining machine had last. The search for a free one starts after it, so that an inner address
+    /// is used again as late as possible.
     last_number: u16,
     /// Who has the token of each invitation. Invitations from before format version 25 have no entry.
     #[serde(default)]
@@ -162,11 +169,12 @@ impl Model {
 
     /// The machines whose keys are not revoked.
     pub fn trusted_machines(&self) -> impl Iterator<Item = &Machine> {
-        let trusted = self.machines().iter().filter(|(key, _)| !self.is_refused(key));
+        let trusted = self.machines().iter().filter(|(key, _)| !self.is_key_refused(key));
         trusted.map(|(_, machine)| machine)
     }
 
-    /// The address of the groups that sites with one address offer at that of their machine.
+    /// The address under which *public groups* are stored: those that gateways without anycast offer at the public
+    /// address of their own machine.
     pub fn public_group_address(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.config().dmux_prefix.address().to_bits() | PUBLIC_GROUP_HOST)
     }

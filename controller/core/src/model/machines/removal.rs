@@ -1,7 +1,13 @@
-//! The removal of a machine: one command ends all that the replicated state has of it.
+//! The removal of a *machine*, a host that has joined the network by a token. One command ends all that the replicated
+//! state has of it:
 //!
-//! The machine's entry is deleted, and without an entry a key gets neither tunnels nor certificates. A record of the
-//! removal refuses the certificates that the machine still holds. That record is no revocation, so it cannot be undone.
+//! 1. The invitations whose tokens it may have, so that it cannot return under another key.
+//! 2. Its entry. Without an entry a key gets neither tunnels nor certificates.
+//! 3. The registrations of routers and the *metalinks* (virtual links on access LANs) that depend on its key.
+//! 4. If it runs a gateway: that gateway, with its routers, its access links, and all that its CA has certified.
+//!
+//! The machine still holds certificates, so a record of the removal makes all controllers refuse its key. Unlike a
+//! revocation, that cannot be undone.
 
 use dmux_wire::GatewayId;
 use serde::{Deserialize, Serialize};
@@ -16,7 +22,7 @@ pub(crate) const MAX_REMOVED: usize = 4096;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedMachine {
     pub name: String,
-    /// The end of its inner address.
+    /// The host part of the address that it had inside the network.
     pub number: u16,
     /// The gateway that it ran.
     pub gateway: Option<GatewayId>,
@@ -96,13 +102,13 @@ impl Model {
             // Each step removes what would make the next one refuse.
             registrations += self.remove_registrations_at(at, gateway);
             metalinks += self.remove_access_links_of(at, gateway)?;
-            self.remove_site(gateway);
-            let certified = self.end_certified(at);
+            self.forget_machine_of_gateway(gateway);
+            let certified = self.remove_certified_by_ended_cas(at);
             registrations += certified.registrations;
             metalinks += certified.metalinks;
             self.remove_gateway(at, gateway)?;
             // The plan for IPv6 depends on the issuers.
-            self.note(Change::Ipv6);
+            self.record_change(Change::Ipv6);
         }
         Ok(Reply::revoked(registrations, metalinks))
     }
@@ -131,7 +137,7 @@ impl Model {
     }
 
     /// Ends the issuer, the grant and the tokens of a gateway that is removed.
-    pub(in crate::model) fn remove_site(&mut self, gateway: GatewayId) {
+    pub(in crate::model) fn forget_machine_of_gateway(&mut self, gateway: GatewayId) {
         if let Some(issuer) = self.state.machines.issuers.remove(&gateway) {
             self.retire_issuer(issuer);
         }

@@ -1,4 +1,10 @@
-//! The controller's queries about machines. They are no methods of [`Model`], whose public methods stay for ever.
+//! The controller's queries about *machines*, the hosts that have joined the network by the token of an *invitation*.
+//!
+//! The API uses them to decide whom it serves, and to tell an operator beforehand what a removal or withdrawal would
+//! end. The event loop uses them to learn which CAs to refuse. An *issuer* is the pair of CAs that a gateway runs; it
+//! is *retired* once the gateway is removed or has replaced them.
+//!
+//! These are no methods of [`Model`], because its public methods cannot change after a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +15,16 @@ use super::removal::RemovedMachine;
 use super::{Issuer, Machine, MachineInvitation};
 use crate::model::{Fingerprint, GroupAddress, Level, Model, Refusal};
 
-/// What a key is to the network.
+/// The status of a machine's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing<'a> {
-    /// The only standing that is served.
+    /// The machine has joined. Only such a key is served.
     Trusted(&'a Machine),
+    /// An operator has revoked the key, and can undo that.
     Revoked,
+    /// The machine was removed for good.
     Removed,
+    /// No machine has the key.
     Unknown,
 }
 
@@ -24,12 +33,12 @@ pub enum Standing<'a> {
 pub struct MachinesView<'a>(pub &'a Model);
 
 impl<'a> MachinesView<'a> {
-    /// What a key is to the network.
+    /// The status of a machine's key.
     pub fn standing(self, key: &Fingerprint) -> Standing<'a> {
         if self.0.state.machines.is_removed(key) {
             return Standing::Removed;
         }
-        if self.0.is_refused(key) {
+        if self.0.is_key_refused(key) {
             return Standing::Revoked;
         }
         match self.0.machines().get(key) {
@@ -85,8 +94,8 @@ impl<'a> MachinesView<'a> {
 
     /// The issuers that are retired, and those of revoked machines, as the controller of gateway `own` sees them.
     ///
-    /// A revoked gateway goes on trusting its own issuer. It may be the leader, and must then still reach the controllers
-    /// that it has certified, to tell them of the revocation.
+    /// A revoked gateway goes on trusting its own issuer. It may be the leader, and must then still reach the
+    /// controllers that it has certified, to tell them of the revocation.
     pub fn ended_issuers(self, own: GatewayId) -> Vec<&'a Issuer> {
         let state = &self.0.state.machines;
         let mut ended: Vec<_> = state.retired_issuers.iter().collect();
@@ -98,8 +107,8 @@ impl<'a> MachinesView<'a> {
         ended
     }
 
-    /// The keys of those issuers' CAs for machines, unless a trusted gateway publishes the same CA. Each revoked key counts
-    /// too, because it may be that of a CA.
+    /// The keys of those issuers' CAs for machines, unless a trusted gateway publishes the same CA. Each revoked key
+    /// counts too, because it may be that of a CA.
     pub fn ended_authorities(self, own: GatewayId) -> BTreeSet<Fingerprint> {
         let mut ended: BTreeSet<_> = self.ended_issuers(own).iter().map(|issuer| issuer.fingerprint).collect();
         for (_, issuer) in self.0.issuers() {

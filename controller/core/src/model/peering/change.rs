@@ -1,7 +1,14 @@
 //! The commands of peering: the variants of [`PeeringChange`], and their dispatch to the other files of this module.
 //!
-//! A *peer* is another operator's cluster. One cluster makes a token (`Invite`), the other presents it, and each then
-//! adds the other (`Redeem`, `Accept`). From then on each *imports* the routers that the other *exports*.
+//! A *peer* is another operator's cluster, with which this one exchanges protocol routers. A peering has these steps:
+//!
+//! 1. Controllers publish their *listeners*, the addresses at which peers can connect (`PutListener`).
+//! 2. One cluster makes a token (`Invite`). The other presents it, and each then adds the other (`Redeem`, `Accept`).
+//! 3. An operator says which routers are *exported* to the peer, and which are *imported* from it (`Configure`).
+//! 4. This cluster's leader records what the peer sends (`Describe`, `Import`), and the state of that connection
+//!    (`SetLost`, `Expire`, `Count`).
+//!
+//! An *authority* is a CA. A *guest* is a router of the peer that anycast has brought to a gateway of this cluster.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -35,13 +42,13 @@ pub enum PeeringChange {
     Import { peer: ClusterId, revision: u64, applied: u64, items: Vec<Item> },
     /// Records why the peer's exports do not arrive, or that they do.
     SetLost { peer: ClusterId, why: Option<String> },
-    /// Removes the imports and guests of a peer that stays.
+    /// Removes the imports and guests of a peer that has been unreachable for too long. The peering itself stays.
     Expire { peer: ClusterId },
     /// Raises the counts of refusals to these.
     Count { peer: ClusterId, refusals: BTreeMap<String, RefusalCount> },
 }
 
-/// A change of a peer's exports. Gateways have the peer's ids.
+/// A change of a peer's exports. The `No…` variants are removals. Gateways have the ids of the peer's cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Item {
     Revocation { key: Fingerprint, is_revoked: bool },
@@ -62,7 +69,7 @@ impl Model {
                 } else {
                     self.state.peering.listeners.remove(gateway);
                 }
-                self.settle_all(at);
+                self.reconsider_all_offers(at);
             }
 
             // The beginning and the end of a peering.
@@ -101,11 +108,12 @@ impl Model {
         let peer = self.peer_mut(id)?;
         peer.settings = settings.clone();
 
-        // The margin is a part of the distances, and any changed gateway makes the planner compute all of them again.
+        // The settings include a margin that is added to the distances of the peer's gateways. Reporting any one
+        // gateway as changed makes the planner compute all distances again.
         if let Some(alias) = peer.gateways.values().next().copied() {
-            self.note(Change::Gateway(alias));
+            self.record_change(Change::Gateway(alias));
         }
-        self.settle_all(at);
+        self.reconsider_all_offers(at);
         self.drop_unused_signatures();
         Ok(())
     }

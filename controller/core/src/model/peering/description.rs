@@ -1,4 +1,4 @@
-//! How a cluster describes itself to a peer, and the listeners from which the description is made.
+//! How a cluster describes itself to a *peer*: another operator's cluster, with which it exchanges protocol routers.
 //!
 //! Each controller that accepts connections from peers publishes a [`Listener`]. The [`Description`] combines them. It
 //! tells a peer where to connect, which CAs (*authorities*) certify this cluster's controllers and routers, and what it
@@ -60,17 +60,17 @@ impl Listener {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     pub cluster: ClusterId,
-    /// Changes when the cluster is restored from a backup.
+    /// A random number that changes when the cluster is restored from a backup, so that peers notice that.
     pub history: u64,
     pub name: String,
-    /// The dmux-prefix.
+    /// The anycast prefix that all its gateways announce.
     pub prefix: Ipv4Prefix,
     /// `HOST:PORT` of its listeners.
     pub addresses: Vec<String>,
     pub controller_authorities: BTreeSet<Fingerprint>,
     /// Certificates in DER.
     pub router_authorities: BTreeMap<Fingerprint, Vec<u8>>,
-    /// The destinations that it exports to this peer.
+    /// The pairs of protocol and provider whose routers it exports to this peer.
     pub exports: BTreeSet<Destination>,
     /// Each of its switches answers the probes of one in this many foreign gateways.
     pub probe_stride: u32,

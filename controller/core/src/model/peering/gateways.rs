@@ -1,11 +1,16 @@
-//! The gateways of peers: their aliases, and which of them exchange probes with this cluster's.
+//! The gateways of *peers*, which are other operators' clusters: their ids here, and which of them exchange probes with
+//! this cluster's gateways.
 //!
 //! A peer's gateway is *foreign*. Its id may be in use here too, so it gets an *alias*: a gateway id that is free in
 //! this cluster. The routers that are imported from it are registered at that alias.
 //!
-//! A switch *reflects* the probes of only a limited number of gateways. With more foreign gateways than that, it
-//! reflects one in every *stride*. A hash of both addresses chooses the pairs, so both clusters know them without
-//! further messages.
+//! Gateways measure their distances by probes, which the receiving switch *reflects*: it sends them back, if the prober
+//! is in its table `probe_peer`. If that table has too little room for all foreign gateways, the switch reflects only
+//! one in every *stride*. A hash of both addresses chooses the pairs, so both clusters know them without further
+//! messages.
+//!
+//! An *offer* is a router that a peer exports. A changed gateway can make offers usable or unusable, so the methods
+//! here have them reconsidered (`imports.rs`).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -22,7 +27,8 @@ pub const MAX_REFLECTED: usize = 2_048;
 /// The size of the switches' table `probe_peer`.
 const PROBE_PEERS: usize = 4_096;
 
-/// Entries for each peer beyond five quarters of its expected share, because the share is drawn by a hash.
+/// Each peer may fill five quarters of its expected part of `probe_peer`, and this many entries more, because a hash
+/// chooses unevenly.
 const SPARE_ENTRIES: usize = 8;
 
 const _: () = assert!(MAX_GATEWAYS + MAX_REFLECTED * 5 / 4 + MAX_PEERS * SPARE_ENTRIES <= PROBE_PEERS);
@@ -115,8 +121,8 @@ impl Model {
         Ok(())
     }
 
-    /// Adds or changes a peer's gateway, unless it is invalid or exceeds the limit. The caller then settles the peer's
-    /// offers, which updates their registrations.
+    /// Adds or changes a peer's gateway, unless it is invalid or exceeds the limit. The caller then reconsiders the
+    /// peer's offers, which updates their registrations.
     pub(super) fn put_foreign_gateway(&mut self, gateway: ForeignGateway) {
         let Some(peer) = self.peer(gateway.peer) else { return };
         let known = peer.gateways.get(&gateway.id).copied();
@@ -136,7 +142,7 @@ impl Model {
         }
         let old = self.state.peering.foreign.insert(alias, gateway);
         self.index.move_gateway(alias, old.map(|old| old.unicast), Some(unicast));
-        self.note(Change::Gateway(alias));
+        self.record_change(Change::Gateway(alias));
     }
 
     /// Removes a peer's gateway, by the peer's id of it, and the routers that were imported from it.
@@ -151,12 +157,12 @@ impl Model {
     fn release_alias(&mut self, at: u64, alias: GatewayId) {
         let keys: Vec<_> = self.index.keys_at(alias).copied().collect();
         for key in keys {
-            self.settle(at, key);
+            self.reconsider_offers(at, key);
         }
 
         let old = self.state.peering.foreign.remove(&alias);
         self.index.move_gateway(alias, old.map(|old| old.unicast), None);
-        self.note(Change::Gateway(alias));
+        self.record_change(Change::Gateway(alias));
     }
 
     /// The next free alias. Aliases descend from 65,535, because operators number their gateways from 1.
@@ -170,8 +176,8 @@ impl Model {
         }
     }
 
-    /// Frees the id and the address of a gateway of this cluster, before it is added.
-    pub(in crate::model) fn make_way_for(&mut self, at: u64, own: &Gateway) {
+    /// Takes the id and the address of a gateway of this cluster away from foreign gateways, before it is added.
+    pub(in crate::model) fn displace_foreign_gateways(&mut self, at: u64, own: &Gateway) {
         let holder = self.index.gateway_at(own.unicast).and_then(|alias| self.foreign_gateway(alias));
         if let Some(&ForeignGateway { peer, id, .. }) = holder {
             self.remove_foreign_gateway(at, peer, id);
@@ -185,21 +191,21 @@ impl Model {
         }
     }
 
-    /// Removes the foreign gateways whose addresses have become this cluster's, and settles all offers and guests.
-    pub(in crate::model) fn own_addresses_changed(&mut self, at: u64) {
+    /// Removes the foreign gateways whose addresses have become this cluster's, and reconsiders all offers.
+    pub(in crate::model) fn recheck_foreign_addresses(&mut self, at: u64) {
         let foreign = self.state.peering.foreign.values();
         let lost = foreign.filter(|gateway| self.check_foreign_address(gateway.unicast).is_err());
         let lost: Vec<_> = lost.map(|gateway| (gateway.peer, gateway.id)).collect();
         for (peer, id) in lost {
             self.remove_foreign_gateway(at, peer, id);
         }
-        self.settle_all(at);
+        self.reconsider_all_offers(at);
     }
 
     /// Withdraws the listener of a removed gateway. Offers may have depended on its CAs.
     pub(in crate::model) fn remove_listener(&mut self, at: u64, gateway: GatewayId) {
         if self.state.peering.listeners.remove(&gateway).is_some() {
-            self.settle_all(at);
+            self.reconsider_all_offers(at);
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Guests, and the signed requests of exported routers.
+//! Two things about this cluster's own registrations that concern its *peers*, the clusters of other operators.
 //!
-//! If two clusters announce the same prefix, anycast may bring a peer's router to a gateway of this cluster. It
-//! registers here as a *guest*, with a certificate of the peer's CA (its *authority*).
+//! **Guests.** If two clusters announce the same prefix, anycast may bring a peer's protocol router to a gateway of
+//! this cluster. It registers here as a *guest*, with a certificate of the peer's CA (its *authority*).
 //!
-//! A peer verifies each router that it imports. So the replicated state keeps the router's signed request for as long
-//! as some peer may get that router: because its destination is exported, or because it is a guest.
+//! **Signed requests.** A peer verifies each router that it gets from this cluster. So the replicated state keeps the
+//! router's signed request (its *signature*) for as long as some peer may get that router: because it is a guest, or
+//! because its *destination*, the pair of protocol and provider, is exported.
 
 use super::{ClusterId, PeerCluster, SignedRegistration, covers};
 use crate::model::{Change, Destination, Fingerprint, Model, Refusal, Registration, RegistrationKey, Reply};
@@ -114,7 +115,7 @@ impl Model {
         if signed.bytes() <= SignedRegistration::MAX_BYTES && self.needs_signature(new) {
             self.state.peering.signed.insert(key, signed.clone());
         }
-        self.note(Change::Registration(key));
+        self.record_change(Change::Registration(key));
         Ok(reply)
     }
 }

@@ -1,14 +1,19 @@
-//! Turns the routers that peers export into registrations of this cluster.
+//! Turns the protocol routers that *peers*, the clusters of other operators, export into registrations of this cluster.
 //!
-//! Each exported router is stored as an *offer* of its peer. To *settle* a router's key is to make its registration
-//! follow from the offers for that key. It is done whenever an offer, a revocation or a CA (an *authority*) changes:
+//! Each exported router is stored as an *offer* of its peer, under the router's *key*: its protocol, address and port.
+//! An offer is *admissible* if its gateway is known, its CA (*authority*) is trusted for it, none of its certificates
+//! is revoked, and the tables have room. Several peers may offer the same key, and this cluster may have it too. So
+//! whenever one of those conditions may have changed, [`Model::reconsider_offers`] decides anew:
 //!
-//! | the key has | outcome |
+//! | the key has | its registration |
 //! | --- | --- |
-//! | an own registration, and an offer that the same router has signed later | the offer: the router has moved to the peer |
-//! | an own registration otherwise | it stays |
-//! | several offers | the router that has it already; of the same router, the latest |
-//! | neither an own registration nor an admissible offer | no registration |
+//! | an own registration, and a later offer of the same router | is replaced: the router has moved to the peer |
+//! | an own registration otherwise | stays |
+//! | only offers | is the best admissible one: that of the router which has the key now, and then the latest |
+//! | neither an own registration nor an admissible offer | is removed |
+//!
+//! A router's *home* is the cluster whose CA has certified it. A *guest* is a router that is registered here, but whose
+//! home is a peer. A *destination* is a pair of protocol and provider.
 
 use std::collections::BTreeSet;
 
@@ -45,8 +50,8 @@ impl PeerCluster {
 impl Model {
     /// Checks that a peer may export a router. Returns the certificate of the authority at which its chain must end.
     ///
-    /// The authority is this cluster's, or that of any peer from which the destination is imported, because routers move
-    /// between clusters. So a peer may also return the routers that it gets from this cluster.
+    /// The authority is this cluster's, or that of any peer from which the destination is imported, because routers
+    /// move between clusters. So a peer may also return the routers that it gets from this cluster.
     pub fn check_export<'a>(
         &'a self,
         peer: &'a PeerCluster,
@@ -137,7 +142,7 @@ impl Model {
     }
 
     /// Makes the registration of a key follow from its offers.
-    pub(in crate::model) fn settle(&mut self, at: u64, key: RegistrationKey) {
+    pub(in crate::model) fn reconsider_offers(&mut self, at: u64, key: RegistrationKey) {
         if let Some(own) = self.own_registration(&key).map(|known| &known.registration) {
             let is_later = |offer: &Offer| offer.public_key == own.public_key && offer.sequence > own.sequence;
             if !self.best_offer(&key).is_some_and(|(_, offer)| is_later(offer)) {
@@ -185,9 +190,9 @@ impl Model {
         Some((registration, offer.rtt_us))
     }
 
-    /// Removes the affected guests that are no longer welcome, and settles the affected offers. `is_affected` gets the
-    /// peer and the authority of each.
-    fn settle_where(&mut self, at: u64, is_affected: impl Fn(ClusterId, &Fingerprint) -> bool) {
+    /// Removes the affected guests that are no longer welcome, and reconsiders the affected offers. `is_affected` gets
+    /// the peer and the authority of each.
+    fn reconsider_offers_where(&mut self, at: u64, is_affected: impl Fn(ClusterId, &Fingerprint) -> bool) {
         let mut offered = BTreeSet::new();
         let mut unwelcome = Vec::new();
         for peer in self.peers() {
@@ -211,18 +216,18 @@ impl Model {
             self.remove_registration(at, key, sequence);
         }
         for key in offered {
-            self.settle(at, key);
+            self.reconsider_offers(at, key);
         }
     }
 
-    /// Settles the offers and guests of all peers.
-    pub(in crate::model) fn settle_all(&mut self, at: u64) {
-        self.settle_where(at, |_, _| true);
+    /// Reconsiders the offers and guests of all peers.
+    pub(in crate::model) fn reconsider_all_offers(&mut self, at: u64) {
+        self.reconsider_offers_where(at, |_, _| true);
     }
 
-    /// Settles the offers and guests of a peer, and those with these authorities.
-    pub(super) fn settle_peer(&mut self, at: u64, id: ClusterId, authorities: &BTreeSet<Fingerprint>) {
-        self.settle_where(at, |peer, authority| peer == id || authorities.contains(authority));
+    /// Reconsiders the offers and guests of a peer, and those with these authorities.
+    pub(super) fn reconsider_offers_of(&mut self, at: u64, id: ClusterId, authorities: &BTreeSet<Fingerprint>) {
+        self.reconsider_offers_where(at, |peer, authority| peer == id || authorities.contains(authority));
     }
 
     /// Applies changes of a peer's exports, if the imports still have this `revision`. `applied` is the peer's log
@@ -247,16 +252,17 @@ impl Model {
             changed_offers.extend(self.import_item(at, id, item)?);
         }
 
-        // New routers come first, so that a destination whose routers are replaced keeps its set.
+        // New routers are at the end of the items. They come first here, so that a destination whose routers are
+        // replaced is never without one, and keeps its set id.
         for key in changed_offers.into_iter().rev() {
-            self.settle(at, key);
+            self.reconsider_offers(at, key);
         }
 
         let affects_other_offers =
             items.iter().any(|item| matches!(item, Item::Revocation { .. } | Item::Gateway { .. }));
         if affects_other_offers {
             let authorities = self.peer_mut(id)?.description.router_authorities.keys().copied().collect();
-            self.settle_peer(at, id, &authorities);
+            self.reconsider_offers_of(at, id, &authorities);
         }
         Ok(())
     }
@@ -305,6 +311,6 @@ impl Model {
         for gateway in gateways {
             self.remove_foreign_gateway(at, id, gateway);
         }
-        self.settle_peer(at, id, &BTreeSet::new());
+        self.reconsider_offers_of(at, id, &BTreeSet::new());
     }
 }

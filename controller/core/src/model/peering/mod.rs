@@ -1,11 +1,15 @@
-//! The replicated state of peering: the peers, and what this cluster has imported from them.
+//! The replicated state of peering. A *peer* is another operator's cluster, with which this one exchanges protocol
+//! routers: each *imports* what the other *exports*, and can then send its clients there.
 //!
 //! ```text
-//!   peer's export ──verified──▶ Offer ──settle──▶ Registration at a ForeignGateway ──▶ selection, plan
+//!   peer's export ──verified──▶ Offer ──imports.rs──▶ Registration at a ForeignGateway ──▶ selection, plan
 //! ```
 //!
 //! A gateway of a peer has a local id, its *alias*, which no gateway of this cluster has. An imported router is an
 //! ordinary registration at an alias, so selection and plan need no second kind of router.
+//!
+//! This file has the types and the simple queries. `change.rs` has the commands, and dispatches them to the other
+//! files. In all of them an *authority* is a CA, and a *listener* is a controller that peers can connect to.
 
 mod change;
 mod description;
@@ -74,7 +78,8 @@ pub struct PeerCluster {
     pub settings: PeerSettings,
     /// The SHA-256 of the secret with which the peering began.
     pub invitation: Fingerprint,
-    /// The peer has served its exports since then, so the token is needed for no retry.
+    /// The peer has sent its exports since the token was used. Until then it may present the token again, because it
+    /// may have missed the answer.
     pub is_confirmed: bool,
     /// `None` while the peer's exports arrive.
     pub lost: Option<Lost>,
@@ -90,7 +95,7 @@ pub struct PeerCluster {
     pub revoked: BTreeSet<Fingerprint>,
     /// Routers with the peer's certificates that anycast has brought to this cluster, each with its authority.
     pub guests: BTreeMap<RegistrationKey, Fingerprint>,
-    /// By [`Reason::code`].
+    /// How often messages of the peer were refused, by [`Reason::code`].
     pub refusals: BTreeMap<String, RefusalCount>,
 }
 

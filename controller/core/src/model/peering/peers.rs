@@ -1,19 +1,21 @@
-//! Invitations, and the beginning and the end of a peering with another operator's cluster.
+//! The beginning and the end of a peering: an exchange of protocol routers with another operator's cluster, the *peer*.
 //!
-//! ```text
-//!  inviting cluster:   invite ──┐                        ┌──▶ redeem, add_peer ──┐
-//!  accepting cluster:           └──▶ presents the token ─┘                       └──▶ add_peer
-//! ```
+//! 1. The inviting cluster makes a token ([`Model::invite`]). Its state has only the token's hash, the *invitation*.
+//! 2. An operator takes the token to the accepting cluster, which connects and presents it.
+//! 3. The inviting cluster checks the token and adds the peer ([`Model::redeem`]).
+//! 4. The accepting cluster gets the answer, and adds the peer too ([`Model::add_peer`]).
 //!
-//! The state has only the hash of a token's secret, the *invitation*. An *authority* here is the CA that has certified
-//! the other cluster's controller.
+//! Known peers *renew* their peering in the same way, as they must after one was restored from a backup. An *authority*
+//! here is the CA that has certified the other cluster's controller. *Offers* and *imports* are the routers that a peer
+//! exports; *guests* are its routers that have registered here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterId, Description, Invitation, Lost, PeerCluster, PeerSettings, PeeringRefusal, Reason, check_name};
 use crate::model::{Fingerprint, Model};
 
-/// Maximum number of peers. Their gateways need half of all gateway ids as aliases.
+/// Maximum number of peers. Each of their gateways needs a free gateway id here, and this many can take half of all
+/// ids.
 pub const MAX_PEERS: usize = 32;
 
 /// Maximum number of invitations that have not expired.
@@ -48,7 +50,8 @@ impl Model {
 
     /// Checks a token that a cluster presents. Returns the name that the invitation gives it.
     ///
-    /// The same cluster may present a token again until it has served its exports, because it may have missed the answer.
+    /// The same cluster may present a token again until it has served its exports, because it may have missed the
+    /// answer.
     pub fn check_invitation(
         &self,
         at: u64,
@@ -76,8 +79,8 @@ impl Model {
 
     /// Checks that a cluster may become a peer, or renew its peering. Returns its name here.
     ///
-    /// `announced` is its own name, and `given` an operator's. A known peer needs one of its known `authorities`, or its
-    /// name from an operator. Otherwise any holder of a token could take over a peer's lists.
+    /// `announced` is its own name, and `given` an operator's. A known peer needs one of its known `authorities`, or
+    /// its name from an operator. Otherwise any holder of a token could take over a peer's lists.
     pub fn check_new_peer(
         &self,
         cluster: ClusterId,
@@ -166,7 +169,7 @@ impl Model {
             None => new,
         };
         self.state.peering.peers.insert(description.cluster, peer);
-        self.settle_all(at);
+        self.reconsider_all_offers(at);
         Ok(())
     }
 
@@ -177,7 +180,7 @@ impl Model {
         peer.check_history(new, None)?;
         let old = std::mem::replace(&mut peer.description, new.clone());
         let authorities = old.router_authorities.into_keys().chain(new.router_authorities.keys().copied());
-        self.settle_peer(at, new.cluster, &authorities.collect());
+        self.reconsider_offers_of(at, new.cluster, &authorities.collect());
         Ok(())
     }
 
@@ -186,7 +189,7 @@ impl Model {
         self.drop_imports(at, id);
         self.state.peering.peers.remove(&id);
         // Other peers may export routers of its authorities.
-        self.settle_all(at);
+        self.reconsider_all_offers(at);
         self.drop_unused_signatures();
     }
 }

@@ -1,4 +1,5 @@
-//! Refusals of tokens, of peers and of their messages.
+//! Refusals in peering, the exchange of protocol routers with another operator's cluster (a *peer*): of the token by
+//! which a peering begins, of a peer, or of one of its messages.
 //!
 //! A refusal has a text for the operator, and a [`Reason`] by which refusals are counted. It is sent to the peer, too.
 

@@ -2,6 +2,9 @@
 //! limits.
 //!
 //! A *destination* is a protocol, of one provider or of any. An *authority* is a CA that certifies routers.
+//!
+//! The peer gets this cluster's routers for the *exports*, and this cluster uses the peer's routers for the *imports*.
+//! A *guest* is a router of the peer that anycast has brought to a gateway of this cluster.
 
 use std::collections::BTreeSet;
 use std::fmt;

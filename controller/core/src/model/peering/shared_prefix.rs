@@ -1,8 +1,11 @@
-//! Checks against anycast groups in a prefix that a peer announces, too.
+//! Keeps anycast groups out of a prefix that a *peer*, another operator's cluster, announces too.
 //!
-//! Anycast would bring some of such a group's clients to the peer's gateways, which do not know the group and refuse
-//! them. The API and the handshake with a new peer call these checks before they propose a command. The commands
-//! themselves are not checked, because the logs of earlier releases have such groups.
+//! Two clusters may share a prefix for their protocol routers, which they exchange. But they do not exchange *groups*,
+//! their load-balanced addresses and ports. Anycast would bring some of a group's clients to the peer's gateways, which
+//! do not know the group and refuse them.
+//!
+//! The API and the handshake with a new peer call these checks before they propose a command. The commands themselves
+//! are not checked, because the logs of earlier releases have such groups.
 
 use std::ops::Bound;
 

@@ -1,5 +1,8 @@
-//! Assigns the hash buckets of a group to its targets, in proportion to their weights. The switch hashes each new flow
-//! to a bucket. Existing flows never move, because the switch stores the member of each flow.
+//! Assigns the hash buckets of an anycast group to its members, in proportion to their weights.
+//!
+//! The switch hashes each new flow to a bucket. Existing flows never move, because the switch stores the member of each
+//! flow. In this file a *member*, or *target*, is whatever `choice.rs` has chosen: a backend server, or another gateway
+//! that passes the flow to one of its own. `one_group.rs` calls [`BucketAssignment::assign`], which has two methods:
 //!
 //! | members | assignment | depends on |
 //! | --- | --- | --- |
@@ -7,11 +10,14 @@
 //! | more | *stateful*, by [`Members::assign_buckets`] | also the previous assignment |
 //!
 //! A member's *quota* is its exact share of the buckets, rounded down or up. In a stateful assignment one member can
-//! [`join`](BucketAssignment::join) or [`leave`](BucketAssignment::leave) without a new assignment: it takes its
-//! buckets from members whose quota is rounded up, and leaves them to members whose quota is rounded down.
+//! [`join`](BucketAssignment::join) or [`leave`](BucketAssignment::leave) without a new assignment, which `joins.rs`
+//! uses. It takes its buckets from members whose quota is rounded up, and leaves them to members whose quota is rounded
+//! down.
 //!
 //! A member may also be a client of its own group, and must not get its own packets. So each bucket has a *fallback* on
 //! another host.
+//!
+//! A group that sends a copy of each packet to several members ignores weights, and uses [`copy_buckets`].
 
 mod by_address;
 
@@ -35,7 +41,7 @@ const EVEN_GROUP_BUCKETS: usize = 4096;
 /// larger group it would delay other updates.
 const MAX_STATELESS_MEMBERS: usize = 1000;
 /// Maximum buckets that the hash selects in a group with copies. It leaves bucket numbers for the last copies.
-const MAX_BUCKETS_IN_TURN: usize = 1 << 15;
+const MAX_HASHED_COPY_BUCKETS: usize = 1 << 15;
 
 /// The contents of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +66,15 @@ pub(super) struct BucketAssignment {
     serving: FlowTargets,
     /// The same targets, in the form that the stateful assignment needs.
     members: Members,
-    /// The methods of the targets that are reached by a tunnel. All others are translated.
+    /// The methods of the targets that are reached by a tunnel. For all others the switch translates the addresses
+    /// (NAT).
     tunnelled: BTreeMap<SocketAddrV4, ForwardingMethod>,
     /// The owner of each bucket, as an [`owner_key`].
     pub owners: BucketOwners,
     /// The distinct weights of the members.
     weights: BTreeSet<u16>,
     /// One bucket of each member whose quota is rounded up, for members that join. Only in a stateful assignment.
-    surplus: Vec<usize>,
+    rounded_up_buckets: Vec<usize>,
     /// The members whose quota is rounded down, for the buckets of members that leave. Only in a stateful assignment.
     rounded_down: Vec<SocketAddrV4>,
 }
@@ -123,7 +130,7 @@ pub(super) fn copy_buckets(serving: &FlowTargets, wanted: u8) -> Option<CopyBuck
     }
 
     let for_even_shares = (members * BUCKETS_PER_MEMBER).next_power_of_two().min(EVEN_GROUP_BUCKETS);
-    let hashed_buckets = members.next_power_of_two().max(for_even_shares).min(MAX_BUCKETS_IN_TURN);
+    let hashed_buckets = members.next_power_of_two().max(for_even_shares).min(MAX_HASHED_COPY_BUCKETS);
     let receiver_at = |bucket: usize| {
         let (address, target) = serving[bucket % members];
         Receiver { address, method: target.method }
@@ -157,7 +164,7 @@ impl BucketAssignment {
         self.weights = self.serving.iter().map(|(_, target)| target.weight).collect();
 
         let buckets = self.bucket_count(self.members.len(), self.members.weight(), max_buckets);
-        self.surplus = Vec::new();
+        self.rounded_up_buckets = Vec::new();
         self.rounded_down = Vec::new();
         if self.serving.len() <= MAX_STATELESS_MEMBERS {
             let weights = self.serving.iter().map(|&(address, target)| (address, target.weight));
@@ -188,7 +195,7 @@ impl BucketAssignment {
         Quota { min: (numerator / denominator) as usize, max: numerator.div_ceil(denominator) as usize }
     }
 
-    /// Fills `surplus` and `rounded_down`, which must be empty.
+    /// Fills `rounded_up_buckets` and `rounded_down`, which must be empty.
     fn find_rounded_quotas(&mut self) {
         let total_weight = self.members.weight();
 
@@ -199,7 +206,7 @@ impl BucketAssignment {
             let count = bucket_counts.entry(*owner).or_default();
             *count += 1;
             if *count > self.quota(member.weight, total_weight).min {
-                self.surplus.push(bucket);
+                self.rounded_up_buckets.push(bucket);
             }
         }
 
@@ -231,14 +238,14 @@ impl BucketAssignment {
         }
         let Err(position) = self.position_of(address) else { return None };
         let needed = self.quota(target.weight, total_weight).min;
-        if self.surplus.len() < needed {
+        if self.rounded_up_buckets.len() < needed {
             return None;
         }
 
         self.serving.insert(position, (address, target));
         self.insert_member(address, target);
 
-        let taken = self.surplus.split_off(self.surplus.len() - needed);
+        let taken = self.rounded_up_buckets.split_off(self.rounded_up_buckets.len() - needed);
         for &bucket in &taken {
             if let Some(previous_owner) = self.owners.buckets()[bucket] {
                 self.rounded_down.push(previous_owner.router);
@@ -271,13 +278,13 @@ impl BucketAssignment {
         self.serving.remove(position);
         self.remove_member(address);
         self.rounded_down.retain(|other| *other != address);
-        self.surplus.retain(|bucket| !freed.contains(bucket));
+        self.rounded_up_buckets.retain(|bucket| !freed.contains(bucket));
 
         let heirs = self.rounded_down.split_off(self.rounded_down.len() - freed.len());
         for (&bucket, heir) in freed.iter().zip(heirs) {
             self.owners.set(bucket, owner_key(heir));
         }
-        self.surplus.extend(&freed);
+        self.rounded_up_buckets.extend(&freed);
         Some(self.targets_affected_by(&freed))
     }
 

@@ -1,15 +1,19 @@
-//! Chooses the members and gateways that get the new flows of a group's clients. `one_group.rs` turns the result into
-//! buckets.
+//! Chooses the backend servers (*members*) and gateways that get the new flows of an anycast group. `one_group.rs`
+//! calls [`GroupTargets::new`], and turns the result into hash buckets.
 //!
 //! A gateway sends a new flow to a member that has joined here, or tunnels it to another gateway (a *proxy*), which
-//! picks one of its own members. The criteria are, in this order:
+//! picks one of its own members. Of the members here it knows weight and state, their [`Shares`]. Of another gateway it
+//! knows only the [`Count`] of members. The criteria are, in this order:
 //!
 //! | criterion | rule |
 //! | --- | --- |
 //! | reachability | a gateway that answers no probes (a *suspect*) gets new flows only if the group has nobody else |
 //! | maximum distance | a gateway beyond the policy's `within_ms` gets no new flows |
-//! | [`Class`] | serving members; without any, backups; without any, silent members |
-//! | distance | the members here; without any, the closest gateway. With [`Policy::Weighted`], also the gateways within the margin |
+//! | [`Class`] | serving members; else backups; else *silent* members, which fail, have timed out, or drain |
+//! | distance | the members here, else the closest gateway; with [`Policy::Weighted`] also those within the margin |
+//!
+//! Existing flows stay at their gateway as long as it is in [`GroupTargets::proxies`]. A gateway whose members are all
+//! silent can ask the others to move those flows, which is called *shedding*.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -86,7 +90,7 @@ pub(super) struct Receiver {
 pub(super) struct GroupTargets {
     /// The gateways with members, the closest first. Existing flows to them stay there.
     pub proxies: Vec<Ipv4Addr>,
-    /// The gateways that serve clients here, and the next closest.
+    /// The gateways to probe often: those that get new flows from here, and the next closest, which would take over.
     pub watched: Vec<GatewayId>,
     /// The targets for this gateway's clients, sorted by address.
     pub clients: FlowTargets,
@@ -138,11 +142,11 @@ impl GroupTargets {
         others.sort_unstable_by_key(|other| (other.count.members == 0, other.distance, other.address));
 
         // Existing flows stay at more gateways than new flows go to.
-        let awaited = take_suspects(group, shares, &mut others);
+        let awaited_suspects = take_suspects(group, shares, &mut others);
         if has_live_members(policy, shares, &others) {
             others.retain(|other| !other.count.is_shedding());
         }
-        let with_flows = others.iter().take(MAX_PROXIES).chain(awaited.iter().take(MAX_PROXIES));
+        let with_flows = others.iter().take(MAX_PROXIES).chain(awaited_suspects.iter().take(MAX_PROXIES));
         let proxies = with_flows.map(|other| other.address).collect();
         let has_other_gateways = !others.is_empty();
 
@@ -155,12 +159,13 @@ impl GroupTargets {
         let next_closest = others.iter().find(|other| !chosen.contains(other));
         let watched = chosen.iter().copied().chain(next_closest).map(|other| other.gateway).collect();
 
-        // Another gateway that divides its clients among several gateways sends those of some buckets only. They need
-        // separate buckets, which the other half of the hash selects.
-        let gets_some_buckets = policy.by == Policy::Weighted && has_other_gateways && clients.len() > 1;
+        // With the weighted policy, another gateway sends only those clients here that hash to some of its buckets. The
+        // same hash would then select only some of the members here. So such flows get separate buckets, which the
+        // other half of the hash selects.
+        let needs_own_proxied_buckets = policy.by == Policy::Weighted && has_other_gateways && clients.len() > 1;
         let is_tunnelling = !chosen.is_empty();
         let mut proxied = None;
-        if (is_tunnelling || gets_some_buckets) && !shares.is_empty() {
+        if (is_tunnelling || needs_own_proxied_buckets) && !shares.is_empty() {
             proxied = Some(targets_here(group, shares, Class::best_here(shares)));
         }
 
@@ -178,9 +183,9 @@ fn take_suspects(group: GroupAddress, shares: &Shares, others: &mut Vec<OtherGat
         return Vec::new();
     }
 
-    let mut awaited: Vec<_> = others.extract_if(.., |other| other.is_suspect()).collect();
-    awaited.retain(|other| group.transport == Transport::Tcp && !other.count.has_movable_flows());
-    awaited
+    let mut awaited_suspects: Vec<_> = others.extract_if(.., |other| other.is_suspect()).collect();
+    awaited_suspects.retain(|other| group.transport == Transport::Tcp && !other.count.has_movable_flows());
+    awaited_suspects
 }
 
 /// The best class that has a member here or at one of `others`.
@@ -206,8 +211,8 @@ fn targets_here(group: GroupAddress, shares: &Shares, class: Class) -> FlowTarge
         if Class::of(share) != class || (share.backup && skips_backups) {
             continue;
         }
-        // The direct members of one host are one target, because a tunnel names no port. A host has two while its
-        // server moves to another port.
+        // Members with direct server return are reached by a tunnel, which names no port. So those of one host are one
+        // target. A host has two while its server moves to another port.
         if share.direct {
             if last_direct_host == Some(member.ip()) {
                 continue;

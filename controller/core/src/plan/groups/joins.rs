@@ -1,7 +1,13 @@
-//! A shortcut for members that join or leave a large group: only their own buckets are planned.
+//! A shortcut for backend servers (*members*) that join or leave a large anycast group: only the hash buckets that they
+//! take or give up are planned again.
 //!
-//! [`Planner::update_members`] tries this first. If the change is of any other kind, or would affect the shares of the
-//! other members, it plans the whole group again.
+//! [`Planner::update_members`] calls [`Planner::plan_joins`] first, and plans the whole group if that returns false.
+//! The shortcut applies only if all of this holds:
+//!
+//! - Members have only joined, or only left, and not too many.
+//! - Each of them is an ordinary member: healthy, no backup, and without flags.
+//! - None of them changes a *record*, the further entry that keeps a member's unusual state in the switch.
+//! - The other members keep their shares of the buckets.
 
 use std::net::SocketAddrV4;
 
@@ -53,7 +59,7 @@ impl Planner {
     /// Plans the change from the `old` members to the current ones. False if the whole group has to be planned.
     pub(in crate::plan) fn plan_joins(&mut self, group: GroupAddress, old: &Shares) -> bool {
         let Some(mut planned) = self.groups.planned.remove(&group) else { return false };
-        let is_planned = planned.takes_joins && self.plan_moves(group, &mut planned, old);
+        let is_planned = planned.allows_join_shortcut && self.plan_moves(group, &mut planned, old);
         self.groups.planned.insert(group, planned);
         is_planned
     }
@@ -73,7 +79,7 @@ impl Planner {
                 return false;
             }
             let Some(targets) = self.move_member(group, planned, member, share, direction) else { return false };
-            planned.takes_joins = targets.len() <= MAX_VISITED_BUCKETS;
+            planned.allows_join_shortcut = targets.len() <= MAX_VISITED_BUCKETS;
             self.put_changed_buckets(group, planned, targets);
         }
         true
@@ -92,7 +98,7 @@ impl Planner {
         // A member needs a record for another weight or for lack of a bucket, unless no bucket is left for records.
         let needs_no_record = share.weight == 1 && planned.clients.has_buckets_for_all();
         let keeps_records = needs_no_record || planned.buckets.len() == MAX_GROUP_BUCKETS;
-        planned.takes_joins && is_serving && keeps_records
+        planned.allows_join_shortcut && is_serving && keeps_records
     }
 
     /// Adds or removes a member and its entry. Returns the buckets whose targets may have changed; `None`, and no

@@ -10,6 +10,20 @@
 //! ```
 //!
 //! `scopes.rs` and `second_chance.rs` add the entries of their tables. `joins.rs` is a shortcut for large groups.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | shares | the members that have joined at this gateway, each with its weight and state |
+//! | bucket | an entry that a hash of a new flow selects. It names a member, or another gateway |
+//! | proxy, proxied flow | another gateway to which this one tunnels flows, and a flow that arrives in such a tunnel |
+//! | silent member | one that fails, has timed out or drains; a last resort |
+//! | suspect gateway | one that answers no probes; a last resort too |
+//! | record | an entry that no flow selects, and that keeps a member's state in the switch |
+//! | scope | a rule that sends the clients from one prefix to the members of another group |
+//! | flow addresses | the source addresses to which the switch translates the flows to members |
+//!
+//! `local.choices` is false if the switch runs the P4 program of an earlier release, which lacks policies, fallbacks
+//! and several flow addresses.
 
 mod bucket_assignment;
 mod choice;
@@ -99,7 +113,7 @@ impl Groups {
         })
     }
 
-    /// The number of a group in the entries of its members.
+    /// The number by which the table `member` tells the groups of one server apart; 0 if the program cannot do that.
     fn number_of(&self, group: GroupAddress) -> u16 {
         if self.has_shared_members { 0 } else { Cell::group_number(group) }
     }
@@ -129,7 +143,7 @@ struct PlannedGroup {
     /// `None` without buckets.
     flow_distribution: Option<FlowDistribution>,
     /// One serving member more or less changes only the owners of buckets ([`joins`]).
-    takes_joins: bool,
+    allows_join_shortcut: bool,
 }
 
 /// The members and gateways among which a group's targets are chosen.
@@ -180,8 +194,9 @@ impl Planner {
         self.groups.has_shared_members = true;
     }
 
-    /// While groups are withheld, their members have entries and can join, but no packet of a client reaches the flows.
-    /// Returns the changed keys.
+    /// Keeps the table `group` empty, or fills it again. Meanwhile members have their entries and can join, but no
+    /// packet of a client reaches the flows. A switch that has kept its flows through a restart needs this until their
+    /// members are restored, because it would end those flows. Returns the changed keys.
     #[doc(hidden)]
     pub fn withhold_groups(&mut self, model: &Model, are_withheld: bool) -> Delta {
         self.groups.are_withheld = are_withheld;
@@ -203,7 +218,7 @@ impl Planner {
         if let Some(planned) = self.groups.planned.get_mut(&group)
             && !old_flags.eq(&flags)
         {
-            planned.takes_joins = false;
+            planned.allows_join_shortcut = false;
         }
 
         if flags.is_empty() {
@@ -355,8 +370,9 @@ impl Planner {
         }
     }
 
-    /// Keeps the addresses of flows while there are groups, even without members here. A server that has left still sends
-    /// to them; without these packets neither the client nor the server would learn that the connection has ended.
+    /// Keeps the addresses of flows while there are groups, even without members here. A server that has left still
+    /// sends to them; without these packets neither the client nor the server would learn that the connection has
+    /// ended.
     fn plan_flow_addresses(&mut self, model: &Model) {
         let wanted = match model.gateway(self.local.gateway) {
             Some(gateway) if self.local.choices && model.has_groups() => Some(self.flow_addresses(gateway.unicast)),

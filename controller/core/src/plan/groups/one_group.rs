@@ -1,4 +1,8 @@
-//! Plans all entries of one anycast group, and replaces the group's previous entries with them.
+//! Plans all entries of one anycast group, a load-balanced address and port, and replaces its previous entries with
+//! them.
+//!
+//! [`Planner::plan_one_group`] has two steps. It first collects everything in a [`Decision`], without touching the
+//! plan. Then it replaces the entries of the backend servers (*members*), the hash buckets, and all others.
 //!
 //! The table `group_bucket` has up to three ranges for a group:
 //!
@@ -6,8 +10,13 @@
 //! │ buckets for this gateway's clients │ buckets for flows that other gateways send │ … │ records │
 //! ```
 //!
-//! The second range exists only if those *proxied* flows need other targets than the clients. *Records* keep the state
-//! of members for the controller's restart.
+//! A *proxied* flow is one that another gateway has tunnelled here; a gateway to which this one tunnels is a *proxy*.
+//! The second range exists only if proxied flows need other targets than the clients. *Records* are entries that no
+//! hash selects. They keep the state of members for the controller's restart.
+//!
+//! A *scope* sends some clients to another group (`scopes.rs`), and a *second chance* tries the segments of an unknown
+//! TCP connection at other gateways (`second_chance.rs`). Entries that several groups share are counted by reference: a
+//! group *acquires* and *releases* them.
 //!
 //! `local.choices` and `local.scopes` are false for a switch that runs the program of an earlier release, which lacks
 //! some of the actions.
@@ -60,7 +69,7 @@ struct Buckets {
 }
 
 /// The targets of one range of buckets.
-struct Range {
+struct BucketRange {
     targets: FlowTargets,
     /// The receiver for a client whose own host has all of the targets.
     spare: Option<Receiver>,
@@ -110,16 +119,18 @@ impl Planner {
 
         // Only gateways with an entry keep flows.
         let with_flows: Vec<_> = others.iter().filter(|other| proxies.contains(&other.address)).copied().collect();
-        let clients = Range {
+        let clients = BucketRange {
             spare: choice::spare_target(group, policy, shares, with_flows.clone(), &clients),
             targets: clients,
         };
-        let proxied = proxied
-            .map(|targets| Range { spare: choice::spare_target(group, policy, shares, Vec::new(), &targets), targets });
+        let proxied = proxied.map(|targets| BucketRange {
+            spare: choice::spare_target(group, policy, shares, Vec::new(), &targets),
+            targets,
+        });
 
         let has_ipv6 = self.site.ipv6.is_some() && Ipv6View(model).address_of(*group.address.ip()).is_some();
         let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
-        planned.takes_joins = is_served_here && proxied.is_none() && clients.spare.is_none() && !has_ipv6;
+        planned.allows_join_shortcut = is_served_here && proxied.is_none() && clients.spare.is_none() && !has_ipv6;
 
         let max_copies = match known {
             Some(known) if self.local.scopes => known.policy.copies,
@@ -167,8 +178,8 @@ impl Planner {
         targets.map(|target| self.bucket_action(target)).collect()
     }
 
-    /// The records of the gateways that have flows of a group, and of its members. One that its buckets describe fully
-    /// has no record.
+    /// The records of the group's members, and of the gateways that have its flows. A member or gateway gets none if
+    /// its buckets show all of its state. A *suspect* gateway is one that answers no probes.
     fn records(
         &self,
         group: GroupAddress,
@@ -178,7 +189,7 @@ impl Planner {
     ) -> Vec<(SocketAddrV4, GroupBucketAction)> {
         let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.address).collect();
         let tunnel_to = |other: &OtherGateway| SocketAddrV4::new(other.address, tunnel_number(group));
-        let do_suspects_serve =
+        let are_suspects_last_resort =
             others.iter().any(|other| other.is_suspect() && with_bucket.contains(&tunnel_to(other)));
         let is_weighted = policy.by == Policy::Weighted;
 
@@ -186,7 +197,7 @@ impl Planner {
         for other in others.iter().filter(|other| proxies.contains(&other.address)) {
             let address = tunnel_to(other);
             let has_bucket = with_bucket.contains(&address);
-            let record = if other.is_suspect() && !do_suspects_serve {
+            let record = if other.is_suspect() && !are_suspects_last_resort {
                 Some(records::of_awaited_gateway(group, other.address))
             } else {
                 records::of_gateway(group, other.address, other.count, is_weighted, has_bucket)
@@ -329,11 +340,11 @@ impl Planner {
 
 impl Buckets {
     /// Assigns the buckets of both ranges, continuing from the assignments in `planned`.
-    fn assign(planned: &mut PlannedGroup, clients: Range, proxied: Option<Range>, max_copies: u8) -> Self {
+    fn assign(planned: &mut PlannedGroup, clients: BucketRange, proxied: Option<BucketRange>, max_copies: u8) -> Self {
         let max_buckets = if proxied.is_some() { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
 
         let for_proxied = match proxied {
-            Some(Range { targets, spare }) => {
+            Some(BucketRange { targets, spare }) => {
                 planned.proxied.assign(targets, max_buckets);
                 Some(planned.proxied.targets(spare))
             }

@@ -1,7 +1,9 @@
-//! The buckets in which a group's [records](crate::groups::records) are stored.
+//! Finds a place in the switch for each of an anycast group's [records](crate::groups::records). `one_group.rs` calls
+//! it.
 //!
-//! A record keeps the state of a member in the switch, for the next start of the controller. It is an entry of
-//! `group_bucket` with a number that the hash of a flow never selects:
+//! The backend servers (*members*) of a group are not replicated. So a *record* keeps a member's weight and state in
+//! the switch, where a restarted controller reads them. It is an entry of `group_bucket`, the table of the group's hash
+//! buckets, with a number (its *slot*) that the hash of a flow never selects:
 //!
 //! ```text
 //! 0 ── buckets for flows ──▶        FIRST_SLOT ── records, in a hash table with linear probing ── END

@@ -1,7 +1,11 @@
-//! The entries of scopes. A scope sends the clients from one prefix that visit a group to the members of another group.
+//! The table entries of scopes, which `one_group.rs` adds to those of each anycast group.
 //!
-//! A scope's entry repeats how the other group's buckets are selected. If that group cannot serve, the scope has no
-//! entry, and its clients stay with the visited group.
+//! A *scope* applies to the clients from one prefix. When they send to one group, the *visited* one, it gives their
+//! flows to the backend servers (*members*) of another group.
+//!
+//! The switch then hashes a flow to one of the other group's buckets, so a scope's entry repeats that group's
+//! [`FlowDistribution`]. If that group cannot serve, the scope has no entry, and its clients stay with the visited
+//! group.
 
 use std::net::Ipv4Addr;
 
@@ -15,9 +19,9 @@ use crate::model::{GroupAddress, Model};
 use crate::plan::ipv6::StandInOverlap;
 use crate::plan::{Entry, Planner, entries, ipv6};
 
-/// A group that has buckets.
+/// A group that can take new flows, and how its buckets are selected.
 #[derive(Debug, Clone, Copy)]
-struct Serving {
+struct GroupWithBuckets {
     group: GroupAddress,
     buckets: FlowDistribution,
 }
@@ -27,7 +31,7 @@ impl Planner {
     pub(super) fn scopes(&self, model: &Model, group: GroupAddress, own: FlowDistribution) -> Vec<Entry> {
         let mut entries = Vec::new();
         if self.local.scopes {
-            entries = self.ipv4_scopes(model, Serving { group, buckets: own });
+            entries = self.ipv4_scopes(model, GroupWithBuckets { group, buckets: own });
         }
         if self.site.ipv6.is_some() {
             for (clients, to) in Ipv6View(model).scopes(group) {
@@ -37,7 +41,7 @@ impl Planner {
         entries
     }
 
-    fn ipv4_scopes(&self, model: &Model, own: Serving) -> Vec<Entry> {
+    fn ipv4_scopes(&self, model: &Model, own: GroupWithBuckets) -> Vec<Entry> {
         let scopes = model.scopes(own.group);
         let mut entries = Vec::new();
         let mut covers_stand_ins = false;
@@ -51,9 +55,9 @@ impl Planner {
             }
         }
 
-        // The switch also looks an IPv6 client up by its stand-in, an IPv4 address from a reserved range. Of the
-        // operator's IPv4 prefixes only 0.0.0.0/0 may match that, so a more specific entry shields the range from all
-        // others.
+        // The switch gives each IPv6 client a stand-in, an IPv4 address from a reserved range, and also looks that up
+        // in the IPv4 scopes. Only 0.0.0.0/0 is meant for those clients. So if another prefix contains the range, a
+        // more specific entry sends the range where 0.0.0.0/0 goes.
         if covers_stand_ins {
             let of_everybody = scopes.get(&Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
             let to = of_everybody.and_then(|to| self.able_to_serve(*to, own.buckets)).unwrap_or(own);
@@ -66,17 +70,17 @@ impl Planner {
     ///
     /// The switch copies a packet before it looks for a scope, so the scope's group needs a bucket for each of the
     /// visited group's copies. A group without live members serves only if the visited group has none either.
-    fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<Serving> {
+    fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<GroupWithBuckets> {
         let buckets = self.groups.planned.get(&group)?.flow_distribution?;
         let is_worse = visited.has_live_members && !buckets.has_live_members;
         if is_worse || buckets.copies < visited.copies {
             return None;
         }
-        Some(Serving { group, buckets })
+        Some(GroupWithBuckets { group, buckets })
     }
 }
 
-fn ipv4_entry(GroupAddress { address, transport }: GroupAddress, clients: Ipv4Prefix, to: Serving) -> Entry {
+fn ipv4_entry(GroupAddress { address, transport }: GroupAddress, clients: Ipv4Prefix, to: GroupWithBuckets) -> Entry {
     let client = entries::lpm(clients);
     let key = GroupScopeKey { dst: *address.ip(), protocol: transport.number(), dst_port: address.port(), client };
     let FlowDistribution { mask, affinity, first_proxied, proxied_mask, .. } = to.buckets;
@@ -85,7 +89,7 @@ fn ipv4_entry(GroupAddress { address, transport }: GroupAddress, clients: Ipv4Pr
     (key, GroupScopeAction::ToScope { dst, dst_port, mask, affinity, first_proxied, proxied_mask }).into()
 }
 
-fn ipv6_entry(GroupAddress { address, transport }: GroupAddress, clients: Ipv6Prefix, to: Serving) -> Entry {
+fn ipv6_entry(GroupAddress { address, transport }: GroupAddress, clients: Ipv6Prefix, to: GroupWithBuckets) -> Entry {
     let client = ipv6::lpm(clients);
     let key = Ipv6ScopeKey { dst: *address.ip(), protocol: transport.number(), dst_port: address.port(), client };
     let FlowDistribution { mask, affinity, first_proxied, proxied_mask, .. } = to.buckets;

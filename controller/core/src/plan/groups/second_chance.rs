@@ -1,8 +1,17 @@
 //! The gateways that get the segments of unknown TCP connections (p4src/arch/v1model/second_chance.p4).
 //!
-//! After a change of routes, a gateway may receive a segment of a connection that another gateway has. It tunnels the
-//! segment to the other gateways in turn, and each one that does not know the connection returns it. The entries form a
-//! linked list: the key `after` is the gateway that was tried last, or 0.0.0.0 at the start.
+//! After a change of anycast routes, a gateway may receive a segment of a connection whose state another gateway has.
+//! It tunnels the segment to the other gateways in turn, and each one that does not know the connection returns it.
+//! `one_group.rs` plans that order for each anycast group, as a linked list whose key `after` is the gateway tried
+//! last:
+//!
+//! ```text
+//! after 0.0.0.0 ──▶ try A      after A ──▶ try B      after B: no entry
+//! ```
+//!
+//! The switch keeps a flow at a gateway only while the table `member` has that gateway with the flow's number. Ordinary
+//! flows have the group's *tunnel number*. Flows that only try a gateway have its *search number*, so that they can be
+//! moved on without the others.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -14,18 +23,18 @@ use crate::groups::{search_number, tunnel_number};
 use crate::model::{GroupAddress, Transport};
 use crate::plan::Entry;
 
-/// Maximum gateways that a segment visits: the closest ones. Half of the program's `LAST_MARK`.
+/// Maximum gateways that a segment visits: the closest ones. It is half of `LAST_MARK` in the P4 program.
 const MAX_TRIES: usize = 8;
 
-/// The entries of a group whose flows may be at `others`.
+/// The entries of a group whose flows may be at `others`. There are none if only one gateway can have its flows.
 pub(super) fn entries(
     group: GroupAddress,
     group_number: u16,
     mut others: Vec<OtherGateway>,
     has_members_here: bool,
 ) -> Vec<Entry> {
-    let has_one_place = others.len() + usize::from(has_members_here) < 2;
-    if group.transport != Transport::Tcp || has_one_place {
+    let is_at_one_gateway = others.len() + usize::from(has_members_here) < 2;
+    if group.transport != Transport::Tcp || is_at_one_gateway {
         return Vec::new();
     }
 
@@ -38,8 +47,8 @@ pub(super) fn entries(
     let mut entries = Vec::new();
     let mut after = Ipv4Addr::UNSPECIFIED;
     for other in others {
-        // When a gateway stops answering, the entry of its search number goes. The flows that were trying it then search again,
-        // and wait for it only after all other gateways have returned their segment.
+        // A gateway that answers no probes gets no entry for the search number, so the flows that were trying it search
+        // again. They reach it last, and then wait for its return as ordinary flows do.
         let number = if other.is_suspect() { tunnel_number(group) } else { search_number(group) };
         if !other.is_suspect() {
             let address = SocketAddrV4::new(other.address, number);

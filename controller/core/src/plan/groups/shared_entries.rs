@@ -1,7 +1,13 @@
-//! The entries that several groups may share: those of flow addresses and of members.
+//! The table entries that several anycast groups may need at once.
 //!
-//! Such an entry is counted by reference: each group acquires it, and it leaves the plan when the last group releases
-//! it.
+//! | entry | purpose |
+//! | --- | --- |
+//! | of a *flow address*, to which the sources of flows are translated | The switch recognises the answers by it |
+//! | of a *member*, a backend server, or of another gateway | Existing flows stay there only while it has this entry |
+//! | of a *direct* member, which uses direct server return | Accepts its answers to IPv6 clients |
+//!
+//! Such an entry is counted by reference: each group *acquires* it, and it leaves the plan when the last group
+//! *releases* it. `one_group.rs` and `joins.rs` do both.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 

@@ -1,6 +1,9 @@
 //! The half of the [`Reconciler`] that handles events: changes of the connection, and the switch's answers to its
 //! actions.
 //!
+//! The reconciler makes a switch equal to the *plan*. A *read-back* reads the whole switch. It *verifies* if the switch
+//! should be equal to the plan already, so that any difference is unexpected.
+//!
 //! | event | effect |
 //! | --- | --- |
 //! | connect, disconnect | forgets all that is known about the switch |
@@ -36,7 +39,7 @@ impl Reconciler {
             Event::Disconnected { why } => self.disconnected(why),
             Event::Written(result) => {
                 // Without a pending write, this is a late answer from before a reconnect.
-                if let Some(batch) = self.writing.take() {
+                if let Some(batch) = self.pending_write.take() {
                     self.on_written(now, plan, batch, result);
                 }
             }
@@ -49,15 +52,15 @@ impl Reconciler {
         match (answer, self.pending_action.take()) {
             (Event::Pipeline(result), Some(PendingAction::CheckPipeline)) => match result {
                 Ok(true) => self.enter(State::Reading),
-                // An earlier failure is kept, because a slow switch that refuses each load would otherwise seem to be
-                // loading.
-                Ok(false) => self.set_pipeline = true,
+                // An earlier failure to set the pipeline is kept. Otherwise the status would hide it during each new
+                // attempt, and a slow switch that refuses them all would only seem to be loading.
+                Ok(false) => self.must_set_pipeline = true,
                 Err(why) => self.step_failed(now, format!("cannot read its pipeline: {why}")),
             },
 
             (Event::PipelineSet(result), Some(PendingAction::SetPipeline)) => {
                 // After either outcome, check the pipeline before another attempt.
-                self.set_pipeline = false;
+                self.must_set_pipeline = false;
                 match result {
                     Ok(()) => self.enter(State::Reading),
                     Err(why) => self.step_failed(now, format!("cannot set its pipeline: {why}")),
@@ -93,16 +96,16 @@ impl Reconciler {
 
     /// Clears the known state: after a reconnect it may be a different switch.
     fn reset(&mut self) {
-        self.set_pipeline = false;
+        self.must_set_pipeline = false;
         self.pending_action = None;
-        self.writing = None;
+        self.pending_write = None;
         self.actual = SwitchContents::default();
         self.queue.clear();
-        self.touched.clear();
+        self.changed_keys.clear();
         self.failures.clear();
         self.step_failure = None;
         self.fully_programmed = false;
-        self.unverified = false;
+        self.needs_verification = false;
         self.unexpected_rounds = 0;
         self.connected_at = None;
     }
@@ -137,7 +140,7 @@ impl Reconciler {
         let old_queue = std::mem::take(&mut self.queue);
         if pending.verifies {
             // The queue was empty when the read-back began, so all queued items are later changes of the plan.
-            self.touched.extend(old_queue.iter().filter_map(|(_, item)| item.key()));
+            self.changed_keys.extend(old_queue.iter().filter_map(|(_, item)| item.key()));
         }
 
         let earlier = std::mem::replace(&mut self.actual, SwitchContents::new(read));
@@ -151,7 +154,7 @@ impl Reconciler {
         self.forget_resolved_failures(&differing);
         self.queue_differences(now, differing, pending.verifies);
 
-        self.unverified = !pending.verifies;
+        self.needs_verification = !pending.verifies;
         self.next_audit = now + self.options.audit_every;
         if is_synced {
             self.on_synced(now);
@@ -164,7 +167,7 @@ impl Reconciler {
     fn items_to_write(&self, plan: &Plan) -> BTreeSet<(Phase, Item)> {
         let mut differing = self.actual.differing_items(plan);
         differing.retain(|(_, item)| !self.skips(plan, item));
-        if let Some(writing) = &self.writing {
+        if let Some(writing) = &self.pending_write {
             let being_written: BTreeSet<&Item> = writing.iter().map(|(item, _)| item).collect();
             differing.retain(|(_, item)| !being_written.contains(item));
         }
@@ -186,8 +189,8 @@ impl Reconciler {
         let mut unexpected = Vec::new();
         for (phase, item) in differing {
             let has_plan_changed = match item.key() {
-                Some(key) => self.touched.contains(&key),
-                None => self.is_static_touched,
+                Some(key) => self.changed_keys.contains(&key),
+                None => self.has_static_changes,
             };
             if has_plan_changed {
                 due.push((phase, item));
@@ -250,7 +253,7 @@ impl Reconciler {
                 Ok(()) => {
                     // An item that was refused before has to be verified.
                     if self.failures.remove(&item).is_some() {
-                        self.unverified = true;
+                        self.needs_verification = true;
                     }
                     self.actual.accepted(&item, update);
                 }
@@ -290,7 +293,7 @@ impl Reconciler {
         if let Some(PendingAction::Read(pending)) = &mut self.pending_action {
             pending.outdated = true;
         }
-        // Check the pipeline before the tables.
+        // A check of the pipeline that is due comes first, and leads to a read-back too.
         if self.state != State::Pipeline {
             self.state = State::Reading;
         }

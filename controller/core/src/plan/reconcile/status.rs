@@ -1,5 +1,9 @@
 //! The [`Reconciler`]'s queries about the known contents of the switch and its refusals, for the operator API,
 //! `provisioning/` and `explain/`. None of them changes the reconciler or asks the switch.
+//!
+//! The reconciler makes a switch equal to the *plan*. It knows the switch's contents from the last full read (a
+//! *read-back*), and from the updates that the switch has accepted since. It *skips* the entries that its caller cannot
+//! write, because that program was built for an earlier release; these count as written.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +27,7 @@ impl Reconciler {
             state: self.state,
             detail,
             entries: self.actual.entries.len(),
-            pending: self.queue.len() + self.touched.len() + self.pending_write_len(),
+            pending: self.queue.len() + self.changed_keys.len() + self.pending_write_len(),
             refused: self.failures.len(),
             resyncs: self.resyncs,
             last_resync: self.last_resync,
@@ -76,7 +80,7 @@ impl Reconciler {
     pub(crate) fn refused_entries(&self) -> impl Iterator<Item = (&Key, &str)> {
         self.failures.iter().filter(|(_, failure)| failure.permanent).filter_map(|(item, failure)| match item {
             // A changed key is tried again, so its last refusal does not count.
-            Item::Entry(key) if !self.touched.contains(key) => Some((key, failure.why.as_str())),
+            Item::Entry(key) if !self.changed_keys.contains(key) => Some((key, failure.why.as_str())),
             _ => None,
         })
     }
@@ -92,7 +96,7 @@ impl Reconciler {
     }
 
     fn pending_write_len(&self) -> usize {
-        self.writing.as_ref().map_or(0, Vec::len)
+        self.pending_write.as_ref().map_or(0, Vec::len)
     }
 
     /// The first refused updates as one line of text.

@@ -1,4 +1,10 @@
-//! Options, actions, events and status of the reconciler.
+//! The types by which the reconciler and its caller talk to each other.
+//!
+//! The reconciler makes the contents of a switch equal to the *plan*, but does no IO. It returns an [`Action`], the
+//! controller performs that by P4Runtime, and reports the outcome as an [`Event`]. Operators see its [`Status`].
+//!
+//! A *read-back* reads the whole switch. *Punts* are packets to the controller, and *fixtures* are multicast groups and
+//! subscriptions to digests.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -441,7 +441,8 @@ fn members_that_join_or_leave_a_large_group_give_the_plan_from_scratch() {
     log.must(Command::RaiseLevel { level: Level::NEWEST });
     let address: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
     log.must(Command::PutGroup { at: 0, group: Group { address, name: "g".into(), policy: GroupPolicy::default() } });
-    // Shares fall below four buckets at 1,024 members, buckets double at 4,096, and some members have none above 65,536.
+    // Shares fall below four buckets at 1,024 members, buckets double at 4,096, and some members have none above
+    // 65,536.
     for (first, last, hosts, heavy) in
         [(998, 1030, 2, 1), (1200, 1230, 9999, 3), (1100, 1103, 1, 1), (4092, 4100, 9999, 1), (66_000, 66_002, 9999, 2)]
     {

@@ -265,7 +265,7 @@ pub(super) fn assert_ordered<'a>(plan: &Plan, batches: impl Iterator<Item = &'a 
                 Update::DeleteForeign(_) | Update::SetPuntRate(..) => 0,
                 Update::InsertFixture(_) | Update::ModifyFixture(_) => 0,
                 Update::DeleteFixture(_) => 2_000,
-                Update::Insert(Entry::Bucket(key, _), _) if plan.backups.contains(&key.set) => 500,
+                Update::Insert(Entry::Bucket(key, _), _) if plan.standby_sets.contains(&key.set) => 500,
                 Update::Insert(entry, _) | Update::Modify(entry, _) => 1 + u16::from(entry.stage()),
                 Update::Delete(entry) => 1_000 - u16::from(entry.stage()),
             })

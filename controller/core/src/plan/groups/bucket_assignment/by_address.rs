@@ -1,10 +1,15 @@
-//! Stateless assignment of a group's buckets: it depends only on the members' addresses and weights. So a client
-//! reaches the same server through groups at several ports, and through every gateway with the same members.
+//! Assigns the hash buckets of an anycast group to its backend servers (*members*), without any state.
+//! `bucket_assignment.rs` uses it for all but very large groups.
 //!
-//! The method is rendezvous hashing with quotas. The buckets are divided into [`CLASSES`], and each pair of a class and
-//! a server has a pseudorandom score. In the order of these scores, servers take the free buckets of a class until each
-//! has its share by weight. Without quotas, three equal members would share 64 buckets with a standard deviation of a
-//! sixth.
+//! The result depends only on the members' addresses and weights. So a client reaches the same server through groups at
+//! several ports, and through every gateway with the same members. The method is rendezvous hashing with quotas:
+//!
+//! 1. Each server gets a *quota*: its share of the buckets by weight. Without quotas, three equal members would share
+//!    64 buckets with a standard deviation of a sixth.
+//! 2. The buckets are divided into [`CLASSES`] by their number, and each pair of a class and a server gets a
+//!    pseudorandom score.
+//! 3. The pairs are visited from the lowest score on. The server takes as many free buckets of the class as its quota
+//!    still allows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
