@@ -3,8 +3,16 @@
 //!
 //! In general, the inputs are concatenated into bytes, and the [algorithm](Algo) runs over these. The Internet
 //! checksum, which most packets need, has a faster form that sums the slots directly: [`InternetChecksum`].
+//!
+//! ```text
+//!   fields:   │ version: 4 │ ihl: 4 │ diffserv: 8 │ total length: 16 │ …
+//!   terms:      version << 12  +  ihl << 8  +  diffserv  +  total length  + …   ─▶ fold to 16 bits ─▶ complement
+//! ```
+//! A field of an invalid header is left out of any calculation, and the later ones move up. So the faster form is used
+//! only while all its headers are valid, which each tells in its *validity slot*. A *varbit* is a field of variable
+//! length.
 
-use crate::hashes::{Algo, add, fold, sum16};
+use crate::hashes::{Algo, add_with_carry, fold_to_16_bits, sum16};
 use crate::layout::{Field, Slot, Varbit};
 
 /// One input of a calculation.
@@ -38,7 +46,7 @@ pub(crate) struct Calc {
     /// Whether the unparsed rest of the packet follows the inputs.
     pub payload: bool,
     /// Only for an Internet checksum whose inputs allow it.
-    fast: Option<InternetChecksum>,
+    prepared: Option<InternetChecksum>,
 }
 
 /// Maximum width of an input of a sum. A constant of 48 bits shifted by at most 15 leaves a bit to spare.
@@ -46,17 +54,17 @@ const MAX_INPUT_BITS: u32 = 48;
 /// Maximum terms of a sum: 2¹⁶ terms of at most 47 bits do not overflow 64 bits.
 const MAX_TERMS: usize = 1 << 16;
 
-/// The precomputed form of an Internet checksum, for when all headers are valid. A field contributes its value, shifted
-/// left to its position in a 16-bit word. Its bits above that word count correctly, too, because 2¹⁶ is 1 in one's
-/// complement arithmetic.
+/// The prepared form of an Internet checksum, for when all headers are valid. Each field is a *term* of the sum: its
+/// value, shifted left to its position in a 16-bit word. Its bits above that word count correctly, too, because 2¹⁶ is
+/// 1 in one's complement arithmetic.
 #[derive(Debug, Clone)]
 pub(crate) struct InternetChecksum {
     /// Validity slots of the headers with input fields.
-    valid: Vec<Slot>,
+    validity_slots: Vec<Slot>,
     /// Slot, right shift, mask and left shift. The mask keeps at most 32 bits of a field, so that no sum overflows.
-    terms: Box<[(Slot, u8, u32, u8)]>,
+    masked_terms: Box<[(Slot, u8, u32, u8)]>,
     /// Slot and left shift of unsigned fields of at most 32 bits. The slot's upper bits are 0, so no mask is needed.
-    plain: Box<[(Slot, u8)]>,
+    plain_terms: Box<[(Slot, u8)]>,
     /// The sum of the constant inputs.
     constant: u64,
     /// The payload starts at an odd byte.
@@ -66,13 +74,13 @@ pub(crate) struct InternetChecksum {
 impl Calc {
     /// A calculation over `inputs`, and then over the payload if `payload` is set.
     pub(crate) fn new(algo: Algo, inputs: Vec<Input>, payload: bool) -> Self {
-        let fast = if algo == Algo::Csum16 { InternetChecksum::new(&inputs) } else { None };
-        Self { algo, inputs, payload, fast }
+        let prepared = if algo == Algo::Csum16 { InternetChecksum::new(&inputs) } else { None };
+        Self { algo, inputs, payload, prepared }
     }
 
     /// The precomputed form of an Internet checksum, valid while all headers are.
-    pub(crate) fn fast(&self) -> Option<&InternetChecksum> {
-        self.fast.as_ref()
+    pub(crate) fn prepared(&self) -> Option<&InternetChecksum> {
+        self.prepared.as_ref()
     }
 
     /// The value of the calculation. `read_slot` reads a slot, `frame` has the contents of varbits, `buf` is scratch
@@ -85,15 +93,15 @@ impl Calc {
         payload: &[u8],
         buf: &mut Vec<u8>,
     ) -> u64 {
-        if let Some(fast) = &self.fast
-            && fast.valid.iter().all(|valid| read_slot(*valid) != 0)
+        if let Some(prepared) = &self.prepared
+            && prepared.validity_slots.iter().all(|valid| read_slot(*valid) != 0)
         {
             let payload = if self.payload { payload } else { &[] };
-            return u64::from(!fast.sum(read_slot, payload));
+            return u64::from(!prepared.sum(read_slot, payload));
         }
 
         self.serialize_inputs(&read_slot, frame, payload, buf);
-        self.algo.over(buf)
+        self.algo.compute(buf)
     }
 
     /// Serialises the inputs of the calculation into `buf`.
@@ -124,8 +132,8 @@ impl Calc {
                 Input::Varbit(_, valid) if read_slot(*valid) == 0 => {}
                 Input::Varbit(varbit, _) => {
                     // The slot has the bit position of the contents in the frame plus 1, or 0 if they are all zeros.
-                    let start = (read_slot(varbit.at) as usize).checked_sub(1);
-                    for index in 0..read_slot(varbit.bits) as usize / 8 {
+                    let start = (read_slot(varbit.position_slot) as usize).checked_sub(1);
+                    for index in 0..read_slot(varbit.length_slot) as usize / 8 {
                         let byte = start.map_or(0, |start| byte_at(frame, start + index * 8));
                         append_bits(buf, &mut bits, u128::from(byte), 8);
                     }
@@ -179,18 +187,18 @@ fn low_ones(width: u32) -> u32 {
 
 impl InternetChecksum {
     /// Validity slots of the headers with input fields.
-    pub(crate) fn valid(&self) -> &[Slot] {
-        &self.valid
+    pub(crate) fn validity_slots(&self) -> &[Slot] {
+        &self.validity_slots
     }
 
     /// Slot, right shift, mask and left shift of the fields that need a mask.
-    pub(crate) fn terms(&self) -> &[(Slot, u8, u32, u8)] {
-        &self.terms
+    pub(crate) fn masked_terms(&self) -> &[(Slot, u8, u32, u8)] {
+        &self.masked_terms
     }
 
     /// Slot and left shift of the fields that need no mask.
-    pub(crate) fn plain(&self) -> &[(Slot, u8)] {
-        &self.plain
+    pub(crate) fn plain_terms(&self) -> &[(Slot, u8)] {
+        &self.plain_terms
     }
 
     /// The sum of the constant inputs.
@@ -200,9 +208,9 @@ impl InternetChecksum {
 
     /// `None` if an input is a varbit, whose length is not known, or if the sum could overflow.
     pub(crate) fn new(inputs: &[Input]) -> Option<Self> {
-        let mut valid = Vec::new();
-        let mut terms = Vec::new();
-        let mut plain = Vec::new();
+        let mut validity_slots = Vec::new();
+        let mut masked_terms = Vec::new();
+        let mut plain_terms = Vec::new();
         let mut constant = 0;
 
         // The bit position after the current input.
@@ -218,49 +226,57 @@ impl InternetChecksum {
                 Input::Field(field) => field,
                 Input::Varbit(..) => return None,
                 Input::Const { value, .. } => {
-                    constant = add(constant, (*value as u64) << shift);
+                    constant = add_with_carry(constant, (*value as u64) << shift);
                     continue;
                 }
             };
 
             if field.width <= 32 && !field.signed {
-                plain.push((field.slot, shift));
+                plain_terms.push((field.slot, shift));
             } else {
-                terms.push((field.slot, 0, low_ones(field.width.min(32)), shift));
+                masked_terms.push((field.slot, 0, low_ones(field.width.min(32)), shift));
                 // Bits 32 and up are two 16-bit words higher, so they need the same left shift.
-                terms.push((field.slot, 32, low_ones(field.width.saturating_sub(32)), shift));
+                masked_terms.push((field.slot, 32, low_ones(field.width.saturating_sub(32)), shift));
             }
             if let Some(slot) = field.valid
-                && !valid.contains(&slot)
+                && !validity_slots.contains(&slot)
             {
-                valid.push(slot);
+                validity_slots.push(slot);
             }
         }
 
-        if terms.len() + plain.len() > MAX_TERMS {
+        if masked_terms.len() + plain_terms.len() > MAX_TERMS {
             return None;
         }
         let is_payload_odd = end.div_ceil(8) % 2 == 1;
-        Some(Self { valid, terms: terms.into(), plain: plain.into(), constant, is_payload_odd })
+        Some(Self {
+            validity_slots,
+            masked_terms: masked_terms.into(),
+            plain_terms: plain_terms.into(),
+            constant,
+            is_payload_odd,
+        })
     }
 
     /// The one's complement sum of all inputs.
     #[inline]
     fn sum(&self, read_slot: impl Fn(Slot) -> u64, payload: &[u8]) -> u16 {
         let mut sum = 0;
-        for (slot, right_shift, mask, left_shift) in &self.terms {
+        for (slot, right_shift, mask, left_shift) in &self.masked_terms {
             sum += (read_slot(*slot) >> right_shift & u64::from(*mask)) << left_shift;
         }
-        for (slot, left_shift) in &self.plain {
+        for (slot, left_shift) in &self.plain_terms {
             sum += read_slot(*slot) << left_shift;
         }
-        sum = add(sum, self.constant);
+        sum = add_with_carry(sum, self.constant);
 
         if !payload.is_empty() {
-            let payload_sum = fold(sum16(payload));
-            sum = add(sum, u64::from(if self.is_payload_odd { payload_sum.swap_bytes() } else { payload_sum }));
+            let payload_sum = fold_to_16_bits(sum16(payload));
+            // At an odd position, each byte is in the other half of its word.
+            let aligned_sum = if self.is_payload_odd { payload_sum.swap_bytes() } else { payload_sum };
+            sum = add_with_carry(sum, u64::from(aligned_sum));
         }
-        fold(sum)
+        fold_to_16_bits(sum)
     }
 }
 
@@ -283,9 +299,9 @@ mod tests {
                 inputs.push(Input::Field(Field { slot, width: *width, signed: false, valid: Some(0), bit_offset: 0 }));
             }
             let calc = Calc::new(Algo::Csum16, inputs, true);
-            prop_assert!(calc.fast.is_some());
+            prop_assert!(calc.prepared.is_some());
             let fast = calc.value(|i| s[usize::from(i)], &[], &payload, &mut Vec::new());
-            let slow = Calc { fast: None, ..calc }.value(|i| s[usize::from(i)], &[], &payload, &mut Vec::new());
+            let slow = Calc { prepared: None, ..calc }.value(|i| s[usize::from(i)], &[], &payload, &mut Vec::new());
             prop_assert_eq!(fast, slow);
         }
     }

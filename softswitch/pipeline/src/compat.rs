@@ -1,4 +1,6 @@
-//! Methods and traits of earlier releases. They must be in the crate of their type.
+//! What keeps applications compiling that were written for earlier releases: a method under its former name, and marker
+//! traits that these types had automatically. Nothing in the switch uses them. They are in this crate because Rust
+//! allows such implementations only beside their types.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
@@ -13,7 +15,8 @@ impl Batch<'_, '_> {
     }
 }
 
-// Locks of the standard library implied these traits in earlier releases, which ignored poisoning.
+// In earlier releases these types had locks of the standard library, which imply these traits; those of `parking_lot`
+// do not. The types are as safe after a panic as before, because poisoning was ignored.
 impl RefUnwindSafe for Digests {}
 impl UnwindSafe for EgressQueues {}
 impl RefUnwindSafe for EgressQueues {}

@@ -1,4 +1,6 @@
-//! Digests (P4Runtime 1.4 §9.8): samples sent by packets, collected into lists for a controller.
+//! Digests (P4Runtime 1.4 §9.8): messages from packets to a controller, such as "this MAC address is behind that port".
+//! A packet that calls P4's `digest` adds a *sample*, the values of some fields. Samples are collected into *lists*,
+//! which the controller acknowledges. Until then, equal samples are suppressed, so that a busy flow sends only one.
 //!
 //! ```text
 //!  packet ─▶ sample ─(duplicate of an unacknowledged one: dropped)─▶ open list ─(full, or timeout)─▶ ready
@@ -108,7 +110,7 @@ impl Digest {
     pub fn add(&mut self, sample: &[u8], now: u64) -> Option<DigestList> {
         // A digest that is not configured drops its samples.
         self.config?;
-        self.expire(now);
+        self.forget_expired_lists(now);
         if self.seen.contains(sample) {
             return None;
         }
@@ -128,7 +130,7 @@ impl Digest {
 
     /// The open list, if its timeout has passed.
     pub fn poll(&mut self, now: u64) -> Option<DigestList> {
-        self.expire(now);
+        self.forget_expired_lists(now);
         let config = self.config?;
         let max_len = if config.max_list_size == 0 { MAX_LIST } else { config.max_list_size.min(MAX_LIST) };
         let is_due = self.open.len() >= max_len || now >= self.opened_at.saturating_add(config.max_timeout_ns);
@@ -147,7 +149,7 @@ impl Digest {
         Some(DigestList { digest: self.index, id, samples })
     }
 
-    /// The earliest time at which [`poll`](Self::poll) returns a list.
+    /// The time at which [`poll`](Self::poll) next has work: the open list is due, or a sent list expires.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let config = self.config?;
@@ -175,7 +177,7 @@ impl Digest {
     }
 
     /// Removes lists after their acknowledgement timeout. Lists are in the order in which they were sent.
-    fn expire(&mut self, now: u64) {
+    fn forget_expired_lists(&mut self, now: u64) {
         let Some(config) = self.config else { return };
         while let Some(front) = self.sent.front()
             && now >= front.sent_at.saturating_add(config.ack_timeout_ns)
@@ -202,7 +204,7 @@ pub struct Digests {
     /// The digest of each learn list.
     digest_of_learn_list: Vec<usize>,
     states: Mutex<DigestStates>,
-    /// The next time at which [`Digests::take`] returns a list, or an earlier time.
+    /// The next time at which [`Digests::take`] returns a list, or an earlier time. It is read without the lock.
     due: AtomicU64,
 }
 
@@ -248,7 +250,7 @@ impl Digests {
             if let Some(digest) = digests.get_mut(digest)
                 && let Some(list) = digest.add(sample, now)
             {
-                offer(digest, ready, list);
+                queue_or_drop(digest, ready, list);
             }
         });
     }
@@ -293,7 +295,7 @@ impl Digests {
         self.change(|digests, ready| {
             for digest in digests {
                 if let Some(list) = digest.poll(now) {
-                    offer(digest, ready, list);
+                    queue_or_drop(digest, ready, list);
                 }
             }
             ready.drain(..).collect()
@@ -308,7 +310,7 @@ impl Digests {
 }
 
 /// Queues a complete list for the control plane, or drops it if too many are waiting.
-fn offer(digest: &mut Digest, ready: &mut VecDeque<DigestList>, list: DigestList) {
+fn queue_or_drop(digest: &mut Digest, ready: &mut VecDeque<DigestList>, list: DigestList) {
     if ready.len() < MAX_READY {
         ready.push_back(list);
     } else {

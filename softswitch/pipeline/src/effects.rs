@@ -2,12 +2,26 @@
 //!
 //! The verifier, the optimizer, the liveness analysis and the translation to machine code all rely on this one
 //! description. An access that is missing here lets them drop a value that the interpreter needs.
+//!
+//! `Op::End`, for example, runs the deparser, so it reads every emitted header. Some slots that instructions access
+//! without naming them:
+//!
+//! | slot | content |
+//! | --- | --- |
+//! | a header's `valid` | 1 while the header is valid |
+//! | a header's *contents* | its fields, and its position in the received frame |
+//! | `parser_error_slot`, `checksum_error_slot` | errors that ingress will see in the standard metadata |
+//! | `exit_slot` | 1 after P4's `exit` |
+//! | a *request slot* | the arguments of a requested clone, digest, resubmission or recirculation |
+//!
+//! In an instruction, `h` is the index of a header, `t` that of a table, and `ix` an index into another list of the
+//! program.
 
 mod trees;
 
 use self::Access::{MayWrite, Read, Write};
 use crate::calc::Input;
-use crate::info::Member;
+use crate::info::DigestValue;
 use crate::layout::{Field, Header, Slot, words};
 use crate::ops::{Op, SelectFrom, TableRuntime};
 use crate::program::Program;
@@ -149,23 +163,23 @@ impl<'p> Accesses<'p, '_> {
             Op::Extract { h, .. } => {
                 let header = self.header_at(h);
                 self.contents(header, MayWrite);
-                self.slots([header.valid, program.error_slot], MayWrite);
+                self.slots([header.valid, program.parser_error_slot], MayWrite);
             }
             Op::SlowExtract { ix, .. } => self.tree_extraction(&program.slow_extracts[ix as usize]),
             Op::Lookahead { ix, .. } => {
                 self.field(program.lookaheads[usize::from(ix)].dst, MayWrite);
-                self.slot(program.error_slot, MayWrite);
+                self.slot(program.parser_error_slot, MayWrite);
             }
             Op::Advance { a, .. } => {
                 self.slot(a, Read);
-                self.slot(program.error_slot, MayWrite);
+                self.slot(program.parser_error_slot, MayWrite);
             }
 
             Op::ParseFail { a, .. } => {
                 self.slot(a, Read);
-                self.slot(program.error_slot, Write);
+                self.slot(program.parser_error_slot, Write);
             }
-            Op::State { .. } => self.slot(program.error_slot, MayWrite),
+            Op::State { .. } => self.slot(program.parser_error_slot, MayWrite),
             Op::Select { ix } => {
                 for part in &program.selects[ix as usize].parts {
                     if let SelectFrom::Slot { slot, width } = part.from {
@@ -188,7 +202,7 @@ impl<'p> Accesses<'p, '_> {
             }
             Op::RemoveHeader { h } => {
                 let header = self.header_at(h);
-                self.slots(header.varbit.map(|varbit| varbit.bits), Read);
+                self.slots(header.varbit.map(|varbit| varbit.length_slot), Read);
                 self.slot(header.valid, Read);
                 self.slot(header.valid, Write);
             }
@@ -206,7 +220,7 @@ impl<'p> Accesses<'p, '_> {
     fn extern_or_table_instruction(&mut self, op: &Op) {
         let program = self.program;
         match *op {
-            Op::Apply { t, .. } | Op::ApplyVia { t, .. } => self.table_lookup(&program.table_rt[usize::from(t)]),
+            Op::Apply { t, .. } | Op::ApplyVia { t, .. } => self.table_lookup(&program.table_runtimes[usize::from(t)]),
 
             Op::Count { index, .. } => self.slot(index, Read),
             Op::Meter { index, d, .. } | Op::RegRead { index, d, .. } => {
@@ -214,7 +228,7 @@ impl<'p> Accesses<'p, '_> {
                 self.slot(d, MayWrite);
             }
             Op::RegWrite { index, a, .. } => self.slots([index, a], Read),
-            Op::EgressClock => self.metadata(program.std.egress_ts, MayWrite),
+            Op::EgressClock => self.metadata(program.std_meta.egress_ts, MayWrite),
 
             Op::Hash { ix } => {
                 let hash = &program.hashes[usize::from(ix)];
@@ -225,20 +239,20 @@ impl<'p> Accesses<'p, '_> {
             Op::VerifyChecksum { ix } => {
                 let checksum = &program.checksums[usize::from(ix)];
                 self.calculation(checksum.calc);
-                self.slot(checksum.target.slot, Read);
-                self.slot(program.checksum_slot, MayWrite);
+                self.slot(checksum.field.slot, Read);
+                self.slot(program.checksum_error_slot, MayWrite);
             }
             Op::UpdateChecksum { ix } => {
                 let checksum = &program.checksums[usize::from(ix)];
                 self.calculation(checksum.calc);
-                self.field(checksum.target, Write);
+                self.field(checksum.field, Write);
             }
             _ => {}
         }
     }
 
     fn table_lookup(&mut self, table: &TableRuntime) {
-        if let Some(selector_hash) = table.via.as_ref().and_then(|indirect| indirect.hash) {
+        if let Some(selector_hash) = table.indirect.as_ref().and_then(|indirect| indirect.hash) {
             self.calculation(selector_hash);
         }
         for part in &table.key {
@@ -261,22 +275,22 @@ impl<'p> Accesses<'p, '_> {
         let program = self.program;
         match *op {
             Op::ToIngress => {
-                self.slots([program.error_slot, program.checksum_slot], Read);
-                self.metadata(program.std.parser_error, Write);
-                self.metadata(program.std.checksum_error, Write);
+                self.slots([program.parser_error_slot, program.checksum_error_slot], Read);
+                self.metadata(program.std_meta.parser_error, Write);
+                self.metadata(program.std_meta.checksum_error, Write);
                 self.slot(program.exit_slot, Write);
             }
             Op::ToEgress => {
-                self.metadata(program.std.egress_spec, Read);
+                self.metadata(program.std_meta.egress_spec, Read);
                 // The priority selects the egress queue.
-                self.metadata(program.std.priority, Read);
-                self.metadata(program.std.of_egress(), Write);
-                self.metadata(program.std.of_queue(), MayWrite);
+                self.metadata(program.std_meta.priority, Read);
+                self.metadata(program.std_meta.egress_fields(), Write);
+                self.metadata(program.std_meta.queueing_fields(), MayWrite);
                 self.slot(program.exit_slot, Write);
             }
-            Op::Leave | Op::NoQueue => self.metadata(program.std.egress_spec, Read),
+            Op::Leave | Op::NoQueue => self.metadata(program.std_meta.egress_spec, Read),
             Op::End => {
-                for header in &program.deparse {
+                for header in &program.emitted_headers {
                     self.whole_header_read(&program.headers[*header]);
                 }
             }
@@ -294,7 +308,7 @@ impl<'p> Accesses<'p, '_> {
             Op::Learn => {
                 self.slots(program.requests.learn, Read);
                 for member in program.learn_lists.iter().flat_map(|list| &list.members) {
-                    if let Member::Field(field) = member {
+                    if let DigestValue::Field(field) = member {
                         self.field(*field, Read);
                         self.slots(field.valid, Read);
                     }
@@ -302,9 +316,9 @@ impl<'p> Accesses<'p, '_> {
             }
 
             Op::Multicast { .. } => {
-                self.metadata(program.std.mcast_grp, Read);
-                self.metadata(program.std.priority, Read);
-                self.metadata(program.std.egress_rid, Write);
+                self.metadata(program.std_meta.mcast_grp, Read);
+                self.metadata(program.std_meta.priority, Read);
+                self.metadata(program.std_meta.egress_rid, Write);
                 self.copy_entering_egress();
             }
             Op::Cloned { .. } | Op::CloneEgress { .. } => {
@@ -333,9 +347,9 @@ impl<'p> Accesses<'p, '_> {
 
     fn copy_entering_egress(&mut self) {
         let program = self.program;
-        self.metadata(program.std.of_egress(), MayWrite);
-        self.metadata(program.std.of_queue(), MayWrite);
-        self.metadata(program.std.priority, MayWrite);
+        self.metadata(program.std_meta.egress_fields(), MayWrite);
+        self.metadata(program.std_meta.queueing_fields(), MayWrite);
+        self.metadata(program.std_meta.priority, MayWrite);
         self.slots(program.requests.slots(), MayWrite);
         self.slot(program.exit_slot, MayWrite);
     }
@@ -348,7 +362,7 @@ impl<'p> Accesses<'p, '_> {
                     self.slots(field.valid, Read);
                     self.field(*field, Read);
                 }
-                Input::Varbit(varbit, valid) => self.slots([varbit.at, varbit.bits, *valid], Read),
+                Input::Varbit(varbit, valid) => self.slots([varbit.position_slot, varbit.length_slot, *valid], Read),
                 Input::Const { .. } => {}
             }
         }
@@ -370,7 +384,7 @@ impl<'p> Accesses<'p, '_> {
 
     /// The validity of the other members of a header's union, which is cleared when this header becomes valid.
     fn rest_of_union(&mut self, header: &Header) {
-        self.slots(header.others.iter().copied(), MayWrite);
+        self.slots(header.sibling_validities.iter().copied(), MayWrite);
     }
 
     /// Fields of the standard metadata, which have one slot each.

@@ -1,4 +1,14 @@
-//! Values exchanged between a control plane and the [`Dataplane`](crate::Dataplane).
+//! Values exchanged between a control plane and the [`Dataplane`](crate::Dataplane): table entries, the members and
+//! groups of action profiles, and the contents of counters and meters. They follow the messages of P4Runtime, with
+//! plain numbers in place of byte strings.
+//!
+//! ```text
+//!   entry of a direct table:     key ─▶ action with arguments
+//!   entry of an indirect table:  key ─┬─▶ member of the table's action profile ─▶ action with arguments
+//!                                     ├─▶ group of members, of which each packet selects one
+//!                                     └─▶ one-shot action set: a group that is written with the entry
+//! ```
+//! A profile that can have groups is a *selector*. A *cell* is one element of a counter or meter array.
 
 use crate::info::ActionIx;
 
@@ -215,10 +225,13 @@ pub struct ColourCounts {
 pub enum MeterConfig {
     /// Two rates and three colours (RFC 2698).
     TwoRates {
+        /// Committed rate: up to it, packets are green.
         cir: u64,
+        /// Committed burst.
         cburst: u64,
-        /// Peak rate, not below `cir`.
+        /// Peak rate, not below `cir`: above it, packets are red.
         pir: u64,
+        /// Peak burst.
         pburst: u64,
     },
     /// One rate and three colours (RFC 2697), or two colours without an excess burst.

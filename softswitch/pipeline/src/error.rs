@@ -1,4 +1,5 @@
-//! Errors of loading a program and of writing its tables.
+//! The errors of this crate. [`LoadError`] is the compiler's, for a program in BMv2 JSON (the output of p4c).
+//! [`TableError`] is that of a control plane's reads and writes while the program runs.
 
 use thiserror::Error;
 

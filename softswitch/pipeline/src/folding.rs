@@ -1,8 +1,15 @@
-//! Constant folding: what follows for an instruction if the values of some slots are known. The optimizer uses it at
-//! load, and the translation of hot paths later.
+//! Constant folding: what follows for one instruction if the values of some *slots*, the 64-bit words that hold a
+//! packet's fields, are known before any packet runs. The optimizer uses it at load, and the translation of frequent
+//! paths to machine code later.
 //!
-//! Each function takes `known`, which returns a slot's value if the caller knows it. In an instruction, `d` is the
-//! destination slot, `a` and `b` are the slots of the operands, `k` is a constant, and `w` is the result's width.
+//! | function | tells |
+//! | --- | --- |
+//! | [`fold`] | the result of arithmetic |
+//! | [`predict_branch`] | whether a branch is taken; this is a certainty, not a guess |
+//! | [`implied_values`] | what each side of a branch learns: after `x == 5` holds, `x` is 5 |
+//!
+//! Each takes `known`, which returns a slot's value if the caller knows it. In an instruction, `d` is the destination
+//! slot, `a` and `b` are the slots of the operands, `k` is a constant, and `w` is the result's width.
 
 use crate::layout::Slot;
 use crate::ops::{Cc, Op};

@@ -1,8 +1,9 @@
-//! The algorithms of [calculations](crate::calc), each a function of bytes: checksums, hashes, and the stateful
-//! algorithms that BMv2 offers as hashes.
+//! The algorithms that a P4 program can choose for a hash or a checksum, each a function of bytes. They are those of
+//! BMv2, P4's reference switch, with its names and results. A [calculation](crate::calc) is one algorithm with its
+//! input fields, and makes the bytes from these.
 //!
-//! Most are pure functions ([`Algo::over`]). The others have a [`State`] in the data plane: parameters that a control
-//! plane may set, or a memory of earlier packets.
+//! Most are pure functions ([`Algo::compute`]). The others have a [`HashState`] in the data plane: parameters that a
+//! control plane may set, or a memory of earlier packets.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +26,7 @@ pub(crate) enum Algo {
     Identity,
     Xor16,
     Xor32,
+    /// This and the next three are CRCs whose parameters a control plane may set.
     Crc8Custom,
     Crc16Custom,
     Crc32Custom,
@@ -66,9 +68,9 @@ impl Algo {
     }
 
     /// The value over a buffer. An algorithm with parameters or state uses its initial ones.
-    pub(crate) fn over(self, buf: &[u8]) -> u64 {
+    pub(crate) fn compute(self, buf: &[u8]) -> u64 {
         match self {
-            Self::Csum16 => u64::from(!fold(sum16(buf))),
+            Self::Csum16 => u64::from(!fold_to_16_bits(sum16(buf))),
             Self::Crc16 => u64::from(crc16_arc(buf)),
             Self::Crc32 => u64::from(crc32fast::hash(buf)),
             Self::CrcCcitt => u64::from(crc_ccitt(buf)),
@@ -76,7 +78,7 @@ impl Algo {
             Self::Identity => padded_big_endian(buf, buf.len().min(8)),
             Self::Xor16 => xor(buf, 2),
             Self::Xor32 => xor(buf, 4),
-            with_state => State::new(with_state).over(buf).unwrap_or(0),
+            with_state => HashState::new(with_state).compute(buf).unwrap_or(0),
         }
     }
 }
@@ -126,7 +128,7 @@ impl Crc {
     }
 
     /// The CRC of a buffer.
-    fn over(&self, buf: &[u8]) -> u64 {
+    fn compute(&self, buf: &[u8]) -> u64 {
         let params = &self.params;
         let mut remainder = params.initial & ones(self.width);
         for byte in buf {
@@ -144,7 +146,7 @@ impl Crc {
 
 /// The run-time state of one calculation.
 #[derive(Debug)]
-pub(crate) enum State {
+pub(crate) enum HashState {
     /// None: the value depends on the input only.
     None,
     Crc(RwLock<Crc>),
@@ -156,7 +158,7 @@ pub(crate) enum State {
     Inputs(Mutex<HashMap<Box<[u8]>, u64>>),
 }
 
-impl State {
+impl HashState {
     /// The initial state of an algorithm, with BMv2's default parameters.
     pub(crate) fn new(algo: Algo) -> Self {
         let plain =
@@ -179,10 +181,10 @@ impl State {
     }
 
     /// The value over a buffer; `None` if it depends on the buffer only.
-    pub(crate) fn over(&self, buf: &[u8]) -> Option<u64> {
+    pub(crate) fn compute(&self, buf: &[u8]) -> Option<u64> {
         Some(match self {
             Self::None => return None,
-            Self::Crc(crc) => crc.read().over(buf),
+            Self::Crc(crc) => crc.read().compute(buf),
             Self::Toeplitz(key) => toeplitz(&key.read(), buf),
             Self::Counter(number) => number.fetch_add(1, Ordering::Relaxed),
             Self::Inputs(seen) => {
@@ -246,14 +248,14 @@ fn toeplitz(key: &[u32], buf: &[u8]) -> u64 {
 
 /// Adds two sums of 16-bit words, with the end-around carry of one's complement arithmetic.
 #[inline]
-pub(crate) fn add(a: u64, b: u64) -> u64 {
+pub(crate) fn add_with_carry(a: u64, b: u64) -> u64 {
     let (sum, carry) = a.overflowing_add(b);
     sum + u64::from(carry)
 }
 
 /// Folds a sum to 16 bits with end-around carry.
 #[inline]
-pub(crate) fn fold(sum: u64) -> u16 {
+pub(crate) fn fold_to_16_bits(sum: u64) -> u16 {
     // Each step adds the upper bits to the lower ones, and leaves at most 33, 18, 17 and 16 bits.
     let sum = (sum & 0xffff_ffff) + (sum >> 32);
     let sum = (sum & 0xffff) + (sum >> 16 & 0xffff) + (sum >> 32);
@@ -261,19 +263,19 @@ pub(crate) fn fold(sum: u64) -> u16 {
     ((sum & 0xffff) + (sum >> 16)) as u16
 }
 
-/// The sum of the big-endian 16-bit words of a buffer, still to be [folded](fold). An odd last byte is followed by a
-/// zero.
+/// The sum of the big-endian 16-bit words of a buffer, still to be [folded](fold_to_16_bits). An odd last byte is
+/// followed by a zero.
 pub(crate) fn sum16(buf: &[u8]) -> u64 {
     // Four words at a time give the same folded sum.
     let (chunks, rest) = buf.as_chunks::<8>();
     let mut sum = 0;
     for chunk in chunks {
-        sum = add(sum, u64::from_be_bytes(*chunk));
+        sum = add_with_carry(sum, u64::from_be_bytes(*chunk));
     }
 
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
-    add(sum, u64::from_be_bytes(last))
+    add_with_carry(sum, u64::from_be_bytes(last))
 }
 
 /// CRC-16/ARC: polynomial 0x8005 and initial value 0, lowest bit first.
@@ -385,13 +387,13 @@ mod tests {
     #[test]
     fn hashes_give_their_published_check_values() {
         let check = b"123456789";
-        assert_eq!(Algo::Crc16.over(check), 0xbb3d);
-        assert_eq!(Algo::Crc32.over(check), 0xcbf4_3926);
-        assert_eq!(Algo::CrcCcitt.over(check), 0x29b1);
-        assert_eq!(Algo::Xxh64.over(b""), 0xef46_db37_51d8_e999);
-        assert_eq!(Algo::Xxh64.over(b"Nobody inspects the spammish repetition"), 0xfbce_a83c_8a37_8bf1);
-        assert_eq!(Algo::Identity.over(&[1, 2, 3]), 0x010203);
-        assert_eq!(Algo::Xor16.over(&[0x12, 0x34, 0x01]), 0x1234 ^ 0x0100);
+        assert_eq!(Algo::Crc16.compute(check), 0xbb3d);
+        assert_eq!(Algo::Crc32.compute(check), 0xcbf4_3926);
+        assert_eq!(Algo::CrcCcitt.compute(check), 0x29b1);
+        assert_eq!(Algo::Xxh64.compute(b""), 0xef46_db37_51d8_e999);
+        assert_eq!(Algo::Xxh64.compute(b"Nobody inspects the spammish repetition"), 0xfbce_a83c_8a37_8bf1);
+        assert_eq!(Algo::Identity.compute(&[1, 2, 3]), 0x010203);
+        assert_eq!(Algo::Xor16.compute(&[0x12, 0x34, 0x01]), 0x1234 ^ 0x0100);
     }
 
     /// RFC 1071, word by word.
@@ -407,34 +409,34 @@ mod tests {
     proptest! {
         #[test]
         fn the_internet_checksum_matches_rfc_1071(buf in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert_eq!(Algo::Csum16.over(&buf), u64::from(naive(&buf)));
+            prop_assert_eq!(Algo::Csum16.compute(&buf), u64::from(naive(&buf)));
         }
     }
 
-    fn over(algo: Algo, buf: &[u8]) -> u64 {
-        State::new(algo).over(buf).unwrap_or(0)
+    fn compute(algo: Algo, buf: &[u8]) -> u64 {
+        HashState::new(algo).compute(buf).unwrap_or(0)
     }
 
     #[test]
     fn custom_crcs_have_the_default_parameters_of_bmv2() {
         let check = b"123456789";
-        assert_eq!(over(Algo::Crc8Custom, check), 0xf4);
-        assert_eq!(over(Algo::Crc16Custom, check), 0xbb3d);
-        assert_eq!(over(Algo::Crc32Custom, check), 0xcbf4_3926);
+        assert_eq!(compute(Algo::Crc8Custom, check), 0xf4);
+        assert_eq!(compute(Algo::Crc16Custom, check), 0xbb3d);
+        assert_eq!(compute(Algo::Crc32Custom, check), 0xcbf4_3926);
     }
 
     #[test]
     fn a_custom_crc_takes_other_parameters() {
-        let state = State::new(Algo::Crc16Custom);
+        let state = HashState::new(Algo::Crc16Custom);
         let xmodem =
             CrcParams { polynomial: 0x1021, initial: 0, final_xor: 0, reflect_data: false, reflect_remainder: false };
         assert!(state.set_crc(xmodem));
-        assert_eq!(state.over(b"123456789"), Some(0x31c3));
+        assert_eq!(state.compute(b"123456789"), Some(0x31c3));
         assert!(!state.set_crc(CrcParams { polynomial: 0x1_1021, ..xmodem }), "a polynomial of 17 bits");
-        let crc64 = State::new(Algo::Crc64Custom);
+        let crc64 = HashState::new(Algo::Crc64Custom);
         let ecma = CrcParams { polynomial: 0x42f0_e1eb_a9ea_3693, ..xmodem };
         assert!(crc64.set_crc(ecma));
-        assert_eq!(crc64.over(b"123456789"), Some(0x6c40_df5f_0b49_7347));
+        assert_eq!(crc64.compute(b"123456789"), Some(0x6c40_df5f_0b49_7347));
     }
 
     #[test]
@@ -445,18 +447,18 @@ mod tests {
             0x2b, 0xcb, 0xae, 0x7b, 0x30, 0xb4, 0x77, 0xcb, 0x2d, 0xa3, 0x80, 0x30, 0xf2, 0x0c, 0x6a, 0x42, 0xb7, 0x3b,
             0xbe, 0xac, 0x01, 0xfa,
         ];
-        let state = State::new(Algo::Toeplitz);
+        let state = HashState::new(Algo::Toeplitz);
         assert!(state.set_key(&key) && !state.set_key(&key[..5]) && !state.set_key(&[]));
         let input = [66, 9, 149, 187, 161, 142, 100, 80, 0x0a, 0xea, 0x06, 0xe6];
-        assert_eq!(state.over(&input), Some(0x51cc_c178));
+        assert_eq!(state.compute(&input), Some(0x51cc_c178));
     }
 
     #[test]
     fn round_robin_counts_and_remembers() {
-        let counter = State::new(Algo::RoundRobin);
-        assert_eq!([counter.over(b"x"), counter.over(b"x")], [Some(0), Some(1)]);
-        let inputs = State::new(Algo::RoundRobinConsistent);
-        let all = [&b"a"[..], b"b", b"a", b"c"].map(|b| inputs.over(b));
+        let counter = HashState::new(Algo::RoundRobin);
+        assert_eq!([counter.compute(b"x"), counter.compute(b"x")], [Some(0), Some(1)]);
+        let inputs = HashState::new(Algo::RoundRobinConsistent);
+        let all = [&b"a"[..], b"b", b"a", b"c"].map(|b| inputs.compute(b));
         assert_eq!(all, [Some(0), Some(1), Some(0), Some(2)]);
     }
 }

@@ -1,5 +1,9 @@
-//! Hot paths: the sequences of instructions that many packets take. They are compiled a second time, together as a tree
-//! without joins ([`native::hot`](super::native)), where most branches are decided and fields stay in registers.
+//! The list of a program's *hot paths*, and the thread that compiles them. A path is the sequence of instructions that
+//! one packet runs, and it is hot if many packets take it.
+//!
+//! The *general code* is the machine code that runs any packet. The hot paths are compiled a second time
+//! ([`native::hot`](super::native)). That code is faster, because most branches are decided and fields stay in the
+//! processor's registers.
 //!
 //! ```text
 //!   packet ─▶ code of the hot paths ─ takes another path ─▶ general code
@@ -7,8 +11,9 @@
 //!                    └── compiler thread ◀───┘ a path that was seen twice
 //! ```
 //!
-//! The general code is the machine code that runs any packet. Workers report their samples with
-//! [`Program::note_path`], and fetch new code when [`HotPaths::version`] has changed.
+//! A *dry run* interprets a packet without any effect, only to list its instructions. The workers, the threads that
+//! process packets, report these lists with [`Program::note_path`], and fetch new code when [`HotPaths::version`] has
+//! changed.
 
 use super::machine_code::HotCode;
 use super::ops::Op;
@@ -27,7 +32,7 @@ const MAX_PATHS: usize = 32;
 /// pauses it would take a CPU from the packets for seconds while their paths are found one by one.
 const MANY_PATHS: usize = 8;
 /// The pause doubles from the first value to the second. Mixed traffic finds further paths for ever, and a compilation
-/// of the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a CPU for hardly any gain.
+/// for a large program takes 0.4 s, so short pauses would cost a sixth of a CPU for hardly any gain.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum instructions of a path.
@@ -56,6 +61,7 @@ struct State {
     code: Option<Arc<HotCode>>,
     /// Whether the paths have changed since their compilation began.
     is_outdated: bool,
+    /// Whether the compiler thread exists. It ends once the code is up to date and its pause is over.
     is_compiling: bool,
     last_pause: Duration,
 }

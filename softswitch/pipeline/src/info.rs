@@ -1,4 +1,9 @@
-//! The control-plane objects of a loaded program: tables, actions, counters, meters, registers.
+//! Descriptions of what a loaded P4 program offers to a control plane: its tables, actions, counters, meters, registers
+//! and more. The compiler makes them from p4c's JSON for BMv2, and [`Program`](super::Program) lists them. They never
+//! change; the contents are in the [`Dataplane`](super::Dataplane).
+//!
+//! A *direct* counter or meter belongs to a table and has a cell for each entry. An *indirect* one is an array of cells
+//! that the program indexes. An indirect *table* is something else: its entries refer to an action profile.
 
 /// Maximum capacity of a table, even if the program gives a larger size.
 pub(crate) const MAX_ENTRIES: usize = 1 << 24;
@@ -58,7 +63,7 @@ pub struct ActionInfo {
     pub params: Vec<ParamInfo>,
 }
 
-/// The unit of a counter or meter.
+/// What a meter's rates count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MeterUnit {
     /// Bytes of the frame as it arrived.
@@ -148,7 +153,7 @@ pub struct RegisterInfo {
     pub width: u32,
 }
 
-/// A parser value set.
+/// A parser value set: cases of a `select` that the control plane writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValueSetInfo {
     /// The full name.
@@ -167,7 +172,7 @@ pub struct LearnList {
     pub name: String,
     /// Width in bits of each value, in order.
     pub widths: Vec<u32>,
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<DigestValue>,
 }
 
 impl LearnList {
@@ -182,7 +187,7 @@ impl LearnList {
 
 /// The source of a digest value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Member {
+pub(crate) enum DigestValue {
     Field(super::layout::Field),
     Constant(u128),
 }

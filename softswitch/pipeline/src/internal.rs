@@ -1,6 +1,8 @@
-//! Items that `dmux-softswitch` needs and does not re-export, so they may change in any release.
+//! The back door for `dmux-softswitch`, the crate that builds a whole switch around this pipeline. It re-exports the
+//! rest of this crate to applications, but not these items, so they may change in any release.
 //!
-//! None is a method of a released type such as [`Dataplane`], because applications could then call it, too.
+//! They are free functions, and not methods of a released type such as [`Dataplane`], because applications could call a
+//! method, too. A *cell* is one element of a P4 register array.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,11 +27,11 @@ pub struct ReplicationWidths {
 impl ReplicationWidths {
     /// The widths in this program.
     pub fn of(program: &Program) -> Self {
-        let std = &program.std;
+        let std_meta = &program.std_meta;
         Self {
-            egress_port: std.egress_port.map_or(0, |field| field.width),
-            multicast_group: std.mcast_grp.map_or(0, |field| field.width),
-            priority: std.priority.map_or(0, |field| field.width),
+            egress_port: std_meta.egress_port.map_or(0, |field| field.width),
+            multicast_group: std_meta.mcast_grp.map_or(0, |field| field.width),
+            priority: std_meta.priority.map_or(0, |field| field.width),
         }
     }
 }
@@ -54,12 +56,14 @@ pub fn initial_default_action(program: &Program, table: TableIx) -> Option<&Acti
     program.defaults.get(table.0)?.call.as_ref()
 }
 
-/// The priority of the frame that a worker is passing to `out`, whose released signature has no room for it.
+/// A variable in which a worker stores the queue priority of each frame just before it passes the frame to the `out`
+/// callback of [`Worker::process`]. The released signature of that callback has no parameter for it.
 pub fn sent_priority(worker: &Worker) -> Arc<AtomicU8> {
     Arc::clone(&worker.sent_priority)
 }
 
-/// Lets packets of both data planes use the same cells of each unchanged register.
+/// Lets the data plane of a new program use the same cells as the old one, for each register with the same name, size
+/// and width. So these keep their contents when the program is replaced.
 pub fn share_registers(new: &mut Dataplane, old: &Dataplane) {
     new.share_registers(old);
 }

@@ -10,6 +10,15 @@
 //! A field has a slot for each 64 bits, low word first. Signed fields are kept sign-extended. A varbit is stored as the
 //! position of its contents in the frame and their length, because a program can move and compare varbits but not
 //! compute them. The slots of all fields and validity bits come first. They are 0 when a packet starts.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | `valid` | the slot that is 1 while a header is part of the packet |
+//! | `origin` | the slot with a header's position in the received frame, where the deparser finds unchanged bytes |
+//! | varbit | P4's field of variable length; a header has at most one |
+//! | part | a header's varbit, or one of its fields of at least one bit |
+//! | union, stack | headers of which at most one is valid; an array of headers or unions |
+//! | saturating | a field that clamps a value which is too large, instead of wrapping it |
 
 mod headers;
 mod stacks;
@@ -94,19 +103,19 @@ pub(crate) struct Header {
     /// The reduced set of fields to extract and emit, if not all are needed.
     pub partial: Option<PartialHeader>,
     pub varbit: Option<Varbit>,
-    /// Validity slots of the other members of its union.
-    pub others: Box<[Slot]>,
+    /// The validity slots of the other members of its union, which are cleared when this header becomes valid.
+    pub sibling_validities: Box<[Slot]>,
 }
 
 /// A header's field of variable length.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Varbit {
-    /// Holds the position of the contents in the frame, plus 1; 0 if they are all zeros.
-    pub at: Slot,
+    /// Holds the position of the contents in the frame in bits, plus 1; 0 if they are all zeros.
+    pub position_slot: Slot,
     /// Holds the length in bits, a multiple of 8.
-    pub bits: Slot,
+    pub length_slot: Slot,
     /// Number of the header's fields before the varbit.
-    pub before: usize,
+    pub fields_before: usize,
     /// Maximum length in bits.
     pub max_bits: u32,
     /// Maximum length of the whole header in bytes; 0 for no limit.
@@ -126,14 +135,14 @@ impl Header {
 
     /// The two slots of the varbit, if the header has one.
     pub(crate) fn varbit_slots(&self) -> impl Iterator<Item = Slot> {
-        self.varbit.into_iter().flat_map(|varbit| [varbit.at, varbit.bits])
+        self.varbit.into_iter().flat_map(|varbit| [varbit.position_slot, varbit.length_slot])
     }
 
     /// The part with this number. Fields of 0 bits are not counted; the varbit is.
     pub(crate) fn part_by_number(&self, number: usize) -> Option<Part> {
         match self.varbit {
-            Some(varbit) if number == varbit.before => Some(Part::Varbit(varbit)),
-            Some(varbit) if number > varbit.before => self.fields.get(number - 1).copied().map(Part::Field),
+            Some(varbit) if number == varbit.fields_before => Some(Part::Varbit(varbit)),
+            Some(varbit) if number > varbit.fields_before => self.fields.get(number - 1).copied().map(Part::Field),
             _ => self.fields.get(number).copied().map(Part::Field),
         }
     }
@@ -187,7 +196,7 @@ pub(crate) struct Layout {
     /// First slots of saturating fields.
     pub saturating: HashSet<Slot>,
     /// Number of slots used so far.
-    pub slots: usize,
+    pub slot_count: usize,
     stack_names: StackNames,
     headers_by_name: HashMap<String, usize>,
     /// The index of each header, by its `id` in the JSON.
@@ -205,11 +214,11 @@ pub(crate) struct Layout {
 impl Layout {
     /// Allocates `count` consecutive slots, and returns the first.
     pub(crate) fn alloc(&mut self, count: usize, context: &str) -> Result<Slot, LoadError> {
-        let first = self.slots;
+        let first = self.slot_count;
         if first + count > MAX_SLOTS {
             return Err(LoadError::unsupported(format!("a program that needs more than {MAX_SLOTS} slots"), context));
         }
-        self.slots += count;
+        self.slot_count += count;
         Ok(first as Slot)
     }
 

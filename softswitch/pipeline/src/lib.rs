@@ -1,6 +1,9 @@
 //! The pipeline of the embedded switch: a compiler from BMv2 JSON to a flat program and then to machine code, and the
 //! machine that runs it. It has no IO, and needs neither tokio nor gRPC.
 //!
+//! It runs P4 programs for the v1model architecture, and behaves as BMv2, P4's reference switch. *BMv2 JSON* is what
+//! the P4 compiler p4c writes for that switch.
+//!
 //! **Not for direct use.** Applications use `dmux_softswitch::pipeline`, which has the overview and stays compatible.
 //!
 //! ```text
@@ -15,6 +18,11 @@
 //! | `exec` | workers, the interpreter, the flow cache, copies of packets, traces |
 //! | `native` | translation to machine code; `tiering` and `hot_paths` decide when it runs |
 //! | `tables` | the data plane: tables, counters, meters and registers |
+//! | `layout`, `tree` | where a packet's fields are stored; the program's expressions |
+//! | `effects`, `liveness`, `folding` | analyses of instructions, for the optimizer and for `native` |
+//! | `calc`, `hashes` | hashes and checksums |
+//! | `replication`, `digest`, `queue`, `queues` | multicast and clones, messages to the controller, egress queues |
+//! | `entry`, `info`, `error` | the types that a control plane sees |
 
 mod calc;
 mod compat;

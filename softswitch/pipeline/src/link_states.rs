@@ -1,5 +1,7 @@
-//! The link state of the switch's ports, as the data plane sees it. It decides which members of a selector's groups
-//! can be selected, and whether a replica is replaced by its backup.
+//! The link state of the switch's ports, as the switch has last reported it to the data plane. It serves P4Runtime's
+//! two kinds of failover:
+//! - A member of an action selector's group may *watch* a port. Packets do not select it while that port is down.
+//! - A replica of a multicast group or clone session may have backups, which replace it while its port is down.
 
 use std::collections::BTreeMap;
 

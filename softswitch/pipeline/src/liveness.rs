@@ -2,6 +2,9 @@
 //! if some path from there reads it before writing it.
 //!
 //! The optimizer removes instructions whose results are not live, and machine code does not initialise such slots.
+//!
+//! This is the usual backward data-flow analysis: the live slots before an instruction are those after it, without the
+//! ones that it certainly writes, and with the ones that it reads. `pc` is the position of an instruction.
 
 use crate::effects::Access;
 use crate::layout::Slot;
@@ -88,12 +91,12 @@ pub(crate) struct Liveness {
 impl Liveness {
     /// The liveness of all slots.
     pub(crate) fn of(program: &Program) -> Self {
-        Self::with_accesses(program, program.slots, &|op, visit| program.for_each_access(op, visit))
+        Self::with_accesses(program, program.slot_count, &|op, visit| program.for_each_access(op, visit))
     }
 
     /// Strong liveness: [dead](is_dead) instructions read nothing. So one analysis finds whole chains of them.
     pub(crate) fn strong(program: &Program) -> Self {
-        Self::solve(program, program.slots, &|op, live| {
+        Self::solve(program, program.slot_count, &|op, live| {
             if !is_dead(program, op, live) {
                 step_back(op, live, &|op, visit| program.for_each_access(op, visit));
             }

@@ -4,13 +4,23 @@
 //! A packet first tries the [`HotCode`], which knows only the frequent paths. If it takes another path, the
 //! [`MachineCode`] runs it from its start. Both get the interpreter's `Machine`, the *slots* (the 64-bit words that
 //! hold the packet's fields), the received frame, and the flow's record in the flow cache.
+//!
+//! | function | runs |
+//! | --- | --- |
+//! | [`HotCode::run`] | a received packet on a frequent path, including its deparser |
+//! | [`MachineCode::run`] | any packet, from the parser or from where a copy continues, to the end of egress |
+//! | [`MachineCode::emit`] | the deparser after that, which writes the valid headers |
+//!
+//! The `Machine` is the state of the packet's run. The *record* has the results of the table lookups of the flow's
+//! previous packet, which the code reuses if they still apply.
 
 use super::hot_paths::Path;
 use cranelift_jit::JITModule;
 use parking_lot::Mutex;
 use std::ffi::c_void;
 
-/// The instruction to start at for a packet that was just received.
+/// In place of the instruction to start at: the packet was just received, so it starts at the parser with slots that
+/// are not cleared.
 pub(crate) const RECEIVED: u32 = u32::MAX;
 
 /// `run(machine, slots, frame, frame length, flow's record, instruction to start at)`
@@ -29,8 +39,9 @@ pub(crate) struct MachineCode {
     pub(super) header_bytes: usize,
     /// The instructions at which a packet may continue, in ascending order.
     pub(super) entries: Vec<u32>,
-    /// Number of slots that need not be cleared for a [`RECEIVED`] packet.
-    pub(crate) lazy_slots: usize,
+    /// The number of slots, from the first on, that the worker need not clear for a [`RECEIVED`] packet. The code
+    /// treats them as 0 until it writes them.
+    pub(crate) lazy_slot_count: usize,
     pub(super) _memory: CodeMemory,
 }
 
@@ -52,7 +63,7 @@ pub(crate) struct HotCode {
 }
 
 impl HotCode {
-    /// Runs a received packet without slow-path flags, and writes its emitted headers into `out`. Returns their length
+    /// Runs a received packet whose `flags` are 0, and writes its emitted headers into `out`. Returns their length
     /// in bytes; `None` if the packet takes another path. Only the machine and the slots have changed then.
     ///
     /// # Safety

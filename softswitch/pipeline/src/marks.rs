@@ -2,7 +2,9 @@
 //! them nothing.
 //!
 //! A mark is an instruction ([`Op::Mark`](super::ops::Op::Mark)) that does not change the packet. It counts hits and
-//! misses of a table, or reports the packet's position to a `Trace`.
+//! misses of a table, or reports the packet's position to a *trace*, the text that tells a user what happened to one
+//! packet. [`Marking`] chooses which marks the compiler generates. A [`Named`] value tells a trace the name of a field
+//! or argument, and where the packet stores it.
 
 use super::layout::Named;
 
@@ -23,8 +25,8 @@ pub enum Marking {
 pub(crate) enum Mark {
     /// The start of a part of the program: a parser state, a pipeline, a conditional with its outcome.
     Part(String),
-    /// A step within a part: an extraction, a primitive.
-    Step(String),
+    /// A statement within a part: an extraction, a primitive.
+    Statement(String),
     /// The key of a table lookup, with the name and the slots of each of its fields.
     Key { table: usize, parts: Vec<Named> },
     /// The result of a table lookup, with the name of the action and the slots of its arguments.

@@ -14,6 +14,16 @@
 //! | `t` | the target of a jump, as an index into the code; in `Apply` and `ApplyVia`, the table |
 //! | `h` | an index into `Program::headers` |
 //! | `ix` | an index into the list that the instruction names |
+//!
+//! The code is one list for the whole pipeline of P4's v1model. Four instructions mark its parts:
+//!
+//! ```text
+//!   parser ─ ToIngress ─▶ ingress ─ ToEgress ─▶ egress ─ Leave ─▶ update of checksums ─ End ─▶ deparser
+//! ```
+//!
+//! A primitive that copies the packet, such as `clone`, does not act at once. It writes its arguments to a *request
+//! slot*, and an instruction at the end of ingress or egress carries the request out. A *replica* is one copy, for one
+//! port of a multicast group or clone session.
 
 mod operands;
 
@@ -123,16 +133,18 @@ pub(crate) enum Op {
     Truncate { a: Slot },
     /// Has the packet dropped after egress if `a` is 0.
     Assert { a: Slot },
-    /// Writes the egress timestamp, once per packet, at its first use.
+    /// Reads the clock into `egress_global_timestamp`, unless the packet has done so. It precedes each read of that
+    /// field in egress, so that other packets are spared the clock.
     EgressClock,
 
-    /// `d = a` without truncation: the source is known to fit.
+    /// `d = a` without truncation. The optimizer puts it in place of a `Mov` whose source is known to fit.
     Copy { d: Slot, a: Slot },
 
-    /// Looks up the table `t`, and jumps to the code of the action: see `Program::action_targets[ways]`.
+    /// Looks up the table `t`, and jumps to the code of the action that it has found. `ways` is the index of these jump
+    /// targets in `Program::action_targets`.
     Apply { t: u16, ways: u32 },
-    /// `Apply` for an indirect table: the member or group of the entry is resolved in the table's profile. Its targets
-    /// have one more action, a no-op for empty groups.
+    /// `Apply` for an indirect table, whose entries reach their action *via* a member or group of an action profile.
+    /// Its targets have one more action, a no-op for empty groups.
     ApplyVia { t: u16, ways: u32 },
     /// From the parser and checksum verification to ingress.
     ToIngress,
@@ -142,15 +154,16 @@ pub(crate) enum Op {
     NoQueue,
     /// From egress to the deparser; a packet may be dropped here.
     Leave,
-    /// The packet is complete.
+    /// Ends the packet's code. The deparser then emits the valid headers.
     End,
-    /// Reports that the packet has reached `Program::marks[ix]`. Does not change the packet.
+    /// Reports to a trace, or to a table's counts of hits, that the packet has reached `Program::marks[ix]`. Does not
+    /// change the packet.
     Mark { ix: u32 },
 
     /// Clones the received frame to the clone session in its request slot (see `RequestSlots`). The copies are parsed
     /// again, up to `Cloned`. The packet continues, but enters egress after them.
     CloneIngress,
-    /// Sends the sample of the digest in its request slot to the control plane.
+    /// P4's `digest`: sends the fields of the list in its request slot to the control plane.
     Learn,
     /// Restarts the packet as received and ends this run of it.
     Resubmit,
@@ -175,7 +188,7 @@ pub(crate) enum Op {
     ParseFail { a: Slot, t: u32 },
     /// Jumps to the first matching case of `Program::selects[ix]`.
     Select { ix: u32 },
-    /// Counts the entry of a parser state, and fails if the packet has passed too many.
+    /// Begins a state of a parser that has a loop. Fails if the packet has passed too many states.
     State { t: u32 },
     /// Compares `Program::checksums[ix]` with its field.
     VerifyChecksum { ix: u16 },
@@ -184,7 +197,8 @@ pub(crate) enum Op {
 
     /// Evaluates the expression tree `Program::slow[ix]`, for an operation that no other instruction can express.
     Slow { ix: u32 },
-    /// Extracts as described by `Program::slow_extracts[ix]`; jumps to `t` on failure.
+    /// Extracts into a header stack, or a header of variable length, as `Program::slow_extracts[ix]` says. Jumps to `t`
+    /// on failure.
     SlowExtract { ix: u32, t: u32 },
 }
 

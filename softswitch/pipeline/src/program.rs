@@ -3,6 +3,14 @@
 //!
 //! Its core is one list of instructions from parser to deparser. They work on *slots*, the 64-bit words that hold a
 //! packet's fields, and refer to everything else by an index into one of the program's other lists.
+//!
+//! ```text
+//!   start ───▶ ┐                                                  a received packet
+//!   restart ─▶ ├ parser ─▶ ingress ─▶ egress ─▶ deparser          a resubmitted or recirculated one
+//!   reparse ─▶ ┘    └─────────────────▲                           a clone from ingress, which skips ingress
+//! ```
+//! The three entry points are the same instruction, unless the optimizer has made a copy of the code for each. "The
+//! target" is the switch that runs the program, and the JSON is p4c's output for BMv2.
 
 use super::calc::Calc;
 use super::entry::{ActionCall, EntrySpec};
@@ -28,7 +36,8 @@ pub(crate) struct DefaultAction {
     pub fixed: bool,
 }
 
-/// Standard metadata fields that the target itself reads and writes.
+/// The fields of v1model's standard metadata that the switch itself reads and writes; `None` if the program does not
+/// have one. They have v1model's names, except for the two global timestamps (`…_ts`).
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StdMeta {
     pub ingress_port: Option<Field>,
@@ -53,12 +62,12 @@ pub(crate) struct StdMeta {
 
 impl StdMeta {
     /// Fields written whenever a packet enters egress.
-    pub(crate) fn of_egress(&self) -> impl Iterator<Item = Field> {
+    pub(crate) fn egress_fields(&self) -> impl Iterator<Item = Field> {
         [self.egress_port, self.egress_spec, self.packet_length, self.enq_timestamp].into_iter().flatten()
     }
 
     /// Fields with queueing metadata, written for packets that were queued.
-    pub(crate) fn of_queue(&self) -> impl Iterator<Item = Field> {
+    pub(crate) fn queueing_fields(&self) -> impl Iterator<Item = Field> {
         [self.enq_qdepth, self.deq_timedelta, self.deq_qdepth, self.qid].into_iter().flatten()
     }
 }
@@ -77,8 +86,8 @@ pub(crate) mod instance {
 /// those that the program uses exist.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RequestSlots {
-    /// Index of a field list in the upper bits, then [`CLONE`](super::replication::CLONE), and the session in the lower
-    /// 15 bits.
+    /// Index of a field list in the upper bits, then [`CLONE_REQUESTED`](super::replication::CLONE_REQUESTED), and the
+    /// session in the lower 15 bits.
     pub clone: Option<Slot>,
     /// Index of a learn list, plus 1.
     pub learn: Option<Slot>,
@@ -86,7 +95,7 @@ pub(crate) struct RequestSlots {
     pub resubmit: Option<Slot>,
     /// Index of a field list, plus 1.
     pub recirculate: Option<Slot>,
-    /// 1 while a copy is parsed again.
+    /// Not a request: 1 while a clone from ingress is parsed again, so that it skips ingress.
     pub cloned: Option<Slot>,
 }
 
@@ -136,11 +145,12 @@ pub struct Program {
     pub(crate) reparse: u32,
     /// Fields that a cloned, resubmitted or recirculated packet preserves.
     pub(crate) field_lists: Vec<Vec<Field>>,
+    /// The fields that each call of `digest` sends.
     pub(crate) learn_lists: Vec<LearnList>,
     pub(crate) requests: RequestSlots,
     pub(crate) headers: Vec<Header>,
     /// Headers in the order in which they are emitted.
-    pub(crate) deparse: Vec<usize>,
+    pub(crate) emitted_headers: Vec<usize>,
     pub(crate) selects: Vec<Select>,
     /// The operands of `Apply` and `ApplyVia`. The optimizer may make several for one table.
     pub(crate) action_targets: Vec<ActionTargets>,
@@ -155,28 +165,29 @@ pub struct Program {
     pub(crate) hashes: Vec<HashOp>,
     pub(crate) checksums: Vec<ChecksumOp>,
     /// For each table: what a lookup needs at run time.
-    pub(crate) table_rt: Vec<TableRuntime>,
+    pub(crate) table_runtimes: Vec<TableRuntime>,
     /// The fields of v1model's standard metadata.
-    pub(crate) std: StdMeta,
+    pub(crate) std_meta: StdMeta,
     pub(crate) errors: ParserErrors,
     /// Number of slots of fields and validity bits. They come first and are 0 when a packet starts.
-    pub(crate) field_slots: usize,
+    pub(crate) field_slot_count: usize,
     /// Number of all slots, including parameters, constants and temporaries.
-    pub(crate) slots: usize,
+    pub(crate) slot_count: usize,
     /// 1 after the program has called `exit`.
     pub(crate) exit_slot: Slot,
     /// Iterations of loops in actions so far.
-    pub(crate) loop_slot: Slot,
+    pub(crate) loop_count_slot: Slot,
     /// The parser error; 0 for none.
-    pub(crate) error_slot: Slot,
+    pub(crate) parser_error_slot: Slot,
     /// 1 if a checksum was wrong.
-    pub(crate) checksum_slot: Slot,
+    pub(crate) checksum_error_slot: Slot,
     /// Slots that hold constants.
-    pub(crate) consts: Vec<(Slot, u64)>,
-    /// The layout of lookups and hashes in the records of the flow cache.
+    pub(crate) constants: Vec<(Slot, u64)>,
+    /// The layout in which the flow cache keeps the results of a flow's lookups and hashes for its next packet.
     pub(crate) steps: Steps,
     /// The machine code, once it exists.
     pub(crate) native: TieredCode,
+    /// The frequent ways through the code, which get faster machine code of their own. The workers add to them.
     pub(crate) hot_paths: HotPaths,
     /// The target that the program was compiled for.
     pub(crate) target: Target,
@@ -212,14 +223,14 @@ impl Program {
 
     /// Maximum length of all emitted headers.
     pub(crate) fn max_header_bytes(&self) -> usize {
-        self.deparse.iter().map(|header| self.headers[*header].longest_bytes()).sum()
+        self.emitted_headers.iter().map(|header| self.headers[*header].longest_bytes()).sum()
     }
 
     /// Slots that are 0 at `start`: all fields, except for those that the switch sets.
     pub(crate) fn zero_at_start(&self) -> Vec<Slot> {
-        let set_by_switch = [self.std.ingress_port, self.std.packet_length, self.std.ingress_ts];
+        let set_by_switch = [self.std_meta.ingress_port, self.std_meta.packet_length, self.std_meta.ingress_ts];
         let is_set = |slot: Slot| set_by_switch.iter().flatten().any(|field| field.slot == slot);
-        (0..self.field_slots as Slot).filter(|slot| !is_set(*slot)).collect()
+        (0..self.field_slot_count as Slot).filter(|slot| !is_set(*slot)).collect()
     }
 
     /// Slots that are 0 at `restart`, where preserved fields may have any value. `None` if no packet restarts.
@@ -229,7 +240,7 @@ impl Program {
         }
 
         let preserved = self.field_lists.iter().flatten();
-        let may_be_set: HashSet<Slot> = preserved.chain(&self.std.instance_type).flat_map(Field::slots).collect();
+        let may_be_set: HashSet<Slot> = preserved.chain(&self.std_meta.instance_type).flat_map(Field::slots).collect();
         let mut slots = self.zero_at_start();
         slots.retain(|slot| !may_be_set.contains(slot));
         Some(slots)

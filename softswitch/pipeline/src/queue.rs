@@ -1,4 +1,7 @@
-//! The egress queues of one port, as in BMv2's queueing logic: a pure state machine that takes the time as an argument.
+//! The egress queues of one port, which limit its rate as those of BMv2, P4's reference switch, do. This is a pure
+//! state machine that takes the time as an argument. [`EgressQueues`](crate::EgressQueues) has one for each port with
+//! queues. It calls `push` after ingress, `pop` when a packet is due, and `sent` once egress has told the packet's
+//! length.
 //!
 //! ```text
 //!             priority 2 ─▶ [ … depth ] ─ rate ─┐

@@ -1,8 +1,14 @@
-//! The egress queues of a switch, and packets that are resumed later. A port with queues has one [`PortQueues`] between
-//! ingress and egress.
+//! The egress queues of all ports of a switch, and the form in which a packet waits to be resumed.
 //!
-//! All workers enqueue packets. A single worker, always the same, dequeues and runs them: packets of a flow could
-//! overtake each other otherwise. A packet for a port without queues continues at once.
+//! A packet is *deferred* if it cannot go on at once: it is a clone or a replica, it is resubmitted or recirculated, or
+//! its egress port has queues. A [`DeferredPacket`] has all that a worker (a thread that processes packets) needs to
+//! resume it. That may include its *slots*, the 64-bit words with its fields.
+//!
+//! ```text
+//!   any worker: ingress ─ push ─▶ the port's PortQueues, one for each priority ─ serve ─▶ one worker: egress
+//! ```
+//! A single worker, always the same, dequeues packets and runs them: packets of a flow could overtake each other
+//! otherwise. A port has queues only if they were configured, and a packet for any other port continues at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,12 +61,10 @@ pub(crate) struct CloneRequest {
 /// Position at which a packet is resumed, with its state.
 pub(crate) enum Start {
     /// At the parser, as a resubmitted or recirculated packet. `instance` is its `instance_type`.
-    Again {
-        instance: u64,
-        preserved: PreservedFields,
-    },
+    Restart { instance: u64, preserved: PreservedFields },
     /// At the parser, as a copy for a clone session.
-    Copy(CloneRequest),
+    IngressClone(CloneRequest),
+    /// In egress, with the slots that the packet had after ingress, or that a clone was given.
     Egress(EgressStart),
 }
 

@@ -1,5 +1,6 @@
 //! The packet replication engine (P4Runtime 1.4 §9.5): multicast groups and clone sessions. The control plane writes
-//! them, and a packet that is multicast or cloned gets a copy for each replica.
+//! them, and a packet that is multicast or cloned gets a copy for each *replica*, which names an egress port. A *clone
+//! session* is such a list of replicas, too, for P4's `clone`.
 //!
 //! Packets look up a group or session without a lock. A write replaces a group or session atomically.
 //!
@@ -16,8 +17,9 @@ use crate::link_states::LinkStates;
 
 /// Maximum replicas of one group or session.
 pub const MAX_REPLICAS: usize = 4096;
-/// Flag in the slot of a clone session: the program has requested a clone. It is needed because 0 is a valid session.
-pub(crate) const CLONE: u64 = 1 << 15;
+/// A packet asks for a clone by storing the session's id together with this bit. The bit is needed because a stored 0
+/// means no request, and 0 is a valid session.
+pub(crate) const CLONE_REQUESTED: u64 = 1 << 15;
 /// The largest clone session id in BMv2.
 pub const MAX_SESSION: u16 = (1 << 15) - 1;
 
@@ -70,7 +72,8 @@ pub struct CloneSession {
 
 type Page<T> = Box<[ArcSwapOption<T>]>;
 
-/// Values by 16-bit id. Only pages in use are allocated.
+/// A map from 16-bit ids to values, which is read without a lock. It is an array in pages, of which only those in use
+/// are allocated.
 struct Paged<T>(Box<[OnceLock<Page<T>>]>);
 
 impl<T> Paged<T> {

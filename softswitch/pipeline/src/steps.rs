@@ -1,19 +1,23 @@
-//! The layout of the records of the flow cache (`exec/flow_cache.rs`). The compiler computes it for each program, and
-//! machine code reads records by it.
+//! The layout of what the flow cache (`exec/flow_cache.rs`) keeps for each flow. The compiler computes it for each
+//! program, and machine code reads the cache by it.
 //!
-//! The cache keeps a *record* for each flow, so that a packet can reuse the table lookups and hashes of the one before.
-//! A record has one *step* for each of these, in the order in which the last packet did them, and then a word 0. A step
-//! consists of 64-bit words:
+//! Packets of one flow mostly look up the same keys. So the cache keeps a *record* for each flow, from which a packet
+//! can reuse the table lookups and hashes of the one before. A record has one *step* for each of these, in the order in
+//! which the last packet did them, and then a word 0. A step consists of 64-bit words:
 //!
 //! ```text
 //!   │ head │ key … │ entry's state │ result … │
 //!      │               │               └─ the action's arguments, or the hash
-//!      │               └─ only if a hit updates a counter, a meter or an idle timer
+//!      │               └─ only if a hit updates a counter, a meter or an idle timer: where to find these
 //!      └─ 48 bits: stamp; 15 bits: action; 1 bit: hit
 //! ```
 //!
 //! A *stamp* identifies a hash, or the contents of a table: each write gives its table a stamp that no table of this
-//! process has had. So a step with the current stamp and the packet's key has the result that the lookup would have.
+//! process has had. So a step with the current stamp and the packet's key has the result that the lookup would have,
+//! and a write need not touch any cache.
+//!
+//! A step's key is all that its result depends on: a table's key fields, or a hash's inputs. It is packed from *slots*,
+//! the 64-bit words that hold the packet's fields.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -55,7 +59,7 @@ pub(crate) enum EntryState {
     None,
     /// A direct counter only: its address, or 0 after a miss.
     Counter,
-    /// A direct meter or an idle timeout, too: the entry's cell.
+    /// A direct meter or an idle timeout, too: the entry's cell, its index in the table's arrays of these.
     Cell,
 }
 
@@ -65,7 +69,8 @@ pub(crate) struct Step {
     /// All values that the result depends on, with their positions in the key.
     pub key: Vec<KeyPart>,
     pub key_words: usize,
-    /// Whether the key has the format in which the table itself is searched, and one or two words.
+    /// Whether the table can be searched with this key as it is, which spares packing it again after a miss in the
+    /// cache. That needs a key of one or two words, without range fields.
     pub is_packed: bool,
     pub state: EntryState,
     pub result_words: usize,
@@ -89,7 +94,7 @@ impl Step {
 
     /// The step of a table. Indirect tables have none, because they select a member for each packet.
     fn of_table(info: &TableInfo, table: &TableRuntime) -> Option<Self> {
-        if table.via.is_some() || table.actions.len() as u64 >= NO_STEP_ACTION {
+        if table.indirect.is_some() || table.actions.len() as u64 >= NO_STEP_ACTION {
             return None;
         }
 
@@ -183,7 +188,7 @@ impl Steps {
     /// Lays out the steps of a program's tables and hashes.
     pub(crate) fn of(program: &Program) -> Self {
         let mut tables = Vec::new();
-        for (info, table) in program.tables.iter().zip(&program.table_rt) {
+        for (info, table) in program.tables.iter().zip(&program.table_runtimes) {
             tables.push(Step::of_table(info, table).filter(Step::is_short_enough));
         }
 

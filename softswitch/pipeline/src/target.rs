@@ -1,4 +1,6 @@
-//! Target options of a switch, which BMv2 takes on its command line.
+//! The options of the switch that a program is compiled for, which P4 calls the *target*. BMv2, P4's reference switch,
+//! takes the first two on its command line. Here they become constants of the compiled code, so a change needs a new
+//! compilation.
 
 use crate::marks::Marking;
 

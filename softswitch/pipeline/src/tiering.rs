@@ -1,5 +1,5 @@
 //! Tiered compilation: a program is interpreted from its load on, and gets machine code once it has processed enough
-//! packets to repay the compilation.
+//! packets to repay the compilation. The interpreter and the machine code are the two *tiers*.
 //!
 //! ```text
 //!   workers ─ count interpreted packets ─▶ COMPILE_AFTER_PACKETS ─▶ compiler thread
@@ -7,9 +7,18 @@
 //!      └───────────── each takes the code before its next batch ◀─────────┘
 //! ```
 //!
-//! No state has to be converted. Slots do not outlive a packet, and the interpreter leaves the records of the flow
-//! cache empty. A queued packet may be resumed by another worker, in the other tier, because its slots have all live
-//! values.
+//! The program has one [`TieredCode`]. Each worker (a thread that processes packets) has a [`Tier`], its own view of
+//! that:
+//!
+//! | `code` | `is_pending` | the worker |
+//! | --- | --- | --- |
+//! | `None` | true | interprets, and polls before each batch of packets |
+//! | `Some` | false | runs machine code |
+//! | `None` | false | interprets for good: the program is not to be compiled, or that has failed |
+//!
+//! A change of tier converts no state. Both tiers keep a packet's fields in the same array, which does not outlive the
+//! packet, and only machine code fills the flow cache. A packet that waits in an egress queue takes a copy of all
+//! fields that it still needs, so either tier can resume it.
 
 use super::machine_code::MachineCode;
 use super::program::Program;
@@ -52,7 +61,7 @@ impl Tier {
     }
 
     /// Leaves out the packets that the worker has received with earlier programs.
-    pub(crate) fn skip_to(&mut self, received: u64) {
+    pub(crate) fn ignore_packets_up_to(&mut self, received: u64) {
         self.reported = received;
     }
 

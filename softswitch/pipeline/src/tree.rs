@@ -4,6 +4,9 @@
 //! bounds each intermediate value, so the compiler can choose instructions on one slot (64 bits) or two, and still
 //! compute the same result. Larger values, and stack elements selected by a run-time index, have no instructions. They
 //! stay trees, in a [`Slow`] operation, which `exec::tree` evaluates for each packet.
+//!
+//! A *slot* is one of the 64-bit words that hold a packet's fields. A *stack* is an array of headers or of unions, a
+//! *varbit* is a field of variable length, and a *cell* is an element of a register array.
 
 use num_bigint::{BigInt, Sign};
 
@@ -55,7 +58,7 @@ impl ValueRange {
 
 /// A binary operator on numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bin {
+pub(crate) enum BinaryOp {
     Add,
     Sub,
     Mul,
@@ -70,7 +73,7 @@ pub(crate) enum Bin {
 
 /// A comparison of numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rel {
+pub(crate) enum Relation {
     Eq,
     Ne,
     Lt,
@@ -83,12 +86,12 @@ pub(crate) enum Rel {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum HeaderAt {
     /// The header with this index in the program.
-    One(usize),
+    Fixed(usize),
     /// An element of a stack, or a member of an element of a union stack. An index beyond the stack selects no header.
-    Elem { stack: usize, member: usize, index: Box<Expr> },
+    InStack { stack: usize, member: usize, index: Box<Expr> },
 }
 
-/// An expression: a number, or from `Bool` on a condition.
+/// An expression. The variants up to `FromBool` are numbers, and those from `Bool` on are conditions.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Expr {
     /// A field of a header that is known at compile time.
@@ -96,9 +99,9 @@ pub(crate) enum Expr {
     /// A constant: whether it is negative, and its magnitude.
     Const(bool, u128),
     /// A constant of more than 128 bits.
-    Big(BigInt),
+    BigConst(BigInt),
     /// Field number `field` of a header selected at run time; 0 if there is no such header.
-    At { header: HeaderAt, field: usize, range: ValueRange },
+    FieldAt { header: HeaderAt, field: usize, range: ValueRange },
     /// The contents of a header's varbit, and its maximum length in bits.
     Varbit(HeaderAt, u32),
     /// Bits of the packet after the parsed ones. Bits beyond its end read 0.
@@ -108,13 +111,13 @@ pub(crate) enum Expr {
     /// A parameter of the action: its first slot and its width.
     Param(Slot, u32),
     /// `left <operator> right`
-    Bin(Bin, Box<Expr>, Box<Expr>),
+    Binary(BinaryOp, Box<Expr>, Box<Expr>),
     /// The bitwise complement.
-    Not(Box<Expr>),
+    Complement(Box<Expr>),
     /// A cast to a signed number of this width, in two's complement.
-    TwoComp(Box<Expr>, u32),
+    SignedCast(Box<Expr>, u32),
     /// A clamp to an unsigned (`false`) or signed number of this width.
-    Sat(Box<Expr>, u32, bool),
+    Saturate(Box<Expr>, u32, bool),
     /// `condition ? first : second`, which is a condition itself if the alternatives are.
     Choose(Box<Expr>, Box<Expr>, Box<Expr>),
     /// A condition as 0 or 1.
@@ -127,11 +130,11 @@ pub(crate) enum Expr {
     /// Whether a header selected at run time is valid.
     ValidAt(HeaderAt),
     /// Whether two headers are both valid and have equal contents.
-    Same(HeaderAt, HeaderAt),
+    HeadersEqual(HeaderAt, HeaderAt),
     /// Whether the value set with this index contains the values.
-    Member(usize, Vec<Expr>),
+    InValueSet(usize, Vec<Expr>),
     /// A comparison of two numbers.
-    Rel(Rel, Box<Expr>, Box<Expr>),
+    Compare(Relation, Box<Expr>, Box<Expr>),
     /// Whether two conditions are equal (`true`), or differ (`false`).
     BoolEq(Box<Expr>, Box<Expr>, bool),
     /// `left && right`
@@ -139,7 +142,7 @@ pub(crate) enum Expr {
     /// `left || right`
     OrElse(Box<Expr>, Box<Expr>),
     /// `!condition`
-    Negate(Box<Expr>),
+    LogicalNot(Box<Expr>),
     /// `number != 0`
     NonZero(Box<Expr>),
 }
@@ -154,18 +157,18 @@ impl Expr {
     pub(crate) fn integer(value: BigInt) -> Self {
         match u128::try_from(value.magnitude()) {
             Ok(magnitude) => Self::Const(value.sign() == Sign::Minus, magnitude),
-            Err(_) => Self::Big(value),
+            Err(_) => Self::BigConst(value),
         }
     }
 
     /// `left <operator> right`
-    pub(crate) fn binary(operator: Bin, left: Self, right: Self) -> Self {
-        Self::Bin(operator, Box::new(left), Box::new(right))
+    pub(crate) fn binary(operator: BinaryOp, left: Self, right: Self) -> Self {
+        Self::Binary(operator, Box::new(left), Box::new(right))
     }
 
     /// `left <relation> right`
-    pub(crate) fn comparison(relation: Rel, left: Self, right: Self) -> Self {
-        Self::Rel(relation, Box::new(left), Box::new(right))
+    pub(crate) fn comparison(relation: Relation, left: Self, right: Self) -> Self {
+        Self::Compare(relation, Box::new(left), Box::new(right))
     }
 
     /// `self && other`
@@ -180,7 +183,7 @@ impl Expr {
 
     /// `!self`, for a condition.
     pub(crate) fn negated(self) -> Self {
-        Self::Negate(Box::new(self))
+        Self::LogicalNot(Box::new(self))
     }
 
     /// The expression as a number: a condition becomes 0 or 1.
@@ -195,13 +198,13 @@ impl Expr {
             Self::Bool(_)
             | Self::Valid(_)
             | Self::ValidAt(_)
-            | Self::Same(..)
-            | Self::Member(..)
-            | Self::Rel(..)
+            | Self::HeadersEqual(..)
+            | Self::InValueSet(..)
+            | Self::Compare(..)
             | Self::BoolEq(..)
             | Self::AndAlso(..)
             | Self::OrElse(..)
-            | Self::Negate(_)
+            | Self::LogicalNot(_)
             | Self::NonZero(_) => true,
             _ => false,
         }
@@ -211,20 +214,20 @@ impl Expr {
     pub(crate) fn range(&self) -> ValueRange {
         match self {
             Self::Field(field) => ValueRange::of_field(field.width, field.signed),
-            Self::At { range, .. } => *range,
+            Self::FieldAt { range, .. } => *range,
             Self::Param(_, width) | Self::Varbit(_, width) => ValueRange::unsigned(*width),
             Self::Lookahead { width, .. } | Self::Register { width, .. } => ValueRange::unsigned(*width),
 
             Self::Const(false, magnitude) => ValueRange::unsigned(128 - magnitude.leading_zeros()),
             // -(2^k) still fits k bits, so 1 is taken from the magnitude of a negative constant.
             Self::Const(true, magnitude) => ValueRange::signed(128 - (magnitude - 1).leading_zeros()),
-            Self::Big(value) if value.sign() == Sign::Minus => ValueRange::signed((value + 1u32).bits() as u32),
-            Self::Big(value) => ValueRange::unsigned(value.bits() as u32),
+            Self::BigConst(value) if value.sign() == Sign::Minus => ValueRange::signed((value + 1u32).bits() as u32),
+            Self::BigConst(value) => ValueRange::unsigned(value.bits() as u32),
 
-            Self::Bin(operator, left, right) => binary_range(*operator, left, right),
-            Self::Not(operand) => ValueRange::signed(operand.range().bits),
-            Self::TwoComp(_, width) => ValueRange::of_field(*width, true),
-            Self::Sat(_, width, signed) => ValueRange::of_field(*width, *signed),
+            Self::Binary(operator, left, right) => binary_range(*operator, left, right),
+            Self::Complement(operand) => ValueRange::signed(operand.range().bits),
+            Self::SignedCast(_, width) => ValueRange::of_field(*width, true),
+            Self::Saturate(_, width, signed) => ValueRange::of_field(*width, *signed),
             Self::Choose(_, first, second) => first.range().union(second.range()),
             _ => ValueRange::unsigned(1),
         }
@@ -247,36 +250,36 @@ impl Expr {
 }
 
 /// The range of `left <operator> right`.
-fn binary_range(operator: Bin, left: &Expr, right: &Expr) -> ValueRange {
+fn binary_range(operator: BinaryOp, left: &Expr, right: &Expr) -> ValueRange {
     let constant_shift = right.constant().map(|bits| u32::try_from(bits).unwrap_or(u32::MAX));
     let left = left.range();
     let right = right.range();
     let both = left.union(right);
 
     match operator {
-        Bin::Add => both.with_more_bits(1),
-        Bin::Sub => ValueRange::signed(both.bits).with_more_bits(1),
-        Bin::Mul => {
+        BinaryOp::Add => both.with_more_bits(1),
+        BinaryOp::Sub => ValueRange::signed(both.bits).with_more_bits(1),
+        BinaryOp::Mul => {
             let product = ValueRange { signed: both.signed, bits: left.bits.saturating_add(right.bits) };
             // The product of the two lowest values is 2^bits, which is just beyond the range.
             if left.signed && right.signed { product.with_more_bits(1) } else { product }
         }
-        Bin::Div | Bin::Rem => left,
+        BinaryOp::Div | BinaryOp::Rem => left,
 
         // An unsigned operand clears all bits above its own.
-        Bin::And => match (left.signed, right.signed) {
+        BinaryOp::And => match (left.signed, right.signed) {
             (false, false) => ValueRange::unsigned(left.bits.min(right.bits)),
             (false, true) => left,
             (true, false) => right,
             (true, true) => both,
         },
-        Bin::Or | Bin::Xor => both,
+        BinaryOp::Or | BinaryOp::Xor => both,
 
-        Bin::Shl => {
+        BinaryOp::Shl => {
             let longest_shift = 1u32.checked_shl(right.bits).unwrap_or(u32::MAX);
             left.with_more_bits(constant_shift.unwrap_or(longest_shift))
         }
-        Bin::Shr => ValueRange { bits: left.bits.saturating_sub(constant_shift.unwrap_or(0)), ..left },
+        BinaryOp::Shr => ValueRange { bits: left.bits.saturating_sub(constant_shift.unwrap_or(0)), ..left },
     }
 }
 
@@ -286,14 +289,15 @@ pub(crate) enum LValue {
     /// A field of a header that is known at compile time.
     Field(Field),
     /// Field number `field` of a header selected at run time. The value is discarded if there is no such header.
-    At { header: HeaderAt, field: usize },
+    FieldAt { header: HeaderAt, field: usize },
     /// The low words, in two's complement, into consecutive slots.
     Slots { slot: Slot, words: u16 },
     /// A cell of a register. A value for a cell beyond the register is discarded.
     Register { reg: u16, index: Expr },
 }
 
-/// An operation evaluated from a tree at run time: see `exec::tree`.
+/// An operation that no plain instruction can express. The interpreter evaluates it from its trees for each packet,
+/// which is slow: see `exec::tree`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Slow {
     /// `to = value`
@@ -301,11 +305,11 @@ pub(crate) enum Slow {
     /// Reads a register of any width into a field. A cell beyond the register reads 0.
     RegRead { to: LValue, reg: u16, index: Expr, width: u32 },
     /// Copies a header with its validity.
-    Copy { to: HeaderAt, from: HeaderAt },
+    CopyHeader { to: HeaderAt, from: HeaderAt },
     /// Makes a header valid, with all fields 0, unless it is valid already.
-    Add(HeaderAt),
+    SetValid(HeaderAt),
     /// Makes a header invalid.
-    Remove(HeaderAt),
+    SetInvalid(HeaderAt),
     /// Copies the varbit of one header into that of another.
     CopyVarbit { to: HeaderAt, from: HeaderAt },
     /// A random number from `low` to `high`, both included; no write if the range is empty.
@@ -313,7 +317,7 @@ pub(crate) enum Slow {
     /// A log message: text, argument, text, argument, …, text.
     Log { texts: Vec<String>, args: Vec<Expr> },
     /// Shifts the elements of a stack towards its end (`push`) or its start.
-    Shift { stack: usize, by: Expr, push: bool },
+    ShiftStack { stack: usize, by: Expr, push: bool },
 }
 
 /// An extraction into the next element of a stack, or into a header with a varbit.
@@ -328,7 +332,7 @@ pub(crate) struct SlowExtract {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExtractTo {
     /// The header with this index in the program.
-    One(usize),
+    Fixed(usize),
     /// The next element of a stack. `member` is 0, unless the elements are unions.
     Next { stack: usize, member: usize },
 }
@@ -337,27 +341,29 @@ impl Expr {
     /// The child expressions of this node, including the indices of its headers.
     fn children(&self) -> Vec<&Expr> {
         match self {
-            Self::Bin(_, left, right)
-            | Self::Rel(_, left, right)
+            Self::Binary(_, left, right)
+            | Self::Compare(_, left, right)
             | Self::BoolEq(left, right, _)
             | Self::AndAlso(left, right)
             | Self::OrElse(left, right) => vec![left, right],
             Self::Choose(condition, first, second) => vec![condition, first, second],
-            Self::Member(_, key) => key.iter().collect(),
-            Self::Not(operand)
-            | Self::TwoComp(operand, _)
-            | Self::Sat(operand, _, _)
+            Self::InValueSet(_, key) => key.iter().collect(),
+            Self::Complement(operand)
+            | Self::SignedCast(operand, _)
+            | Self::Saturate(operand, _, _)
             | Self::FromBool(operand)
-            | Self::Negate(operand)
+            | Self::LogicalNot(operand)
             | Self::NonZero(operand)
             | Self::Register { index: operand, .. } => vec![operand],
 
-            Self::At { header, .. } | Self::Varbit(header, _) | Self::ValidAt(header) => Vec::from_iter(header.index()),
-            Self::Same(left, right) => left.index().into_iter().chain(right.index()).collect(),
+            Self::FieldAt { header, .. } | Self::Varbit(header, _) | Self::ValidAt(header) => {
+                Vec::from_iter(header.index())
+            }
+            Self::HeadersEqual(left, right) => left.index().into_iter().chain(right.index()).collect(),
 
             Self::Field(_)
             | Self::Const(..)
-            | Self::Big(_)
+            | Self::BigConst(_)
             | Self::Param(..)
             | Self::Bool(_)
             | Self::Valid(_)
@@ -378,8 +384,8 @@ impl Expr {
 impl HeaderAt {
     fn index(&self) -> Option<&Expr> {
         match self {
-            Self::One(_) => None,
-            Self::Elem { index, .. } => Some(index),
+            Self::Fixed(_) => None,
+            Self::InStack { index, .. } => Some(index),
         }
     }
 }
@@ -390,13 +396,13 @@ impl Slow {
         match self {
             Self::Assign { to, value } => to.index().into_iter().chain([value]).collect(),
             Self::RegRead { to, index, .. } => to.index().into_iter().chain([index]).collect(),
-            Self::Copy { to, from } | Self::CopyVarbit { to, from } => {
+            Self::CopyHeader { to, from } | Self::CopyVarbit { to, from } => {
                 to.index().into_iter().chain(from.index()).collect()
             }
-            Self::Add(header) | Self::Remove(header) => header.index().into_iter().collect(),
+            Self::SetValid(header) | Self::SetInvalid(header) => header.index().into_iter().collect(),
             Self::Random { to, low, high } => to.index().into_iter().chain([low, high]).collect(),
             Self::Log { args, .. } => args.iter().collect(),
-            Self::Shift { by, .. } => vec![by],
+            Self::ShiftStack { by, .. } => vec![by],
         }
     }
 
@@ -414,7 +420,7 @@ impl LValue {
     fn index(&self) -> Option<&Expr> {
         match self {
             Self::Field(_) | Self::Slots { .. } => None,
-            Self::At { header, .. } => header.index(),
+            Self::FieldAt { header, .. } => header.index(),
             Self::Register { index, .. } => Some(index),
         }
     }

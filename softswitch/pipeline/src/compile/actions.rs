@@ -3,6 +3,11 @@
 //! Each parameter has its own slots (64-bit words), into which a table lookup copies the entry's arguments. A body is a
 //! list of *primitives*, BMv2's statements. p4c compiles `if` and loops within an action to the primitives `_jump` and
 //! `_jump_if_zero`, whose target is the index of another primitive. `primitives` generates all others.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. Actions are read before the tables, and `control` asks for
+//! a body wherever the action can run. A `gen_…` method appends instructions to the program's code. A *label* stands
+//! for a position in that code, and `place` binds it to the next instruction. `context` names the JSON's object in
+//! errors.
 
 use serde_json::Value;
 
@@ -33,7 +38,7 @@ pub(super) struct Action<'a> {
 }
 
 impl Action<'_> {
-    /// Whether the action can end the pipeline.
+    /// Whether the action contains P4's `exit`, which skips the rest of ingress or egress.
     fn has_exit(&self) -> bool {
         self.primitives.iter().any(|primitive| json::optional_text(primitive, "op") == Some("exit"))
     }
@@ -57,14 +62,14 @@ impl<'a> Compiler<'a> {
 
         let mut info = ActionInfo { name: name.to_owned(), json_id: id, params: Vec::new() };
         let mut params = Vec::new();
-        let param_base = self.builder.layout.slots as Slot;
+        let param_base = self.builder.layout.slot_count as Slot;
         for declaration in json::list_or_empty(action, "runtime_data", &context)? {
             let param = self.allocate_param(declaration, &context)?;
             let name = json::text(declaration, "name", &context)?.to_owned();
             info.params.push(ParamInfo { name, width: param.width });
             params.push(param);
         }
-        let param_words = (self.builder.layout.slots - usize::from(param_base)) as u16;
+        let param_words = (self.builder.layout.slot_count - usize::from(param_base)) as u16;
 
         let primitives = json::list_or_empty(action, "primitives", &context)?;
         if self.action_ids.insert(id, self.actions.len()).is_some() {
@@ -96,14 +101,14 @@ impl<'a> Compiler<'a> {
         self.builder.context.clone_from(&action.context);
 
         // A jump may lead to each primitive, and to the end.
-        let labels: Vec<Label> = (0..=action.primitives.len()).map(|_| self.builder.label()).collect();
+        let labels: Vec<Label> = (0..=action.primitives.len()).map(|_| self.builder.new_label()).collect();
         for (index, primitive) in action.primitives.iter().enumerate() {
             self.builder.place(labels[index]);
             let name = json::text(primitive, "op", &action.context)?;
             if matches!(name, "_jump" | "_jump_if_zero") {
                 self.gen_jump_primitive(&action, name, index, &labels)?;
             } else {
-                self.mark_step(primitive);
+                self.mark_statement(primitive);
                 self.gen_primitive(primitive, &action.params, &action.context)?;
             }
             self.builder.release_temps();
@@ -137,7 +142,8 @@ impl<'a> Compiler<'a> {
         };
         let condition = other_args.first().map(|condition| scope.parse_condition(condition)).transpose()?;
 
-        let not_taken = self.builder.label();
+        let not_taken = self.builder.new_label();
+        // `_jump_if_zero` jumps if the condition is false, so a true one skips the jump.
         if let Some(condition) = condition {
             self.builder.gen_jump_if(&condition, not_taken)?;
         }
@@ -152,7 +158,7 @@ impl<'a> Compiler<'a> {
 
     /// Generates a jump that is counted, and taken only [`MAX_LOOP_ITERATIONS`] times, so that every packet ends.
     fn gen_backward_jump(&mut self, target: Label) -> Result<(), LoadError> {
-        let iterations = self.program.loop_slot;
+        let iterations = self.program.loop_count_slot;
         let one = self.builder.constant(1)?;
         let limit = self.builder.constant(MAX_LOOP_ITERATIONS)?;
         self.builder.emit(Op::Add { d: iterations, a: iterations, b: one, w: 64 });

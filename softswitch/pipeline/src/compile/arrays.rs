@@ -1,4 +1,6 @@
-//! The declarations of the JSON's counters, meters and registers. Each is an array of *cells*.
+//! The compiler's reading of the counters, meters and registers that a program's JSON (p4c's output for BMv2) declares.
+//! It generates no code. Each is an array, whose elements are called *cells*. `context` names the JSON's object in
+//! errors.
 //!
 //! A counter or meter may be *direct*: it then belongs to a table and has a cell for each entry, so it has no size of
 //! its own. That is why the arrays are read after the tables.
@@ -100,7 +102,7 @@ impl Compiler<'_> {
             return Err(LoadError::unsupported(format!("a register of {size} cells of {width} bits"), &context));
         }
 
-        let index = self.short_index(self.program.registers.len(), "registers")?;
+        let index = self.index_as_u16(self.program.registers.len(), "registers")?;
         self.registers.insert(name.to_owned(), Register { index, width });
         self.program.registers.push(RegisterInfo { name: name.to_owned(), size, width });
         Ok(())
@@ -125,7 +127,9 @@ fn read_size(array: &Value, context: &str) -> Result<usize, LoadError> {
     Ok(size as usize)
 }
 
-/// For each register, whether packets both read and write it. Workers take a lock for such a register.
+/// For each register, whether packets both read and write it. Workers take a lock for such a register, so that no other
+/// packet comes between a read and a write. An access is an instruction, or for wide cells an operation in
+/// `Program::slow`.
 pub(super) fn shared_registers(program: &Program) -> Box<[bool]> {
     let mut is_read = vec![false; program.registers.len()];
     let mut is_written = vec![false; program.registers.len()];

@@ -1,8 +1,12 @@
-//! The code builder, into which the whole compiler emits instructions. It provides labels for jumps, and slots (64-bit
-//! words) for constants and intermediate values. A *wide* value has two consecutive slots.
+//! The code builder, into which the whole compiler emits instructions. It provides labels for jumps, and slots for
+//! constants and intermediate values (*temporaries*).
 //!
-//! While code is emitted, the target of a jump is the number of a [`Label`]. [`Builder::resolve_jumps`] replaces the
-//! labels by positions at the end, and removes needless jumps.
+//! Instructions have no immediate operands and no registers. All their data is in *slots*, the 64-bit words of one
+//! array, and a *wide* value has two consecutive ones. In an instruction, `d` is the destination slot, `a` an operand's
+//! slot, `w` the width that the result is truncated to, and `t` the target of a jump.
+//!
+//! While code is emitted, that target is the number of a [`Label`]. [`Builder::resolve_jumps`] replaces the labels by
+//! positions at the end, and removes needless jumps.
 
 use std::collections::{HashMap, HashSet};
 
@@ -24,11 +28,13 @@ pub(super) struct Label(pub u32);
 pub(super) struct Builder {
     pub layout: Layout,
     pub code: Vec<Op>,
-    /// The operations that `Op::Slow` refers to.
+    /// The operations that no plain instruction can express, as expression trees for the interpreter. `Op::Slow` has an
+    /// index into this list.
     pub slow: Vec<Slow>,
     /// Name of the object being compiled, for errors.
     pub context: String,
-    /// Slot of `egress_global_timestamp` while egress code is generated.
+    /// The slot of `egress_global_timestamp`, from the start of the egress code on. A read of it must be preceded by an
+    /// instruction that reads the clock.
     pub egress_timestamp: Option<Slot>,
     /// The position of each label, once it is placed.
     labels: Vec<Option<u32>>,
@@ -89,7 +95,7 @@ impl Builder {
     }
 
     /// A new label, to be [placed](Self::place) later.
-    pub(super) fn label(&mut self) -> Label {
+    pub(super) fn new_label(&mut self) -> Label {
         self.labels.push(None);
         Label((self.labels.len() - 1) as u32)
     }
@@ -102,7 +108,7 @@ impl Builder {
 
     /// A new label for the next instruction.
     pub(super) fn label_here(&mut self) -> Label {
-        let label = self.label();
+        let label = self.new_label();
         self.place(label);
         label
     }

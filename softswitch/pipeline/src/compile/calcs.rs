@@ -3,6 +3,10 @@
 //! A *calculation* is a hash algorithm with its list of inputs. The `hash` primitive refers to one by its name, and so
 //! does a *checksum*, which adds the field that the result is compared with after the parser, or written to before the
 //! deparser.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. The calculations are read before any code is generated.
+//! `gen_checksums` is called twice, and appends the instructions for one of the two places. `context` names the JSON's
+//! object in errors. A *varbit* is a header's field of variable length.
 
 use num_bigint::Sign;
 use serde_json::Value;
@@ -114,16 +118,16 @@ impl Compiler<'_> {
 
     fn gen_checksum(&mut self, checksum: &Value, stage: ChecksumStage, context: &str) -> Result<(), LoadError> {
         let (header_name, field_name) = json::pair(json::get(checksum, "target", context)?, context)?;
-        let target = self.builder.layout.field(header_name, field_name, context)?;
-        if target.width == 0 {
+        let field = self.builder.layout.field(header_name, field_name, context)?;
+        if field.width == 0 {
             return Err(LoadError::unsupported("a checksum of no bits", context));
         }
         let calc = self.calculation(json::text(checksum, "calculation", context)?, context)?;
 
         // The checksum of an invalid header is not verified. The program may add a condition of its own.
-        let skip = self.builder.label();
+        let skip = self.builder.new_label();
         if stage == ChecksumStage::Verify
-            && let Some(validity) = target.valid
+            && let Some(validity) = field.valid
         {
             self.builder.jump_if_zero(validity, skip);
         }
@@ -133,8 +137,8 @@ impl Compiler<'_> {
             self.builder.release_temps();
         }
 
-        let ix = self.short_index(self.program.checksums.len(), "checksums")?;
-        self.program.checksums.push(ChecksumOp { calc, target });
+        let ix = self.index_as_u16(self.program.checksums.len(), "checksums")?;
+        self.program.checksums.push(ChecksumOp { calc, field });
         self.builder.emit(match stage {
             ChecksumStage::Verify => Op::VerifyChecksum { ix },
             ChecksumStage::Update => Op::UpdateChecksum { ix },

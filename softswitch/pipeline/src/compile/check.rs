@@ -1,5 +1,6 @@
-//! The verifier, which is the compiler's last step. It checks slots (the indices of a packet's 64-bit words) and jumps
-//! once at load, so that the interpreter and machine code need no bounds checks for each packet.
+//! The verifier, which checks the compiler's own output before any packet runs it. Instructions refer to *slots*, the
+//! 64-bit words in a packet's array of fields, and to *targets*, the positions of other instructions. The interpreter
+//! and machine code use both as indices without bounds checks, so their memory safety rests on this one check at load.
 
 use crate::error::LoadError;
 use crate::layout::{Header, Slot};
@@ -18,8 +19,8 @@ pub(super) fn check(program: &Program) -> Result<(), LoadError> {
 }
 
 fn all_slots_exist(program: &Program) -> bool {
-    let mut all_exist = program.field_slots <= program.slots;
-    let mut check_slot = |slot: Slot| all_exist &= usize::from(slot) < program.slots;
+    let mut all_exist = program.field_slot_count <= program.slot_count;
+    let mut check_slot = |slot: Slot| all_exist &= usize::from(slot) < program.slot_count;
 
     for op in &program.code {
         program.for_each_access(op, &mut |slot, _| check_slot(slot));
@@ -29,10 +30,16 @@ fn all_slots_exist(program: &Program) -> bool {
     }
 
     // The switch also uses these slots outside of any instruction.
-    let std = &program.std;
-    let metadata =
-        [std.ingress_port, std.packet_length, std.ingress_ts, std.egress_ts, std.instance_type, std.egress_rid];
-    let metadata = metadata.into_iter().flatten().chain(std.of_egress()).chain(std.of_queue());
+    let std_meta = &program.std_meta;
+    let metadata = [
+        std_meta.ingress_port,
+        std_meta.packet_length,
+        std_meta.ingress_ts,
+        std_meta.egress_ts,
+        std_meta.instance_type,
+        std_meta.egress_rid,
+    ];
+    let metadata = metadata.into_iter().flatten().chain(std_meta.egress_fields()).chain(std_meta.queueing_fields());
     let preserved = program.field_lists.iter().flatten().copied();
     for field in metadata.chain(preserved) {
         // A field of 0 bits has a slot, which `slots` does not list.
@@ -40,7 +47,7 @@ fn all_slots_exist(program: &Program) -> bool {
         field.slots().for_each(&mut check_slot);
     }
     program.requests.slots().for_each(&mut check_slot);
-    for (slot, _value) in &program.consts {
+    for (slot, _value) in &program.constants {
         check_slot(*slot);
     }
 
@@ -51,6 +58,7 @@ fn for_each_header_slot(header: &Header, visit: &mut dyn FnMut(Slot)) {
     visit(header.valid);
     header.content_slots().for_each(&mut *visit);
 
+    // A header of which only some fields are extracted and written back has lists of these.
     let Some(partial) = &header.partial else { return };
     for window in &partial.read {
         visit(window.slot);

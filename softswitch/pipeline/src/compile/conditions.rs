@@ -3,13 +3,21 @@
 //! A condition that decides a branch is never computed as a whole. Each comparison in it jumps by itself, so `and` and
 //! `or` short-circuit. Numbers are in one slot (64 bits) or, if they are *wide*, in two. Wide numbers have no branch
 //! instructions, so their comparison is first computed as 0 or 1.
+//!
+//! These are methods of the compiler's code [`Builder`], called for the conditions of the parser, the pipelines and the
+//! actions. A `gen_…` method appends instructions to the program's code. A *label* stands for a position in that code,
+//! and `place` binds it to the next instruction. In an instruction, `a` and `b` are the slots of the operands, `d` is
+//! that of the result, `t` the label to jump to, and `cc` the kind of comparison (`U` unsigned, `S` signed).
+//!
+//! A few conditions have no instructions, such as a comparison of more than 128 bits. They are *evaluated from their
+//! tree*: the interpreter computes 0 or 1 from the [`Expr`] itself for each packet.
 
 use super::builder::{Builder, Label};
 use super::values::{Format, Need, Operand};
 use crate::error::LoadError;
 use crate::layout::Slot;
 use crate::ops::{Cc, Op};
-use crate::tree::{Expr, Rel, ValueRange};
+use crate::tree::{Expr, Relation, ValueRange};
 
 /// A comparison whose operands have been generated.
 #[derive(Clone, Copy)]
@@ -57,7 +65,7 @@ impl Builder {
             Expr::Bool(value) => self.constant(u64::from(*value))?,
             Expr::Valid(validity) => *validity,
             _ if is_evaluated_from_tree(condition) => self.gen_from_tree(condition, format)?.slot,
-            Expr::Rel(relation, left, right) => {
+            Expr::Compare(relation, left, right) => {
                 let comparison = self.gen_comparison(*relation, left, right)?;
                 self.gen_comparison_result(comparison)?
             }
@@ -68,8 +76,8 @@ impl Builder {
 
     fn gen_bool_by_jumps(&mut self, condition: &Expr) -> Result<Slot, LoadError> {
         let result = self.temp()?;
-        let if_false = self.label();
-        let done = self.label();
+        let if_false = self.new_label();
+        let done = self.new_label();
 
         self.gen_jump_unless(condition, if_false)?;
         self.gen_set(result, 1)?;
@@ -82,24 +90,24 @@ impl Builder {
     }
 
     /// Generates both operands of a comparison, in the same number of slots.
-    fn gen_comparison(&mut self, relation: Rel, left: &Expr, right: &Expr) -> Result<Comparison, LoadError> {
+    fn gen_comparison(&mut self, relation: Relation, left: &Expr, right: &Expr) -> Result<Comparison, LoadError> {
         let range = left.range().union(right.range());
         let is_wide = self.exact_format(range)?.is_wide;
         let left = self.gen_value(left, Need::Exact)?;
         let right = self.gen_value(right, Need::Exact)?;
-        let left = self.extend_if(is_wide, left)?;
-        let right = self.extend_if(is_wide, right)?;
+        let left = self.widen_if(is_wide, left)?;
+        let right = self.widen_if(is_wide, right)?;
 
         // There are no instructions for `>` and `>=`, so their operands are swapped.
         let less = if range.signed { Cc::LtS } else { Cc::LtU };
         let less_or_equal = if range.signed { Cc::LeS } else { Cc::LeU };
         Ok(match relation {
-            Rel::Eq => Comparison { cc: Cc::Eq, left, right, is_wide },
-            Rel::Ne => Comparison { cc: Cc::Ne, left, right, is_wide },
-            Rel::Lt => Comparison { cc: less, left, right, is_wide },
-            Rel::Le => Comparison { cc: less_or_equal, left, right, is_wide },
-            Rel::Gt => Comparison { cc: less, left: right, right: left, is_wide },
-            Rel::Ge => Comparison { cc: less_or_equal, left: right, right: left, is_wide },
+            Relation::Eq => Comparison { cc: Cc::Eq, left, right, is_wide },
+            Relation::Ne => Comparison { cc: Cc::Ne, left, right, is_wide },
+            Relation::Lt => Comparison { cc: less, left, right, is_wide },
+            Relation::Le => Comparison { cc: less_or_equal, left, right, is_wide },
+            Relation::Gt => Comparison { cc: less, left: right, right: left, is_wide },
+            Relation::Ge => Comparison { cc: less_or_equal, left: right, right: left, is_wide },
         })
     }
 
@@ -128,12 +136,12 @@ impl Builder {
             Expr::Bool(_) => {}
             Expr::Valid(validity) => self.branch_on_slot(*validity, target, taken_if),
 
-            Expr::Negate(operand) => self.gen_branch(operand, target, !taken_if)?,
+            Expr::LogicalNot(operand) => self.gen_branch(operand, target, !taken_if)?,
             Expr::AndAlso(left, right) => self.gen_short_circuit(left, right, false, target, taken_if)?,
             Expr::OrElse(left, right) => self.gen_short_circuit(left, right, true, target, taken_if)?,
             Expr::Choose(choice, first, second) => {
-                let otherwise = self.label();
-                let done = self.label();
+                let otherwise = self.new_label();
+                let done = self.new_label();
                 self.gen_jump_unless(choice, otherwise)?;
                 self.gen_branch(first, target, taken_if)?;
                 self.jump(done);
@@ -146,7 +154,7 @@ impl Builder {
                 let result = self.gen_bool(condition)?;
                 self.branch_on_slot(result.slot, target, taken_if);
             }
-            Expr::Rel(relation, left, right) => {
+            Expr::Compare(relation, left, right) => {
                 let comparison = self.gen_comparison(*relation, left, right)?;
                 self.branch_on_comparison(comparison, target, taken_if)?;
             }
@@ -158,7 +166,7 @@ impl Builder {
             }
 
             Expr::NonZero(number) if !number.range().fits_one_slot() => {
-                let is_not_zero = Expr::comparison(Rel::Ne, number.as_ref().clone(), Expr::unsigned(0));
+                let is_not_zero = Expr::comparison(Relation::Ne, number.as_ref().clone(), Expr::unsigned(0));
                 self.gen_branch(&is_not_zero, target, taken_if)?;
             }
             Expr::NonZero(number) => self.gen_branch_on_number(number, target, taken_if)?,
@@ -177,12 +185,14 @@ impl Builder {
         target: Label,
         taken_if: bool,
     ) -> Result<(), LoadError> {
+        // If the deciding value is the one that jumps, either operand may jump. Otherwise `left` can only rule the jump
+        // out.
         if deciding == taken_if {
             self.gen_branch(left, target, deciding)?;
             return self.gen_branch(right, target, taken_if);
         }
 
-        let not_taken = self.label();
+        let not_taken = self.new_label();
         self.gen_branch(left, not_taken, deciding)?;
         self.gen_branch(right, target, taken_if)?;
         self.place(not_taken);
@@ -220,8 +230,8 @@ impl Builder {
 /// Whether a condition has no instructions, so that the interpreter evaluates its tree at run time.
 fn is_evaluated_from_tree(condition: &Expr) -> bool {
     match condition {
-        Expr::ValidAt(_) | Expr::Same(..) | Expr::Member(..) => true,
-        Expr::Rel(_, left, right) => !left.range().union(right.range()).fits_two_slots(),
+        Expr::ValidAt(_) | Expr::HeadersEqual(..) | Expr::InValueSet(..) => true,
+        Expr::Compare(_, left, right) => !left.range().union(right.range()).fits_two_slots(),
         _ => false,
     }
 }

@@ -9,6 +9,12 @@
 //!          ├─▶ action 2 ─▶ the node after action 2
 //!          └─ no action ─▶ the node after a miss
 //! ```
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. A `gen_…` method appends instructions to the program's
+//! code. A *label* stands for a position in that code, and `place` binds it to the next instruction. `Apply` is the
+//! instruction that looks up a table and jumps to the action's code. A `mark_…` method adds an instruction for traces
+//! and for counts of hits, and does nothing in an ordinary program. An *indirect* table takes its actions from an
+//! action profile.
 
 use std::collections::{HashMap, HashSet};
 
@@ -133,7 +139,7 @@ impl<'a> Compiler<'a> {
         for (list, kind) in NODE_LISTS {
             for node in json::list_or_empty(pipeline, list, context)? {
                 let name = json::text(node, "name", context)?;
-                if nodes.insert(name, Node { kind, json: node, label: self.builder.label() }).is_some() {
+                if nodes.insert(name, Node { kind, json: node, label: self.builder.new_label() }).is_some() {
                     return Err(LoadError::invalid(format!("two nodes are named {name}"), context));
                 }
             }
@@ -212,8 +218,9 @@ impl<'a> Compiler<'a> {
 
     fn gen_lookup(&mut self, table: usize, is_indirect: bool) -> Result<(), LoadError> {
         self.mark_key(table);
-        let table = self.short_index(table, "tables")?;
-        // Until the optimizer copies lookups, a table's action targets have the index of the table.
+        let table = self.index_as_u16(table, "tables")?;
+        // `ways` is the index of the list with the positions of the actions' code. Until the optimizer copies lookups,
+        // there is one list for each table.
         let ways = u32::from(table);
         self.builder.emit(if is_indirect { Op::ApplyVia { t: table, ways } } else { Op::Apply { t: table, ways } });
         Ok(())

@@ -11,6 +11,18 @@
 //! ```
 //! Each `[…]` is a branch around one instruction, taken while its slot is 0. Only those that the program uses are
 //! generated, and the optimizer removes them from paths on which the slot is known to be 0.
+//!
+//! A slot is a 64-bit word of the packet's data. A request slot is 0 without a request, and otherwise holds:
+//!
+//! | request | value |
+//! | --- | --- |
+//! | clone | the field list's index in bits 16 and up, `CLONE_REQUESTED` in bit 15, the clone session below |
+//! | digest | the learn list's index, plus 1 |
+//! | resubmit, recirculate | the field list's index, plus 1 |
+//!
+//! A *field list* names the fields whose values the new packet keeps, and a *learn list* those that a digest sends to
+//! the controller. A clone from ingress is a copy of the frame as it was received. So it is parsed again, from the
+//! entry point `reparse`, and `Cloned` then sends it to egress.
 
 use serde_json::Value;
 
@@ -18,16 +30,17 @@ use super::Compiler;
 use super::builder::Label;
 use super::primitives::Primitive;
 use crate::error::LoadError;
-use crate::info::{LearnList, Member};
+use crate::info::{DigestValue, LearnList};
 use crate::json;
 use crate::layout::{Field, Slot};
 use crate::ops::Op;
 use crate::program::{RequestSlots, instance};
-use crate::replication::{CLONE, MAX_SESSION};
+use crate::replication::{CLONE_REQUESTED, MAX_SESSION};
 
-/// Maximum field lists, and maximum learn lists, because their numbers share a slot with that of the session.
+/// Maximum field lists, and maximum learn lists, so that an index fits 16 bits of a request slot.
 const MAX_LISTS: usize = u16::MAX as usize;
-/// The position of the field list's index in the request of a clone. The flag `CLONE` and the session are below it.
+/// The position of the field list's index in the request of a clone. The flag `CLONE_REQUESTED` and the session are
+/// below it.
 const FIELD_LIST_SHIFT: u32 = 16;
 
 /// What a primitive asks the switch to do at the end of ingress or egress.
@@ -127,7 +140,7 @@ impl Compiler<'_> {
             match json::text(element, "type", &context)? {
                 "field" => {
                     let field = self.listed_field(element, &context)?;
-                    members.push(Member::Field(field));
+                    members.push(DigestValue::Field(field));
                     widths.push(field.width);
                 }
                 "hexstr" => {
@@ -135,7 +148,8 @@ impl Compiler<'_> {
                     if !(1..=128).contains(&width) {
                         return Err(LoadError::unsupported("a constant of that width", &context));
                     }
-                    members.push(Member::Constant(json::as_u128(json::get(element, "value", &context)?, &context)?));
+                    members
+                        .push(DigestValue::Constant(json::as_u128(json::get(element, "value", &context)?, &context)?));
                     widths.push(width as u32);
                 }
                 other => return Err(LoadError::unsupported(format!("a {other} in a learn list"), &context)),
@@ -171,7 +185,7 @@ impl Compiler<'_> {
 
         match (request, other_args) {
             (Request::Clone, [session]) => {
-                let upper_bits = self.list_index(request, list_id, context)? << FIELD_LIST_SHIFT | CLONE;
+                let upper_bits = self.list_index(request, list_id, context)? << FIELD_LIST_SHIFT | CLONE_REQUESTED;
                 let session = self.gen_u64_arg(primitive, session)?;
                 let session_mask = self.builder.constant(u64::from(MAX_SESSION))?;
                 let upper_bits = self.builder.constant(upper_bits)?;
@@ -210,7 +224,7 @@ impl Compiler<'_> {
     /// Generates code that runs `op` if the request was made, and then withdraws the request.
     fn gen_if_requested(&mut self, request: Request, op: Op) -> Result<(), LoadError> {
         let Some(slot) = self.request_slot(request) else { return Ok(()) };
-        let done = self.builder.label();
+        let done = self.builder.new_label();
         self.builder.jump_if_zero(slot, done);
         self.builder.emit(op);
         if !op.is_terminator() {
@@ -235,13 +249,13 @@ impl Compiler<'_> {
 
     /// Between ingress and egress, in BMv2's order.
     pub(super) fn gen_after_ingress(&mut self, egress: Label) -> Result<(), LoadError> {
-        let metadata = self.program.std;
+        let metadata = self.program.std_meta;
         self.gen_if_requested(Request::Clone, Op::CloneIngress)?;
         self.gen_if_requested(Request::Digest, Op::Learn)?;
         self.gen_if_requested(Request::Resubmit, Op::Resubmit)?;
 
         if let Some(group) = metadata.mcast_grp {
-            let unicast = self.builder.label();
+            let unicast = self.builder.new_label();
             self.builder.jump_if_zero(group.slot, unicast);
             self.gen_set_metadata(metadata.instance_type, instance::REPLICATION)?;
             self.builder.emit(Op::Multicast { t: egress.0 });
@@ -264,14 +278,14 @@ impl Compiler<'_> {
 
     /// Generates the drop of a packet whose priority has no queue.
     fn gen_priority_check(&mut self) -> Result<(), LoadError> {
-        let Some(priority) = self.program.std.priority else { return Ok(()) };
+        let Some(priority) = self.program.std_meta.priority else { return Ok(()) };
         let queues = u64::from(self.program.target.priority_queues);
         let every_priority_has_a_queue = priority.width < 64 && queues >= 1 << priority.width;
         if every_priority_has_a_queue {
             return Ok(());
         }
 
-        let has_queue = self.builder.label();
+        let has_queue = self.builder.new_label();
         let queues = self.builder.constant(queues)?;
         self.builder.emit(Op::BrLtU { a: priority.slot, b: queues, t: has_queue.0 });
         self.builder.emit(Op::NoQueue);

@@ -1,5 +1,6 @@
-//! The entries that a program gives its tables: P4's `const entries` and `default_action`. `tables` calls this, and the
-//! results have the form in which the control plane writes entries.
+//! The compiler's reading of the entries that a program's JSON gives its tables: P4's `const entries` and
+//! `default_action`. `tables` calls this for each table. The results have the form in which a control plane writes
+//! entries, and a new data plane inserts them in the same way. `context` names the JSON's object in errors.
 //!
 //! In that form, a number of more than 128 bits is several values, its [`pieces`], the most significant first.
 

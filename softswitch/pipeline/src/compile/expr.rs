@@ -9,6 +9,10 @@
 //!
 //! A unary operator has only `right`. `depth` counts the enclosing expressions. `refs` parses the operands that are
 //! whole headers, unions or stacks.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. It computes in integers of any size, and keeps conditions
+//! apart from numbers. No code is generated here: `values` and `conditions` do that from the tree. A *stack* is an
+//! array of headers, a *union* has at most one valid header, and a *varbit* is a field of variable length.
 
 use std::collections::HashMap;
 
@@ -20,7 +24,7 @@ use crate::error::LoadError;
 use crate::json;
 use crate::layout::{Layout, Slot};
 use crate::numbers::MAX_WIDTH;
-use crate::tree::{Bin, Expr, HeaderAt, Rel};
+use crate::tree::{BinaryOp, Expr, HeaderAt, Relation};
 
 /// Maximum nesting of an expression, because the compiler is recursive.
 const MAX_DEPTH: usize = 512;
@@ -105,7 +109,7 @@ impl Scope<'_> {
 
         let (header_name, field_name) = json::pair(value, self.context)?;
         if let Some(header) = self.layout.varbit(header_name, field_name) {
-            return Ok(self.varbit(HeaderAt::One(header)));
+            return Ok(self.varbit(HeaderAt::Fixed(header)));
         }
         let field = self.layout.field(header_name, field_name, self.context)?;
         Ok(if field.width == 0 { ZERO_WIDTH_VALUE } else { Expr::Field(field) })
@@ -184,23 +188,23 @@ impl Operation<'_> {
         let is_unary = json::optional(self.json, "left").is_none();
         Ok(match self.operator {
             "+" if is_unary => self.number("right")?,
-            "-" if is_unary => Expr::binary(Bin::Sub, Expr::unsigned(0), self.number("right")?),
-            "~" => Expr::Not(Box::new(self.number("right")?)),
-            "+" => self.arithmetic(Bin::Add)?,
-            "-" => self.arithmetic(Bin::Sub)?,
-            "*" => self.arithmetic(Bin::Mul)?,
-            "/" => self.arithmetic(Bin::Div)?,
-            "%" => self.arithmetic(Bin::Rem)?,
+            "-" if is_unary => Expr::binary(BinaryOp::Sub, Expr::unsigned(0), self.number("right")?),
+            "~" => Expr::Complement(Box::new(self.number("right")?)),
+            "+" => self.arithmetic(BinaryOp::Add)?,
+            "-" => self.arithmetic(BinaryOp::Sub)?,
+            "*" => self.arithmetic(BinaryOp::Mul)?,
+            "/" => self.arithmetic(BinaryOp::Div)?,
+            "%" => self.arithmetic(BinaryOp::Rem)?,
             "&" => bitwise_and(self.number("left")?, self.number("right")?),
-            "|" => self.arithmetic(Bin::Or)?,
-            "^" => self.arithmetic(Bin::Xor)?,
-            "<<" => self.arithmetic(Bin::Shl)?,
-            ">>" => self.arithmetic(Bin::Shr)?,
+            "|" => self.arithmetic(BinaryOp::Or)?,
+            "^" => self.arithmetic(BinaryOp::Xor)?,
+            "<<" => self.arithmetic(BinaryOp::Shl)?,
+            ">>" => self.arithmetic(BinaryOp::Shr)?,
 
             // These are casts. "d2b" converts data to a boolean, and "b2d" a boolean to data.
-            "two_comp_mod" => Expr::TwoComp(Box::new(self.number("left")?), self.cast_width()?),
-            "usat_cast" => Expr::Sat(Box::new(self.number("left")?), self.cast_width()?, false),
-            "sat_cast" => Expr::Sat(Box::new(self.number("left")?), self.cast_width()?, true),
+            "two_comp_mod" => Expr::SignedCast(Box::new(self.number("left")?), self.cast_width()?),
+            "usat_cast" => Expr::Saturate(Box::new(self.number("left")?), self.cast_width()?, false),
+            "sat_cast" => Expr::Saturate(Box::new(self.number("left")?), self.cast_width()?, true),
             "d2b" => Expr::NonZero(Box::new(self.number("right")?)),
             "b2d" => self.condition("right")?.into_number(),
 
@@ -216,19 +220,19 @@ impl Operation<'_> {
             "size_stack" => self.stack_size()?,
             "last_stack_index" => {
                 // BMv2 computes this in 64 bits, so it is 2^64 - 1 for an empty stack.
-                let last = Expr::binary(Bin::Sub, self.stack_size()?, Expr::unsigned(1));
-                Expr::binary(Bin::And, last, Expr::unsigned(u64::MAX.into()))
+                let last = Expr::binary(BinaryOp::Sub, self.stack_size()?, Expr::unsigned(1));
+                Expr::binary(BinaryOp::And, last, Expr::unsigned(u64::MAX.into()))
             }
 
             "not" => self.condition("right")?.negated(),
             "and" => self.condition("left")?.and(self.condition("right")?),
             "or" => self.condition("left")?.or(self.condition("right")?),
-            "==" => self.equality(Rel::Eq)?,
-            "!=" => self.equality(Rel::Ne)?,
-            "<" => self.comparison(Rel::Lt)?,
-            "<=" => self.comparison(Rel::Le)?,
-            ">" => self.comparison(Rel::Gt)?,
-            ">=" => self.comparison(Rel::Ge)?,
+            "==" => self.equality(Relation::Eq)?,
+            "!=" => self.equality(Relation::Ne)?,
+            "<" => self.comparison(Relation::Lt)?,
+            "<=" => self.comparison(Relation::Le)?,
+            ">" => self.comparison(Relation::Gt)?,
+            ">=" => self.comparison(Relation::Ge)?,
             "?" => self.choice()?,
             other => return Err(LoadError::unsupported(format!("operator {other}"), scope.context)),
         })
@@ -274,17 +278,17 @@ impl Operation<'_> {
         Ok(Expr::Field(self.scope.layout.stacks[stack].next))
     }
 
-    fn arithmetic(&self, operator: Bin) -> Result<Expr, LoadError> {
+    fn arithmetic(&self, operator: BinaryOp) -> Result<Expr, LoadError> {
         Ok(Expr::binary(operator, self.number("left")?, self.number("right")?))
     }
 
-    fn comparison(&self, relation: Rel) -> Result<Expr, LoadError> {
+    fn comparison(&self, relation: Relation) -> Result<Expr, LoadError> {
         Ok(Expr::comparison(relation, self.number("left")?, self.number("right")?))
     }
 
     /// `==` or `!=`, which also compare headers, unions, stacks and conditions.
-    fn equality(&self, relation: Rel) -> Result<Expr, LoadError> {
-        let wants_equal = relation == Rel::Eq;
+    fn equality(&self, relation: Relation) -> Result<Expr, LoadError> {
+        let wants_equal = relation == Relation::Eq;
         if let Some(equal) = self.scope.equal_aggregates(self.unparsed("left")?, self.unparsed("right")?, self.depth)? {
             return Ok(if wants_equal { equal } else { equal.negated() });
         }
@@ -317,7 +321,7 @@ fn bitwise_and(left: Expr, right: Expr) -> Expr {
     } else if keeps_all_bits(&left, &right) {
         right
     } else {
-        Expr::binary(Bin::And, left, right)
+        Expr::binary(BinaryOp::And, left, right)
     }
 }
 

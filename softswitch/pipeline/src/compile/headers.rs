@@ -3,6 +3,11 @@
 //!
 //! A header that is known at compile time has instructions of its own. An element of a stack with a computed index does
 //! not: the primitive then becomes a [`Slow`] operation, which the interpreter evaluates from its expression trees.
+//!
+//! A *stack* is an array of headers or unions, a *union* has at most one valid member, and a *varbit* is a field of
+//! variable length. A `gen_…` method appends instructions to the program's code. Its `Value` parameters are the
+//! primitive's arguments in the JSON, which a [`Scope`] resolves to headers; the `0` passed there is the depth of
+//! nesting so far. In an instruction, `h` is the index of a header, `d` the destination, and `s` or `a` the source.
 
 use serde_json::Value;
 
@@ -18,8 +23,8 @@ impl Compiler<'_> {
     /// Generates `header.setValid()`.
     pub(super) fn gen_add_header(&mut self, primitive: &Primitive<'_>, header: &Value) -> Result<(), LoadError> {
         match self.scope_of(primitive).header(header, 0)? {
-            HeaderAt::One(index) => self.builder.emit(Op::AddHeader { h: index as u16 }),
-            element => self.builder.gen_slow(Slow::Add(element))?,
+            HeaderAt::Fixed(index) => self.builder.emit(Op::AddHeader { h: index as u16 }),
+            element => self.builder.gen_slow(Slow::SetValid(element))?,
         }
         Ok(())
     }
@@ -27,8 +32,8 @@ impl Compiler<'_> {
     /// Generates `header.setInvalid()`.
     pub(super) fn gen_remove_header(&mut self, primitive: &Primitive<'_>, header: &Value) -> Result<(), LoadError> {
         match self.scope_of(primitive).header(header, 0)? {
-            HeaderAt::One(index) => self.builder.emit(Op::RemoveHeader { h: index as u16 }),
-            element => self.builder.gen_slow(Slow::Remove(element))?,
+            HeaderAt::Fixed(index) => self.builder.emit(Op::RemoveHeader { h: index as u16 }),
+            element => self.builder.gen_slow(Slow::SetInvalid(element))?,
         }
         Ok(())
     }
@@ -81,7 +86,7 @@ impl Compiler<'_> {
         }
 
         for (to_header, from_header) in to.elements.iter().flatten().zip(from.elements.iter().flatten()) {
-            self.gen_copy_header(primitive, HeaderAt::One(*to_header), HeaderAt::One(*from_header))?;
+            self.gen_copy_header(primitive, HeaderAt::Fixed(*to_header), HeaderAt::Fixed(*from_header))?;
         }
         self.builder.emit(Op::Mov { d: to.next.slot, a: from.next.slot, w: 32 });
         Ok(())
@@ -94,10 +99,10 @@ impl Compiler<'_> {
         }
 
         match (to, from) {
-            (HeaderAt::One(to), HeaderAt::One(from)) => {
+            (HeaderAt::Fixed(to), HeaderAt::Fixed(from)) => {
                 self.builder.emit(Op::CopyHeader { d: to as u16, s: from as u16 })
             }
-            (to, from) => self.builder.gen_slow(Slow::Copy { to, from })?,
+            (to, from) => self.builder.gen_slow(Slow::CopyHeader { to, from })?,
         }
         Ok(())
     }
@@ -111,7 +116,7 @@ impl Compiler<'_> {
     ) -> Result<(), LoadError> {
         let stack = self.scope_of(primitive).stack(stack)?;
         let count = self.number_arg(primitive, count)?;
-        self.builder.gen_slow(Slow::Shift { stack, by: count, push: primitive.name == "push" })
+        self.builder.gen_slow(Slow::ShiftStack { stack, by: count, push: primitive.name == "push" })
     }
 
     /// Generates `to = from` for varbit fields, in an action with these parameters or in the parser.

@@ -3,6 +3,10 @@
 //! The rest of the compiler calls these methods everywhere, and they generate only what the target's [`Marking`] asks
 //! for. `Marking::Tables` marks the results of lookups, so that hits and misses can be counted. `Marking::Steps` also
 //! marks each statement, with its source text, for a trace.
+//!
+//! A trace is the text that tells a user what happened to one packet. It prints each mark that the packet passes, and
+//! the values that have changed since the previous one. For that it needs the names of the *slots*, the 64-bit words
+//! that hold the packet's fields ([`Named`]).
 
 use serde_json::Value;
 
@@ -13,7 +17,7 @@ use crate::layout::Named;
 use crate::marks::{Mark, Marking};
 use crate::ops::Op;
 
-/// Maximum length of a step's text, because a source statement can span many lines.
+/// Maximum length of a statement's text, because a source statement can span many lines.
 const MAX_TEXT_BYTES: usize = 200;
 
 impl Compiler<'_> {
@@ -40,9 +44,9 @@ impl Compiler<'_> {
     }
 
     /// Marks a parser operation or a primitive, for a trace.
-    pub(super) fn mark_step(&mut self, step: &Value) {
+    pub(super) fn mark_statement(&mut self, statement: &Value) {
         if self.is_traced() {
-            self.emit_mark(Mark::Step(step_text(step)));
+            self.emit_mark(Mark::Statement(statement_text(statement)));
         }
     }
 
@@ -60,7 +64,7 @@ impl Compiler<'_> {
         let text = source_text(conditional).unwrap_or_else(|| name.to_owned());
 
         // The marks are emitted before the condition, and skipped by a jump.
-        let condition = self.builder.label();
+        let condition = self.builder.new_label();
         self.builder.jump(condition);
         let marked_true = self.gen_marked_jump(Mark::Part(format!("if {text}: true")), if_true);
         let marked_false = self.gen_marked_jump(Mark::Part(format!("if {text}: false")), if_false);
@@ -122,8 +126,8 @@ impl Compiler<'_> {
         }
 
         let mut names = self.builder.layout.names();
-        names.push(Named { name: "parser error".to_owned(), slot: self.program.error_slot, width: 64 });
-        names.push(Named { name: "checksum error".to_owned(), slot: self.program.checksum_slot, width: 64 });
+        names.push(Named { name: "parser error".to_owned(), slot: self.program.parser_error_slot, width: 64 });
+        names.push(Named { name: "checksum error".to_owned(), slot: self.program.checksum_error_slot, width: 64 });
 
         // A field with aliases keeps the name that sorts first.
         names.sort_by(|a, b| (a.slot, &a.name).cmp(&(b.slot, &b.name)));
@@ -143,17 +147,17 @@ fn source_text(object: &Value) -> Option<String> {
     }
 }
 
-/// The source of a step, or its operation and parameters if the JSON has no source.
-fn step_text(step: &Value) -> String {
-    if let Some(text) = source_text(step) {
+/// The source of a statement, or its operation and parameters if the JSON has no source.
+fn statement_text(statement: &Value) -> String {
+    if let Some(text) = source_text(statement) {
         return text;
     }
 
-    let name = json::optional_text(step, "op").unwrap_or("?");
-    let params = step.get("parameters").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let name = json::optional_text(statement, "op").unwrap_or("?");
+    let params = statement.get("parameters").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     // The parser wraps a primitive into an operation of this name.
     if let ("primitive", [call]) = (name, params) {
-        return step_text(call);
+        return statement_text(call);
     }
     let operands: Vec<String> = params.iter().map(operand_text).collect();
     shortened(format!("{name}({})", operands.join(", ")))

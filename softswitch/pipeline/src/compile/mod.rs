@@ -1,11 +1,16 @@
-//! The compiler: from BMv2 JSON to a [`Program`].
+//! The compiler: from the JSON that p4c writes for BMv2, P4's reference switch, to a [`Program`]. It runs once, when a
+//! switch is given a program.
 //!
 //! ```text
-//!   layout: each field gets slots (64-bit words)
+//!   layout: each field gets slots (64-bit words in one array, which holds all data of a packet)
 //!     ─▶ read_…: calculations, actions, tables, counters, meters, registers
 //!     ─▶ gen_…:  parser, checksum verification, ingress, egress, checksum update, deparser
 //!     ─▶ optimize ─▶ check ─▶ machine code
 //! ```
+//!
+//! A `read_…` method takes a declaration from the JSON. A `gen_…` method appends instructions to the one list of code.
+//! Its jumps go to *labels*, which [`Compiler::finish`] replaces by positions. A `mark_…` method adds an instruction
+//! for traces, and does nothing in an ordinary program.
 //!
 //! The modules add methods to [`Compiler`], each for its part of the JSON. Those for expressions add them to
 //! [`Builder`]. Throughout, `context` is the name of the JSON's object that an error is reported for.
@@ -74,7 +79,7 @@ struct Compiler<'a> {
     learn_list_ids: HashMap<u64, usize>,
     table_names: HashMap<String, usize>,
     value_set_names: HashMap<String, usize>,
-    /// Value sets with member widths that are known from a `select`.
+    /// The parser value sets that a `select` has used so far. That tells the widths of their members' fields.
     sets_with_widths: HashSet<usize>,
     profile_names: HashMap<String, usize>,
     /// The hash calculation of each profile with a selector.
@@ -153,6 +158,7 @@ fn compile(json: &[u8], mode: Mode, target: Target) -> Result<Arc<Program>, Load
     }
     check::check(&program)?;
     if mode != Mode::Plain {
+        // This is the layout in which the flow cache keeps the results of lookups and hashes.
         program.steps = Steps::of(&program);
     }
 
@@ -171,19 +177,20 @@ impl<'a> Compiler<'a> {
         let mut program = Program { target, ..Program::default() };
 
         // These slots count as fields, so that they are 0 when a packet starts.
-        program.error_slot = layout.alloc(1, "program")?;
-        program.checksum_slot = layout.alloc(1, "program")?;
-        program.loop_slot = layout.alloc(1, "program")?;
+        program.parser_error_slot = layout.alloc(1, "program")?;
+        program.checksum_error_slot = layout.alloc(1, "program")?;
+        program.loop_count_slot = layout.alloc(1, "program")?;
         program.requests = copies::allocate_request_slots(root, &mut || layout.alloc(1, "program"))?;
-        program.field_slots = layout.slots;
+        program.field_slot_count = layout.slot_count;
 
+        // This one need not start as 0, because it is cleared whenever ingress or egress begins.
         program.exit_slot = layout.alloc(1, "program")?;
         program.header_types = types::header_types(root)?;
 
         let mut builder = Builder::new(layout);
         Ok(Self {
             root,
-            stage_end: builder.label(),
+            stage_end: builder.new_label(),
             builder,
             program,
             actions: Vec::new(),
@@ -206,7 +213,7 @@ impl<'a> Compiler<'a> {
 
     /// Reads everything that the code refers to by name or id.
     fn read_declarations(&mut self) -> Result<(), LoadError> {
-        self.program.std = standard_metadata(&self.builder.layout)?;
+        self.program.std_meta = standard_metadata(&self.builder.layout)?;
         self.read_errors()?;
         self.read_value_sets()?;
         self.read_calculations()?;
@@ -219,10 +226,11 @@ impl<'a> Compiler<'a> {
     /// Generates the code of all stages of v1model, in the order in which a packet passes them. Returns its start.
     fn gen_stages(&mut self) -> Result<Label, LoadError> {
         let start = self.builder.label_here();
-        let egress = self.builder.label();
-        let parsed_clone = self.builder.label();
+        let egress = self.builder.new_label();
+        // A clone from ingress is parsed again, and then jumps here to skip ingress.
+        let parsed_clone = self.builder.new_label();
 
-        self.stage_end = self.builder.label();
+        self.stage_end = self.builder.new_label();
         self.gen_parser()?;
         self.builder.place(self.stage_end);
 
@@ -235,7 +243,7 @@ impl<'a> Compiler<'a> {
         self.gen_after_ingress(egress)?;
 
         self.builder.place(egress);
-        self.builder.egress_timestamp = self.program.std.egress_ts.map(|field| field.slot);
+        self.builder.egress_timestamp = self.program.std_meta.egress_ts.map(|field| field.slot);
         self.gen_control("egress")?;
         self.gen_after_egress(egress)?;
         self.builder.emit(Op::Leave);
@@ -251,7 +259,7 @@ impl<'a> Compiler<'a> {
 
     /// Generates ingress or egress.
     fn gen_control(&mut self, name: &str) -> Result<(), LoadError> {
-        self.stage_end = self.builder.label();
+        self.stage_end = self.builder.new_label();
         self.mark_part(|| name.to_owned());
         self.gen_pipeline(name)?;
         self.builder.place(self.stage_end);
@@ -272,7 +280,7 @@ impl<'a> Compiler<'a> {
 
         for name in json::list(deparser, "order", "deparser")? {
             let name = json::as_text(name, "header", "deparser")?;
-            self.program.deparse.push(self.builder.layout.header(name, "deparser")?);
+            self.program.emitted_headers.push(self.builder.layout.header(name, "deparser")?);
         }
         Ok(())
     }
@@ -289,7 +297,7 @@ impl<'a> Compiler<'a> {
         for index in 0..self.program.tables.len() {
             let table = self.table_runtime(index);
             let targets = self.action_targets(index, table.actions.len())?;
-            self.program.table_rt.push(table);
+            self.program.table_runtimes.push(table);
             self.program.action_targets.push(targets);
         }
         self.name_slots();
@@ -300,10 +308,10 @@ impl<'a> Compiler<'a> {
         program.restart = program.start;
         program.reparse = program.start;
 
-        program.consts = builder.constant_slots();
+        program.constants = builder.constant_slots();
         program.code = builder.code;
         program.slow = builder.slow;
-        program.slots = builder.layout.slots;
+        program.slot_count = builder.layout.slot_count;
         program.headers = builder.layout.headers;
         program.stacks = builder.layout.stacks;
         program.shared_registers = shared_registers(&program);
@@ -318,24 +326,24 @@ impl<'a> Compiler<'a> {
             actions.push(TableAction { param_base: action.param_base, param_words: action.param_words });
         }
 
-        let via = self.indirect_runtime(info);
-        if via.is_some() {
+        let indirect = self.indirect_runtime(info);
+        if indirect.is_some() {
             // This is the no-op for empty groups.
             actions.push(TableAction { param_base: 0, param_words: 0 });
         }
 
         let (key, _bits) = self.program.keys[table].clone();
-        TableRuntime { key, actions, meter: self.meter_targets.get(&table).copied(), via }
+        TableRuntime { key, actions, meter: self.meter_targets.get(&table).copied(), indirect }
     }
 
     /// The positions of the code after a lookup. They are all 0 for a table that is never looked up.
     fn action_targets(&self, table: usize, action_count: usize) -> Result<ActionTargets, LoadError> {
-        let mut targets = ActionTargets { actions: vec![(0, 0); action_count].into(), none: 0 };
+        let mut targets = ActionTargets { actions: vec![(0, 0); action_count].into(), no_action: 0 };
         if let Some(labels) = self.table_labels.get(&table) {
             for (target, action) in targets.actions.iter_mut().zip(&labels.actions) {
                 *target = (self.builder.position(action.on_hit)?, self.builder.position(action.on_miss)?);
             }
-            targets.none = self.builder.position(labels.no_action)?;
+            targets.no_action = self.builder.position(labels.no_action)?;
         }
         Ok(targets)
     }
@@ -346,7 +354,7 @@ impl<'a> Compiler<'a> {
     }
 
     /// Converts an index into a list of `objects` to the 16 bits that an instruction has for it.
-    fn short_index(&self, index: usize, objects: &str) -> Result<u16, LoadError> {
+    fn index_as_u16(&self, index: usize, objects: &str) -> Result<u16, LoadError> {
         u16::try_from(index)
             .map_err(|_| LoadError::unsupported(format!("more than 65535 {objects}"), &self.builder.context))
     }

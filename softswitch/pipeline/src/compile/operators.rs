@@ -6,13 +6,17 @@
 //!
 //! An instruction works on single slots (64 bits) or, if it is *wide*, on pairs. `d` is its destination, `a` and `b`
 //! are its operands, `k` is a constant, and `w` is the width that the result is truncated to.
+//!
+//! A `gen_…` method appends the code for its operands and then its own instruction, and returns the slot of the result
+//! with its [`Format`]. A [`ValueRange`] bounds the values that an expression can have, which tells whether one slot is
+//! enough. [`WideOp`] and [`WideShift`] name the operators here for both sizes.
 
 use super::builder::Builder;
 use super::values::{Format, Need, Operand};
 use crate::error::LoadError;
 use crate::layout::Slot;
 use crate::ops::{Cc, Op, WideOp, WideShift};
-use crate::tree::{Bin, Expr, ValueRange};
+use crate::tree::{BinaryOp, Expr, ValueRange};
 
 /// A number of bits that shifts any operand out entirely. Any from 128 on would do.
 const SHIFT_LIMIT: u128 = 1 << 20;
@@ -21,7 +25,7 @@ impl Builder {
     /// Generates `left <operator> right`, whose values are in `range`.
     pub(super) fn gen_binary(
         &mut self,
-        operator: Bin,
+        operator: BinaryOp,
         left: &Expr,
         right: &Expr,
         range: ValueRange,
@@ -29,21 +33,21 @@ impl Builder {
     ) -> Result<Operand, LoadError> {
         let needs_all_bits = match need {
             Need::Exact => true,
-            Need::Low(bits) => range.bits <= bits,
+            Need::LowBits(bits) => range.bits <= bits,
         };
 
         let operator = match operator {
-            Bin::Shl => return self.gen_shift_left(left, right, range, need),
-            Bin::Shr => return self.gen_shift_right(left, right, range),
-            Bin::Div => return self.gen_division(WideOp::Div, left, right, range),
-            Bin::Rem => return self.gen_division(WideOp::Rem, left, right, range),
-            Bin::And if !range.signed && needs_all_bits => return self.gen_masking(left, right, range),
-            Bin::And => WideOp::And,
-            Bin::Or => WideOp::Or,
-            Bin::Xor => WideOp::Xor,
-            Bin::Add => WideOp::Add,
-            Bin::Sub => WideOp::Sub,
-            Bin::Mul => WideOp::Mul,
+            BinaryOp::Shl => return self.gen_shift_left(left, right, range, need),
+            BinaryOp::Shr => return self.gen_shift_right(left, right, range),
+            BinaryOp::Div => return self.gen_division(WideOp::Div, left, right, range),
+            BinaryOp::Rem => return self.gen_division(WideOp::Rem, left, right, range),
+            BinaryOp::And if !range.signed && needs_all_bits => return self.gen_masking(left, right, range),
+            BinaryOp::And => WideOp::And,
+            BinaryOp::Or => WideOp::Or,
+            BinaryOp::Xor => WideOp::Xor,
+            BinaryOp::Add => WideOp::Add,
+            BinaryOp::Sub => WideOp::Sub,
+            BinaryOp::Mul => WideOp::Mul,
         };
 
         let format = self.format_for(range, need)?;
@@ -78,9 +82,10 @@ impl Builder {
         let bits = range.bits.max(1);
         let is_truncation = mask.low_mask_width() == Some(bits);
         let mask = self.gen_value(mask, Need::Exact)?;
-        let masked = self.gen_value(masked, Need::Low(bits))?;
+        let masked = self.gen_value(masked, Need::LowBits(bits))?;
 
-        // The instruction that computes the operand may be able to truncate it, too.
+        // If the mask only keeps low bits, the instruction that has just computed the operand may be able to truncate
+        // it, too. That saves the `And`.
         let is_narrow = !format.is_wide && !masked.format.is_wide;
         if is_truncation && is_narrow && self.redirect_last_result(masked.slot, masked.slot, bits) {
             return Ok(Operand { slot: masked.slot, format });
@@ -96,8 +101,8 @@ impl Builder {
         right: Operand,
         format: Format,
     ) -> Result<Operand, LoadError> {
-        let a = self.extend_if(format.is_wide, left)?;
-        let b = self.extend_if(format.is_wide, right)?;
+        let a = self.widen_if(format.is_wide, left)?;
+        let b = self.widen_if(format.is_wide, right)?;
         let d = self.temp_for(format)?.slot;
 
         if format.is_wide {
@@ -130,7 +135,7 @@ impl Builder {
 
         let needed_bits = match need {
             Need::Exact => u32::MAX,
-            Need::Low(bits) => bits,
+            Need::LowBits(bits) => bits,
         };
         let clears_needed_bits = amount.constant().is_some_and(|amount| amount >= u128::from(needed_bits));
         if clears_needed_bits {
@@ -161,7 +166,7 @@ impl Builder {
         amount: &Expr,
         is_wide: bool,
     ) -> Result<Slot, LoadError> {
-        let a = self.extend_if(is_wide, value)?;
+        let a = self.widen_if(is_wide, value)?;
 
         if !is_wide && let Some(bits) = amount.constant() {
             let d = self.temp()?;
@@ -204,6 +209,7 @@ impl Builder {
         let all_ones_if_huge = self.temp()?;
         let clamped = self.temp()?;
         let one = self.constant(1)?;
+        // Without a branch: `is_small - 1` is 0 for a small amount, and all ones for a huge one.
         self.emit(Op::WSet { d: is_small, a: amount.slot, b: limit, cc: Cc::LtU });
         self.emit(Op::Sub { d: all_ones_if_huge, a: is_small, b: one, w: 64 });
         self.emit(Op::Or { d: clamped, a: amount.slot, b: all_ones_if_huge, w: 64 });

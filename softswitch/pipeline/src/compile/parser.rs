@@ -3,6 +3,12 @@
 //! Each state becomes one block: its operations, and then its transition, which `select` generates. An instruction that
 //! fails sets the parser error and jumps to the end of the parser (`stage_end`), as in v1model, where ingress runs even
 //! after an error.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. A `gen_…` method appends instructions to the program's
+//! code. A *label* stands for a position in that code, and `place` binds it to the next instruction. In an instruction,
+//! `t` is the label for a failure, `a` the slot (a 64-bit word of the packet's data) with its operand, and `ix` an
+//! index into a list of the program. A *value set* is a list of `select` cases that the control plane writes, and a
+//! *varbit* is a field of variable length.
 
 use std::collections::HashMap;
 
@@ -63,7 +69,7 @@ impl Compiler<'_> {
 
         let mut labels = StateLabels { by_name: HashMap::new(), accept: self.stage_end };
         for state in states {
-            labels.by_name.insert(json::text(state, "name", "parser state")?, self.builder.label());
+            labels.by_name.insert(json::text(state, "name", "parser state")?, self.builder.new_label());
         }
         let has_loop = has_loop(states)?;
 
@@ -86,7 +92,7 @@ impl Compiler<'_> {
         self.mark_part(|| context.clone());
 
         for operation in json::list(state, "parser_ops", &context)? {
-            self.mark_step(operation);
+            self.mark_statement(operation);
             self.gen_parser_op(operation, &context)?;
             self.builder.release_temps();
         }
@@ -121,7 +127,7 @@ impl Compiler<'_> {
         // A lookahead that is the whole source has its own instruction, which fails if the frame is too short.
         if json::text(source, "type", context)? == "lookahead" && field.width > 0 {
             let (bit_offset, width) = parse_lookahead(json::get(source, "value", context)?, context)?;
-            let ix = self.short_index(self.program.lookaheads.len(), "lookaheads")?;
+            let ix = self.index_as_u16(self.program.lookaheads.len(), "lookaheads")?;
             self.program.lookaheads.push(Lookahead { bit_offset, width, dst: field });
             self.builder.emit(Op::Lookahead { ix, t: self.stage_end.0 });
             return Ok(());
@@ -140,7 +146,7 @@ impl Compiler<'_> {
             None => scope.parse_number(error)?,
         };
 
-        let passed = self.builder.label();
+        let passed = self.builder.new_label();
         self.builder.gen_jump_if(&condition, passed)?;
         let error = self.builder.gen_u64(&error)?;
         self.builder.emit(Op::ParseFail { a: error, t: self.stage_end.0 });
@@ -176,7 +182,7 @@ impl Compiler<'_> {
         let layout = &self.builder.layout;
         let to = self.extraction_destination(destination, context)?;
         let header = match to {
-            ExtractTo::One(header) => &layout.headers[header],
+            ExtractTo::Fixed(header) => &layout.headers[header],
             ExtractTo::Next { stack, member } => &layout.headers[layout.first_header(stack, member, context)?],
         };
         if header.metadata {
@@ -189,13 +195,13 @@ impl Compiler<'_> {
             ));
         }
 
-        if let (ExtractTo::One(header), None) = (to, varbit_length) {
+        if let (ExtractTo::Fixed(header), None) = (to, varbit_length) {
             return self.gen_fixed_extract(header);
         }
 
         // The interpreter chooses the element of a stack, and computes the length of a varbit.
         let length = varbit_length.map(|length| self.scope(&[], context).parse_number(length)).transpose()?;
-        let ix = self.short_index(self.program.slow_extracts.len(), "extractions")?;
+        let ix = self.index_as_u16(self.program.slow_extracts.len(), "extractions")?;
         self.program.slow_extracts.push(SlowExtract { to, length });
         self.builder.emit(Op::SlowExtract { ix: ix.into(), t: self.stage_end.0 });
         Ok(())
@@ -205,7 +211,7 @@ impl Compiler<'_> {
         let layout = &self.builder.layout;
         let name = json::get(destination, "value", context)?;
         match json::text(destination, "type", context)? {
-            "regular" => Ok(ExtractTo::One(layout.header(json::as_text(name, "value", context)?, context)?)),
+            "regular" => Ok(ExtractTo::Fixed(layout.header(json::as_text(name, "value", context)?, context)?)),
             "stack" => {
                 let stack = layout.header_stack(json::as_text(name, "value", context)?, context)?;
                 Ok(ExtractTo::Next { stack, member: 0 })
@@ -223,7 +229,7 @@ impl Compiler<'_> {
     /// Generates the extraction of one header of a fixed length. The other members of its union become invalid.
     fn gen_fixed_extract(&mut self, header: usize) -> Result<(), LoadError> {
         self.builder.emit(Op::Extract { h: header as u16, t: self.stage_end.0 });
-        for other_validity in self.builder.layout.headers[header].others.clone() {
+        for other_validity in self.builder.layout.headers[header].sibling_validities.clone() {
             self.builder.gen_set_bit(other_validity, false)?;
         }
         Ok(())

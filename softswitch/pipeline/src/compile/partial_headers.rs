@@ -5,6 +5,13 @@
 //!
 //! Both work on eight bytes at a time. A [`Window`] is a field's place within eight bytes of its header, and a
 //! [`Patch`] rewrites eight bytes with all written fields that lie within them.
+//!
+//! ```text
+//!   an IPv4 header, if the program reads `dst` and writes `ttl` and `checksum`:
+//!     extracted:  ttl, checksum, dst       each by one load of eight bytes, a shift and a mask
+//!     emitted:    a copy of all 20 bytes, then one patch of the bytes 8..16, for ttl and checksum
+//! ```
+//! The result is a header's [`PartialHeader`], which the interpreter and machine code both follow.
 
 use crate::effects::Access;
 use crate::layout::{Field, Header, PartialHeader, Patch, Window};
@@ -28,7 +35,7 @@ pub(super) fn plan_partial_headers(program: &mut Program) {
 
 impl Usage {
     fn of(program: &Program) -> Self {
-        let mut usage = Self { is_read: vec![false; program.slots], is_written: vec![false; program.slots] };
+        let mut usage = Self { is_read: vec![false; program.slot_count], is_written: vec![false; program.slot_count] };
         for op in &program.code {
             // The deparser's reads do not count, because this analysis decides them.
             if *op == Op::End {
@@ -57,7 +64,9 @@ impl Usage {
 fn fills_whole_header(program: &Program, op: &Op) -> bool {
     match *op {
         Op::Extract { .. } | Op::AddHeader { .. } | Op::CopyHeader { .. } | Op::SlowExtract { .. } => true,
-        Op::Slow { ix } => matches!(program.slow[ix as usize], Slow::Copy { .. } | Slow::Add(_) | Slow::Shift { .. }),
+        Op::Slow { ix } => {
+            matches!(program.slow[ix as usize], Slow::CopyHeader { .. } | Slow::SetValid(_) | Slow::ShiftStack { .. })
+        }
         _ => false,
     }
 }
@@ -65,6 +74,7 @@ fn fills_whole_header(program: &Program, op: &Op) -> bool {
 /// `None` if the header has to be extracted and emitted field by field.
 fn plan_header(header: &Header, usage: &Usage) -> Option<PartialHeader> {
     let has_plain_fields = header.varbit.is_none() && !header.fields.iter().any(|field| field.signed);
+    // A window needs eight bytes at a fixed offset, and does not extend a sign.
     if header.metadata || header.bytes < 8 || !has_plain_fields {
         return None;
     }
@@ -73,6 +83,7 @@ fn plan_header(header: &Header, usage: &Usage) -> Option<PartialHeader> {
     // The written fields, in groups that share their eight bytes.
     let mut written: Vec<Vec<Window>> = Vec::new();
     for field in &header.fields {
+        // A written field is extracted, too: it is patched in even on paths that do not write it.
         if !usage.reads(field) && !usage.writes(field) {
             continue;
         }

@@ -8,6 +8,11 @@
 //! Most become a few instructions on slots (64-bit words). A rare one, or one on wider values, becomes a [`Slow`]
 //! operation, which the interpreter evaluates from its expression trees. Jumps are in `actions`, the primitives on
 //! whole headers in `headers`, and those that copy the packet in `copies`.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. A `gen_…` method appends instructions to the program's
+//! code. Its `Value` parameters are the primitive's arguments, which the `…_arg` methods parse. In an instruction, `d`
+//! is the destination slot, `a` the operand's slot, `w` the width that the result is truncated to, and `ix` an index
+//! into a list of the program.
 
 use std::collections::HashMap;
 
@@ -21,7 +26,7 @@ use crate::error::LoadError;
 use crate::json;
 use crate::layout::{Field, Slot};
 use crate::ops::{HashOp, Op};
-use crate::tree::{Bin, Expr, LValue, Slow, ValueRange};
+use crate::tree::{BinaryOp, Expr, LValue, Slow, ValueRange};
 
 /// The destination of assignments to a `bit<0>`.
 const DISCARDED: LValue = LValue::Slots { slot: 0, words: 0 };
@@ -65,8 +70,10 @@ impl Compiler<'_> {
                 let value = self.number_arg(primitive, source)?;
                 self.gen_store(destination, value)
             }
-            ("add_to_field", [field, amount]) => self.gen_arithmetic(primitive, Bin::Add, field, field, amount),
-            ("subtract_from_field", [field, amount]) => self.gen_arithmetic(primitive, Bin::Sub, field, field, amount),
+            ("add_to_field", [field, amount]) => self.gen_arithmetic(primitive, BinaryOp::Add, field, field, amount),
+            ("subtract_from_field", [field, amount]) => {
+                self.gen_arithmetic(primitive, BinaryOp::Sub, field, field, amount)
+            }
 
             ("add_header" | "add_header_fast", [header]) => self.gen_add_header(primitive, header),
             ("remove_header", [header]) => self.gen_remove_header(primitive, header),
@@ -121,9 +128,9 @@ impl Compiler<'_> {
         let kind = json::optional_text(arg, "type");
         match self.scope_of(primitive).parse(arg)? {
             Expr::Field(field) => Ok(LValue::Field(field)),
-            Expr::At { header, field, .. } => Ok(LValue::At { header, field }),
+            Expr::FieldAt { header, field, .. } => Ok(LValue::FieldAt { header, field }),
             Expr::Register { reg, index, .. } => Ok(LValue::Register { reg, index: *index }),
-            // A constant that is not written as one is a field of 0 bits.
+            // The parser of expressions turns a field of 0 bits into the constant 0. A true constant is a "hexstr".
             Expr::Const(..) if kind != Some("hexstr") => Ok(DISCARDED),
             _ => Err(LoadError::unsupported(format!("an assignment to a {}", kind.unwrap_or("?")), primitive.context)),
         }
@@ -142,7 +149,7 @@ impl Compiler<'_> {
     fn gen_arithmetic(
         &mut self,
         primitive: &Primitive<'_>,
-        operator: Bin,
+        operator: BinaryOp,
         destination: &Value,
         left: &Value,
         right: &Value,
@@ -175,7 +182,7 @@ impl Compiler<'_> {
         let base = self.builder.gen_u64(&base)?;
         let size = self.builder.gen_u64(&size)?;
 
-        let ix = self.short_index(self.program.hashes.len(), "hash calls")?;
+        let ix = self.index_as_u16(self.program.hashes.len(), "hash calls")?;
         self.program.hashes.push(HashOp { calc, base, size, dst: result });
         self.builder.emit(Op::Hash { ix });
 
@@ -224,8 +231,8 @@ impl Compiler<'_> {
             return Ok(());
         }
 
-        // Any other destination gets the colour from a temporary. That starts with the destination's value, because
-        // the analyses do not count on `Meter` to write it.
+        // Any other destination gets the colour from a temporary. The optimizer treats `Meter` as an instruction that
+        // may leave its destination unchanged, so the temporary first gets the destination's value.
         let colour = self.builder.temp()?;
         let to = LValue::Slots { slot: colour, words: 1 };
         self.builder.gen_slow(Slow::Assign { to, value: current_value(&destination) })?;
@@ -311,7 +318,7 @@ impl Compiler<'_> {
 
     /// Generates a log message. `lists` have the values for the `{}` of the format.
     fn gen_log(&mut self, primitive: &Primitive<'_>, format: &Value, lists: &[Value]) -> Result<(), LoadError> {
-        let texts = pieces(json::text(format, "value", primitive.context)?);
+        let texts = split_format(json::text(format, "value", primitive.context)?);
 
         let mut args = Vec::new();
         for list in lists {
@@ -328,15 +335,15 @@ impl Compiler<'_> {
 }
 
 /// The operator of a primitive `name(destination, left, right)`, which only older compilers generate.
-fn arithmetic_operator(name: &str) -> Option<Bin> {
+fn arithmetic_operator(name: &str) -> Option<BinaryOp> {
     Some(match name {
-        "add" => Bin::Add,
-        "subtract" => Bin::Sub,
-        "bit_xor" => Bin::Xor,
-        "bit_or" => Bin::Or,
-        "bit_and" => Bin::And,
-        "shift_left" => Bin::Shl,
-        "shift_right" => Bin::Shr,
+        "add" => BinaryOp::Add,
+        "subtract" => BinaryOp::Sub,
+        "bit_xor" => BinaryOp::Xor,
+        "bit_or" => BinaryOp::Or,
+        "bit_and" => BinaryOp::And,
+        "shift_left" => BinaryOp::Shl,
+        "shift_right" => BinaryOp::Shr,
         _ => return None,
     })
 }
@@ -345,8 +352,8 @@ fn arithmetic_operator(name: &str) -> Option<Bin> {
 fn current_value(destination: &LValue) -> Expr {
     match destination {
         LValue::Field(field) => Expr::Field(*field),
-        LValue::At { header, field } => {
-            Expr::At { header: header.clone(), field: *field, range: ValueRange::unsigned(64) }
+        LValue::FieldAt { header, field } => {
+            Expr::FieldAt { header: header.clone(), field: *field, range: ValueRange::unsigned(64) }
         }
         LValue::Register { reg, index } => Expr::Register { reg: *reg, index: Box::new(index.clone()), width: 64 },
         LValue::Slots { .. } => Expr::unsigned(0),
@@ -366,7 +373,7 @@ fn array_by_name(
 }
 
 /// The texts around the `{}` of a format. What is between the braces is ignored. A backslash escapes a brace.
-fn pieces(format: &str) -> Vec<String> {
+fn split_format(format: &str) -> Vec<String> {
     let mut texts = Vec::new();
     let mut text = String::new();
     let mut is_in_braces = false;
@@ -396,12 +403,12 @@ fn pieces(format: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::pieces;
+    use super::split_format;
 
     #[test]
     fn a_format_is_cut_at_its_braces() {
-        assert_eq!(pieces("a {} b {x}"), ["a ", " b ", ""]);
-        assert_eq!(pieces(r"\{{}\}"), ["{", "}"]);
-        assert_eq!(pieces("none"), ["none"]);
+        assert_eq!(split_format("a {} b {x}"), ["a ", " b ", ""]);
+        assert_eq!(split_format(r"\{{}\}"), ["{", "}"]);
+        assert_eq!(split_format("none"), ["none"]);
     }
 }

@@ -1,4 +1,5 @@
-//! Action profiles and selectors of the JSON, for `tables`.
+//! The compiler's reading of the action profiles and selectors in a program's JSON (p4c's output for BMv2). `tables`
+//! calls it, first for the profiles and then for each table. `context` names the JSON's object in errors.
 //!
 //! The entries of an *indirect* table have no action of their own. They refer to a member of an action profile, which
 //! several tables may share. In a profile with a *selector* they may also refer to a group of members, of which a hash
@@ -60,13 +61,14 @@ impl Compiler<'_> {
             inputs.push(Input::Field(self.builder.layout.field(header, field, context)?));
         }
 
-        let index = self.short_index(self.program.calcs.len(), "calculations")?;
+        let index = self.index_as_u16(self.program.calcs.len(), "calculations")?;
         self.program.calcs.push(Calc::new(algorithm, inputs, false));
         Ok(index)
     }
 
     /// The profile of an indirect table; `None` for any other table.
     pub(super) fn read_table_profile(&mut self, table: &Value, context: &str) -> Result<Option<ProfileIx>, LoadError> {
+        // "ws" is BMv2's abbreviation of "with selector".
         let needs_selector = match json::optional_text(table, "type").unwrap_or("simple") {
             "simple" => return Ok(None),
             "indirect" => false,
@@ -131,7 +133,7 @@ impl Compiler<'_> {
         for &action in &self.program.profiles[profile].actions {
             in_table.push(self.position_by_name(&table.actions, action).map_or(no_op, |position| position as u16));
         }
-        Some(IndirectRuntime { profile, hash: self.profile_hashes[profile], local: in_table.into(), empty: no_op })
+        Some(IndirectRuntime { profile, hash: self.profile_hashes[profile], index_in_table: in_table.into(), no_op })
     }
 
     /// The position of the first of `actions` that has the same name as `wanted`.

@@ -4,6 +4,10 @@
 //! Such an operand is a name, as in `{"type": "header", "value": "ipv4"}`, or an operation that selects an element of a
 //! stack or a member of a union. The result is a [`HeaderAt`]: one header if it is known at compile time, and otherwise
 //! a stack with the expression for the index. `depth` counts the enclosing expressions, which are limited.
+//!
+//! A *stack* is an array of headers or unions, a *union* has at most one valid member, and a *varbit* is a field of
+//! variable length. The methods generate no code, but build [`Expr`] trees. Headers and stacks are known by their
+//! indices in the [`Layout`](crate::layout::Layout).
 
 use serde_json::Value;
 
@@ -11,7 +15,7 @@ use super::expr::Scope;
 use crate::error::LoadError;
 use crate::json;
 use crate::layout::{Header, Part, VALIDITY_FIELD};
-use crate::tree::{Bin, Expr, HeaderAt, Rel, ValueRange};
+use crate::tree::{BinaryOp, Expr, HeaderAt, Relation, ValueRange};
 
 /// Maximum fields of a header that are compared one by one. The interpreter compares a larger header in a loop.
 const MAX_COMPARED_FIELDS: usize = 64;
@@ -59,7 +63,7 @@ impl Scope<'_> {
                 }
             },
             (_, Some("header")) => {
-                Ok(HeaderAt::One(self.layout.header(json::text(operand, "value", context)?, context)?))
+                Ok(HeaderAt::Fixed(self.layout.header(json::text(operand, "value", context)?, context)?))
             }
             _ => Err(LoadError::unsupported(format!("{operand} where a header is needed"), context)),
         }
@@ -78,7 +82,7 @@ impl Scope<'_> {
             }
             (_, Some("header_union")) => {
                 let members = self.layout.header_union(json::text(operand, "value", context)?, context)?;
-                Ok(members.iter().copied().map(HeaderAt::One).collect())
+                Ok(members.iter().copied().map(HeaderAt::Fixed).collect())
             }
             _ => Err(LoadError::unsupported(format!("{operand} where a header union is needed"), context)),
         }
@@ -102,16 +106,16 @@ impl Scope<'_> {
             && let Some(element) = self.layout.stacks[stack].elements.get(position)
             && let Some(header) = element.get(member)
         {
-            return Ok(HeaderAt::One(*header));
+            return Ok(HeaderAt::Fixed(*header));
         }
-        Ok(HeaderAt::Elem { stack, member, index: Box::new(index) })
+        Ok(HeaderAt::InStack { stack, member, index: Box::new(index) })
     }
 
     /// The element of a stack that was extracted last.
     pub(super) fn last_element(&self, stack: usize, member: usize) -> HeaderAt {
         let next = Expr::Field(self.layout.stacks[stack].next);
-        let index = Expr::binary(Bin::Sub, next, Expr::unsigned(1));
-        HeaderAt::Elem { stack, member, index: Box::new(index) }
+        let index = Expr::binary(BinaryOp::Sub, next, Expr::unsigned(1));
+        HeaderAt::InStack { stack, member, index: Box::new(index) }
     }
 
     /// A header of the same type as all those that `at` may select.
@@ -121,22 +125,25 @@ impl Scope<'_> {
 
     fn representative_index(&self, at: &HeaderAt) -> usize {
         match at {
-            HeaderAt::One(header) => *header,
-            HeaderAt::Elem { stack, member, .. } => self.layout.stacks[*stack].elements[0][*member],
+            HeaderAt::Fixed(header) => *header,
+            HeaderAt::InStack { stack, member, .. } => self.layout.stacks[*stack].elements[0][*member],
         }
     }
 
     /// A header's field by its number in the type. The number after the last field is the validity.
     pub(super) fn field_by_number(&self, at: HeaderAt, number: usize) -> Result<Expr, LoadError> {
         let header = self.representative(&at);
+        // The JSON counts the fields of 0 bits, too. The *parts* of a header are its other fields and its varbit.
         let Some(part_number) = self.layout.part_number(header.type_id, number) else { return Ok(ZERO_WIDTH_VALUE) };
         let part_count = header.fields.len() + header.varbit.iter().count();
 
         match header.part_by_number(part_number) {
-            Some(Part::Field(field)) if matches!(at, HeaderAt::One(_)) => Ok(Expr::Field(field)),
-            Some(Part::Field(field)) => {
-                Ok(Expr::At { header: at, field: part_number, range: ValueRange::of_field(field.width, field.signed) })
-            }
+            Some(Part::Field(field)) if matches!(at, HeaderAt::Fixed(_)) => Ok(Expr::Field(field)),
+            Some(Part::Field(field)) => Ok(Expr::FieldAt {
+                header: at,
+                field: part_number,
+                range: ValueRange::of_field(field.width, field.signed),
+            }),
             Some(Part::Varbit(_)) => Ok(self.varbit(at)),
             None if part_number == part_count => Ok(self.validity(at).into_number()),
             None => Err(LoadError::unknown("field number", part_number, self.context)),
@@ -161,7 +168,7 @@ impl Scope<'_> {
     /// The condition that a header is valid.
     pub(super) fn validity(&self, at: HeaderAt) -> Expr {
         match at {
-            HeaderAt::One(header) => Expr::Valid(self.layout.headers[header].valid),
+            HeaderAt::Fixed(header) => Expr::Valid(self.layout.headers[header].valid),
             element => Expr::ValidAt(element),
         }
     }
@@ -196,15 +203,15 @@ impl Scope<'_> {
             return Err(LoadError::invalid("a comparison of headers of different types", self.context));
         }
 
-        let are_known = matches!((&left_at, &right_at), (HeaderAt::One(_), HeaderAt::One(_)));
+        let are_known = matches!((&left_at, &right_at), (HeaderAt::Fixed(_), HeaderAt::Fixed(_)));
         let has_few_fixed_fields = left.varbit.is_none() && left.fields.len() <= MAX_COMPARED_FIELDS;
         if !are_known || !has_few_fixed_fields {
-            return Ok(Expr::Same(left_at, right_at));
+            return Ok(Expr::HeadersEqual(left_at, right_at));
         }
 
         let mut equal = Expr::Valid(left.valid).and(Expr::Valid(right.valid));
         for (left_field, right_field) in left.fields.iter().zip(&right.fields) {
-            equal = equal.and(Expr::comparison(Rel::Eq, Expr::Field(*left_field), Expr::Field(*right_field)));
+            equal = equal.and(Expr::comparison(Relation::Eq, Expr::Field(*left_field), Expr::Field(*right_field)));
         }
         Ok(equal)
     }
@@ -229,12 +236,12 @@ impl Scope<'_> {
             return Err(LoadError::invalid("a comparison of stacks of different sizes", self.context));
         }
 
-        let is_invalid = |header: usize| self.validity(HeaderAt::One(header)).negated();
+        let is_invalid = |header: usize| self.validity(HeaderAt::Fixed(header)).negated();
         let mut equal = Expr::Bool(true);
         for (left_element, right_element) in left.iter().zip(right) {
             for (&left_header, &right_header) in left_element.iter().zip(right_element) {
                 let both_invalid = is_invalid(left_header).and(is_invalid(right_header));
-                let both_equal = self.equal_headers(HeaderAt::One(left_header), HeaderAt::One(right_header))?;
+                let both_equal = self.equal_headers(HeaderAt::Fixed(left_header), HeaderAt::Fixed(right_header))?;
                 equal = equal.and(both_invalid.or(both_equal));
             }
         }

@@ -6,6 +6,11 @@
 //!
 //! A key of at most 128 bits becomes one `Select` instruction. A wider key, or one that is compared with a value set,
 //! becomes a chain of conditions.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. `parser` calls
+//! [`gen_transition`](Compiler::gen_transition) for each state. A `gen_…` method appends instructions to the program's
+//! code. A *label* stands for a position in that code. A *lookahead* is bits of the frame after the parsed ones, and a
+//! *value set* is a list of cases that the control plane writes.
 
 use num_bigint::BigUint;
 use serde_json::Value;
@@ -18,7 +23,7 @@ use crate::error::LoadError;
 use crate::json;
 use crate::layout::Field;
 use crate::ops::{Op, Select, SelectFrom, SelectPart};
-use crate::tree::{Bin, Expr, Rel};
+use crate::tree::{BinaryOp, Expr, Relation};
 
 /// A case of a select.
 struct Case {
@@ -61,6 +66,7 @@ impl Compiler<'_> {
         let key = self.read_select_key(state, context)?;
 
         let mut cases = Vec::new();
+        // Without a default, a key that matches no case ends the parser.
         let mut default = self.stage_end;
         for transition in json::list(state, "transitions", context)? {
             let next_state = states.find(json::get(transition, "next_state", context)?, context)?;
@@ -92,7 +98,7 @@ impl Compiler<'_> {
             let source = self.scope(&[], context).parse_number(operand)?;
             let width = match &source {
                 Expr::Field(field) => field.width,
-                Expr::At { range, .. } => range.bits + u32::from(range.signed),
+                Expr::FieldAt { range, .. } => range.bits + u32::from(range.signed),
                 Expr::Lookahead { width, .. } => *width,
                 _ => return Err(LoadError::unsupported(format!("a select on {operand}"), context)),
             };
@@ -171,7 +177,7 @@ impl Compiler<'_> {
             select.cases.push((value & mask, mask, case.next_state.0));
         }
 
-        let ix = self.short_index(self.program.selects.len(), "selects")?;
+        let ix = self.index_as_u16(self.program.selects.len(), "selects")?;
         self.program.selects.push(select);
         self.builder.emit(Op::Select { ix: ix.into() });
         Ok(())
@@ -194,7 +200,9 @@ impl Compiler<'_> {
         for case in cases {
             let condition = match case.pattern {
                 Pattern::Value { value, mask } => match_condition(&key, &value, mask.as_ref()),
-                Pattern::ValueSet(set) => Some(Expr::Member(set, key.iter().map(|part| part.source.clone()).collect())),
+                Pattern::ValueSet(set) => {
+                    Some(Expr::InValueSet(set, key.iter().map(|part| part.source.clone()).collect()))
+                }
             };
             if let Some(condition) = condition {
                 self.builder.gen_jump_if(&condition, case.next_state)?;
@@ -205,7 +213,7 @@ impl Compiler<'_> {
     }
 
     fn gen_into_temporary(&mut self, part: &KeyPart) -> Result<Field, LoadError> {
-        let value = self.builder.gen_value(&part.source, Need::Low(part.width))?;
+        let value = self.builder.gen_value(&part.source, Need::LowBits(part.width))?;
         Ok(Field::standalone(value.slot, part.width))
     }
 }
@@ -244,9 +252,9 @@ fn match_condition(key: &[KeyPart], value: &BigUint, mask: Option<&BigUint>) -> 
         // A signed field is compared by its bits, so it is always masked.
         let mut masked = part.source.clone();
         if part_mask != all_bits || part.source.range().signed {
-            masked = Expr::binary(Bin::And, masked, Expr::integer(part_mask.into()));
+            masked = Expr::binary(BinaryOp::And, masked, Expr::integer(part_mask.into()));
         }
-        condition = condition.and(Expr::comparison(Rel::Eq, masked, Expr::integer(part_value.into())));
+        condition = condition.and(Expr::comparison(Relation::Eq, masked, Expr::integer(part_value.into())));
     }
     Some(condition)
 }

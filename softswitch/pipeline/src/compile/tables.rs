@@ -3,6 +3,9 @@
 //!
 //! A key is described twice. The control plane sees a [`KeyField`] for each field. A lookup reads a [`KeyPart`] for
 //! each piece of at most 128 bits, and joins the parts into one number, the *packed key*.
+//!
+//! The JSON is p4c's output for BMv2, P4's reference switch. A part is read from a *slot*, one of the 64-bit words that
+//! hold a packet's fields. `context` names the JSON's object in errors.
 
 use serde_json::Value;
 
@@ -126,7 +129,7 @@ impl Compiler<'_> {
     }
 
     fn add_key_field(&self, key: &mut Key, declaration: &Value, context: &str) -> Result<(), LoadError> {
-        let index = self.short_index(key.fields.len(), "key fields")?;
+        let index = self.index_as_u16(key.fields.len(), "key fields")?;
         let target = json::get(declaration, "target", context)?;
         let match_type = json::text(declaration, "match_type", context)?;
         let (header_name, field_name) = match match_type {

@@ -1,4 +1,6 @@
-//! The header types of the JSON, as `Program::header_types` describes them to the control plane.
+//! The compiler's reading of the header types in a program's JSON (p4c's output for BMv2): their names, and the names
+//! and widths of their fields. They are only a description, for callers of `Program::header_types`. Packets are parsed
+//! by the `layout`, which reads the same JSON.
 
 use std::collections::HashSet;
 
@@ -8,7 +10,8 @@ use crate::error::LoadError;
 use crate::info::HeaderType;
 use crate::json;
 
-/// Reads those `header_types` that a header other than metadata has. The layout has validated them.
+/// Reads the types of the packet's headers. The JSON lists metadata as headers, too, whose types are left out. The
+/// layout has validated them before.
 pub(super) fn header_types(root: &Value) -> Result<Vec<HeaderType>, LoadError> {
     let mut used_names = HashSet::new();
     for header in json::list(root, "headers", "program")? {

@@ -9,19 +9,23 @@
 //! Values that exceed 128 bits, or depend on run-time indices, are evaluated from their tree at run time
 //! ([`Op::Slow`]). In an instruction, `d` is the destination, `a` the operand, and `w` the width that the result is
 //! truncated to.
+//!
+//! These are methods of the compiler's code [`Builder`]. A `gen_…` method appends instructions, and returns the
+//! [`Operand`] in which they leave the value: the slot of a field, of a constant, or of a *temporary* that lasts until
+//! the end of the statement. The names of wide instructions begin with `W`.
 
 use super::builder::Builder;
 use crate::error::LoadError;
 use crate::layout::{Field, Slot};
 use crate::ops::Op;
-use crate::tree::{Bin, Expr, LValue, Slow, ValueRange};
+use crate::tree::{BinaryOp, Expr, LValue, Slow, ValueRange};
 
 /// The part of a value that its consumer needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     Exact,
     /// This many low bits (1..=128). Higher bits are arbitrary.
-    Low(u32),
+    LowBits(u32),
 }
 
 /// How a value is held in slots.
@@ -55,7 +59,7 @@ pub(super) struct Operand {
 impl Builder {
     /// Generates an index or a size, and returns its slot. It is truncated to 64 bits, as in BMv2.
     pub(super) fn gen_u64(&mut self, expr: &Expr) -> Result<Slot, LoadError> {
-        Ok(self.gen_value(expr, Need::Low(64))?.slot)
+        Ok(self.gen_value(expr, Need::LowBits(64))?.slot)
     }
 
     /// Generates `field = expr`. The value is truncated to the field's width, or clamped if the field is saturating.
@@ -64,23 +68,24 @@ impl Builder {
             return Ok(());
         }
 
+        // A saturating field gets the value wrapped in a clamp, unless it is already.
         let is_clamped =
-            matches!(expr, Expr::Sat(_, width, signed) if *width == field.width && *signed == field.signed);
+            matches!(expr, Expr::Saturate(_, width, signed) if *width == field.width && *signed == field.signed);
         if self.layout.saturating.contains(&field.slot) && !is_clamped {
-            return self.gen_assign(field, &Expr::Sat(Box::new(expr.clone()), field.width, field.signed));
+            return self.gen_assign(field, &Expr::Saturate(Box::new(expr.clone()), field.width, field.signed));
         }
         if field.width > 128 {
             return self.gen_slow(Slow::Assign { to: LValue::Field(field), value: expr.clone() });
         }
 
-        let value = self.gen_value(expr, Need::Low(field.width))?;
+        let value = self.gen_value(expr, Need::LowBits(field.width))?;
         self.store(field, value)
     }
 
     /// Moves a value into a field of at most 128 bits. A signed field is kept sign-extended.
     fn store(&mut self, field: Field, value: Operand) -> Result<(), LoadError> {
         let d = field.slot;
-        let a = self.extend_if(field.needs_two_slots(), value)?;
+        let a = self.widen_if(field.needs_two_slots(), value)?;
         let w = field.width as u8;
 
         if field.needs_two_slots() {
@@ -98,7 +103,7 @@ impl Builder {
 
     /// The slot of a value for an instruction. If the instruction is wide and the value is not, it is extended to two
     /// slots. The opposite needs no code, because the first slot of a wide value has its low bits.
-    pub(super) fn extend_if(&mut self, is_wide: bool, value: Operand) -> Result<Slot, LoadError> {
+    pub(super) fn widen_if(&mut self, is_wide: bool, value: Operand) -> Result<Slot, LoadError> {
         if !is_wide || value.format.is_wide {
             return Ok(value.slot);
         }
@@ -117,7 +122,7 @@ impl Builder {
     /// The format in which an expression with this range satisfies a need.
     pub(super) fn format_for(&self, range: ValueRange, need: Need) -> Result<Format, LoadError> {
         match need {
-            Need::Low(bits) => Ok(Format::low_bits(bits)),
+            Need::LowBits(bits) => Ok(Format::low_bits(bits)),
             Need::Exact => self.exact_format(range),
         }
     }
@@ -158,7 +163,7 @@ impl Builder {
         let range = expr.range();
 
         // If the needed bits are all that the value has, it is exact.
-        if let Need::Low(bits) = need {
+        if let Need::LowBits(bits) = need {
             let needs_all_bits = !range.signed && range.bits <= bits;
             if needs_all_bits && range.fits_two_slots() {
                 need = Need::Exact;
@@ -170,6 +175,7 @@ impl Builder {
 
         match expr {
             Expr::Field(field) => {
+                // The clock is read only for packets that use the egress timestamp.
                 if self.egress_timestamp == Some(field.slot) {
                     self.emit(Op::EgressClock);
                 }
@@ -180,10 +186,10 @@ impl Builder {
                 let twos_complement = if *is_negative { magnitude.wrapping_neg() } else { *magnitude };
                 self.gen_constant(twos_complement, self.format_for(range, need)?)
             }
-            Expr::Bin(operator, left, right) => self.gen_binary(*operator, left, right, range, need),
-            Expr::Not(operand) => self.gen_complement(operand, range, need),
-            Expr::TwoComp(operand, width) => self.gen_signed_cast(operand, *width, range),
-            Expr::Sat(operand, width, signed) => self.gen_saturating_cast(operand, *width as u8, *signed, range),
+            Expr::Binary(operator, left, right) => self.gen_binary(*operator, left, right, range, need),
+            Expr::Complement(operand) => self.gen_complement(operand, range, need),
+            Expr::SignedCast(operand, width) => self.gen_signed_cast(operand, *width, range),
+            Expr::Saturate(operand, width, signed) => self.gen_saturating_cast(operand, *width as u8, *signed, range),
             Expr::Choose(condition, first, second) => self.gen_choice(condition, first, second, range, need),
             Expr::FromBool(condition) => self.gen_bool(condition),
             condition => self.gen_bool(condition),
@@ -200,7 +206,7 @@ impl Builder {
     fn gen_complement(&mut self, operand: &Expr, range: ValueRange, need: Need) -> Result<Operand, LoadError> {
         let format = self.format_for(range, need)?;
         let operand = self.gen_value(operand, need)?;
-        let a = self.extend_if(format.is_wide, operand)?;
+        let a = self.widen_if(format.is_wide, operand)?;
 
         let result = self.temp_for(format)?;
         let d = result.slot;
@@ -211,8 +217,8 @@ impl Builder {
     /// Generates `(int<width>) operand`: the low bits, sign-extended.
     fn gen_signed_cast(&mut self, operand: &Expr, width: u32, range: ValueRange) -> Result<Operand, LoadError> {
         let format = Format::exact(range);
-        let operand = self.gen_value(operand, Need::Low(width))?;
-        let a = self.extend_if(format.is_wide, operand)?;
+        let operand = self.gen_value(operand, Need::LowBits(width))?;
+        let a = self.widen_if(format.is_wide, operand)?;
 
         let result = self.temp_for(format)?;
         let d = result.slot;
@@ -232,7 +238,7 @@ impl Builder {
         let operand_range = operand.range();
         self.exact_format(operand_range)?;
         let operand = self.gen_value(operand, Need::Exact)?;
-        let a = self.extend_if(true, operand)?;
+        let a = self.widen_if(true, operand)?;
 
         let d = self.wide_temp()?;
         let fits_i128 = operand_range.signed || operand_range.bits <= 127;
@@ -255,8 +261,8 @@ impl Builder {
         need: Need,
     ) -> Result<Operand, LoadError> {
         let result = self.temp_for(self.format_for(range, need)?)?;
-        let otherwise = self.label();
-        let done = self.label();
+        let otherwise = self.new_label();
+        let done = self.new_label();
 
         self.gen_jump_unless(condition, otherwise)?;
         self.gen_into(result, first, need)?;
@@ -271,7 +277,7 @@ impl Builder {
     fn gen_into(&mut self, result: Operand, expr: &Expr, need: Need) -> Result<(), LoadError> {
         let value = self.gen_value(expr, need)?;
         let d = result.slot;
-        let a = self.extend_if(result.format.is_wide, value)?;
+        let a = self.widen_if(result.format.is_wide, value)?;
         self.emit(if result.format.is_wide { Op::WMov { d, a, w: 128 } } else { Op::Mov { d, a, w: 64 } });
         Ok(())
     }
@@ -281,15 +287,22 @@ impl Builder {
 fn is_evaluated_from_tree(expr: &Expr, range: ValueRange, need: Need) -> bool {
     let is_result_too_wide = need == Need::Exact && !range.fits_two_slots();
     match expr {
-        Expr::At { .. } | Expr::Varbit(..) | Expr::Lookahead { .. } | Expr::Register { .. } | Expr::Big(_) => true,
-        Expr::TwoComp(_, width) => *width > 128,
-        Expr::Sat(operand, width, _) => *width > 128 || !operand.range().fits_two_slots(),
-        Expr::Bin(Bin::Div | Bin::Rem, left, right) => !fits_u128(left) || !fits_u128(right),
-        Expr::Bin(Bin::Shl, _, amount) => is_result_too_wide || !fits_u128(amount),
-        Expr::Bin(Bin::Shr, value, amount) => !value.range().fits_two_slots() || !fits_u128(amount),
-        Expr::Field(_) | Expr::Param(..) | Expr::Const(..) | Expr::Bin(..) | Expr::Not(_) | Expr::Choose(..) => {
-            is_result_too_wide
-        }
+        Expr::FieldAt { .. }
+        | Expr::Varbit(..)
+        | Expr::Lookahead { .. }
+        | Expr::Register { .. }
+        | Expr::BigConst(_) => true,
+        Expr::SignedCast(_, width) => *width > 128,
+        Expr::Saturate(operand, width, _) => *width > 128 || !operand.range().fits_two_slots(),
+        Expr::Binary(BinaryOp::Div | BinaryOp::Rem, left, right) => !fits_u128(left) || !fits_u128(right),
+        Expr::Binary(BinaryOp::Shl, _, amount) => is_result_too_wide || !fits_u128(amount),
+        Expr::Binary(BinaryOp::Shr, value, amount) => !value.range().fits_two_slots() || !fits_u128(amount),
+        Expr::Field(_)
+        | Expr::Param(..)
+        | Expr::Const(..)
+        | Expr::Binary(..)
+        | Expr::Complement(_)
+        | Expr::Choose(..) => is_result_too_wide,
         _ => false,
     }
 }
@@ -301,7 +314,7 @@ fn fits_u128(expr: &Expr) -> bool {
 
 /// A field or parameter as an operand. It needs no code, because it is in slots already.
 fn stored_operand(slot: Slot, width: u32, range: ValueRange, need: Need) -> Operand {
-    let needs_first_slot_only = matches!(need, Need::Low(bits) if bits <= 64);
+    let needs_first_slot_only = matches!(need, Need::LowBits(bits) if bits <= 64);
     let is_wide = width > 64 && !needs_first_slot_only;
     let is_complete = if needs_first_slot_only { width <= 64 } else { range.fits_two_slots() };
     Operand { slot, format: Format { is_wide, exact: if is_complete { Some(range) } else { None } } }

@@ -1,7 +1,13 @@
-//! The slots that are accessed by operations which the interpreter evaluates from an [expression tree](crate::tree).
+//! The slots that are read and written by operations which the interpreter evaluates from an [expression
+//! tree](crate::tree), because no plain instruction can express them. A *slot* is one of the 64-bit words that hold a
+//! packet's fields. The parent module describes all other instructions, and the optimizer relies on both: an access
+//! that is missing lets it drop a value that is needed.
 //!
-//! Such an operation may choose an element of a header stack by an index that is known only at run time. It then counts
-//! as reading all *candidates*, and as perhaps writing each of them.
+//! Each method reports the slots of the thing that it is named after, as `Read`, `Write`, or `MayWrite` if the old
+//! value may survive.
+//!
+//! An operation may choose an element of a header stack by an index that is known only at run time. It then counts as
+//! reading all *candidates*, the headers that it could choose, and as perhaps writing each of them.
 
 use super::Access::{MayWrite, Read, Write};
 use super::{Access, Accesses};
@@ -21,20 +27,20 @@ impl Accesses<'_, '_> {
             Slow::Assign { to, .. } => self.destination(to, Write),
             Slow::RegRead { to, .. } | Slow::Random { to, .. } => self.destination(to, MayWrite),
             Slow::Log { .. } => {}
-            Slow::Shift { stack, .. } => self.stack_shift(&program.stacks[*stack]),
+            Slow::ShiftStack { stack, .. } => self.stack_shift(&program.stacks[*stack]),
 
-            Slow::Copy { to, from } => {
+            Slow::CopyHeader { to, from } => {
                 candidates(program, from).for_each(|header| self.whole_header_read(header));
                 candidates(program, to).for_each(|header| self.header_creation(header));
             }
-            Slow::Add(at) => {
+            Slow::SetValid(at) => {
                 self.validity(at, Read);
                 candidates(program, at).for_each(|header| self.header_creation(header));
             }
-            Slow::Remove(at) => {
+            Slow::SetInvalid(at) => {
                 for header in candidates(program, at) {
                     self.slot(header.valid, Read);
-                    self.slots(header.varbit.map(|varbit| varbit.bits), Read);
+                    self.slots(header.varbit.map(|varbit| varbit.length_slot), Read);
                 }
                 self.validity(at, MayWrite);
             }
@@ -56,7 +62,7 @@ impl Accesses<'_, '_> {
         }
 
         match extraction.to {
-            ExtractTo::One(header) => self.header_creation(&program.headers[header]),
+            ExtractTo::Fixed(header) => self.header_creation(&program.headers[header]),
             ExtractTo::Next { stack, member } => {
                 let stack = &program.stacks[stack];
                 for element in &stack.elements {
@@ -66,7 +72,7 @@ impl Accesses<'_, '_> {
                 self.slot(stack.next.slot, MayWrite);
             }
         }
-        self.slot(program.error_slot, MayWrite);
+        self.slot(program.parser_error_slot, MayWrite);
     }
 
     /// `push_front` or `pop_front`, which may move any element to any other.
@@ -90,10 +96,10 @@ impl Accesses<'_, '_> {
             Expr::Field(field) => self.field(*field, Read),
             Expr::Param(slot, width) => self.slots(*slot..slot + words(*width), Read),
             Expr::Valid(slot) => self.slot(*slot, Read),
-            Expr::At { header, field, .. } => self.numbered_field(header, *field, Read),
+            Expr::FieldAt { header, field, .. } => self.numbered_field(header, *field, Read),
             Expr::Varbit(at, _) => candidates(program, at).for_each(|header| self.slots(header.varbit_slots(), Read)),
             Expr::ValidAt(at) => self.validity(at, Read),
-            Expr::Same(left, right) => {
+            Expr::HeadersEqual(left, right) => {
                 for header in candidates(program, left).chain(candidates(program, right)) {
                     self.whole_header_read(header);
                 }
@@ -106,7 +112,7 @@ impl Accesses<'_, '_> {
         match destination {
             LValue::Field(field) => self.field(*field, access),
             LValue::Slots { slot, words } => self.slots(*slot..slot + words, access),
-            LValue::At { header, field } => self.numbered_field(header, *field, MayWrite),
+            LValue::FieldAt { header, field } => self.numbered_field(header, *field, MayWrite),
             LValue::Register { .. } => {}
         }
     }
@@ -138,8 +144,8 @@ impl Accesses<'_, '_> {
 /// All headers that `at` may select at run time.
 fn candidates<'p>(program: &'p Program, at: &HeaderAt) -> Box<dyn Iterator<Item = &'p Header> + 'p> {
     match *at {
-        HeaderAt::One(header) => Box::new(std::iter::once(&program.headers[header])),
-        HeaderAt::Elem { stack, member, .. } => {
+        HeaderAt::Fixed(header) => Box::new(std::iter::once(&program.headers[header])),
+        HeaderAt::InStack { stack, member, .. } => {
             Box::new(program.stacks[stack].elements.iter().map(move |element| &program.headers[element[member]]))
         }
     }

@@ -1,5 +1,5 @@
-//! Conversion between the bytes of a frame and the fields in a packet's [slots](super::slots): the interpreter's parser
-//! *extracts* headers, and its deparser *emits* them.
+//! Conversion between the bytes of a frame and the fields in a packet's [slots](super::slots) (64-bit words): the
+//! interpreter's parser *extracts* headers, and its deparser *emits* them.
 //!
 //! A field has a slot for each 64 bits, low word first, and a signed one is kept sign-extended. A varbit (a field of
 //! variable length) stays in the received frame: its slots have only its position and its length. Positions in slots
@@ -40,7 +40,7 @@ fn load_word(header: &[u8], at: u16) -> u64 {
 
 /// `width` (1..=64) bits at a bit offset.
 #[inline]
-fn bits64(buf: &[u8], bit: usize, width: u32) -> u64 {
+fn read_short_bits(buf: &[u8], bit: usize, width: u32) -> u64 {
     let at = bit / 8;
     let skipped = (bit % 8) as u32;
     let value = load_padded(buf, at) << skipped >> (64 - width);
@@ -55,36 +55,37 @@ fn bits64(buf: &[u8], bit: usize, width: u32) -> u64 {
 }
 
 /// `width` (1..=128) bits at a bit offset. Bits after the end read 0.
-pub(super) fn bits(buf: &[u8], bit: usize, width: u32) -> u128 {
+pub(super) fn read_bits(buf: &[u8], bit: usize, width: u32) -> u128 {
     if width <= 64 {
-        return u128::from(bits64(buf, bit, width));
+        return u128::from(read_short_bits(buf, bit, width));
     }
     let high_bits = width - 64;
-    u128::from(bits64(buf, bit, high_bits)) << 64 | u128::from(bits64(buf, bit + high_bits as usize, 64))
+    u128::from(read_short_bits(buf, bit, high_bits)) << 64
+        | u128::from(read_short_bits(buf, bit + high_bits as usize, 64))
 }
 
-/// As [`bits`], for any width.
-pub(super) fn big(buf: &[u8], bit: usize, width: u32) -> BigUint {
+/// As [`read_bits`], for any width.
+pub(super) fn read_long_bits(buf: &[u8], bit: usize, width: u32) -> BigUint {
     let mut bytes = Vec::with_capacity(width as usize / 8 + 1);
     let odd_bits = width % 8;
     if odd_bits > 0 {
-        bytes.push(bits64(buf, bit, odd_bits) as u8);
+        bytes.push(read_short_bits(buf, bit, odd_bits) as u8);
     }
     let start = bit + odd_bits as usize;
-    bytes.extend((0..width as usize / 8).map(|index| bits64(buf, start + index * 8, 8) as u8));
+    bytes.extend((0..width as usize / 8).map(|index| read_short_bits(buf, start + index * 8, 8) as u8));
     BigUint::from_bytes_be(&bytes)
 }
 
 /// The low `width` bits, sign-extended.
 #[inline]
-pub(super) fn sign64(value: u64, width: u32) -> u64 {
+pub(super) fn sign_extend_64(value: u64, width: u32) -> u64 {
     let unused = 64 - width;
     ((value << unused) as i64 >> unused) as u64
 }
 
-/// As [`sign64`], for two slots.
+/// As [`sign_extend_64`], for two slots.
 #[inline]
-pub(super) fn sign128(value: u128, width: u32) -> u128 {
+pub(super) fn sign_extend_128(value: u128, width: u32) -> u128 {
     let unused = 128 - width;
     ((value << unused) as i128 >> unused) as u128
 }
@@ -112,7 +113,7 @@ fn extract_all(header: &Header, buf: &[u8], slots: Slots<'_>) {
 /// Reads `width` bits at a bit offset into a field, which may be wider or narrower.
 pub(super) fn extract_field(field: Field, buf: &[u8], bit: usize, width: u32, slots: Slots<'_>) {
     if field.width <= 128 && width <= 128 {
-        slots.store(field, bits(buf, bit, width));
+        slots.set_field(field, read_bits(buf, bit, width));
         return;
     }
 
@@ -122,10 +123,10 @@ pub(super) fn extract_field(field: Field, buf: &[u8], bit: usize, width: u32, sl
     for slot in field.slots() {
         let word_bits = bits_left.min(64);
         end -= word_bits as usize;
-        let word = if word_bits == 0 { 0 } else { bits64(buf, end, word_bits) };
+        let word = if word_bits == 0 { 0 } else { read_short_bits(buf, end, word_bits) };
 
         let has_sign_bit = field.signed && width >= field.width && (1..=64).contains(&bits_left);
-        slots.set(slot, if has_sign_bit { sign64(word, word_bits) } else { word });
+        slots.set(slot, if has_sign_bit { sign_extend_64(word, word_bits) } else { word });
         bits_left -= word_bits;
     }
 }
@@ -138,7 +139,7 @@ pub(super) fn extract_with_varbit(
     varbit_bits: usize,
     slots: Slots<'_>,
 ) -> usize {
-    let (before, after) = header.fields.split_at(varbit.before.min(header.fields.len()));
+    let (before, after) = header.fields.split_at(varbit.fields_before.min(header.fields.len()));
     for field in before {
         extract_field(*field, buf, field.bit_offset as usize, field.width, slots);
     }
@@ -148,7 +149,8 @@ pub(super) fn extract_with_varbit(
     before.last().map_or(0, |field| (field.bit_offset + field.width) as usize)
 }
 
-/// Writes a header into `out`, which has the header's length. `frame` is the received frame.
+/// Writes a header into `out`, which has the header's length. `frame` is the received frame, and the header's `origin`
+/// slot has its position there.
 #[inline]
 pub(super) fn emit(out: &mut [u8], header: &Header, slots: Slots<'_>, frame: &[u8]) {
     let origin = slots.get(header.origin) as usize;
@@ -207,19 +209,19 @@ pub(super) fn emit_with_varbit(
     slots: Slots<'_>,
     frame: &[u8],
 ) -> usize {
-    let varbit_bytes = (slots.get(varbit.bits) / 8) as usize;
+    let varbit_bytes = (slots.get(varbit.length_slot) / 8) as usize;
     let len = header.bytes as usize + varbit_bytes;
     let mut writer = BitWriter::new(&mut out[..len]);
 
-    let (before, after) = header.fields.split_at(varbit.before.min(header.fields.len()));
+    let (before, after) = header.fields.split_at(varbit.fields_before.min(header.fields.len()));
     for field in before {
         writer.put_field(field, slots);
     }
 
     // A varbit that is not from the frame is all zeros.
-    let start = (slots.get(varbit.at) as usize).checked_sub(1);
+    let start = (slots.get(varbit.position_slot) as usize).checked_sub(1);
     for index in 0..varbit_bytes {
-        let byte = start.map_or(0, |start| bits64(frame, start + index * 8, 8));
+        let byte = start.map_or(0, |start| read_short_bits(frame, start + index * 8, 8));
         writer.put(byte, 8);
     }
 
@@ -330,7 +332,7 @@ mod tests {
                 });
                 let got = f.slots().rev().fold(BigUint::ZERO, |v, slot| (v << 64) | BigUint::from(s.get(slot)));
                 prop_assert_eq!(&got, &naive);
-                prop_assert_eq!(big(frame, f.bit_offset as usize, f.width), naive);
+                prop_assert_eq!(read_long_bits(frame, f.bit_offset as usize, f.width), naive);
             }
             let mut out = vec![0xff; frame.len()];
             emit(&mut out, &h, s, frame);
@@ -340,8 +342,8 @@ mod tests {
 
     #[test]
     fn signed_fields_keep_their_sign() {
-        assert_eq!(sign64(0xff, 8), u64::MAX);
-        assert_eq!(sign64(0x7f, 8), 0x7f);
-        assert_eq!(sign128(1 << 99, 100), u128::MAX << 99);
+        assert_eq!(sign_extend_64(0xff, 8), u64::MAX);
+        assert_eq!(sign_extend_64(0x7f, 8), 0x7f);
+        assert_eq!(sign_extend_128(1 << 99, 100), u128::MAX << 99);
     }
 }

@@ -1,23 +1,30 @@
-//! The instructions that make deferred packets: clones, replicas of multicast groups, and resubmitted or recirculated
-//! packets. They only fill the worker's [`DeferredQueue`], and [`deferred`](super::deferred) runs its packets.
+//! The instructions that make *deferred* packets, which run after the current one: clones, replicas of multicast
+//! groups, and resubmitted or recirculated packets. They only fill the worker's [`DeferredQueue`], and
+//! [`deferred`](super::deferred) runs its packets. These are methods of [`Machine`], the state of one packet's run.
 //!
 //! | instruction | the deferred packet starts |
 //! | --- | --- |
-//! | `Resubmit`, `Recirculate` | at the parser ([`Start::Again`]) |
-//! | `CloneIngress` | at the parser ([`Start::Copy`]), and gets as far as `Cloned` |
+//! | `Resubmit`, `Recirculate` | at the parser ([`Start::Restart`]) |
+//! | `CloneIngress` | at the parser ([`Start::IngressClone`]), and gets as far as `Cloned` |
 //! | `Cloned`, `CloneEgress`, `Multicast` | in egress ([`Start::Egress`]), once for each replica |
 //! | `ToEgress`, after a clone or for a port with queues | in egress, as the packet itself |
 //!
-//! Deferred packets are processed in order, right after the packet that they come from. So frames leave a port in the
-//! order in which BMv2 queues them.
+//! A clone from ingress takes two steps, because it is a copy of the frame as it was received: that is parsed once
+//! more, and `Cloned`, at the end of the parser, makes the replicas. Deferred packets are processed in order, so frames
+//! leave a port in the order in which BMv2, P4's reference switch, queues them.
 //!
-//! The program passes the arguments of these instructions in its request slots, `Program::requests`.
+//! A packet's fields are in its *slots*, an array of 64-bit words. The program passes the arguments of these
+//! instructions in some of them, the *request slots* (`Program::requests`). One argument is a *field list*, which names
+//! the fields that the new packet keeps. `passes` counts how often a packet was cloned or restarted, so that a loop
+//! ends.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::interpreter::Machine;
-use super::{ASSERT_FAILED, DEFERRED, FRAME_SHARED, MAX_COPIES, MAX_PASSES, QUEUES, RECIRCULATE, Verdict};
+use super::{
+    ASSERT_FAILED, FOLLOWS_CLONES, FRAME_SHARED, MAX_COPIES, MAX_PASSES, RECIRCULATE, SWITCH_HAS_QUEUES, Verdict,
+};
 use crate::layout::{Field, Slot};
 use crate::program::instance;
 use crate::queues::{CloneRequest, DeferredPacket, EgressQueues, EgressStart, PreservedFields, Start};
@@ -38,7 +45,8 @@ pub(crate) struct DeferredQueue {
     pub cloning: Option<CloneRequest>,
     /// The fields that the current packet preserves, if it is to be recirculated.
     pub recirculated_fields: Option<PreservedFields>,
-    /// This and the next two are counters of [`WorkerStats`](super::WorkerStats).
+    /// Packets dropped because of [`MAX_PASSES`] or [`MAX_COPIES`]. This and the next two are counters of
+    /// [`WorkerStats`](super::WorkerStats).
     pub cut_off: u64,
     pub no_session: u64,
     pub copies: u64,
@@ -49,7 +57,7 @@ pub(crate) struct DeferredQueue {
 impl DeferredQueue {
     /// Recirculates the deparsed frame of a packet that has made this many `passes`.
     pub fn recirculate(&mut self, frame: &[u8], ingress_port: u16, preserved: PreservedFields, passes: u32) {
-        let start = Start::Again { instance: instance::RECIRCULATED, preserved };
+        let start = Start::Restart { instance: instance::RECIRCULATED, preserved };
         self.parse_again(start, Arc::from(frame), ingress_port, passes + 1);
     }
 
@@ -93,12 +101,12 @@ impl Machine<'_, '_> {
             return;
         }
         let Some(request) = self.clone_request() else { return };
-        self.restart_later(Start::Copy(request));
-        self.packet.flags |= DEFERRED;
+        self.restart_later(Start::IngressClone(request));
+        self.packet.flags |= FOLLOWS_CLONES;
     }
 
     /// Replicates a copy of [`clone_ingress`](Self::clone_ingress), which has just been parsed.
-    pub(super) fn cloned(&mut self, at: u32) {
+    pub(super) fn replicate_parsed_clone(&mut self, at: u32) {
         let Some(request) = self.deferred.cloning.take() else { return };
         let copies = self.clones(at, &request, instance::INGRESS_CLONE, self.packet.passes);
         // They go before the original packet, which is in the queue already.
@@ -124,7 +132,7 @@ impl Machine<'_, '_> {
             return;
         }
         let preserved = self.requested_fields(self.program.requests.resubmit);
-        self.restart_later(Start::Again { instance: instance::RESUBMITTED, preserved });
+        self.restart_later(Start::Restart { instance: instance::RESUBMITTED, preserved });
         self.packet.verdict = Verdict::Deferred;
     }
 
@@ -141,7 +149,7 @@ impl Machine<'_, '_> {
         if self.drop_after_failed_assert() {
             return;
         }
-        let group = self.dataplane.replication().group(self.slots.field(self.program.std.mcast_grp) as u16);
+        let group = self.dataplane.replication().group(self.slots.metadata(self.program.std_meta.mcast_grp) as u16);
         let Some(replicas) = group.filter(|replicas| !replicas.is_empty()) else {
             self.packet.verdict = Verdict::NoGroup;
             return;
@@ -156,12 +164,12 @@ impl Machine<'_, '_> {
     }
 
     /// Drops a packet instead of letting it enter egress, because its priority has no queue.
-    pub(super) fn no_queue(&mut self) {
+    pub(super) fn drop_for_missing_queue(&mut self) {
         if self.drop_after_failed_assert() {
             return;
         }
         let is_dropped_by_program =
-            self.slots.field(self.program.std.egress_spec) == u64::from(self.program.target.drop_port);
+            self.slots.metadata(self.program.std_meta.egress_spec) == u64::from(self.program.target.drop_port);
         if !is_dropped_by_program {
             self.packet.verdict = Verdict::NoQueue;
         }
@@ -169,16 +177,16 @@ impl Machine<'_, '_> {
 
     /// `ToEgress` of a packet with flags. True if it enters egress at once.
     #[inline(never)]
-    pub(super) fn enter_egress_slow(&mut self, at: u32) -> bool {
+    pub(super) fn enter_egress_with_flags(&mut self, at: u32) -> bool {
         if self.drop_after_failed_assert() {
             return false;
         }
-        let port = self.slots.field(self.program.std.egress_spec);
+        let port = self.slots.metadata(self.program.std_meta.egress_spec);
         if port == u64::from(self.program.target.drop_port) {
             return false;
         }
 
-        let must_wait = self.packet.flags & DEFERRED != 0 || self.has_egress_queues(port as u16);
+        let must_wait = self.packet.flags & FOLLOWS_CLONES != 0 || self.has_egress_queues(port as u16);
         if !must_wait {
             self.start_egress(port);
             return true;
@@ -194,7 +202,8 @@ impl Machine<'_, '_> {
     }
 
     fn has_egress_queues(&self, port: u16) -> bool {
-        self.packet.flags & QUEUES != 0 && self.deferred.queues.as_ref().is_some_and(|queues| queues.has(port))
+        self.packet.flags & SWITCH_HAS_QUEUES != 0
+            && self.deferred.queues.as_ref().is_some_and(|queues| queues.has(port))
     }
 
     /// Gives the packet its verdict if an `assert` has failed, and returns whether one has.
@@ -250,7 +259,7 @@ impl Machine<'_, '_> {
         for (slot, value) in request.preserved.values(program) {
             slots[usize::from(slot)] = value;
         }
-        if let Some(field) = &program.std.instance_type {
+        if let Some(field) = &program.std_meta.instance_type {
             slots[usize::from(field.slot)] = instance_type;
         }
 

@@ -6,7 +6,9 @@
 //!                                ▲           └─▶ egress queue ─▶ serve_queues ──▶   │
 //!                                └──────────── a resumed packet may defer more ─────┘
 //! ```
-//! To resume a packet, its slots are set up according to its [`Start`], and it runs from the instruction for that.
+//! A *run* is one pass of a packet through the program, or through the rest of it. To resume a packet, its *slots* (the
+//! 64-bit words that hold its fields) are set up according to its [`Start`], and it runs from the instruction for that.
+//! `out` is the caller's function that sends a frame. A *traced* packet has the text of its way written for a user.
 
 use std::sync::Arc;
 
@@ -52,6 +54,7 @@ impl Batch<'_, '_> {
 
         let deferred = &mut self.worker.deferred;
         deferred.packets_made = 0;
+        // Only the worker's first such drop is logged.
         if cut_off_before == 0 && deferred.cut_off > 0 {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -178,24 +181,24 @@ impl Batch<'_, '_> {
         let program = &*worker.program;
         match &start {
             Start::Egress(start) => worker.slots.copy_from_slice(&start.slots),
-            Start::Again { .. } | Start::Copy(_) => worker.slots[..program.field_slots].fill(0),
+            Start::Restart { .. } | Start::IngressClone(_) => worker.slots[..program.field_slot_count].fill(0),
         }
 
         // SAFETY: as in `Batch::machine`.
         let slots = unsafe { Slots::new(&mut worker.slots) };
         let first_instruction = match start {
-            Start::Again { instance, preserved } => {
+            Start::Restart { instance, preserved } => {
                 worker.stats.again += 1;
-                slots.set_field(program.std.packet_length, packet.frame.len() as u64);
+                slots.set_metadata(program.std_meta.packet_length, packet.frame.len() as u64);
                 for (slot, value) in preserved.values(program) {
                     slots.set(slot, value);
                 }
-                slots.set_field(program.std.instance_type, instance);
+                slots.set_metadata(program.std_meta.instance_type, instance);
                 program.restart
             }
-            Start::Copy(request) => {
+            Start::IngressClone(request) => {
                 // The ingress port is the only metadata of a copy in the parser, as in BMv2.
-                slots.set_field(program.std.ingress_port, u64::from(packet.ingress_port));
+                slots.set_metadata(program.std_meta.ingress_port, u64::from(packet.ingress_port));
                 if let Some(cloned) = program.requests.cloned {
                     slots.set(cloned, 1);
                 }
@@ -230,34 +233,34 @@ fn queue_priority(program: &Program, start: &EgressStart) -> Option<u8> {
     }
 
     let chosen =
-        program.std.priority.and_then(|field| start.slots.get(usize::from(field.slot))).map_or(0, |value| *value);
+        program.std_meta.priority.and_then(|field| start.slots.get(usize::from(field.slot))).map_or(0, |value| *value);
     if chosen < u64::from(priorities) { Some(chosen as u8) } else { None }
 }
 
 fn set_egress_metadata(program: &Program, slots: Slots<'_>, packet: &mut Packet<'_>, start: &EgressStart) {
-    let std = &program.std;
+    let std_meta = &program.std_meta;
     if start.class != 0 {
-        slots.set_field(std.priority, u64::from(start.class));
+        slots.set_metadata(std_meta.priority, u64::from(start.class));
     }
     if let Some(rid) = start.rid {
-        slots.set_field(std.egress_rid, u64::from(rid));
+        slots.set_metadata(std_meta.egress_rid, u64::from(rid));
     }
 
     packet.port = start.port;
-    packet.priority = slots.field(std.priority) as u8;
-    slots.set_field(std.egress_port, u64::from(start.port));
+    packet.priority = slots.metadata(std_meta.priority) as u8;
+    slots.set_metadata(std_meta.egress_port, u64::from(start.port));
     // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
-    slots.set_field(std.egress_spec, u64::from(program.target.drop_port) + 1);
-    slots.set_field(std.packet_length, packet.length);
+    slots.set_metadata(std_meta.egress_spec, u64::from(program.target.drop_port) + 1);
+    slots.set_metadata(std_meta.packet_length, packet.length);
     // An `exit` in ingress does not end egress.
     slots.set(program.exit_slot, 0);
 }
 
 fn set_queueing_metadata(program: &Program, slots: Slots<'_>, waited: &QueueingMetadata, now_us: u64) {
-    let std = &program.std;
-    slots.set_field(std.enq_timestamp, waited.since_us);
-    slots.set_field(std.enq_qdepth, waited.enq_depth as u64);
-    slots.set_field(std.deq_timedelta, now_us.saturating_sub(waited.since_us));
-    slots.set_field(std.deq_qdepth, waited.deq_depth as u64);
-    slots.set_field(std.qid, u64::from(waited.priority));
+    let std_meta = &program.std_meta;
+    slots.set_metadata(std_meta.enq_timestamp, waited.since_us);
+    slots.set_metadata(std_meta.enq_qdepth, waited.enq_depth as u64);
+    slots.set_metadata(std_meta.deq_timedelta, now_us.saturating_sub(waited.since_us));
+    slots.set_metadata(std_meta.deq_qdepth, waited.deq_depth as u64);
+    slots.set_metadata(std_meta.qid, u64::from(waited.priority));
 }

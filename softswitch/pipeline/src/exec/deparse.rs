@@ -1,5 +1,9 @@
 //! The deparser, the last step of a packet's [run](super::run): it emits the valid headers from the packet's slots, and
 //! then the unparsed rest of the received frame.
+//!
+//! The *slots* are the 64-bit words that hold the packet's fields. The headers are written by the program's machine
+//! code (`native`) if it has a deparser, and otherwise here. It has none while the program is interpreted, or if a
+//! header has a *varbit*, a field of variable length.
 
 use super::slots::Slots;
 use super::{Packet, bytes};
@@ -35,7 +39,7 @@ pub(super) fn append_payload(packet: &Packet<'_>, out: &mut [u8], header_len: us
 /// Writes all valid headers, where machine code has not. Returns their length in bytes.
 fn emit(program: &Program, slots: Slots<'_>, frame: &[u8], out: &mut [u8]) -> usize {
     let mut at = 0;
-    for index in &program.deparse {
+    for index in &program.emitted_headers {
         let header = &program.headers[*index];
         if slots.get(header.valid) == 0 {
             continue;

@@ -1,5 +1,7 @@
-//! The `Learn` instruction: a packet's sample for a digest. A learn list is BMv2's name for the values that one call of
-//! `digest` sends. [`Digests`](crate::digest::Digests) collects the samples for the controller.
+//! The interpreter's part of P4's `digest`, which sends some fields of a packet to the controller. The program has left
+//! the index of a *learn list*, BMv2's name for these fields, in a slot (a 64-bit word of the packet's data). At the
+//! end of ingress, the `Learn` instruction calls this file, which serialises the values into a *sample*.
+//! [`Digests`](crate::digest::Digests) collects the samples for the controller.
 //!
 //! ```text
 //!   sample:  first value ─ second value ─ … ─ a validity bit for each value
@@ -8,12 +10,12 @@
 //! after the values.
 
 use super::interpreter::Machine;
-use crate::info::Member;
+use crate::info::DigestValue;
 
 impl Machine<'_, '_> {
     /// Sends the sample of the requested digest to the control plane.
     #[inline(never)]
-    pub(super) fn learn(&mut self) {
+    pub(super) fn send_digest(&mut self) {
         // The slot has the index of the learn list plus 1, or 0 if the program has requested no digest.
         let request = self.program.requests.learn.map_or(0, |slot| self.slots.get(slot)) as usize;
         let Some(index) = request.checked_sub(1) else { return };
@@ -30,11 +32,11 @@ impl Machine<'_, '_> {
         self.dataplane.digests().learn(index, &sample, self.packet.now_us * 1000);
     }
 
-    fn append_value(&self, sample: &mut Vec<u8>, member: &Member, width: u32) {
+    fn append_value(&self, sample: &mut Vec<u8>, member: &DigestValue, width: u32) {
         // The low word comes first.
         let words: Vec<u64> = match member {
-            Member::Field(field) => field.slots().map(|slot| self.slots.get(slot)).collect(),
-            Member::Constant(value) => vec![*value as u64, (*value >> 64) as u64],
+            DigestValue::Field(field) => field.slots().map(|slot| self.slots.get(slot)).collect(),
+            DigestValue::Constant(value) => vec![*value as u64, (*value >> 64) as u64],
         };
 
         let start = sample.len();
@@ -51,12 +53,12 @@ impl Machine<'_, '_> {
     }
 
     /// A bit for each of up to eight values, which is 0 if the value is a field of an invalid header.
-    fn validity_bits(&self, members: &[Member]) -> u8 {
+    fn validity_bits(&self, members: &[DigestValue]) -> u8 {
         let mut bits = 0;
         for (position, member) in members.iter().enumerate() {
             let is_valid = match member {
-                Member::Field(field) => field.valid.is_none_or(|valid| self.slots.get(valid) != 0),
-                Member::Constant(_) => true,
+                DigestValue::Field(field) => field.valid.is_none_or(|valid| self.slots.get(valid) != 0),
+                DigestValue::Constant(_) => true,
             };
             if is_valid {
                 bits |= 1 << position;

@@ -1,20 +1,26 @@
-//! A worker's flow cache: for each flow a record with the [steps](crate::steps) of its last packet, that is the
-//! keys and results of its table lookups and hashes.
+//! A worker's flow cache, which spares a packet the table lookups and hashes that the previous packet of its flow has
+//! done. It keeps a *record* for each flow, with one [*step*](crate::steps) for each lookup or hash: its key, its
+//! result, and a *head* word with the *stamp*, which identifies the table and the version of its contents.
 //!
 //! ```text
 //!   frame ─ hash ─▶ set of 4 ways ─▶ record:  step ─ step ─ step ─ 0
 //!                                              ▲ cursor: same stamp and key as the lookup? ─ yes ─▶ its result
 //!                                                                                          └ no ──▶ search, and record
 //! ```
-//! Each lookup compares its own key, so any record gives correct results for any packet: the hash of the flow only
-//! selects a likely one. The rest of the program runs for each packet, with its counters, meters and registers.
+//! The worker calls [`FlowCache::begin`] before each packet. Only machine code reads the record, and it moves the
+//! *cursor* from step to step. Each lookup compares its own key, so any record gives correct results for any packet:
+//! the hash of the flow only selects a likely one. The rest of the program runs for each packet, with its counters,
+//! meters and registers.
 //!
 //! The records are found through a set-associative table. Each way of a set is one word, which has a tag from the
-//! flow's hash and the number of its record. Only machine code reads records, and it moves the cursor from step to
-//! step.
+//! flow's hash and the number of its record. The records are in one array:
 //!
-//! Flows without a record share one, in which lookups with a common key still hit. A full cache admits few new flows,
-//! so packets that all differ do not move records through the processor's caches.
+//! ```text
+//!   │ alignment │ overflow area │ shared record │ record 0 │ record 1 │ … │ padding │
+//! ```
+//! Flows without a record use the *shared* one, in which lookups with a common key still hit. A step that does not fit
+//! its record goes to the *overflow area*. A full cache admits few new flows, so packets that all differ do not move
+//! records through the processor's caches.
 
 use super::flow_hash::flow_hash;
 use crate::prefetch::{CACHE_LINE, prefetch};
@@ -33,8 +39,8 @@ const INITIAL_RECORDS: usize = 128;
 const GROWTH: usize = 16;
 /// One of this many packets of flows with a full set replaces another flow.
 const ADMISSION_INTERVAL: u32 = 64;
-/// Words before the shared record, for a step that fits no record. The comparison with the word 0 after it may read
-/// the length of another step.
+/// The length of the overflow area. It has room for two steps: the one that is written there, and the words that
+/// machine code may read after it when it looks for the next step.
 const OVERFLOW_WORDS: usize = 2 * MAX_STEP_WORDS;
 
 /// The state of a flow cache.

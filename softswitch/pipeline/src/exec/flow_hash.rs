@@ -1,5 +1,8 @@
-//! The hash that assigns a frame to a record of the flow cache: of IP addresses, protocol and ports, as in receive-side
-//! scaling, or else of the Ethernet header. It affects speed only, so it need not agree with the program's parser.
+//! The hash by which a worker's flow cache finds the saved table lookups of a frame's flow. It covers the IP addresses,
+//! the protocol and the ports, as receive-side scaling does, or else the Ethernet header.
+//!
+//! It reads the raw frame before the P4 program's parser runs, and need not agree with that parser. The cache checks
+//! every saved result against the packet, so a wrong or colliding hash costs only time.
 
 use dmux_wire::ipv4::{IPV4_LEN, TCP};
 use dmux_wire::ipv6::IPV6_LEN;

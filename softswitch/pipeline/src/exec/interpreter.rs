@@ -1,6 +1,7 @@
-//! The interpreter, and the [`Machine`] that holds the state of a packet's run. The interpreter runs a program until
-//! its machine code is compiled. After that, it still runs the single instructions that machine code leaves to it, and
-//! the dry runs that find hot paths.
+//! The interpreter, and the [`Machine`] that holds the state of a packet's *run*, its pass through the program. The
+//! interpreter runs a program until its machine code is compiled. After that, it still runs the single instructions
+//! that machine code leaves to it, and samples of packets, to find the *hot paths*: the frequent ways through the
+//! program, which get faster code of their own.
 //!
 //! The operands of [instructions](Op) are [slots](super::slots), the 64-bit words of the packet:
 //!
@@ -15,13 +16,19 @@
 //!
 //! This file has the frequent instructions. The others are in [`rare`](super::rare), [`slow`](super::slow) and
 //! [`copies`](super::copies).
+//!
+//! ```text
+//!   parser ─ ToIngress ─▶ ingress ─ ToEgress ─▶ egress ─ Leave ─▶ checksums ─ End
+//! ```
+//! A packet's verdict is `Dropped` until `Leave` makes it `Sent`, so an instruction drops the packet by just ending the
+//! run.
 
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::MutexGuard;
 
-use super::bytes::{bits, extract, extract_field, sign64};
+use super::bytes::{extract, extract_field, read_bits, sign_extend_64};
 use super::copies::DeferredQueue;
 use super::flow_cache::FlowCache;
 use super::scratch::Scratch;
@@ -39,7 +46,7 @@ pub(crate) struct Machine<'a, 'f> {
     pub program: &'a Program,
     /// The tables, counters, meters and registers.
     pub dataplane: &'a Dataplane,
-    /// The copy of the tables that this batch of packets reads.
+    /// The one of the two copies of the tables that this batch of packets reads. A control plane writes the other.
     pub side: &'a Side,
     pub slots: Slots<'a>,
     pub packet: Packet<'f>,
@@ -52,13 +59,13 @@ pub(crate) struct Machine<'a, 'f> {
     pub cache: &'a mut FlowCache,
     /// Whether `register_lock` is locked. This and the following fields have the forms that machine code can read.
     pub holds_register_lock: bool,
-    /// The stamp of each table, with which the flow cache's results are compared.
+    /// The version of each table, by which machine code knows whether a lookup in the flow cache is still right.
     pub stamps: *const u64,
     /// The address of each register's cells.
     pub registers: *const usize,
     /// This worker's misses and hits of each table.
     pub tallies: *const [AtomicU64; 2],
-    /// Null, unless the packet is the first segment of a [train](super::train).
+    /// Null, unless the packet is the first of several TCP segments that run as one, a [train](super::train).
     pub train: *mut TrainReport,
 }
 
@@ -172,7 +179,7 @@ impl Machine<'_, '_> {
                 Op::SarI { d, a, k, w } => set_result!(d, w, (slots.get(a) as i64 >> k.min(63)) as u64),
                 Op::Div { d, a, b } => slots.set(d, slots.get(a).checked_div(slots.get(b)).unwrap_or(0)),
                 Op::Rem { d, a, b } => slots.set(d, slots.get(a).checked_rem(slots.get(b)).unwrap_or(0)),
-                Op::Sext { d, a, w } => slots.set(d, sign64(slots.get(a), u32::from(w))),
+                Op::Sext { d, a, w } => slots.set(d, sign_extend_64(slots.get(a), u32::from(w))),
                 Op::Set { d, a, b, cc } => slots.set(d, u64::from(cc.holds(slots.get(a), slots.get(b)))),
 
                 // Branches.
@@ -188,7 +195,7 @@ impl Machine<'_, '_> {
 
                 // Tables.
                 Op::Apply { t, ways } => next = instruction_at(self.apply(usize::from(t), ways as usize)),
-                Op::ApplyVia { t, ways } => next = instruction_at(self.apply_via(usize::from(t), ways as usize)),
+                Op::ApplyVia { t, ways } => next = instruction_at(self.apply_indirect(usize::from(t), ways as usize)),
 
                 // The parser.
                 Op::Extract { h, t } => jump_on_failure!(self.extract(usize::from(h)), t),
@@ -196,7 +203,7 @@ impl Machine<'_, '_> {
                 Op::Lookahead { ix, t } => jump_on_failure!(self.lookahead(ix), t),
                 Op::Advance { a, t } => jump_on_failure!(self.advance(slots.get(a)), t),
                 Op::ParseFail { a, t } => {
-                    slots.set(self.program.error_slot, slots.get(a));
+                    slots.set(self.program.parser_error_slot, slots.get(a));
                     next = instruction_at(t);
                 }
                 Op::SlowExtract { ix, t } => jump_on_failure!(self.slow_extract(ix), t),
@@ -205,10 +212,12 @@ impl Machine<'_, '_> {
                 // The stages of the pipeline, and the ways in which a run ends.
                 Op::ToIngress => self.enter_ingress(),
                 Op::ToEgress => {
+                    // A packet with flags may have to wait, for its clones or in an egress queue. It is then resumed at
+                    // the next instruction.
                     if self.packet.flags != 0 {
                         // SAFETY: both are within the code.
                         let at = unsafe { next.offset_from(code.as_ptr()) };
-                        if !self.enter_egress_slow(at as u32) {
+                        if !self.enter_egress_with_flags(at as u32) {
                             return STOP;
                         }
                     } else if !self.enter_egress() {
@@ -216,13 +225,13 @@ impl Machine<'_, '_> {
                     }
                 }
                 Op::Leave => {
-                    if !self.leave() {
+                    if !self.leave_egress() {
                         return STOP;
                     }
                 }
                 Op::End => return STOP,
                 Op::NoQueue => {
-                    self.no_queue();
+                    self.drop_for_missing_queue();
                     return STOP;
                 }
                 Op::Resubmit => {
@@ -234,7 +243,7 @@ impl Machine<'_, '_> {
                     return STOP;
                 }
                 Op::Cloned { t } => {
-                    self.cloned(t);
+                    self.replicate_parsed_clone(t);
                     return STOP;
                 }
 
@@ -268,7 +277,7 @@ impl Machine<'_, '_> {
                 | Op::SExt { .. }
                 | Op::WSat { .. }
                 | Op::WSatU { .. }
-                | Op::Slow { .. } => self.rare(op),
+                | Op::Slow { .. } => self.run_rare(op),
             }
 
             if SINGLE_STEP {
@@ -292,15 +301,15 @@ impl Machine<'_, '_> {
     #[inline(always)]
     fn enter_ingress(&mut self) {
         let slots = self.slots;
-        slots.set_field(self.program.std.parser_error, slots.get(self.program.error_slot));
-        slots.set_field(self.program.std.checksum_error, slots.get(self.program.checksum_slot));
+        slots.set_metadata(self.program.std_meta.parser_error, slots.get(self.program.parser_error_slot));
+        slots.set_metadata(self.program.std_meta.checksum_error, slots.get(self.program.checksum_error_slot));
         slots.set(self.program.exit_slot, 0);
     }
 
     /// Ends ingress. False if the program has dropped the packet.
     #[inline(always)]
     fn enter_egress(&mut self) -> bool {
-        let port = self.slots.field(self.program.std.egress_spec);
+        let port = self.slots.metadata(self.program.std_meta.egress_spec);
         if port == u64::from(self.program.target.drop_port) {
             return false;
         }
@@ -312,25 +321,25 @@ impl Machine<'_, '_> {
     #[inline(always)]
     pub(super) fn start_egress(&mut self, port: u64) {
         let slots = self.slots;
-        let std = &self.program.std;
+        let std_meta = &self.program.std_meta;
         self.packet.port = port as u16;
-        self.packet.priority = slots.field(std.priority) as u8;
-        slots.set_field(std.egress_port, port);
+        self.packet.priority = slots.metadata(std_meta.priority) as u8;
+        slots.set_metadata(std_meta.egress_port, port);
         // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
-        slots.set_field(std.egress_spec, u64::from(self.program.target.drop_port) + 1);
-        slots.set_field(std.packet_length, self.packet.length);
-        slots.set_field(std.enq_timestamp, self.packet.now_us);
+        slots.set_metadata(std_meta.egress_spec, u64::from(self.program.target.drop_port) + 1);
+        slots.set_metadata(std_meta.packet_length, self.packet.length);
+        slots.set_metadata(std_meta.enq_timestamp, self.packet.now_us);
         slots.set(self.program.exit_slot, 0);
     }
 
     /// Ends egress, and gives the packet its verdict. False if it is dropped.
     #[inline(always)]
-    fn leave(&mut self) -> bool {
+    fn leave_egress(&mut self) -> bool {
         if self.packet.flags & ASSERT_FAILED != 0 {
             self.packet.verdict = Verdict::AssertFailed;
             return false;
         }
-        if self.slots.field(self.program.std.egress_spec) == u64::from(self.program.target.drop_port) {
+        if self.slots.metadata(self.program.std_meta.egress_spec) == u64::from(self.program.target.drop_port) {
             return false;
         }
         self.packet.verdict = Verdict::Sent;
@@ -347,19 +356,19 @@ impl Machine<'_, '_> {
 
     /// As `apply`, for an indirect table.
     #[inline(never)]
-    fn apply_via(&mut self, table: usize, targets: usize) -> u32 {
-        let found = self.find_via(table);
+    fn apply_indirect(&mut self, table: usize, targets: usize) -> u32 {
+        let found = self.find_indirect(table);
         self.enter_action(table, targets, found)
     }
 
     /// Writes the arguments of an action to its parameter slots, and returns the position of its code.
     #[inline(always)]
     pub(super) fn enter_action(&self, table: usize, targets: usize, found: LookupResult<'_>) -> u32 {
-        let actions = &self.program.table_rt[table].actions;
+        let actions = &self.program.table_runtimes[table].actions;
         let targets = &self.program.action_targets[targets];
         let index = found.action as usize;
         let (Some(action), Some((after_hit, after_miss))) = (actions.get(index), targets.actions.get(index)) else {
-            return targets.none;
+            return targets.no_action;
         };
 
         for (slot, word) in (action.param_base..action.param_base + action.param_words).zip(found.args) {
@@ -409,7 +418,7 @@ impl Machine<'_, '_> {
                 SelectFrom::Slot { slot, width } => self.slots.wide(slot) & wide_mask(width as u8),
                 // Bits after the end of the packet read 0 (BMv2 reads out of bounds).
                 SelectFrom::Lookahead { bit_offset, width } => {
-                    bits(self.packet.frame, self.packet.parsed * 8 + bit_offset as usize, width)
+                    read_bits(self.packet.frame, self.packet.parsed * 8 + bit_offset as usize, width)
                 }
             };
             key = key.checked_shl(part.bits).unwrap_or(0) | value;

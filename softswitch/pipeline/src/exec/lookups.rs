@@ -1,11 +1,16 @@
-//! Table lookups and hashes of a packet. The interpreter calls the `find` methods. Machine code first tries the
-//! [flow cache](super::flow_cache), and after a miss calls the `record` methods, which write the result there as a
-//! [step](crate::steps).
+//! Table lookups and hashes of a packet. These are methods of [`Machine`], the state of one packet's run. The
+//! interpreter calls the `find` methods, which always search the table.
+//!
+//! Machine code first tries the [flow cache](super::flow_cache), which has the results of the flow's previous packet.
+//! If the saved result at its `cursor` (an address in the cache) does not apply, it calls the `record` methods. These
+//! search the table, and save the result there as a [*step*](crate::steps):
 //!
 //! ```text
 //!   step:  head (the table's stamp, action, hit) ─ key ─ the entry's state, if any ─ arguments, or the hash
 //! ```
-//! A parameter `table` is an index among the program's tables.
+//! The *stamp* is the version of the table's contents. An entry's *cell* is its index in the table's arrays of
+//! counters, meters and idle times. `side` is the copy of the tables that packets read at present, and `table` is an
+//! index among the program's tables.
 
 use std::sync::atomic::Ordering;
 
@@ -32,17 +37,18 @@ impl<'a> Machine<'a, '_> {
     pub(crate) fn count_hit(&mut self, table: usize, cell: u32) {
         let colour = self.dataplane.count_hit(table, cell, self.packet.frame.len() as u64, self.packet.now_us);
         if let Some(colour) = colour
-            && let Some((slot, width)) = self.program.table_rt[table].meter
+            && let Some((slot, width)) = self.program.table_runtimes[table].meter
         {
             self.slots.set(slot, colour & mask(width));
         }
     }
 
-    /// As [`find`](Self::find), and resolves the member or group of an indirect table's entry.
-    pub(crate) fn find_via(&mut self, table: usize) -> LookupResult<'a> {
+    /// As [`find`](Self::find), for any table. If the entry refers to a member or a group of an action profile, the
+    /// result has the action of the packet's member.
+    pub(crate) fn find_indirect(&mut self, table: usize) -> LookupResult<'a> {
         let found = self.find(table);
-        let Some(via) = &self.program.table_rt[table].via else { return found };
-        self.dataplane.resolve(self.side, via, found, |selection| match selection {
+        let Some(indirect) = &self.program.table_runtimes[table].indirect else { return found };
+        self.dataplane.resolve(self.side, indirect, found, |selection| match selection {
             MemberSelection::Hash(calc) => self.calculate(calc),
             MemberSelection::Random(max) => self.scratch.random(0, max),
         })

@@ -1,4 +1,5 @@
-//! The text of a table entry in a [trace](super::trace), for example `dst=0xa000000/8 -> forward(port=0x1)`.
+//! The text of the table entry that a packet has matched, for the [trace](super::trace) that shows a user the packet's
+//! way. An example is `dst=0xa000000/8 -> forward(port=0x1)`.
 //!
 //! An entry has one value for each of the [`pieces`] of a key field or an argument. One of more than 128 bits has
 //! several pieces, and is printed as one number.
@@ -10,7 +11,7 @@ use crate::info::TableInfo;
 use crate::numbers::{PIECE, pieces};
 use crate::program::Program;
 
-/// Maximum actions of a one-shot set that are printed; there may be hundreds.
+/// Maximum actions that are printed of an entry with a set of weighted actions; there may be hundreds.
 const NAMED_ACTIONS: usize = 8;
 
 /// `key=value, …; priority N -> action(…)`: each field in the notation of its match kind, the priority if the table has

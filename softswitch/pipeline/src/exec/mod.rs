@@ -1,10 +1,12 @@
-//! Packet processing: each thread has a [`Worker`], which turns a received frame into the frames to send.
+//! Packet processing: each thread has a [`Worker`], which turns a received frame into the frames to send. For a burst
+//! of frames the thread takes a [`Batch`], which locks the tables once, and calls [`Batch::process`] for each.
 //!
 //! ```text
 //!   frame ─▶ parser ─▶ verify checksums ─▶ ingress ─▶ egress ─▶ update checksums ─▶ deparser ─▶ out
 //! ```
-//! A packet runs to completion, except for clones, replicas, resubmitted, recirculated and queued packets (see
-//! [`copies`]). Without an egress queue, the queueing metadata is 0.
+//! A packet runs to completion, unless it is *deferred*: clones, replicas, and resubmitted or recirculated packets run
+//! right after the frame that they come from (see [`copies`]), and a packet for a port with egress queues when it is
+//! due. Without an egress queue, the queueing metadata is 0.
 //!
 //! | term | meaning |
 //! | --- | --- |
@@ -12,7 +14,10 @@
 //! | [run] | one pass of a packet through the program, or through the rest of it |
 //! | tier | what runs the program: the [interpreter] at first, and machine code once that is compiled |
 //! | hot path | machine code for one way through the program that many packets take; see [`sampling`] |
-//! | [train] | the segments of one large packet, processed in a single run |
+//! | [flow cache](flow_cache) | the results of each flow's last table lookups, which its next packet reuses |
+//! | side | one of the two copies of the tables: packets read one while a control plane writes the other |
+//! | [train] | the segments of one large TCP packet, processed in a single run |
+//! | [kernel] path | eBPF that forwards the packets of busy flows without a worker |
 
 mod bytes;
 mod copies;
@@ -83,9 +88,10 @@ pub struct Worker {
     prefetcher: Prefetcher,
     cache: FlowCache,
     caching: FlowCaching,
+    /// The code of the hot paths, and the search for further ones.
     sampler: Sampler,
-    /// Only in tests of the kernel path.
-    forced: Option<Box<kernel::forced::Forced>>,
+    /// Only in tests: has the kernel path run each frame that it can.
+    forced_kernel_path: Option<Box<kernel::forced::ForcedKernelPath>>,
     trains: Box<Trains>,
     /// The slots to clear before each packet. Machine code clears the others if it needs them.
     cleared_slots: Range<usize>,
@@ -100,14 +106,14 @@ pub struct Worker {
 
 /// An `assert` or `assume` failed.
 const ASSERT_FAILED: u8 = 1;
-/// The packet enters egress after its copies.
-const DEFERRED: u8 = 1 << 1;
+/// The packet was cloned in ingress. It is deferred, so that it enters egress after its clones.
+const FOLLOWS_CLONES: u8 = 1 << 1;
 /// The deparsed frame is parsed again instead of being sent.
 const RECIRCULATE: u8 = 1 << 2;
 /// The frame has a shared copy in [`DeferredQueue`].
 const FRAME_SHARED: u8 = 1 << 3;
 /// Some ports have egress queues.
-const QUEUES: u8 = 1 << 4;
+const SWITCH_HAS_QUEUES: u8 = 1 << 4;
 /// The packet is traced.
 const TRACED: u8 = 1 << 5;
 
@@ -124,7 +130,7 @@ pub(crate) struct Packet<'a> {
     pub(crate) now_us: u64,
     /// Whether the egress timestamp has been written. The clock is read at its first use.
     pub(crate) egress_stamped: bool,
-    /// Slow-path flags; 0 for an ordinary packet.
+    /// The bits above, from [`ASSERT_FAILED`] to [`TRACED`]. They are 0 for an ordinary packet, which one test tells.
     pub(crate) flags: u8,
     /// Number of parser states entered so far.
     pub(crate) states: u32,
@@ -170,8 +176,8 @@ impl Worker {
         let tier = Tier::new(&program);
 
         // Constants are in slots, too, which no instruction writes.
-        let mut slots = vec![0; program.slots.max(1)];
-        for (slot, value) in &program.consts {
+        let mut slots = vec![0; program.slot_count.max(1)];
+        for (slot, value) in &program.constants {
             slots[usize::from(*slot)] = *value;
         }
 
@@ -180,7 +186,7 @@ impl Worker {
             cache: FlowCache::new(program.steps.record_words),
             caching: FlowCaching::On,
             sampler: Sampler::new(&program, tier.code(), FlowCaching::On),
-            forced: None,
+            forced_kernel_path: None,
             trains: Trains::new(),
             cleared_slots: slots_to_clear(&program, &tier),
             tallies: dataplane.tallies.for_worker(),
@@ -213,7 +219,8 @@ impl Worker {
     pub fn with_flow_cache(mut self, caching: FlowCaching) -> Self {
         let record_words = if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words };
         self.cache = FlowCache::new(record_words);
-        self.forced = if caching == FlowCaching::Kernel { kernel::forced::Forced::new() } else { None };
+        self.forced_kernel_path =
+            if caching == FlowCaching::Kernel { kernel::forced::ForcedKernelPath::new() } else { None };
         self.caching = caching;
         self.sampler = Sampler::new(&self.program, self.tier.code(), caching);
         self
@@ -253,14 +260,14 @@ impl Worker {
             self.tallies = dataplane.tallies.for_worker();
         }
         if self.tier.is_pending() {
-            self.follow_tier();
+            self.adopt_machine_code();
         }
 
         let has_queues = self.deferred.queues.as_ref().is_some_and(|queues| queues.any());
-        let flags = if has_queues { QUEUES } else { 0 };
+        let flags = if has_queues { SWITCH_HAS_QUEUES } else { 0 };
         self.sampler.refresh_code(&self.program);
 
-        let side = dataplane.read();
+        let side = dataplane.read_active_side();
         self.prefetcher.begin(&side);
         self.scratch.applied_tables = 0;
         Batch { side, worker: self, dataplane, flags }
@@ -276,12 +283,12 @@ impl Worker {
         self.sent_priority = previous.sent_priority;
         // Deferred packets remain only after a panic of the caller's `out`. Their slots are the previous program's.
         self.deferred.queue.clear();
-        self.tier.skip_to(self.stats.received);
+        self.tier.ignore_packets_up_to(self.stats.received);
     }
 
     /// Changes from the interpreter to machine code, once the program has it.
     #[cold]
-    fn follow_tier(&mut self) {
+    fn adopt_machine_code(&mut self) {
         if self.tier.poll(&self.program, self.stats.received) {
             self.cleared_slots = slots_to_clear(&self.program, &self.tier);
             self.sampler = Sampler::new(&self.program, self.tier.code(), self.caching);
@@ -289,9 +296,10 @@ impl Worker {
     }
 }
 
-/// See [`Worker::cleared_slots`].
+/// The slots that must be cleared before each packet. All fields start as 0, but machine code sees to that itself for
+/// the first `lazy_slot_count` slots.
 fn slots_to_clear(program: &Program, tier: &Tier) -> Range<usize> {
-    tier.code().map_or(0, |native| native.lazy_slots)..program.field_slots
+    tier.code().map_or(0, |native| native.lazy_slot_count)..program.field_slot_count
 }
 
 impl Batch<'_, '_> {
@@ -324,7 +332,7 @@ impl Batch<'_, '_> {
         worker.count_and_send(&result, out);
 
         // A trace, a recirculation and deferred packets are rare, so they are handled out of line.
-        let has_more_work = result.flags & !QUEUES != 0 || result.verdict == Verdict::Deferred;
+        let has_more_work = result.flags & !SWITCH_HAS_QUEUES != 0 || result.verdict == Verdict::Deferred;
         if has_more_work {
             self.finish_first_run(&result, now_us, out);
         }

@@ -1,15 +1,23 @@
-//! Prefetching for lookups in large tables. A lookup in a table of a million entries has two cache misses (the cell of
-//! the hash table, then the record), and each takes longer than the rest of a packet. So the keys of the next frames
-//! are read early, and their cells and records are prefetched.
+//! Prefetching for lookups in large exact tables. A lookup among a million entries misses the processor's cache twice:
+//! at the *bin* of the hash table, and then at the entry's *record* that the bin points to. Each miss takes longer than
+//! the rest of a packet. So while a worker processes one frame of a batch, it prefetches for later ones:
 //!
 //! ```text
-//!   frame  n            n+4                  n+8
-//!       processed   record prefetched    cell prefetched
+//!   frame n: is processed      frame n + 4: its record is prefetched      frame n + 8: its bin is prefetched
 //! ```
-//! This needs a frame's key before the frame is parsed, so it works for keys that consist of header fields only.
-//! The position of a key in a frame is predicted from the first frame of the batch, or before that one is processed
-//! from the first frame of the previous batch. A wrong prediction costs a few nanoseconds and affects the processor's
-//! cache only.
+//! This needs a frame's key before the frame is parsed, so it works for keys that consist of header fields only. The
+//! position of a key in a frame is *predicted* to be the same as in the first frame of the batch, or, until that one is
+//! processed, as in the first frame of the previous batch. A key is read in *spans* of at most 56 bits, each with one
+//! load. A wrong prediction costs a few nanoseconds and affects the processor's cache only.
+//!
+//! | the worker calls | when |
+//! | --- | --- |
+//! | `begin` | at the start of a batch |
+//! | `prefetch` | when the caller announces a later frame |
+//! | `advance` | before it processes a frame |
+//! | `update_predictions` | after the first frame, whose slots (64-bit words) tell where its headers were |
+//!
+//! `side` is the copy of the tables that the batch reads.
 
 use super::scratch::table_bit;
 use super::slots::Slots;
@@ -27,11 +35,11 @@ const RING_SIZE: usize = (PREFETCH_DISTANCE + 1).next_power_of_two();
 const RECORD_DISTANCE: usize = 4;
 /// Maximum tables for which keys are prefetched.
 const MAX_TABLES: usize = 4;
-/// Maximum bits of a piece of a key, so that any piece lies within eight bytes.
-const MAX_PIECE_BITS: u32 = 56;
+/// Maximum bits of a span of a key, so that any span lies within eight bytes.
+const MAX_SPAN_BITS: u32 = 56;
 
-/// A piece of a key, as a position in a header.
-struct Piece {
+/// A span of a key, as a position in a header.
+struct HeaderBits {
     /// Slot with the header's position in the frame, plus 1.
     origin: Slot,
     /// Offset in bits from the header's start.
@@ -43,27 +51,27 @@ struct Piece {
     pos: u32,
 }
 
-impl Piece {
-    /// The piece's position in the frame of a processed packet; `None` if its header was not in the frame.
-    fn in_frame(&self, slots: Slots<'_>) -> Option<FramePiece> {
+impl HeaderBits {
+    /// The span's position in the frame of a processed packet; `None` if its header was not in the frame.
+    fn in_frame(&self, slots: Slots<'_>) -> Option<FrameBits> {
         let header_at = (slots.get(self.origin) as usize).checked_sub(1)?;
         let bit = header_at * 8 + self.bit as usize;
         let shift = 64 - (bit % 8) as u32 - self.width;
-        Some(FramePiece { byte: bit / 8, shift, mask: self.mask, pos: self.pos })
+        Some(FrameBits { byte: bit / 8, shift, mask: self.mask, pos: self.pos })
     }
 }
 
 /// A table with its whole key in packet headers.
 struct HeaderKey {
     table: usize,
-    pieces: Vec<Piece>,
+    spans: Vec<HeaderBits>,
 }
 
-/// A piece of a key, as a predicted position in the frame.
-struct FramePiece {
-    /// The first of eight bytes that contain the piece.
+/// A span of a key, as a predicted position in the frame.
+struct FrameBits {
+    /// The first of eight bytes that contain the span.
     byte: usize,
-    /// The piece's distance from the lowest bit of these bytes.
+    /// The span's distance from the lowest bit of these bytes.
     shift: u32,
     mask: u64,
     pos: u32,
@@ -72,7 +80,7 @@ struct FramePiece {
 /// The predicted position of a table's key in the frames of a batch.
 struct PredictedKey {
     table: usize,
-    pieces: Vec<FramePiece>,
+    spans: Vec<FrameBits>,
 }
 
 /// The prefetch state of one worker.
@@ -84,8 +92,8 @@ pub(super) struct Prefetcher {
     predictions: Vec<PredictedKey>,
     /// Hashes of the next frames' keys, by frame number in the batch.
     hashes: [[u64; MAX_TABLES]; RING_SIZE],
-    /// Number of frames of this batch that were announced, and have their cells prefetched.
-    cells_prefetched: usize,
+    /// Number of frames of this batch that were announced, and have their bins prefetched.
+    announced: usize,
     /// Number of frames of this batch that have their records prefetched.
     records_prefetched: usize,
     /// Number of announced frames that have been processed.
@@ -98,11 +106,11 @@ impl Prefetcher {
     /// The state for a program, without predictions.
     pub(super) fn new(program: &Program) -> Self {
         let mut header_keys = Vec::new();
-        for (table, (info, runtime)) in program.tables.iter().zip(&program.table_rt).enumerate() {
+        for (table, (info, runtime)) in program.tables.iter().zip(&program.table_runtimes).enumerate() {
             let packing = Packing::of(info, &runtime.key);
             let is_short_key = (1..=2).contains(&packing.words) && packing.ranges.is_empty();
-            if is_short_key && let Some(pieces) = pieces_in_headers(program, &packing.packed) {
-                header_keys.push(HeaderKey { table, pieces });
+            if is_short_key && let Some(spans) = spans_in_headers(program, &packing.packed) {
+                header_keys.push(HeaderKey { table, spans });
             }
         }
         Self { header_keys, ..Self::default() }
@@ -111,7 +119,7 @@ impl Prefetcher {
     /// Begins a batch. The predictions of the previous batch are used until the first packet is processed.
     #[inline]
     pub(super) fn begin(&mut self, side: &Side) {
-        self.cells_prefetched = 0;
+        self.announced = 0;
         self.records_prefetched = 0;
         self.processed = 0;
         self.is_up_to_date =
@@ -121,7 +129,7 @@ impl Prefetcher {
     /// Whether to update the predictions from the packet just processed: the first of a batch with several frames.
     #[inline]
     pub(super) fn should_update(&self) -> bool {
-        !self.is_up_to_date && self.cells_prefetched > 1
+        !self.is_up_to_date && self.announced > 1
     }
 
     /// Updates the predictions from the first packet of a batch: `slots` has its slots after processing, `applied` the
@@ -132,32 +140,32 @@ impl Prefetcher {
 
         let is_worthwhile = |key: &&HeaderKey| applied & table_bit(key.table) != 0 && side.exceeds_cache(key.table);
         for key in self.header_keys.iter().filter(is_worthwhile).take(MAX_TABLES) {
-            if let Some(pieces) = key.pieces.iter().map(|piece| piece.in_frame(slots)).collect() {
-                self.predictions.push(PredictedKey { table: key.table, pieces });
+            if let Some(spans) = key.spans.iter().map(|span| span.in_frame(slots)).collect() {
+                self.predictions.push(PredictedKey { table: key.table, spans });
             }
         }
     }
 
-    /// Adds a frame, and prefetches its cells if there are predictions.
+    /// Adds a frame, and prefetches its bins if there are predictions.
     #[inline]
     pub(super) fn prefetch(&mut self, side: &Side, frame: &[u8]) {
-        if !self.predictions.is_empty() && self.cells_prefetched - self.processed < RING_SIZE {
-            self.prefetch_cells(side, frame);
+        if !self.predictions.is_empty() && self.announced - self.processed < RING_SIZE {
+            self.prefetch_bins(side, frame);
         }
-        self.cells_prefetched += 1;
+        self.announced += 1;
     }
 
-    fn prefetch_cells(&mut self, side: &Side, frame: &[u8]) {
-        let hashes = &mut self.hashes[self.cells_prefetched % RING_SIZE];
+    fn prefetch_bins(&mut self, side: &Side, frame: &[u8]) {
+        let hashes = &mut self.hashes[self.announced % RING_SIZE];
         for (prediction, hash) in self.predictions.iter().zip(hashes) {
-            *hash = prediction.key(frame).and_then(|key| side.prefetch_cell(prediction.table, key)).unwrap_or(0);
+            *hash = prediction.key(frame).and_then(|key| side.prefetch_bin(prediction.table, key)).unwrap_or(0);
         }
     }
 
     /// Prefetches the records of the next frames. Called once for each processed frame.
     #[inline]
     pub(super) fn advance(&mut self, dataplane: &Dataplane, side: &Side) {
-        if self.cells_prefetched > self.processed {
+        if self.announced > self.processed {
             if !self.predictions.is_empty() {
                 self.prefetch_records(dataplane, side);
             }
@@ -167,7 +175,7 @@ impl Prefetcher {
 
     fn prefetch_records(&mut self, dataplane: &Dataplane, side: &Side) {
         self.records_prefetched = self.records_prefetched.max(self.processed);
-        let until = self.cells_prefetched.min(self.processed + RECORD_DISTANCE + 1);
+        let until = self.announced.min(self.processed + RECORD_DISTANCE + 1);
         while self.records_prefetched < until {
             let hashes = &self.hashes[self.records_prefetched % RING_SIZE];
             for (prediction, hash) in self.predictions.iter().zip(hashes) {
@@ -183,8 +191,8 @@ impl PredictedKey {
     #[inline]
     fn key(&self, frame: &[u8]) -> Option<[u64; 2]> {
         let mut key = 0u128;
-        for piece in &self.pieces {
-            let rest = frame.get(piece.byte..)?;
+        for span in &self.spans {
+            let rest = frame.get(span.byte..)?;
             let bytes = match rest.first_chunk::<8>() {
                 Some(bytes) => *bytes,
                 None => {
@@ -193,30 +201,30 @@ impl PredictedKey {
                     bytes
                 }
             };
-            let value = u64::from_be_bytes(bytes) >> piece.shift & piece.mask;
-            key |= u128::from(value) << piece.pos;
+            let value = u64::from_be_bytes(bytes) >> span.shift & span.mask;
+            key |= u128::from(value) << span.pos;
         }
         Some([key as u64, (key >> 64) as u64])
     }
 }
 
-/// The pieces of a key; `None` if a part of it is not in headers.
-fn pieces_in_headers(program: &Program, parts: &[KeyPart]) -> Option<Vec<Piece>> {
-    let mut pieces = Vec::new();
+/// The spans of a key; `None` if a part of it is not in headers.
+fn spans_in_headers(program: &Program, parts: &[KeyPart]) -> Option<Vec<HeaderBits>> {
+    let mut spans = Vec::new();
     for part in parts {
         let (header, offset) = program.headers.iter().find_map(|header| Some((header, offset_in(header, part)?)))?;
 
         // The field is divided from its lowest bits on, which are its last in the header.
         let mut lower_bits = 0;
         while lower_bits < part.width {
-            let width = MAX_PIECE_BITS.min(part.width - lower_bits);
+            let width = MAX_SPAN_BITS.min(part.width - lower_bits);
             let mask = (part.mask >> lower_bits) as u64 & (u64::MAX >> (64 - width));
             let bit = offset + part.width - lower_bits - width;
-            pieces.push(Piece { origin: header.origin, bit, width, mask, pos: part.pos + lower_bits });
+            spans.push(HeaderBits { origin: header.origin, bit, width, mask, pos: part.pos + lower_bits });
             lower_bits += width;
         }
     }
-    Some(pieces)
+    Some(spans)
 }
 
 /// The bit offset of a key field in a header; `None` unless the header has it at a fixed offset.
@@ -224,7 +232,7 @@ fn offset_in(header: &Header, part: &KeyPart) -> Option<u32> {
     if header.metadata {
         return None;
     }
-    let before_varbit = header.varbit.map_or(header.fields.len(), |varbit| varbit.before);
+    let before_varbit = header.varbit.map_or(header.fields.len(), |varbit| varbit.fields_before);
     let mut fields = header.fields.get(..before_varbit)?.iter();
     let field = fields.find(|field| field.slot == part.slot && field.width == part.width)?;
     Some(field.bit_offset)

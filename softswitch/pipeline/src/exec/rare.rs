@@ -2,15 +2,19 @@
 //! and marks, and the arithmetic on 128 bits. They are out of line, to keep the interpreter's loop small. Machine code
 //! has the interpreter run those that it does not implement itself.
 //!
-//! The operands of instructions are [slots](super::slots): `d` gets the result, `a` and `b` are the inputs. A result is
-//! truncated to `w` bits. `ix` is an index into one of the program's lists.
+//! These are methods of [`Machine`], the state of one packet's run. The operands of instructions are
+//! [slots](super::slots), the 64-bit words that hold its fields: `d` gets the result, `a` and `b` are the inputs. A
+//! result is truncated to `w` bits. `ix` is an index into one of the program's lists.
+//!
+//! A *cell* is an element of a counter, meter or register array. A *mark* is an instruction that only reports the
+//! packet's position, to a trace or to a table's counts of hits and misses.
 
 use std::sync::atomic::Ordering;
 
-use super::bytes::sign128;
+use super::bytes::sign_extend_128;
 use super::interpreter::Machine;
 use super::{ASSERT_FAILED, mask, wide_mask};
-use crate::hashes::State;
+use crate::hashes::HashState;
 use crate::layout::Slot;
 use crate::marks::Mark;
 use crate::ops::{Cc, ChecksumOp, HashOp, Op, WideOp, WideShift};
@@ -18,14 +22,14 @@ use crate::ops::{Cc, ChecksumOp, HashOp, Op, WideOp, WideShift};
 impl Machine<'_, '_> {
     /// Runs an infrequent instruction. Each continues with the next one.
     #[inline(never)]
-    pub(super) fn rare(&mut self, op: &Op) {
+    pub(super) fn run_rare(&mut self, op: &Op) {
         let program = self.program;
         let header = |index: u16| &program.headers[usize::from(index)];
         match *op {
             Op::AddHeader { h } => self.add_header(header(h)),
             Op::RemoveHeader { h } => self.remove_header(header(h)),
             Op::CopyHeader { d, s } => self.copy_header(header(d), header(s)),
-            Op::Slow { ix } => self.slow(ix),
+            Op::Slow { ix } => self.run_slow(ix),
 
             Op::Hash { ix } => self.hash(&program.hashes[usize::from(ix)]),
             Op::VerifyChecksum { ix } => self.verify_checksum(&program.checksums[usize::from(ix)]),
@@ -47,7 +51,7 @@ impl Machine<'_, '_> {
             }
             Op::CloneIngress => self.clone_ingress(),
             Op::CloneEgress { t } => self.clone_egress(t),
-            Op::Learn => self.learn(),
+            Op::Learn => self.send_digest(),
             Op::Recirculate => self.recirculate(),
             Op::EgressClock => self.stamp_egress(),
             Op::Mark { ix } => self.pass_mark(ix),
@@ -62,20 +66,20 @@ impl Machine<'_, '_> {
         let size = self.slots.get(hash.size).max(1);
         let base = self.slots.get(hash.base);
         let offset = self.calculate(hash.calc) % size;
-        self.slots.store(hash.dst, u128::from(offset.wrapping_add(base)));
+        self.slots.set_field(hash.dst, u128::from(offset.wrapping_add(base)));
     }
 
     #[inline]
     fn verify_checksum(&mut self, checksum: &ChecksumOp) {
-        if self.calculate(checksum.calc) != self.slots.get(checksum.target.slot) {
-            self.slots.set(self.program.checksum_slot, 1);
+        if self.calculate(checksum.calc) != self.slots.get(checksum.field.slot) {
+            self.slots.set(self.program.checksum_error_slot, 1);
         }
     }
 
     #[inline]
     fn update_checksum(&mut self, checksum: &ChecksumOp) {
         let value = self.calculate(checksum.calc);
-        self.slots.store(checksum.target, u128::from(value));
+        self.slots.set_field(checksum.field, u128::from(value));
     }
 
     /// The packet's value of the calculation (a hash or a checksum) with this index.
@@ -87,11 +91,11 @@ impl Machine<'_, '_> {
 
         // Most algorithms have neither parameters nor a memory of earlier packets.
         let state = &self.dataplane.hash_states[usize::from(index)];
-        if let State::None = state {
-            return calc.value(|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.calc);
+        if let HashState::None = state {
+            return calc.value(|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.hash_input);
         }
-        calc.serialize_inputs(&|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.calc);
-        state.over(&self.scratch.calc).unwrap_or(0)
+        calc.serialize_inputs(&|slot| slots.get(slot), self.packet.frame, payload, &mut self.scratch.hash_input);
+        state.compute(&self.scratch.hash_input).unwrap_or(0)
     }
 
     /// Counts the packet in a cell of an indirect counter, unless the index is beyond the array.
@@ -133,7 +137,7 @@ impl Machine<'_, '_> {
     fn stamp_egress(&mut self) {
         if !self.packet.egress_stamped {
             self.packet.egress_stamped = true;
-            self.slots.set_field(self.program.std.egress_ts, self.dataplane.clock().now_us());
+            self.slots.set_metadata(self.program.std_meta.egress_ts, self.dataplane.clock().now_us());
         }
     }
 
@@ -163,7 +167,7 @@ impl Machine<'_, '_> {
             Op::WSet { d, a, b, cc } => slots.set(d, u64::from(compare(cc, slots.wide(a), slots.wide(b)))),
 
             // Extensions: of the low `w` bits by their sign, and of one slot by zeros or by its sign.
-            Op::WSext { d, a, w } => slots.set_wide(d, sign128(slots.wide(a), u32::from(w))),
+            Op::WSext { d, a, w } => slots.set_wide(d, sign_extend_128(slots.wide(a), u32::from(w))),
             Op::ZExt { d, a } => slots.set_wide(d, u128::from(slots.get(a))),
             Op::SExt { d, a } => slots.set_wide(d, i128::from(slots.get(a) as i64) as u128),
 

@@ -7,6 +7,11 @@
 //! ```
 //! A hot path is machine code for one way through the program, and has no effect on a packet that leaves it. The
 //! general code is the machine code of the whole program, or the interpreter while there is none.
+//!
+//! Both work on a [`Machine`], which borrows what a run needs from the worker. That includes the *slots*, the 64-bit
+//! words that hold the packet's fields. `record` is the flow's place in the flow cache, from which machine code reuses
+//! the lookups of the previous packet. The `sampler` has the code of the hot paths, and finds new ones among the
+//! packets that miss them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
@@ -37,7 +42,8 @@ pub(super) struct WorkerParts<'a> {
 impl Batch<'_, '_> {
     /// Runs a received frame: on a hot path if it takes one, else in the general code.
     pub(super) fn run_received(&mut self, frame: &[u8], port: u16, now_us: u64) -> RunResult {
-        if self.worker.forced.is_some()
+        // Only tests have the kernel run frames from here.
+        if self.worker.forced_kernel_path.is_some()
             && let Some(result) = self.run_in_kernel(frame, port, now_us)
         {
             return result;
@@ -46,7 +52,8 @@ impl Batch<'_, '_> {
         let worker = &mut *self.worker;
         let flags = self.flags;
         let record = worker.cache.begin(frame);
-        // Only programs without hot paths have such slots.
+        // Fields start as 0. Machine code mostly sees to that itself; the range is not empty only while the program is
+        // interpreted, or if it is very large.
         if !worker.cleared_slots.is_empty() {
             worker.slots[worker.cleared_slots.clone()].fill(0);
         }
@@ -61,7 +68,7 @@ impl Batch<'_, '_> {
             let mut header_len = unsafe { machine.run_hot(sampler.code.as_deref(), record, out) };
             if header_len.is_none() && sampler.note_miss(program, &mut machine) {
                 // The sample has brought new code, which only happens in tests.
-                machine.restart();
+                machine.reset_to_received();
                 // SAFETY: as above.
                 header_len = unsafe { machine.run_hot(sampler.code.as_deref(), record, out) };
             }
@@ -73,7 +80,7 @@ impl Batch<'_, '_> {
             }
         }
 
-        machine.restart();
+        machine.reset_to_received();
         // SAFETY: as above.
         unsafe { machine.finish(native, RECEIVED, record, out) }
     }
@@ -95,7 +102,7 @@ impl Batch<'_, '_> {
             program: &worker.program,
             dataplane: self.dataplane,
             side: &self.side,
-            // SAFETY: `slots` has `p.slots` elements, and `compile::check` has verified that no instruction uses a
+            // SAFETY: `slots` has `slot_count` elements, and `compile::check` has verified that no instruction uses a
             // higher one.
             slots: unsafe { Slots::new(&mut worker.slots) },
             packet,

@@ -6,8 +6,9 @@
 //! ```text
 //!   packet outside the hot paths ─ one of `interval` ─▶ dry run ─▶ its path ─▶ the program's list ─▶ new code
 //! ```
-//! A dry run interprets a packet without its effects on counters, registers and traces. The analyses of trains and of
-//! the kernel path use it, too.
+//! A dry run interprets a packet without its effects on counters, registers and traces. Two other analyses watch such a
+//! run, too: whether TCP segments can be processed as one (`train`), and whether the kernel can forward a flow
+//! (`kernel`).
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use crate::program::Program;
 const MIN_INTERVAL: u32 = 256;
 /// The interval doubles up to this with each sample that finds none.
 const MAX_INTERVAL: u32 = 1 << 20;
-/// Maximum hot paths with [`FlowCaching::Forced`], which compiles them for almost every packet.
+/// Maximum hot paths in tests with [`FlowCaching::Forced`], which compile the path of almost every packet at once.
 const MAX_FORCED_PATHS: usize = 3;
 
 /// A worker's code for hot paths, and the state of its sampling.
@@ -40,7 +41,7 @@ pub(super) struct Sampler {
     /// The path of the last sample.
     path: Vec<u32>,
     /// The paths of [`FlowCaching::Forced`]. They are not shared, so a test depends on no other worker of its program.
-    forced: Vec<Path>,
+    forced_paths: Vec<Path>,
     /// Packets that took a hot path.
     pub(super) hits: u64,
 }
@@ -48,8 +49,9 @@ pub(super) struct Sampler {
 impl Sampler {
     /// A sampler without code. It stays idle unless the program has machine code (`native`).
     pub(super) fn new(program: &Program, native: Option<&MachineCode>, caching: FlowCaching) -> Self {
-        // Hot paths assume that no field has to be cleared.
-        let is_possible = native.is_some_and(|native| native.lazy_slots == program.field_slots);
+        // Hot paths assume that machine code itself treats all fields as 0 at first. In a very large program, the
+        // worker has to clear some.
+        let is_possible = native.is_some_and(|native| native.lazy_slot_count == program.field_slot_count);
         let caching = if is_possible && caching != FlowCaching::Kernel { caching } else { FlowCaching::Off };
         Self {
             caching,
@@ -58,7 +60,7 @@ impl Sampler {
             interval: MIN_INTERVAL,
             skipped: 0,
             path: Vec::new(),
-            forced: Vec::new(),
+            forced_paths: Vec::new(),
             hits: 0,
         }
     }
@@ -104,38 +106,38 @@ impl Sampler {
 
     /// Compiles the sampled path at once, together with the latest ones.
     fn force_path(&mut self, program: &Program) {
-        if self.forced.len() == MAX_FORCED_PATHS {
-            self.forced.remove(0);
+        if self.forced_paths.len() == MAX_FORCED_PATHS {
+            self.forced_paths.remove(0);
         }
-        self.forced.push(self.path.as_slice().into());
-        self.code = hot_code(program, &self.forced).map(Arc::new);
+        self.forced_paths.push(self.path.as_slice().into());
+        self.code = hot_code(program, &self.forced_paths).map(Arc::new);
     }
 }
 
 impl Machine<'_, '_> {
     /// Restores the state of a received packet, after a run without effects.
     #[inline]
-    pub(super) fn restart(&mut self) {
+    pub(super) fn reset_to_received(&mut self) {
         self.packet = Packet {
             flags: self.packet.flags,
             ..Packet::new(self.packet.frame, self.packet.ingress_port, self.packet.now_us)
         };
 
         let slots = self.slots;
-        let std = &self.program.std;
-        slots.set_field(std.ingress_port, self.packet.ingress_port.into());
-        slots.set_field(std.packet_length, self.packet.length);
-        slots.set_field(std.ingress_ts, self.packet.now_us);
+        let std_meta = &self.program.std_meta;
+        slots.set_metadata(std_meta.ingress_port, self.packet.ingress_port.into());
+        slots.set_metadata(std_meta.packet_length, self.packet.length);
+        slots.set_metadata(std_meta.ingress_ts, self.packet.now_us);
     }
 
     /// Finds the path of a received packet, without its effects. False if it cannot be a hot path, or if `accept`
     /// refuses the next instruction.
     pub(super) fn dry_run(&mut self, path: &mut Vec<u32>, mut accept: impl FnMut(&Op, &Self) -> bool) -> bool {
         let program = self.program;
-        for slot in 0..program.field_slots {
+        for slot in 0..program.field_slot_count {
             self.slots.set(slot as u16, 0);
         }
-        self.restart();
+        self.reset_to_received();
         path.clear();
 
         let mut position = program.start;

@@ -1,4 +1,6 @@
-//! A worker's state that programs cannot see: buffers, the random number generator, and the rate limit of log messages.
+//! The small state of a worker (a thread that processes packets) that is neither a packet's nor the tables': a buffer,
+//! the random number generator, the rate limit of P4's `log_msg`, and a hint for prefetching. It outlasts each packet,
+//! so that none has to allocate or lock anything for these.
 
 use std::hash::{BuildHasher, Hasher};
 use std::time::Duration;
@@ -11,11 +13,11 @@ const MESSAGES_PER_SECOND: u32 = 1000;
 
 /// What a worker keeps from one packet to the next, and lends to each run.
 pub(crate) struct Scratch {
-    /// The serialised inputs of a calculation.
-    pub(super) calc: Vec<u8>,
+    /// The buffer in which the input fields of a hash or checksum are joined to bytes.
+    pub(super) hash_input: Vec<u8>,
     /// The state of the generator (SplitMix64).
     random_state: u64,
-    /// Bitmap of the tables looked up in this batch; see [`table_bit`].
+    /// Bitmap of the tables searched in this batch of packets; see [`table_bit`]. Only these are worth prefetching.
     pub(super) applied_tables: u64,
     log: RateLimiter,
 }
@@ -30,7 +32,7 @@ impl Scratch {
     /// The state of a new worker, with an unpredictable seed.
     pub(super) fn new() -> Self {
         let seed = std::collections::hash_map::RandomState::new().build_hasher().finish();
-        Self { calc: Vec::with_capacity(256), random_state: seed, applied_tables: 0, log: RateLimiter::default() }
+        Self { hash_input: Vec::with_capacity(256), random_state: seed, applied_tables: 0, log: RateLimiter::default() }
     }
 
     /// Makes the following random numbers reproducible.

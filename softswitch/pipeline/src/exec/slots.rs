@@ -8,7 +8,7 @@
 
 use std::marker::PhantomData;
 
-use super::bytes::{sign64, sign128};
+use super::bytes::{sign_extend_64, sign_extend_128};
 use super::{mask, wide_mask};
 use crate::layout::{Field, Slot};
 
@@ -72,7 +72,7 @@ impl<'a> Slots<'a> {
     }
 
     /// Writes a field of any kind, truncated to its width.
-    pub(super) fn store(self, field: Field, value: u128) {
+    pub(super) fn set_field(self, field: Field, value: u128) {
         if field.width > 128 {
             self.set_wide(field.slot, value);
             field.slots().skip(2).for_each(|slot| self.set(slot, 0));
@@ -81,15 +81,15 @@ impl<'a> Slots<'a> {
 
         match (field.needs_two_slots(), field.signed) {
             (false, false) => self.set(field.slot, value as u64 & mask(field.width as u8)),
-            (false, true) => self.set(field.slot, sign64(value as u64, field.width)),
+            (false, true) => self.set(field.slot, sign_extend_64(value as u64, field.width)),
             (true, false) => self.set_wide(field.slot, value & wide_mask(field.width as u8)),
-            (true, true) => self.set_wide(field.slot, sign128(value, field.width)),
+            (true, true) => self.set_wide(field.slot, sign_extend_128(value, field.width)),
         }
     }
 
     /// Writes a standard metadata field, truncated to its width, if the program has it.
     #[inline]
-    pub(super) fn set_field(self, field: Option<Field>, value: u64) {
+    pub(super) fn set_metadata(self, field: Option<Field>, value: u64) {
         if let Some(field) = field {
             self.set(field.slot, value & mask(field.width as u8));
         }
@@ -97,7 +97,7 @@ impl<'a> Slots<'a> {
 
     /// Reads a standard metadata field; 0 if the program does not have it.
     #[inline]
-    pub(super) fn field(self, field: Option<Field>) -> u64 {
+    pub(super) fn metadata(self, field: Option<Field>) -> u64 {
         field.map_or(0, |field| self.get(field.slot))
     }
 }

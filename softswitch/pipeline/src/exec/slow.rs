@@ -1,9 +1,10 @@
-//! The `Slow` and `SlowExtract` instructions of the [interpreter](super::interpreter), and the operations on whole
-//! headers.
+//! The [interpreter's](super::interpreter) operations on whole headers and header stacks, and its two instructions for
+//! rare cases, `Slow` and `SlowExtract`. These are methods of [`Machine`], the state of one packet's run. Machine code
+//! calls the interpreter for these two as well.
 //!
-//! Most instructions work on [slots](super::slots) that the compiler knows. These are for the rest: an element of a
-//! stack that is selected at run time, a varbit (a field of variable length), a value of any width. Their operands are
-//! expression trees, which [`tree`](super::tree) evaluates.
+//! Most instructions work on [slots](super::slots) (64-bit words of the packet) that the compiler knows. These two are
+//! for the rest: an element of a stack that is selected at run time, a varbit (a field of variable length), a value of
+//! any width. Their operands are expression trees, which [`tree`](super::tree) evaluates.
 //!
 //! Beside its fields, a header has a slot for its validity, and one for its `origin`: its position in the received
 //! frame plus 1, or 0 if the deparser must build it from the fields alone.
@@ -33,7 +34,7 @@ impl Machine<'_, '_> {
 
     /// Runs the operation with this index in `Program::slow`.
     #[inline(never)]
-    pub(super) fn slow(&mut self, index: u32) {
+    pub(super) fn run_slow(&mut self, index: u32) {
         let program = self.program;
         match &program.slow[index as usize] {
             Slow::Assign { to, value } => self.assign_expression(to, value),
@@ -44,22 +45,22 @@ impl Machine<'_, '_> {
             Slow::Random { to, low, high } => self.assign_random(to, low, high),
             Slow::Log { texts, args } => self.log(texts, args),
 
-            Slow::Add(header) => {
-                if let Some(header) = self.header(header) {
+            Slow::SetValid(header) => {
+                if let Some(header) = self.selected_header(header) {
                     self.add_header(header);
                 }
             }
-            Slow::Remove(header) => {
-                if let Some(header) = self.header(header) {
+            Slow::SetInvalid(header) => {
+                if let Some(header) = self.selected_header(header) {
                     self.remove_header(header);
                 }
             }
-            Slow::Copy { to, from } => self.copy_selected(to, from, Self::copy_header),
+            Slow::CopyHeader { to, from } => self.copy_selected(to, from, Self::copy_header),
             Slow::CopyVarbit { to, from } => self.copy_selected(to, from, Self::copy_varbit),
 
-            Slow::Shift { stack, by, push } => {
+            Slow::ShiftStack { stack, by, push } => {
                 let stack = &program.stacks[*stack];
-                let by = self.index(by).unwrap_or(usize::MAX).min(stack.elements.len());
+                let by = self.eval_index(by).unwrap_or(usize::MAX).min(stack.elements.len());
                 if *push { self.push_front(stack, by) } else { self.pop_front(stack, by) }
             }
         }
@@ -69,16 +70,19 @@ impl Machine<'_, '_> {
         if let LValue::Register { reg, .. } = to {
             self.lock_shared_registers(*reg);
         }
-        let value =
-            if expression.is_bool() { BigInt::from(self.eval_condition(expression)) } else { self.number(expression) };
+        let value = if expression.is_bool() {
+            BigInt::from(self.eval_condition(expression))
+        } else {
+            self.eval_number(expression)
+        };
         self.assign(to, &value);
     }
 
     /// Assigns a random number from `low` to `high`, unless that range is empty.
     fn assign_random(&mut self, to: &LValue, low: &Expr, high: &Expr) {
         // BMv2 generates random numbers in 64 bits.
-        let low = u64::try_from(self.number(low)).unwrap_or(u64::MAX);
-        let high = u64::try_from(self.number(high)).unwrap_or(u64::MAX);
+        let low = u64::try_from(self.eval_number(low)).unwrap_or(u64::MAX);
+        let high = u64::try_from(self.eval_number(high)).unwrap_or(u64::MAX);
         if low <= high {
             let value = self.scratch.random(low, high);
             self.assign(to, &value.into());
@@ -96,7 +100,7 @@ impl Machine<'_, '_> {
         for text in texts {
             line.push_str(text);
             if let Some(arg) = args.next() {
-                line.push_str(&self.number(arg).to_string());
+                line.push_str(&self.eval_number(arg).to_string());
             }
         }
 
@@ -148,7 +152,7 @@ impl Machine<'_, '_> {
 
     /// Copies between two headers, either of which may be beyond its stack.
     fn copy_selected(&mut self, to: &HeaderAt, from: &HeaderAt, copy: fn(&mut Self, &Header, &Header)) {
-        match (self.header(to), self.header(from)) {
+        match (self.selected_header(to), self.selected_header(from)) {
             (Some(to), Some(from)) => copy(self, to, from),
             // A missing header is treated as an invalid one.
             (Some(to), None) => self.slots.set(to.valid, 0),
@@ -163,11 +167,11 @@ impl Machine<'_, '_> {
         }
 
         for field in &header.fields {
-            self.slots.store(*field, 0);
+            self.slots.set_field(*field, 0);
         }
         if let Some(varbit) = header.varbit {
-            self.slots.set(varbit.at, 0);
-            self.slots.set(varbit.bits, 0);
+            self.slots.set(varbit.position_slot, 0);
+            self.slots.set(varbit.length_slot, 0);
         }
 
         self.slots.set(header.origin, 0);
@@ -179,7 +183,7 @@ impl Machine<'_, '_> {
     pub(super) fn remove_header(&mut self, header: &Header) {
         if self.slots.get(header.valid) != 0 {
             self.slots.set(header.valid, 0);
-            let varbit_bytes = header.varbit.map_or(0, |varbit| self.slots.get(varbit.bits) / 8);
+            let varbit_bytes = header.varbit.map_or(0, |varbit| self.slots.get(varbit.length_slot) / 8);
             self.packet.length = self.packet.length.wrapping_sub(u64::from(header.bytes) + varbit_bytes);
         }
     }
@@ -208,14 +212,14 @@ impl Machine<'_, '_> {
     fn copy_varbit(&mut self, to: &Header, from: &Header) {
         self.slots.set(to.origin, 0);
         if let (Some(to), Some(from)) = (to.varbit, from.varbit) {
-            self.slots.set(to.at, self.slots.get(from.at));
-            self.slots.set(to.bits, self.slots.get(from.bits));
+            self.slots.set(to.position_slot, self.slots.get(from.position_slot));
+            self.slots.set(to.length_slot, self.slots.get(from.length_slot));
         }
     }
 
     /// Makes a header valid, and the other members of its union invalid.
     fn make_valid(&mut self, header: &Header) {
-        for other in &header.others {
+        for other in &header.sibling_validities {
             self.slots.set(*other, 0);
         }
         self.slots.set(header.valid, 1);
@@ -227,7 +231,7 @@ impl Machine<'_, '_> {
         let program = self.program;
         let SlowExtract { to, length } = &program.slow_extracts[index as usize];
         match *to {
-            ExtractTo::One(header) => self.extract_variable(&program.headers[header], length.as_ref()),
+            ExtractTo::Fixed(header) => self.extract_variable(&program.headers[header], length.as_ref()),
             ExtractTo::Next { stack, member } => {
                 let stack = &program.stacks[stack];
                 let next = self.slots.get(stack.next.slot);
@@ -249,7 +253,7 @@ impl Machine<'_, '_> {
     fn extract_variable(&mut self, header: &Header, length: Option<&Expr>) -> bool {
         let errors = &self.program.errors;
         // A negative or huge length counts as one that no packet has.
-        let varbit_bits = length.map_or(0, |length| self.number(length).try_into().unwrap_or(u64::MAX));
+        let varbit_bits = length.map_or(0, |length| self.eval_number(length).try_into().unwrap_or(u64::MAX));
         if !varbit_bits.is_multiple_of(8) && varbit_bits != u64::MAX {
             return self.parse_error(errors.invalid_argument);
         }
@@ -260,13 +264,14 @@ impl Machine<'_, '_> {
         };
 
         if let Some(varbit) = header.varbit {
+            // P4 calls this error `HeaderTooShort`: the header's declaration is too short for the bits.
             if varbit.max_bytes != 0 && len > varbit.max_bytes as usize {
                 return self.parse_error(errors.header_too_short);
             }
             let offset = bytes::extract_with_varbit(header, varbit, buf, varbit_bits as usize, self.slots);
             // The contents stay in the frame, and the slot has their bit position plus 1.
-            self.slots.set(varbit.at, (self.packet.parsed * 8 + offset) as u64 + 1);
-            self.slots.set(varbit.bits, varbit_bits);
+            self.slots.set(varbit.position_slot, (self.packet.parsed * 8 + offset) as u64 + 1);
+            self.slots.set(varbit.length_slot, varbit_bits);
         } else {
             bytes::extract(header, buf, self.slots);
         }
@@ -280,7 +285,7 @@ impl Machine<'_, '_> {
     /// Records a parser error, and returns false, as a parser instruction does that has failed.
     #[inline]
     pub(super) fn parse_error(&mut self, error: u64) -> bool {
-        self.slots.set(self.program.error_slot, error);
+        self.slots.set(self.program.parser_error_slot, error);
         false
     }
 }

@@ -1,4 +1,6 @@
-//! A worker's counters of packets. The switch sums those of all workers for its metrics.
+//! The counters in which a worker, a thread that runs packets through the P4 program, notes what became of them. The
+//! switch sums those of all workers for its metrics. One received frame may become several packets, its *copies*, by
+//! multicast or cloning, so the counts need not add up to `received`.
 
 use std::ops::AddAssign;
 

@@ -1,8 +1,9 @@
-//! Text traces of single packets, for [`Batch::process_traced`].
+//! Traces: the text that tells a user what the program did with one packet. [`Batch::process_traced`] returns it.
 //!
 //! A program that is compiled for tracing has marks: instructions that name its position, such as a parser state, a
-//! table or an action. The effect of a step is found by comparing every named value in the packet's slots with its
-//! value at the previous mark.
+//! table or an action. The interpreter reports each to [`Trace::add_mark`]. The effect of a statement is found by
+//! comparing every named value in the packet's slots (the 64-bit words that hold its fields) with its value at the
+//! previous mark.
 //!
 //! ```text
 //!   received at port 1, 60 bytes: …
@@ -12,6 +13,9 @@
 //!         standard_metadata.egress_spec = 0x2 (was 0x0)
 //!     sent to port 2, 60 bytes: …
 //! ```
+//!
+//! The packet's clones and replicas continue the same text. A packet that waits in an egress queue gets a second text
+//! when it leaves the queue.
 
 use std::fmt::Write;
 
@@ -91,7 +95,7 @@ impl Trace {
             Mark::Part(text) => {
                 line!(self.text, "  {text}");
             }
-            Mark::Step(text) => {
+            Mark::Statement(text) => {
                 line!(self.text, "    {text}");
             }
             Mark::Key { table, parts } => {
@@ -225,11 +229,11 @@ impl Worker {
     /// Adds that a deferred packet is resumed.
     pub(super) fn trace_resumed(&mut self, packet: &DeferredPacket) {
         let text = match &packet.start {
-            Start::Again { instance, .. } if *instance == instance::RESUBMITTED => {
+            Start::Restart { instance, .. } if *instance == instance::RESUBMITTED => {
                 "resubmitted: parsed again".to_owned()
             }
-            Start::Again { .. } => "recirculated: parsed again".to_owned(),
-            Start::Copy(_) => "clone of the received frame: parsed again".to_owned(),
+            Start::Restart { .. } => "recirculated: parsed again".to_owned(),
+            Start::IngressClone(_) => "clone of the received frame: parsed again".to_owned(),
             Start::Egress(EgressStart { port, rid: None, .. }) => format!("the packet itself continues to port {port}"),
             Start::Egress(EgressStart { port, rid: Some(rid), class, .. }) => {
                 let class = if *class == 0 { String::new() } else { format!(", class of service {class}") };

@@ -1,24 +1,28 @@
 //! Evaluation of [expression trees](crate::tree) in integers of any size, as BMv2 does for all expressions.
 //!
-//! The [slow instructions](super::slow) call it where the others do not suffice: for values of more than 128 bits, and
-//! for headers selected at run time. A field is in the packet's slots, 64 bits in each and the low word first. A signed
-//! field is kept sign-extended.
+//! These are methods of [`Machine`], the state of one packet's run. The compiler turns most expressions into plain
+//! instructions. It keeps the tree, for a [slow instruction](super::slow), where these do not suffice: for values of
+//! more than 128 bits, and for headers selected at run time. A field is in the packet's slots, 64 bits in each and the
+//! low word first. A signed field is kept sign-extended.
+//!
+//! A *stack* is an array of headers, a *varbit* is a field of variable length, and a *part* of a header is a field or
+//! its varbit. An index beyond a stack or a register is no error: a read gives 0, and a write does nothing.
 
 use num_bigint::{BigInt, Sign};
 
-use super::bytes::{big, sign64};
+use super::bytes::{read_long_bits, sign_extend_64};
 use super::interpreter::Machine;
 use super::mask;
 use crate::layout::{Field, Header, Part, Slot, Varbit, words};
 use crate::numbers::cut_number;
-use crate::tree::{Bin, Expr, HeaderAt, LValue, Rel};
+use crate::tree::{BinaryOp, Expr, HeaderAt, LValue, Relation};
 
 /// A left shift by more gives 0: no field is that wide, and the result of a shift is truncated.
 const MAX_SHIFT: u64 = 1 << 16;
 
 impl<'a> Machine<'a, '_> {
     /// The value of an expression. That of a condition is 0 or 1.
-    pub(super) fn number(&self, expression: &Expr) -> BigInt {
+    pub(super) fn eval_number(&self, expression: &Expr) -> BigInt {
         if let Some(value) = self.eval_small(expression) {
             return value.into();
         }
@@ -26,30 +30,30 @@ impl<'a> Machine<'a, '_> {
         match expression {
             Expr::Const(false, magnitude) => BigInt::from(*magnitude),
             Expr::Const(true, magnitude) => -BigInt::from(*magnitude),
-            Expr::Big(value) => value.clone(),
+            Expr::BigConst(value) => value.clone(),
 
             // Values of the packet. Those of a header beyond its stack are 0.
             Expr::Field(field) => self.field_value(*field),
             Expr::Param(slot, width) => self.slots_value(*slot, *width, false),
-            Expr::At { header, field, .. } => match self.part(header, *field) {
+            Expr::FieldAt { header, field, .. } => match self.part(header, *field) {
                 Some(Part::Field(field)) => self.field_value(field),
                 _ => BigInt::ZERO,
             },
-            Expr::Varbit(header, _) => match self.header(header).and_then(|header| header.varbit) {
+            Expr::Varbit(header, _) => match self.selected_header(header).and_then(|header| header.varbit) {
                 Some(varbit) => self.varbit_value(varbit),
                 None => BigInt::ZERO,
             },
             Expr::Lookahead { bit_offset, width } => {
-                big(self.packet.frame, self.packet.parsed * 8 + *bit_offset as usize, *width).into()
+                read_long_bits(self.packet.frame, self.packet.parsed * 8 + *bit_offset as usize, *width).into()
             }
             Expr::Register { reg, index, .. } => self.register_cell(*reg, index),
 
             // Operators.
-            Expr::Bin(op, left, right) => binary(*op, self.number(left), self.number(right)),
-            Expr::Not(operand) => -self.number(operand) - 1,
-            Expr::TwoComp(operand, width) => as_signed(&self.number(operand), *width),
-            Expr::Sat(operand, width, is_signed) => saturate(self.number(operand), *width, *is_signed),
-            Expr::Choose(condition, then, otherwise) => self.number(self.choose(condition, then, otherwise)),
+            Expr::Binary(op, left, right) => binary(*op, self.eval_number(left), self.eval_number(right)),
+            Expr::Complement(operand) => -self.eval_number(operand) - 1,
+            Expr::SignedCast(operand, width) => as_signed(&self.eval_number(operand), *width),
+            Expr::Saturate(operand, width, is_signed) => saturate(self.eval_number(operand), *width, *is_signed),
+            Expr::Choose(condition, then, otherwise) => self.eval_number(self.choose(condition, then, otherwise)),
             Expr::FromBool(condition) => BigInt::from(self.eval_condition(condition)),
             condition => BigInt::from(self.eval_condition(condition)),
         }
@@ -65,21 +69,21 @@ impl<'a> Machine<'a, '_> {
                 let magnitude = i128::try_from(*magnitude).ok()?;
                 Some(if *is_negative { -magnitude } else { magnitude })
             }
-            Expr::At { header, field, .. } => match self.part(header, *field) {
+            Expr::FieldAt { header, field, .. } => match self.part(header, *field) {
                 Some(Part::Field(field)) if field.width <= 64 => Some(self.narrow_value(field)),
                 Some(_) => None,
                 None => Some(0),
             },
-            Expr::Bin(op, left, right) => small_binary(*op, self.eval_small(left)?, self.eval_small(right)?),
+            Expr::Binary(op, left, right) => small_binary(*op, self.eval_small(left)?, self.eval_small(right)?),
             _ => None,
         }
     }
 
     /// The value as an index; `None` if it is negative or too large for any array.
-    pub(super) fn index(&self, expression: &Expr) -> Option<usize> {
+    pub(super) fn eval_index(&self, expression: &Expr) -> Option<usize> {
         match self.eval_small(expression) {
             Some(value) => usize::try_from(value).ok(),
-            None => usize::try_from(self.number(expression)).ok(),
+            None => usize::try_from(self.eval_number(expression)).ok(),
         }
     }
 
@@ -88,13 +92,15 @@ impl<'a> Machine<'a, '_> {
         match expression {
             Expr::Bool(value) => *value,
             Expr::Valid(slot) => self.slots.get(*slot) != 0,
-            Expr::ValidAt(header) => self.header(header).is_some_and(|header| self.is_valid(header)),
-            Expr::Same(left, right) => match (self.header(left), self.header(right)) {
+            Expr::ValidAt(header) => self.selected_header(header).is_some_and(|header| self.is_valid(header)),
+            Expr::HeadersEqual(left, right) => match (self.selected_header(left), self.selected_header(right)) {
                 (Some(left), Some(right)) => self.are_valid_and_equal(left, right),
                 _ => false,
             },
-            Expr::Member(set, key) => self.is_in_value_set(*set, key),
-            Expr::Rel(relation, left, right) => compare(*relation, &self.number(left), &self.number(right)),
+            Expr::InValueSet(set, key) => self.is_in_value_set(*set, key),
+            Expr::Compare(relation, left, right) => {
+                compare(*relation, &self.eval_number(left), &self.eval_number(right))
+            }
 
             // Operators on conditions.
             Expr::BoolEq(left, right, wants_equal) => {
@@ -103,13 +109,13 @@ impl<'a> Machine<'a, '_> {
             }
             Expr::AndAlso(left, right) => self.eval_condition(left) && self.eval_condition(right),
             Expr::OrElse(left, right) => self.eval_condition(left) || self.eval_condition(right),
-            Expr::Negate(operand) => !self.eval_condition(operand),
+            Expr::LogicalNot(operand) => !self.eval_condition(operand),
             Expr::Choose(condition, then, otherwise) if expression.is_bool() => {
                 self.eval_condition(self.choose(condition, then, otherwise))
             }
 
-            Expr::NonZero(number) => self.number(number) != BigInt::ZERO,
-            number => self.number(number) != BigInt::ZERO,
+            Expr::NonZero(number) => self.eval_number(number) != BigInt::ZERO,
+            number => self.eval_number(number) != BigInt::ZERO,
         }
     }
 
@@ -123,7 +129,7 @@ impl<'a> Machine<'a, '_> {
         let mut pieces = Vec::with_capacity(key.len());
         for (expression, width) in key.iter().zip(widths) {
             // A signed field is compared by its bits.
-            let mut value = self.number(expression);
+            let mut value = self.eval_number(expression);
             if value.sign() == Sign::Minus {
                 value += power_of_two(*width);
             }
@@ -133,11 +139,11 @@ impl<'a> Machine<'a, '_> {
     }
 
     /// The selected header; `None` if its index is beyond its stack.
-    pub(super) fn header(&self, selected: &HeaderAt) -> Option<&'a Header> {
+    pub(super) fn selected_header(&self, selected: &HeaderAt) -> Option<&'a Header> {
         let number = match selected {
-            HeaderAt::One(number) => *number,
-            HeaderAt::Elem { stack, member, index } => {
-                let element = self.program.stacks[*stack].elements.get(self.index(index)?)?;
+            HeaderAt::Fixed(number) => *number,
+            HeaderAt::InStack { stack, member, index } => {
+                let element = self.program.stacks[*stack].elements.get(self.eval_index(index)?)?;
                 *element.get(*member)?
             }
         };
@@ -146,7 +152,7 @@ impl<'a> Machine<'a, '_> {
 
     /// The field or varbit with this number in the selected header.
     fn part(&self, selected: &HeaderAt, number: usize) -> Option<Part> {
-        self.header(selected)?.part_by_number(number)
+        self.selected_header(selected)?.part_by_number(number)
     }
 
     fn is_valid(&self, header: &Header) -> bool {
@@ -166,14 +172,15 @@ impl<'a> Machine<'a, '_> {
         }
 
         let (Some(left), Some(right)) = (left.varbit, right.varbit) else { return true };
-        self.slots.get(left.bits) == self.slots.get(right.bits) && self.varbit_value(left) == self.varbit_value(right)
+        self.slots.get(left.length_slot) == self.slots.get(right.length_slot)
+            && self.varbit_value(left) == self.varbit_value(right)
     }
 
     /// The contents of a varbit. They are in the frame, and its slot has their bit position plus 1, or 0 for zeros.
     fn varbit_value(&self, varbit: Varbit) -> BigInt {
-        match self.slots.get(varbit.at) {
+        match self.slots.get(varbit.position_slot) {
             0 => BigInt::ZERO,
-            at => big(self.packet.frame, at as usize - 1, self.slots.get(varbit.bits) as u32).into(),
+            at => read_long_bits(self.packet.frame, at as usize - 1, self.slots.get(varbit.length_slot) as u32).into(),
         }
     }
 
@@ -196,7 +203,8 @@ impl<'a> Machine<'a, '_> {
 
     /// The value of a register's cell; 0 beyond the array.
     pub(super) fn register_cell(&self, register: u16, index: &Expr) -> BigInt {
-        let value = self.index(index).and_then(|index| self.dataplane.registers[usize::from(register)].read(index));
+        let value =
+            self.eval_index(index).and_then(|index| self.dataplane.registers[usize::from(register)].read(index));
         value.map_or(BigInt::ZERO, BigInt::from)
     }
 
@@ -205,7 +213,7 @@ impl<'a> Machine<'a, '_> {
     pub(super) fn assign(&self, to: &LValue, value: &BigInt) {
         match to {
             LValue::Field(field) => self.assign_field(*field, value),
-            LValue::At { header, field } => {
+            LValue::FieldAt { header, field } => {
                 if let Some(Part::Field(field)) = self.part(header, *field) {
                     self.assign_field(field, value);
                 }
@@ -216,7 +224,7 @@ impl<'a> Machine<'a, '_> {
                 }
             }
             LValue::Register { reg, index } => {
-                if let Some(index) = self.index(index) {
+                if let Some(index) = self.eval_index(index) {
                     let register = &self.dataplane.registers[usize::from(*reg)];
                     register.write(index, low_bits(value, register.width()).magnitude());
                 }
@@ -232,7 +240,7 @@ impl<'a> Machine<'a, '_> {
             let stored = if slot != last_slot {
                 word
             } else if field.signed {
-                sign64(word, last_width)
+                sign_extend_64(word, last_width)
             } else {
                 word & mask(last_width as u8)
             };
@@ -276,47 +284,47 @@ fn saturate(value: BigInt, width: u32, is_signed: bool) -> BigInt {
     }
 }
 
-fn compare(relation: Rel, a: &BigInt, b: &BigInt) -> bool {
+fn compare(relation: Relation, a: &BigInt, b: &BigInt) -> bool {
     match relation {
-        Rel::Eq => a == b,
-        Rel::Ne => a != b,
-        Rel::Lt => a < b,
-        Rel::Le => a <= b,
-        Rel::Gt => a > b,
-        Rel::Ge => a >= b,
+        Relation::Eq => a == b,
+        Relation::Ne => a != b,
+        Relation::Lt => a < b,
+        Relation::Le => a <= b,
+        Relation::Gt => a > b,
+        Relation::Ge => a >= b,
     }
 }
 
 /// As [`binary`]; `None` after an overflow, and for the less common operators.
-fn small_binary(op: Bin, a: i128, b: i128) -> Option<i128> {
+fn small_binary(op: BinaryOp, a: i128, b: i128) -> Option<i128> {
     match op {
-        Bin::Add => a.checked_add(b),
-        Bin::Sub => a.checked_sub(b),
-        Bin::Mul => a.checked_mul(b),
-        Bin::And => Some(a & b),
-        Bin::Or => Some(a | b),
-        Bin::Xor => Some(a ^ b),
+        BinaryOp::Add => a.checked_add(b),
+        BinaryOp::Sub => a.checked_sub(b),
+        BinaryOp::Mul => a.checked_mul(b),
+        BinaryOp::And => Some(a & b),
+        BinaryOp::Or => Some(a | b),
+        BinaryOp::Xor => Some(a ^ b),
         _ => None,
     }
 }
 
-fn binary(op: Bin, a: BigInt, b: BigInt) -> BigInt {
+fn binary(op: BinaryOp, a: BigInt, b: BigInt) -> BigInt {
     match op {
-        Bin::Add => a + b,
-        Bin::Sub => a - b,
-        Bin::Mul => a * b,
+        BinaryOp::Add => a + b,
+        BinaryOp::Sub => a - b,
+        BinaryOp::Mul => a * b,
         // Division by 0 stops BMv2.
-        Bin::Div | Bin::Rem if b == BigInt::ZERO => BigInt::ZERO,
-        Bin::Div => a / b,
-        Bin::Rem => a % b,
-        Bin::And => a & b,
-        Bin::Or => a | b,
-        Bin::Xor => a ^ b,
-        Bin::Shl => match u64::try_from(b) {
+        BinaryOp::Div | BinaryOp::Rem if b == BigInt::ZERO => BigInt::ZERO,
+        BinaryOp::Div => a / b,
+        BinaryOp::Rem => a % b,
+        BinaryOp::And => a & b,
+        BinaryOp::Or => a | b,
+        BinaryOp::Xor => a ^ b,
+        BinaryOp::Shl => match u64::try_from(b) {
             Ok(by) if by <= MAX_SHIFT => a << by,
             _ => BigInt::ZERO,
         },
-        Bin::Shr => match u64::try_from(&b) {
+        BinaryOp::Shr => match u64::try_from(&b) {
             Ok(by) => a >> by,
             // The language leaves a shift by a negative amount undefined.
             Err(_) if b.sign() == Sign::Minus => BigInt::ZERO,

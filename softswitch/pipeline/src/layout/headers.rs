@@ -6,6 +6,11 @@
 //!   "headers":       [{"name": "ipv4", "id": 3, "header_type": "ipv4_t", "metadata": false}]
 //!   "field_aliases": [["header.field", [header, field]]]
 //! ```
+//!
+//! The JSON is p4c's output for BMv2, which lists metadata as headers, too. Each header gets a slot for its validity,
+//! one for its `origin` (its position in the received frame), and then the slots of its fields. The width "*" marks a
+//! *varbit*, a field of variable length. It gets two slots, for the position of its contents in the frame and for their
+//! length. `context` names the JSON's object in errors.
 
 use std::collections::HashMap;
 
@@ -148,9 +153,9 @@ impl Layout {
 
         let max_length = json::optional_number(new.header_type, "max_length").unwrap_or(0);
         new.header.varbit = Some(Varbit {
-            at: self.alloc(1, new.context)?,
-            bits: self.alloc(1, new.context)?,
-            before: new.header.fields.len(),
+            position_slot: self.alloc(1, new.context)?,
+            length_slot: self.alloc(1, new.context)?,
+            fields_before: new.header.fields.len(),
             // This is known only after the last field.
             max_bits: 0,
             max_bytes: max_length.min(MAX_VARBIT_BYTES.into()) as u32,

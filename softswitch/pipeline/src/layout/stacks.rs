@@ -1,5 +1,6 @@
-//! Header stacks and header unions: groups of headers, each with its own slots and name. The compiler reads them from
-//! the JSON after the headers, and looks them up by name.
+//! P4's header *stacks* (arrays of headers) and header *unions* (headers of which at most one is valid). In p4c's JSON,
+//! each of their headers is listed as an ordinary one, and so has its slots (64-bit words) already. This file only
+//! groups these headers. The compiler reads the groups after the headers, and later looks them up by name.
 //!
 //! A stack is a list of elements, with a slot for the index of the next element to extract. An element of a header
 //! stack has one member; an element of a union stack has the union's members. Headers are referred to by their index in
@@ -92,7 +93,7 @@ impl Layout {
     fn link_union_members(&mut self, members: &[usize]) {
         for member in members {
             let others = members.iter().filter(|other| *other != member);
-            self.headers[*member].others = others.map(|other| self.headers[*other].valid).collect();
+            self.headers[*member].sibling_validities = others.map(|other| self.headers[*other].valid).collect();
         }
     }
 

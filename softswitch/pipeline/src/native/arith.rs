@@ -1,8 +1,20 @@
-//! Translation of arithmetic, moves and branches, for [`Generator::translate`].
+//! Machine code for arithmetic, moves and branches. [`Generator::translate`] offers each instruction of the program to
+//! the `try_…` methods, and emits a call of the interpreter if none takes it.
 //!
 //! In an instruction, `d` is the destination slot, `a` and `b` are the slots of the operands, `k` is a constant number
 //! of bits to shift by, `w` is the width that the result is truncated to, and `t` is the target of a branch. A slot has
 //! 64 bits; a *wide* number has two slots, the low one first. Rare operations, such as division, are interpreted.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time.
+//!
+//! | cranelift | meaning |
+//! | --- | --- |
+//! | `iadd`, `isub`, `imul` | `+`, `-`, `*`, which wrap |
+//! | `band`, `bor`, `bxor`, `bnot` | bitwise and, or, exclusive or, complement |
+//! | `ishl`, `ushr`, `sshr` | shift left, right with zeros, right with the sign |
+//! | `icmp`, `select(c, a, b)` | a comparison as 0 or 1; `if c != 0 { a } else { b }` |
+//! | `…_imm_u` | the same with a constant as the last operand |
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};

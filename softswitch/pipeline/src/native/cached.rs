@@ -1,14 +1,21 @@
-//! The check of the flow cache, which `table` and `externs` generate in place of a table lookup or a hash.
+//! Machine code that reuses the result of a table lookup or a hash from the flow's previous packet. `table` and
+//! `externs` generate it in place of the lookup or the hash itself.
 //!
-//! The cache has a *record* for each flow, with a [*step*](crate::steps) for each lookup and hash of the flow's last
-//! packet. The generated code moves a *cursor* from step to step.
+//! The worker's flow cache has a *record* for each flow. That is a sequence of [*steps*](crate::steps), one for each
+//! lookup and hash of the flow's last packet. The generated code moves a *cursor* from step to step.
 //!
 //! ```text
 //!   cursor ─▶ │ head: stamp + outcome │ key words │ entry's state │ result │ next step …
 //! ```
 //!
-//! The *stamp* identifies the hash, or the current contents of the table. If the step has that stamp and the packet's
-//! key, its result is still right. Otherwise Rust code does the work and records a new step.
+//! The *stamp* is a number that identifies the hash, or the table in its current version. The *outcome* is the action
+//! and whether the lookup was a hit. If the step has the expected stamp and the packet's key, its result is still
+//! right. Otherwise Rust code does the work and records a new step. The key is packed from the packet's *slots*, the
+//! 64-bit words that hold its fields.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. Where two ways join, each passes its values as parameters of the common block.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
@@ -78,7 +85,8 @@ impl Generator<'_, '_> {
 
     /// Stores the packet's key where the Rust code that records a step reads it.
     fn hand_over_key(&mut self, step: &Step, key: &[Value]) {
-        // A table is searched with the step's key if that is in the table's own format. Otherwise the slots are read.
+        // If the step's key has the format in which the table is searched, the Rust code needs nothing else. Otherwise
+        // it reads the key's fields from the slots, so these must be in memory.
         if !step.is_packed {
             self.store_operands();
         }
@@ -108,6 +116,7 @@ impl Generator<'_, '_> {
         words
     }
 
+    /// Adds a piece to the words of the key. It counts as 0 while `validity`, that of its header, is 0.
     fn pack_piece(&mut self, words: &mut [Value], piece: &KeyPiece, validity: Option<Value>) {
         let value = self.read_slot(piece.slot);
         let mut value = self.mask(value, piece.mask);

@@ -1,8 +1,12 @@
-//! The Rust functions that machine code calls for work that has no translation. Each passes the call on to the
-//! interpreter's [`Machine`].
+//! The Rust functions that a program's machine code calls for work that it does not do itself. The generator puts their
+//! addresses into the code. Each passes the call on to the [`Machine`], the interpreter's state of the current packet.
 //!
 //! All have the parameters of [`Call`], so that the generator needs only one way to call them. A function that has no
 //! use for the last parameter ignores it, and one without a result returns 0.
+//!
+//! The `record_…` functions serve the flow cache, which keeps the key and the result of each table lookup and hash of a
+//! flow's last packet. One such saved result is a *step*. Machine code compares the step at its *cursor* with the
+//! current packet, and calls here only if the step does not fit.
 
 use std::sync::atomic::AtomicU64;
 
@@ -15,7 +19,7 @@ pub(super) type Call<R> = extern "C" fn(&mut Machine<'_, '_>, u64, u64) -> R;
 
 /// The result of a table lookup, which is returned in two registers.
 #[repr(C)]
-pub(super) struct Found {
+pub(super) struct FoundAction {
     /// The arguments of the action.
     args: *const AtomicU64,
     /// Twice the index of the table's action, plus 1 for a hit.
@@ -27,16 +31,16 @@ pub(super) extern "C" fn interpret_one(machine: &mut Machine<'_, '_>, pc: u64, _
     machine.interpret::<true>(pc as u32).into()
 }
 
-/// Looks up a table whose results the flow cache does not record.
-pub(super) extern "C" fn find(machine: &mut Machine<'_, '_>, table: u64, _: u64) -> Found {
-    let LookupResult { hit, action, args, .. } = machine.find_via(table as usize);
+/// Looks up a table whose results are never kept in the flow cache, such as one with an action profile.
+pub(super) extern "C" fn find(machine: &mut Machine<'_, '_>, table: u64, _: u64) -> FoundAction {
+    let LookupResult { hit, action, args, .. } = machine.find_indirect(table as usize);
 
     // Machine code reads all parameter words of the action, so they must exist.
-    let actions = &machine.program.table_rt[table as usize].actions;
+    let actions = &machine.program.table_runtimes[table as usize].actions;
     let needed_words = actions.get(action as usize).map_or(0, |action| usize::from(action.param_words));
     let action = if args.len() < needed_words { NO_ACTION } else { action };
 
-    Found { args: args.as_ptr(), outcome: action << 1 | u64::from(hit) }
+    FoundAction { args: args.as_ptr(), outcome: action << 1 | u64::from(hit) }
 }
 
 /// Looks up a table after a miss in the flow cache, and records the result as a [step](crate::steps) of the flow.
@@ -57,7 +61,8 @@ fn step_address(step: Option<&mut [u64]>, cursor: u64) -> u64 {
     step.map_or(cursor, |step| step.as_mut_ptr().expose_provenance() as u64)
 }
 
-/// Updates the direct counter, direct meter and idle timer of the table entry whose state is in `cell`.
+/// Updates the direct counter, direct meter and idle timer of a table entry. `cell` is the entry's index in the table's
+/// arrays of these.
 pub(super) extern "C" fn count_hit(machine: &mut Machine<'_, '_>, table: u64, cell: u64) -> u64 {
     machine.count_hit(table as usize, cell as u32);
     0

@@ -1,11 +1,21 @@
-//! Translation of Internet checksums (RFC 1071) over header fields, for [`Generator::translate`].
+//! Machine code for the verification and the update of Internet checksums (RFC 1071) over header fields.
+//! [`Generator::translate`] offers each instruction to `try_checksum`, and leaves other checksums to the interpreter.
 //!
-//! [`InternetChecksum`] has prepared the sum as a list of *terms*: each is a field, or up to 32 bits of one, shifted to
-//! its position in a 16-bit word. A *plain* term is a whole field, which needs no mask. The generated code adds the
-//! terms in 64 bits and then folds the carries.
+//! [`InternetChecksum`] has prepared the sum as a list of *terms*. Each is a field's slot (the 64-bit word that holds
+//! it), shifted to the field's position in a 16-bit word. A *plain* term is a whole field, and a *masked* one is up to
+//! 32 bits of a wide or signed field. The generated code adds the terms in 64 bits and then folds the carries.
 //!
 //! The prepared sum is right only while all its headers are valid, because the fields of an invalid header are left
-//! out, and the following ones move. The interpreter computes all other checksums.
+//! out, and the following ones move. The two kinds of machine code deal with that differently:
+//! - The *general code* runs any packet. It tests the validity at run time, and calls the interpreter if a header is
+//!   invalid.
+//! - A *hot path* is one frequent way through the program, so the validity is mostly known at compile time. A packet
+//!   that *leaves* the path starts again in the general code.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to `b`. `self.known` is what the
+//! generator knows about the slots at the current position.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Type, Value, types};
@@ -45,14 +55,14 @@ impl Generator<'_, '_> {
         let checksum = &self.program.checksums[usize::from(index)];
         let calculation = &self.program.calcs[usize::from(checksum.calc)];
 
-        // A train is a run of TCP segments that take one hot path together. Its analysis is kept for that path, so the
-        // path alone must decide which inputs are left out.
+        // Several TCP segments may take a hot path as one packet, a *train*. The proof that the path treats them alike
+        // is kept for that path, so it holds only if the path alone decides which inputs are left out.
         if self.is_hot() && calculation.inputs.iter().any(|input| self.has_unknown_validity(input)) {
             self.leave_hot_paths_if_train();
         }
 
-        let Some(prepared) = calculation.fast() else { return false };
-        let field = checksum.target;
+        let Some(prepared) = calculation.prepared() else { return false };
+        let field = checksum.field;
         if calculation.payload || field.needs_two_slots() || field.signed {
             return false;
         }
@@ -78,7 +88,7 @@ impl Generator<'_, '_> {
         let done = self.builder.create_block();
 
         // All are read before the first branch, because code after `done` may use the values.
-        let validities: Vec<Value> = prepared.valid().iter().map(|slot| self.read_slot(*slot)).collect();
+        let validities: Vec<Value> = prepared.validity_slots().iter().map(|slot| self.read_slot(*slot)).collect();
         for is_valid in validities {
             let valid = self.builder.create_block();
             self.builder.ins().brif(is_valid, valid, NO_ARGS, interpreted, NO_ARGS);
@@ -95,7 +105,7 @@ impl Generator<'_, '_> {
                 let is_right = self.builder.ins().icmp(IntCC::Equal, computed, received);
                 self.builder.ins().brif(is_right, done, NO_ARGS, wrong, NO_ARGS);
                 self.builder.switch_to_block(wrong);
-                self.write_slot(self.program.checksum_slot, one);
+                self.write_slot(self.program.checksum_error_slot, one);
             }
             Purpose::Update => self.write_checksum(field, computed),
         }
@@ -106,6 +116,7 @@ impl Generator<'_, '_> {
         self.builder.ins().jump(done, NO_ARGS);
 
         self.builder.switch_to_block(done);
+        // Two ways join here, so only what was known before they parted still holds, except for the results.
         self.known = known_on_both_sides;
         self.forget_values_after_call();
         self.forget_results(op);
@@ -116,7 +127,7 @@ impl Generator<'_, '_> {
     fn try_hot_checksum(&mut self, inputs: &[Input], field: Field, purpose: Purpose) -> bool {
         let included: Vec<Input> = inputs.iter().copied().filter(|input| !self.is_known_invalid(input)).collect();
         let Some(prepared) = InternetChecksum::new(&included) else { return false };
-        if prepared.valid().iter().any(|slot| self.constant_in(*slot) != Some(1)) {
+        if prepared.validity_slots().iter().any(|slot| self.constant_in(*slot) != Some(1)) {
             return false;
         }
 
@@ -140,7 +151,7 @@ impl Generator<'_, '_> {
     /// The complement of the one's complement sum of all 16-bit words.
     fn compute_checksum(&mut self, prepared: &InternetChecksum) -> Value {
         let mut sum = None;
-        for &(slot, right_shift, mask, left_shift) in prepared.terms() {
+        for &(slot, right_shift, mask, left_shift) in prepared.masked_terms() {
             let value = self.read_slot(slot);
             let value = self.shift_right(value, right_shift);
             let value = self.builder.ins().band_imm_u(value, i64::from(mask));
@@ -167,7 +178,7 @@ impl Generator<'_, '_> {
     /// from the frame.
     fn plain_terms(&mut self, prepared: &InternetChecksum) -> Vec<Term> {
         let mut terms = Vec::new();
-        let mut fields = prepared.plain().iter().peekable();
+        let mut fields = prepared.plain_terms().iter().peekable();
         while let Some(&(slot, mut shift)) = fields.next() {
             let Some(first) = self.position_in_frame(slot) else {
                 terms.push(Term { value: self.read_slot(slot), shift });
@@ -178,6 +189,7 @@ impl Generator<'_, '_> {
             while let Some(&&(next_slot, next_shift)) = fields.peek() {
                 let Some(next) = self.position_in_frame(next_slot) else { break };
                 let is_adjacent_in_frame = next.start == merged.end();
+                // Shifted to its place in the sum, the next field must end where the previous one begins.
                 let is_adjacent_in_sum = (u32::from(next_shift) + next.width) % 16 == u32::from(shift);
                 let fits = merged.width + next.width <= MAX_TERM_BITS;
                 if !(is_adjacent_in_frame && is_adjacent_in_sum && fits) {

@@ -1,8 +1,16 @@
-//! Translation of the deparser to a function of its own, which writes the valid headers one after the other.
+//! Machine code for the deparser, which writes a packet's valid headers one after the other. It is a function of its
+//! own, and a worker calls it after egress, with the *slots*: the 64-bit words that hold the packet's fields.
 //!
-//! Most headers leave almost as they came. So an extracted header with a [`PartialHeader`] is copied from the received
-//! frame, and only the 8-byte words with fields that the program may have written are *patched*. Any other header is
-//! assembled from the slots of all its fields by a [`FieldWriter`], which hot paths use, too.
+//! Most headers leave almost as they came, so there are two ways to write one:
+//! - An extracted header with a [`PartialHeader`] is copied from the received frame. Only the 8-byte words with fields
+//!   that the program may have written are *patched*: `word & keep | fields`.
+//! - Any other header is assembled from the slots of all its fields by a [`FieldWriter`]. The code for frequent paths
+//!   (`hot`) uses that, too.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to `b`. Where two ways join, each
+//! passes its value as a parameter of the common block. `band`, `bor`, `ishl` and `ushr` are `&`, `|`, `<<` and `>>`.
 
 use cranelift_codegen::ir::{AbiParam, InstBuilder, Type, Value, types};
 use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext};
@@ -18,6 +26,7 @@ use crate::program::Program;
 pub(super) fn define_deparser(program: &Program, module: &mut JITModule) -> Result<FuncId, ModuleError> {
     let mut context = module.make_context();
     let pointer = module.target_config().pointer_type();
+    // The parameters are the slots, the received frame, its length, and the output buffer.
     for parameter in [pointer, pointer, types::I64, pointer] {
         context.func.signature.params.push(AbiParam::new(parameter));
     }
@@ -33,7 +42,7 @@ pub(super) fn define_deparser(program: &Program, module: &mut JITModule) -> Resu
     let mut deparser = Deparser { builder, slots, frame, out };
 
     let mut written = deparser.builder.ins().iconst(types::I64, 0);
-    for header in &program.deparse {
+    for header in &program.emitted_headers {
         written = deparser.emit_if_valid(&program.headers[*header], written);
     }
     deparser.builder.ins().return_(&[written]);
@@ -128,7 +137,7 @@ impl Deparser<'_> {
 
     fn emit_from_fields(&mut self, header: &Header, destination: Value) {
         let mut writer = FieldWriter::new(destination, 0);
-        for (slot, width) in header.fields.iter().flat_map(FieldWriter::pieces) {
+        for (slot, width) in header.fields.iter().flat_map(FieldWriter::slots_in_wire_order) {
             let value = self.load_slot(slot);
             writer.put(&mut self.builder, value, width);
         }
@@ -144,6 +153,7 @@ impl Deparser<'_> {
     }
 }
 
+/// Whether the eight bytes of a patch share any with those of the patch before it.
 fn overlaps_previous(patches: &[Patch], index: usize) -> bool {
     index > 0 && patches[index].at < patches[index - 1].at + 8
 }
@@ -182,7 +192,7 @@ impl FieldWriter {
     }
 
     /// The slots of a field with the number of bits in each, the most significant first, as on the wire.
-    pub(super) fn pieces(field: &Field) -> impl Iterator<Item = (Slot, u32)> {
+    pub(super) fn slots_in_wire_order(field: &Field) -> impl Iterator<Item = (Slot, u32)> {
         let bits_in_top_slot = (field.width - 1) % 64 + 1;
         let widths = std::iter::once(bits_in_top_slot).chain(std::iter::repeat(64));
         field.slots().rev().zip(widths)

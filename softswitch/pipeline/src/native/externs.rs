@@ -1,9 +1,14 @@
-//! Translation of P4's externs (registers, counters and hashes), and of the counts of each table's hits and misses, for
-//! [`Generator::translate`].
+//! Machine code for P4's registers, counters and hashes, and for the counts of each table's hits and misses (the
+//! *tallies*). [`Generator::translate`] offers each instruction to `try_extern`. Operands are in *slots*, the 64-bit
+//! words that hold a packet's data, and a *cell* is an element of a register or counter array.
 //!
-//! A change of state that outlives the packet is an [`Effect`]. The general code, which runs any packet, performs it at
-//! once. The code of a hot (frequent) path defers its effects to its end, because a packet that leaves the path starts
-//! again in the general code, and must not be counted twice.
+//! A change of state that outlives the packet is an [`Effect`]. The *general code*, which runs any packet, performs it
+//! at once. The code of a *hot path*, one frequent way through the program, defers its effects to its end. A packet
+//! that turns out to go another way starts again in the general code, and must not be counted twice.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. `select(c, a, b)` is `if c != 0 { a } else { b }`
+//! without a jump. A *block* is a jump target with the straight code after it.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{AtomicRmwOp, Block, InstBuilder, Value, types};
@@ -28,6 +33,7 @@ impl Generator<'_, '_> {
     /// Translates an instruction on an extern. Returns false if the instruction is none, or has no translation.
     pub(super) fn try_extern(&mut self, op: &Op) -> bool {
         let program = self.program;
+        // Registers with cells of more than 64 bits are left to the interpreter.
         let is_narrow = |register: u16| program.registers[usize::from(register)].is_narrow();
         match *op {
             Op::RegRead { reg, index, d: destination } if is_narrow(reg) => self.read_register(reg, index, destination),
@@ -117,6 +123,8 @@ impl Generator<'_, '_> {
             return false;
         }
 
+        // The flow cache has the hash of the flow's previous packet, marked with this stamp. It is computed anew only
+        // if the inputs differ.
         let stamp = self.constant(hash_stamp(hash.calc));
         let current = self.cached_step(step, stamp, calls::record_hash, hash.calc);
         let value = self.load_word(current.address, step.result_at());

@@ -1,5 +1,6 @@
-//! Byte offsets of the fields of Rust structures that machine code reads and writes. The generated code gets the
-//! address of the interpreter's [`Machine`], and reaches all other state from there.
+//! Byte offsets of the fields of Rust structures that a program's machine code reads and writes. The generated code
+//! gets the address of the [`Machine`], the state of one packet's run that it shares with the interpreter, and reaches
+//! all other state from there. The offsets are relative to `Machine`, unless a comment names another structure.
 
 use std::mem::offset_of;
 
@@ -39,7 +40,8 @@ pub(super) const PRIORITY: i32 = packet!(priority);
 /// The port that has received the packet.
 pub(super) const INGRESS_PORT: i32 = packet!(ingress_port);
 
-/// The address of an array with each table's stamp, which changes with each write of the table.
+/// The address of an array with each table's stamp: a version number, by which the code knows whether a cached result
+/// of a lookup is still right.
 pub(super) const STAMPS: i32 = machine!(stamps);
 /// The address of an array with the address of each register's cells.
 pub(super) const REGISTERS: i32 = machine!(registers);
@@ -47,9 +49,10 @@ pub(super) const REGISTERS: i32 = machine!(registers);
 pub(super) const TALLIES: i32 = machine!(tallies);
 /// Whether the packet holds the lock of the registers that packets both read and write.
 pub(super) const HAS_REGISTER_LOCK: i32 = machine!(holds_register_lock);
-/// The address of the report for a [train](crate::exec::train) of TCP segments; null for a single packet.
+/// The address of a report in which the code lists its counts instead of performing them, if the packet stands for
+/// several TCP segments (a [train](crate::exec::train)). It is null for a single packet.
 pub(super) const TRAIN: i32 = machine!(train);
-/// The address of the worker's `FlowCache`.
+/// The address of the worker's `FlowCache`, which has the results of each flow's last lookups and hashes.
 pub(super) const CACHE: i32 = machine!(cache);
 
 /// In `FlowCache`: the key of the lookup or hash that has missed in the cache.

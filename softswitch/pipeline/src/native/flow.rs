@@ -1,17 +1,24 @@
-//! Translation of the control flow: the loop over the general code (the function that runs any packet), and the jumps
-//! that all translations generate.
+//! The control flow of a program's machine code: the loop that translates all instructions into the *general code* (the
+//! function that runs any packet), and the jumps that the translations of single instructions ask for.
 //!
-//! An instruction gets a cranelift block if anything but the previous instruction leads to it. Two things happen on a
-//! jump in the general code:
-//! - A field that is still 0 is not in memory (see `zeros`). If the target may also be reached with the field written,
-//!   it reads the field from memory, so the jump stores the 0. A conditional jump does that in an *edge block*.
-//! - A target with a single predecessor inherits what is known about the slots. Any other target loads them again.
+//! The methods run at compile time and emit code for cranelift, the code generator. A *block* is its name for a jump
+//! target with the straight code after it, and `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to
+//! `b`. An instruction starts a block if anything but the previous instruction leads to it. `pc` and `target` are
+//! positions of instructions.
+//!
+//! The generator tracks what it knows about the *slots*, the 64-bit words that hold a packet's fields. So two things
+//! happen on a jump:
+//! - A field that is still 0 has not been stored (see `zeros`). If the target may also be reached with the field
+//!   written, it reads the field from memory, so the jump stores the 0. A conditional jump does that in an *edge
+//!   block*, which runs only if the jump is taken.
+//! - A target with a single predecessor inherits the known values of slots. Any other target loads them again.
 //!
 //! ```text
 //!   branch ──▶ edge block: store zeros ──▶ target's block ◀── other predecessors
 //! ```
 //!
-//! On hot paths, the frequent paths that are compiled a second time, `hot` provides the block of each target instead.
+//! The frequent ways through the program, the *hot paths*, are compiled a second time with the same jump methods. There
+//! `hot` provides the block of each target, and none of the above applies.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -76,6 +83,7 @@ impl<'f> Generator<'_, 'f> {
         }
 
         self.fill_edge_blocks();
+        // Sealing tells cranelift that all jumps to the blocks are known.
         self.builder.seal_all_blocks();
         self.builder
     }
@@ -123,6 +131,7 @@ impl<'f> Generator<'_, 'f> {
 
     /// Generates the jump to the instruction `start_at`, or to the start of the program for a received packet.
     fn dispatch(&mut self, start_at: Value) {
+        // A packet is *resumed* if it is a clone, a replica, or is resubmitted or recirculated.
         let resumed = self.cold_block();
         let is_resumed = self.builder.ins().icmp_imm_u(IntCC::NotEqual, start_at, i64::from(RECEIVED));
         self.branch_to_block(is_resumed, resumed);
@@ -165,6 +174,8 @@ impl<'f> Generator<'_, 'f> {
     /// Ends the run of a packet. A hot path that ends here has emitted no headers.
     pub(super) fn stop(&mut self) {
         if self.is_hot() {
+            // Several TCP segments that run as one packet (a train) are only ever sent. To be dropped, they run again
+            // one by one.
             self.leave_hot_paths_if_train();
             self.finish_hot_path(0);
         } else {
@@ -203,7 +214,7 @@ impl<'f> Generator<'_, 'f> {
             return block;
         }
         self.pass_knowledge_to(target);
-        let slots_to_clear = self.zeros.to_store(&self.known.zero, target);
+        let slots_to_clear = self.zeros.to_clear_on_jump(&self.known.zero, target);
         if slots_to_clear.is_empty() {
             return self.block_at(target);
         }
@@ -212,7 +223,7 @@ impl<'f> Generator<'_, 'f> {
 
     /// Stores the zeros that the code from `target` on expects in memory.
     fn store_zeros_for(&mut self, target: u32) {
-        let slots = self.zeros.to_store(&self.known.zero, target);
+        let slots = self.zeros.to_clear_on_jump(&self.known.zero, target);
         self.clear_slots(&slots);
     }
 

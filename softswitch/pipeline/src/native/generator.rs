@@ -1,8 +1,20 @@
-//! The generator of a function that runs a packet. `flow` drives it through the whole program (the *general code*), and
-//! `hot` through the frequent paths only. Both call [`Generator::translate`] for each instruction.
+//! The [`Generator`], which translates a program's instructions to a function in machine code. It builds one of two
+//! functions, and in both cases [`Generator::translate`] is called for each instruction:
 //!
-//! `translate` offers the instruction to the modules beside this one, which each add methods to [`Generator`] for one
-//! group of instructions. If none has a translation, the generated code calls the interpreter for that instruction.
+//! | function | runs | driven by |
+//! | --- | --- | --- |
+//! | the *general code* | any packet | `flow`, through the whole program |
+//! | the *hot paths* | only packets that take one of the frequent ways through the program | `hot`, along these ways |
+//!
+//! `translate` offers the instruction to the modules beside this one, which each add a `try_…` method for one group of
+//! instructions. If none has a translation, the generated code calls the interpreter for that instruction.
+//!
+//! One rule holds throughout: a field starts as 0, but that 0 is not written to its slot until other code needs it in
+//! memory. `zeros` explains this.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it, and must end with a jump or a return.
 
 use std::collections::HashMap;
 
@@ -14,7 +26,7 @@ use cranelift_module::{FuncId, Linkage, Module, ModuleError};
 
 use super::calls;
 use super::flow::Blocks;
-use super::hot::Tree;
+use super::hot::HotTree;
 use super::module::define_function;
 use super::values::Known;
 use super::zeros::Zeros;
@@ -31,6 +43,7 @@ const CALL_PARAMETERS: usize = 3;
 /// The function being generated. A `Value` is cranelift's name for something that the function has at run time.
 pub(super) struct Generator<'a, 'f> {
     pub program: &'a Program,
+    /// Which slots are still 0, and which are still read, at each instruction.
     pub zeros: &'a Zeros,
     pub builder: FunctionBuilder<'f>,
     /// The address of the interpreter's `Machine`, which has the state of the packet.
@@ -40,14 +53,15 @@ pub(super) struct Generator<'a, 'f> {
     /// The address of the received frame.
     pub frame: Value,
     pub frame_len: Value,
-    /// The address of the next step in the flow's record in the flow cache.
+    /// The address in the flow cache at which the result of the packet's next lookup or hash is expected. It is a
+    /// `Variable`, because unlike a `Value` it is assigned again and again.
     pub cursor: Variable,
     /// Slots that hold constants.
     pub constants: HashMap<Slot, u64>,
     /// What is known about the slots at the current position.
     pub known: Known,
     /// The hot paths; `None` in the general code.
-    pub hot_tree: Option<Tree>,
+    pub hot_tree: Option<HotTree>,
     /// The blocks of the general code; empty on hot paths.
     pub blocks: Blocks,
     /// The position of the instruction that is being translated.
@@ -61,9 +75,10 @@ pub(super) struct Generator<'a, 'f> {
 /// The result of a function that runs a packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Returns {
-    /// The function is a [`Run`](crate::machine_code::Run).
+    /// No result: the function is the general code, a [`Run`](crate::machine_code::Run).
     Nothing,
-    /// The function is a [`RunHot`](crate::machine_code::RunHot).
+    /// The length of the emitted headers: the function is that of the hot paths, a
+    /// [`RunHot`](crate::machine_code::RunHot).
     Word,
 }
 
@@ -127,7 +142,7 @@ impl<'a, 'f> Generator<'a, 'f> {
             frame,
             frame_len,
             cursor,
-            constants: program.consts.iter().copied().collect(),
+            constants: program.constants.iter().copied().collect(),
             known: Known::default(),
             hot_tree: None,
             blocks: Blocks::default(),
@@ -144,8 +159,10 @@ impl<'a, 'f> Generator<'a, 'f> {
         self.hot_tree.is_some()
     }
 
-    /// Translates the instruction at `self.pc`. The current block stays open, unless the instruction is a terminator.
+    /// Translates the instruction at `self.pc`. Further code can be appended to the current block, unless the
+    /// instruction never continues with the next one.
     pub(super) fn translate(&mut self, op: &Op) {
+        // A slot that the instruction may or may not write is read from memory afterwards, so its 0 must be there.
         // `Extract` is exempt, because the analysis in `zeros` follows its success and its failure apart.
         if !self.is_hot() && !matches!(op, Op::Extract { .. }) {
             self.clear_optional_results(op);
@@ -222,7 +239,7 @@ impl<'a, 'f> Generator<'a, 'f> {
 
     /// Generates a call of [`calls::find`]. Returns the two fields of its result.
     pub(super) fn call_find(&mut self, table: u16) -> [Value; 2] {
-        let function: calls::Call<calls::Found> = calls::find;
+        let function: calls::Call<calls::FoundAction> = calls::find;
         let unused = self.constant(0);
         let results = self.call_address(self.lookup_signature, function as usize, table.into(), unused);
         [results[0], results[1]]

@@ -1,7 +1,17 @@
-//! Translation of the parser's reads of the frame, and of `setValid` and `setInvalid`, for [`Generator::translate`].
+//! Machine code for the parser's reads of the frame (`extract` and `lookahead`), and for P4's `setValid` and
+//! `setInvalid`. [`Generator::translate`] offers each instruction to `try_header`.
 //!
-//! Extraction copies the fields of a header from the frame into their slots, the 64-bit words that the program computes
-//! with. The frame's length is checked once for each header, and no load reaches beyond the checked bytes.
+//! Extraction copies the fields of a header from the frame into their *slots*, the 64-bit words that the program
+//! computes with. A header has two further slots: `valid`, and `origin`, which tells the deparser where in the frame
+//! the header was. The frame's length is checked once for each header, and no load reaches beyond the checked bytes.
+//!
+//! The same methods serve the *general code*, which runs any packet, and the *hot paths* (`is_hot`), which are code for
+//! the frequent ways through the program only. `self.known` is what the generator knows about the slots at the current
+//! position.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to `b`.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
@@ -66,7 +76,7 @@ impl Generator<'_, '_> {
 
         self.builder.switch_to_block(too_short);
         let error = self.constant(self.program.errors.packet_too_short);
-        self.write_slot(self.program.error_slot, error);
+        self.write_slot(self.program.parser_error_slot, error);
         self.jump(on_failure);
 
         self.builder.switch_to_block(long_enough);
@@ -98,7 +108,7 @@ impl Generator<'_, '_> {
         self.branch_to_block(is_valid, done);
 
         // The fields start as 0, and the other members of the header's union become invalid.
-        let mut cleared = header.others.to_vec();
+        let mut cleared = header.sibling_validities.to_vec();
         cleared.extend(header.content_slots());
         cleared.sort_unstable();
         self.clear_slots(&cleared);
@@ -127,12 +137,15 @@ impl Generator<'_, '_> {
         self.write_slot(header.valid, zero);
     }
 
+    /// Translates the extraction of a header of a fixed length. If the frame is too short, the code continues at the
+    /// instruction `on_failure`.
     fn extract(&mut self, header: &Header, on_failure: u32) {
         let checked = self.require_bytes(header.bytes, on_failure);
         let address = self.builder.ins().iadd(self.frame, checked.start);
 
         match &header.partial {
-            // Hot paths extract all fields, because cranelift omits the unused ones there.
+            // `partial` lists the fields that the program uses. Hot paths extract all fields, because there a field is
+            // only a value and not a store, and cranelift omits the unused ones.
             Some(partial) if !self.is_hot() => self.extract_used_fields(partial, address),
             _ => {
                 for field in &header.fields {

@@ -1,9 +1,11 @@
-//! Just-in-time compilation of a program to machine code with cranelift. `compile`, `tiering` and `hot_paths` call it.
+//! Just-in-time compilation of a program's instructions to machine code, with the code generator cranelift.
+//! [`machine_code`] is called once for a program: by `compile` at load, or by `tiering` after the first packets.
+//! `hot_paths` calls [`hot_code`] whenever the workers have found another frequent way through the program.
 //!
-//! Interpreting an instruction costs more than most instructions do, and the interpreter's lists (fields of a header,
-//! parts of a key, terms of a checksum) are constant after load. So the code is translated instruction by instruction:
-//! slots (the 64-bit words that hold a packet's fields) stay in memory, constants become immediates, a value just
-//! written is not read again, and loops over headers and keys are unrolled.
+//! Interpreting an instruction costs more than most instructions do, and the lists that the interpreter walks (fields
+//! of a header, parts of a key, terms of a checksum) are constant after load. So the code is translated instruction by
+//! instruction: slots (the 64-bit words that hold a packet's fields) stay in memory, constants become immediates, a
+//! value just written is not read again, and loops over headers and keys are unrolled.
 //!
 //! Three functions are generated:
 //! - the *general code* runs any packet from the parser to the end of egress;
@@ -17,11 +19,23 @@
 //!     values: slots as values ───┤       ├─ externs   hashes, registers ─┘
 //!     zeros: fields that are 0 ──┘       ├─ checksum
 //!                                        ├─ stage     to ingress, to egress, to the deparser
-//!   Program::deparse ──▶ deparser        └─ calls     everything else: the interpreter runs that one instruction
+//!   emitted headers ───▶ deparser        └─ calls     everything else: the interpreter runs that one instruction
 //! ```
 //!
 //! The interpreter in `exec` defines the meaning of all instructions, and runs those without a translation. On a target
 //! that cranelift does not support, or where memory cannot be made executable, the interpreter runs everything.
+//!
+//! # Reading the submodules
+//!
+//! Their functions run at compile time, and build a function in cranelift's intermediate form:
+//!
+//! | cranelift | meaning |
+//! | --- | --- |
+//! | `builder.ins().iadd(a, b)` | appends an instruction to the current block, and returns its result |
+//! | `Value` | a number that exists at run time; it is assigned once, and usable only in code that it precedes |
+//! | `Block` | a jump target with the straight code after it; `switch_to_block` makes it the current one |
+//! | `brif(c, a, …, b, …)` | ends a block: jumps to `a` if `c` is not 0, else to `b` |
+//! | `JITModule` | compiles functions, and owns their memory; `finalize_definitions` makes them executable |
 
 #![allow(clippy::result_large_err, reason = "an error of cranelift's, met once when a program is loaded")]
 
@@ -97,20 +111,20 @@ fn translate_program(program: &Program) -> Result<MachineCode, ModuleError> {
     let emit = unsafe { std::mem::transmute::<*const u8, Emit>(module.get_finalized_function(emit)) };
 
     // The generated deparser writes headers of a fixed length only.
-    let emits_varbit = program.deparse.iter().any(|header| program.headers[*header].varbit.is_some());
+    let emits_varbit = program.emitted_headers.iter().any(|header| program.headers[*header].varbit.is_some());
     Ok(MachineCode {
         run,
         emit: if emits_varbit { None } else { Some(emit) },
         header_bytes: program.max_header_bytes(),
         entries: program.entry_points(),
-        lazy_slots: zeros.lazy_slots,
+        lazy_slot_count: zeros.lazy_slot_count,
         _memory: CodeMemory(Mutex::new(Some(module))),
     })
 }
 
 fn translate_hot_paths(program: &Program, paths: &[Path]) -> Result<HotCode, ModuleError> {
     let mut module = new_module()?;
-    let zeros = Zeros::without_analysis(program);
+    let zeros = Zeros::for_hot_paths(program);
     let run = define_packet_function(program, &zeros, &mut module, Returns::Word, |generator, out| {
         generator.translate_hot_paths(paths, out)
     })?;

@@ -1,11 +1,16 @@
-//! The settings of cranelift, which all generated functions share, and the compilation of one function.
+//! The settings of cranelift, the library that turns our generated functions into machine code, and the compilation of
+//! one function. The rest of `native` builds the functions.
+//!
+//! cranelift's *module* is a set of functions with the executable memory that holds them. Each load and store in a
+//! function has *flags*, which are promises about its address. All accesses here promise not to fault, because the
+//! generated code checks the bounds itself, or the compiler has.
 
 use cranelift_codegen::ir::{BlockArg, MemFlagsData};
 use cranelift_codegen::{CodegenError, Context, verify_function};
 use cranelift_jit::{JITBuilder, JITModule};
 use cranelift_module::{FuncId, Module, ModuleError, default_libcall_names};
 
-/// The arguments of a jump to a block without parameters.
+/// The arguments of a jump that passes no values to its target. In cranelift, a jump is written like a call.
 pub(super) const NO_ARGS: &[BlockArg] = &[];
 
 /// Flags of accesses to the switch's own structures: valid and aligned.
@@ -18,8 +23,9 @@ pub(super) fn unaligned_access() -> MemFlagsData {
     MemFlagsData::new().with_notrap()
 }
 
-/// Flags of reads of the received frame on hot paths. cranelift merges these, omits unused ones, and moves the others
-/// to their first use, which is after the check of the frame's length, because there are no loops.
+/// Flags of reads of the received frame in the code for frequent paths. They promise that the frame does not change, so
+/// cranelift merges equal reads, omits unused ones, and moves the others to their first use. That use is after the
+/// check of the frame's length, and no read is hoisted above the check, because this code has no loops.
 pub(super) fn movable_frame_read() -> MemFlagsData {
     unaligned_access().with_readonly().with_can_move()
 }

@@ -1,12 +1,21 @@
-//! Translation of the transitions between the stages of v1model, for [`Generator::translate`].
+//! Machine code for the three instructions that take a packet from one stage of P4's v1model architecture to the next.
+//! [`Generator::translate`] offers each instruction to `try_stage`.
 //!
 //! ```text
 //!   parser ─ ToIngress ─▶ ingress ─ ToEgress ─▶ egress ─ Leave ─▶ deparser
 //! ```
 //!
-//! The transitions write the standard metadata for the next stage. `ToEgress` and `Leave` also drop a packet whose
-//! `egress_spec` is the drop port. A packet with flags, such as one that has failed an assertion, needs more than that,
-//! so the interpreter runs these two instructions for it.
+//! They write the standard metadata for the next stage, which is in *slots* (64-bit words) like all fields. `ToEgress`
+//! and `Leave` also drop a packet whose `egress_spec` is the drop port. For that the code just stops, because a
+//! packet's verdict is "dropped" until `Leave` makes it "sent".
+//!
+//! A packet has *flags* if it needs more: it is traced, has been cloned or has failed an assertion, or the switch has
+//! egress queues. The code then calls the interpreter for `ToEgress` and `Leave`. Such a packet never takes a *hot
+//! path*, the separate code for a frequent way through the program, so there the flags need no test.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. `load_machine` and `store_machine` access the
+//! switch's own state of the packet, which the program cannot see.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
@@ -21,7 +30,7 @@ use crate::ops::Op;
 impl Generator<'_, '_> {
     /// Translates a transition. Returns false for any other instruction.
     pub(super) fn try_stage(&mut self, op: &Op) -> bool {
-        match (op, self.program.std.egress_spec) {
+        match (op, self.program.std_meta.egress_spec) {
             (Op::ToIngress, _) => self.enter_ingress(),
             // A packet with flags takes no hot path.
             (Op::ToEgress | Op::Leave, Some(egress_spec)) if self.is_hot() => self.drop_or_pass(op, egress_spec),
@@ -31,14 +40,15 @@ impl Generator<'_, '_> {
         true
     }
 
-    /// Shows the errors of the parser and of the checksums to the program.
+    /// Copies the errors of the parser and of the checksums to the standard metadata, and clears the flag that P4's
+    /// `exit` sets.
     fn enter_ingress(&mut self) {
         let program = self.program;
-        let parser_error = self.read_slot(program.error_slot);
-        let checksum_error = self.read_slot(program.checksum_slot);
+        let parser_error = self.read_slot(program.parser_error_slot);
+        let checksum_error = self.read_slot(program.checksum_error_slot);
         let zero = self.constant(0);
-        self.write_metadata(program.std.parser_error, parser_error);
-        self.write_metadata(program.std.checksum_error, checksum_error);
+        self.write_metadata(program.std_meta.parser_error, parser_error);
+        self.write_metadata(program.std_meta.checksum_error, checksum_error);
         self.write_slot(program.exit_slot, zero);
     }
 
@@ -60,6 +70,8 @@ impl Generator<'_, '_> {
         self.builder.ins().jump(done, NO_ARGS);
 
         self.builder.switch_to_block(done);
+        // Two ways join here, so the generator keeps only what it knew about the slots before they parted, except for
+        // the results.
         self.known = known_on_both_sides;
         self.forget_values_after_call();
         self.forget_results(op);
@@ -88,7 +100,7 @@ impl Generator<'_, '_> {
         let program = self.program;
         let port_number = self.builder.ins().ireduce(types::I16, port);
         self.store_machine(fields::PORT, port_number);
-        if let Some(priority) = program.std.priority {
+        if let Some(priority) = program.std_meta.priority {
             let priority = self.read_slot(priority.slot);
             let priority = self.builder.ins().ireduce(types::I8, priority);
             self.store_machine(fields::PRIORITY, priority);
@@ -100,10 +112,10 @@ impl Generator<'_, '_> {
         let egress_spec = self.constant(u64::from(program.target.drop_port) + 1);
         let zero = self.constant(0);
 
-        self.write_metadata(program.std.egress_port, port);
-        self.write_metadata(program.std.egress_spec, egress_spec);
-        self.write_metadata(program.std.packet_length, length);
-        self.write_metadata(program.std.enq_timestamp, now);
+        self.write_metadata(program.std_meta.egress_port, port);
+        self.write_metadata(program.std_meta.egress_spec, egress_spec);
+        self.write_metadata(program.std_meta.packet_length, length);
+        self.write_metadata(program.std_meta.enq_timestamp, now);
         // An `exit` in ingress does not end egress.
         self.write_slot(program.exit_slot, zero);
     }

@@ -4,6 +4,19 @@
 //! ```text
 //!   lookup, from the flow cache if possible ─▶ which action? ─▶ copy its arguments ─▶ its code after a hit or a miss
 //! ```
+//!
+//! A lookup yields an *outcome* (which action, and whether an entry was hit) and the address of the action's arguments.
+//! These are copied into the *slots* of the action's parameters; slots are the 64-bit words that hold all of a packet's
+//! data. The *flow cache* has the lookups of the flow's previous packet, each in a *step*, and `cached` generates the
+//! check whether a step is still right.
+//!
+//! The *general code* has a jump for every action. A *hot path* (`is_hot`) is code for a frequent way through the
+//! program, and has only those for its own actions. A packet with another action *leaves* it, and starts again in the
+//! general code.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to `b`.
 
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{Block, InstBuilder, JumpTableData, Value, types};
@@ -45,6 +58,7 @@ impl Generator<'_, '_> {
         true
     }
 
+    /// Joins the fields of the key into one word, and compares it with each case in order.
     fn select(&mut self, select: &NarrowSelect, default: u32) {
         let mut key = None;
         for &(slot, mask, shift) in &select.parts {
@@ -78,7 +92,7 @@ impl Generator<'_, '_> {
         };
         self.forget_results(op);
 
-        let actions = &self.program.table_rt[usize::from(table)].actions;
+        let actions = &self.program.table_runtimes[usize::from(table)].actions;
         if self.is_hot() {
             self.choose_hot_action(actions, targets, lookup);
         } else {
@@ -112,7 +126,7 @@ impl Generator<'_, '_> {
     fn choose_action(&mut self, actions: &[TableAction], targets: &ActionTargets, lookup: Lookup) {
         let action_index = self.builder.ins().ushr_imm_u(lookup.outcome, 1);
         let action_blocks: Vec<Block> = targets.actions.iter().map(|_| self.builder.create_block()).collect();
-        let no_action = self.block_for_branch(targets.none);
+        let no_action = self.block_for_branch(targets.no_action);
         if action_blocks.len() <= MAX_COMPARED_ACTIONS {
             self.jump_by_comparisons(action_index, &action_blocks, no_action);
         } else {
@@ -170,10 +184,10 @@ impl Generator<'_, '_> {
             self.known.clone_from(&known_after_lookup);
         }
 
-        if self.hot_path_continues_at(targets.none) {
+        if self.hot_path_continues_at(targets.no_action) {
             let count = targets.actions.len() as i64;
             let has_no_action = self.builder.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, action_index, count);
-            self.branch(has_no_action, targets.none);
+            self.branch(has_no_action, targets.no_action);
         }
         self.leave_hot_paths();
     }

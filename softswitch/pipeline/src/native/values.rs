@@ -1,13 +1,23 @@
-//! Reads and writes of slots, the 64-bit words that hold a packet's fields. All translations use these methods.
+//! How machine code reads and writes *slots*, the 64-bit words that hold a packet's fields. The translations of all
+//! instructions use these methods. They run at compile time and emit code for cranelift, the code generator, in which a
+//! `Value` names a number that exists at run time.
 //!
-//! The generator avoids a load if it knows the slot's value. It looks in this order:
+//! The generator emits a load only if it does not know the slot's value. It looks in this order:
 //!
 //! ```text
 //!   a constant of the program ─▶ still 0 (`Known::zero`) ─▶ read or written before (`Known::values`) ─▶ memory
 //! ```
 //!
-//! The general code, which runs any packet, stores each write at once. The code of hot paths, which runs only frequent
-//! paths and has no joins, stores nothing until it calls Rust code that reads the slot.
+//! Some instructions are left to Rust code, which sees only memory. So it matters which slots are there, and that
+//! differs between the two functions that are generated (`is_hot` tells which one this is):
+//!
+//! | | general code: runs any packet | hot paths: only frequent ways, which never join |
+//! | --- | --- | --- |
+//! | a written slot | is stored at once | is stored only for Rust code that reads it |
+//! | a slot that is still 0 | is stored only for code that reads it from memory | the same |
+//!
+//! A slot is *lazy* if it is not cleared before each packet, so that its memory may be stale while it counts as 0. It
+//! is *live* if later code may read it before writing it. `zeros` has both analyses.
 
 use std::collections::HashMap;
 
@@ -32,11 +42,11 @@ pub(super) struct Known {
     pub parsed_bytes: Option<Value>,
     /// Slots that are 0, although their memory may have any value; see [`zeros`](super::zeros).
     pub zero: SlotSet,
-    /// Whether the packet has locked the shared registers.
+    /// Whether the packet certainly holds the lock of the P4 registers that packets both read and write.
     pub has_register_lock: bool,
     /// On hot paths: the slots that were extracted from the frame.
     pub extracted: HashMap<Slot, Extracted>,
-    /// On hot paths: the effects that wait for the end of the path.
+    /// On hot paths: the counts and register writes that wait for the end of the path.
     pub effects: Vec<Effect>,
 }
 
@@ -86,8 +96,9 @@ impl Generator<'_, '_> {
     pub(super) fn write_metadata(&mut self, field: Option<Field>, value: Value) {
         let Some(field) = field else { return };
         let is_live = self.is_hot() || self.live_after().contains(field.slot);
-        // The liveness analysis covers neither the slots from `lazy_slots` on, nor the deparser's reads of headers.
-        let is_unanalysed = usize::from(field.slot) >= self.zeros.lazy_slots || field.valid.is_some();
+        // The liveness analysis covers neither the slots that are not lazy, nor the deparser's reads of headers. A
+        // field has a validity slot if it is in a header.
+        let is_unanalysed = usize::from(field.slot) >= self.zeros.lazy_slot_count || field.valid.is_some();
         if is_live || is_unanalysed {
             let value = self.truncate(value, field.width as u8);
             self.write_slot(field.slot, value);
@@ -179,6 +190,8 @@ impl Generator<'_, '_> {
         self.clear_slots(&slots.to_vec());
     }
 
+    /// As [`store_operands`](Self::store_operands) on a hot path, where neither written slots nor the parser's position
+    /// are in memory.
     fn store_hot_operands(&mut self, op: &Op) {
         // A slot that may stay unwritten needs its old value in memory, too.
         let mut operands = Vec::new();
@@ -208,7 +221,7 @@ impl Generator<'_, '_> {
 
     /// The lazily initialised slots to which the instruction has this access.
     fn lazy_slots_with_access(&self, op: &Op, wanted: Access) -> SlotSet {
-        let mut slots = SlotSet::new(self.zeros.lazy_slots);
+        let mut slots = SlotSet::new(self.zeros.lazy_slot_count);
         self.program.for_each_access(op, &mut |slot, access| {
             if access == wanted {
                 slots.insert(slot);
@@ -217,7 +230,7 @@ impl Generator<'_, '_> {
         slots
     }
 
-    /// A constant, valid in this block and its successors.
+    /// A value for a constant. It is usable in the current block, and in those that only this block leads to.
     pub(super) fn constant(&mut self, number: u64) -> Value {
         self.builder.ins().iconst(types::I64, number as i64)
     }

@@ -10,6 +10,17 @@
 //!   start ─┤                       ├─▶ read x from memory
 //!          └─ x is 0 ─▶ store 0 ───┘
 //! ```
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | lazy slot | one that is treated in this way; all fields are, except in very large programs |
+//! | unwritten | no path to the instruction has written the slot, so it is 0 |
+//! | live | some path from the instruction reads the slot before writing it |
+//! | `pc` | the position of an instruction in the program's code |
+//!
+//! The analysis runs once, before the *general code* (the machine code for any packet) is generated. It is a forward
+//! data-flow analysis: a set of unwritten slots starts at each entry point, each instruction removes those that it may
+//! write, and where paths join, their sets are intersected.
 
 use crate::effects::Access;
 use crate::layout::Slot;
@@ -21,7 +32,7 @@ use crate::tree::Slow;
 /// The result of the analysis.
 pub(super) struct Zeros {
     /// The slots below this number are initialised lazily. The other fields are cleared before each packet.
-    pub lazy_slots: usize,
+    pub lazy_slot_count: usize,
     /// For each instruction, the slots that are 0 on every path to it. Their memory may have any value.
     unwritten: Vec<SlotSet>,
     /// For each instruction, the lazy slots that are still read.
@@ -31,15 +42,16 @@ pub(super) struct Zeros {
 impl Zeros {
     /// Analyses the whole program. In a very large one only the first slots are lazy, which bounds the memory.
     pub(super) fn of(program: &Program) -> Self {
-        let lazy_slots = program.field_slots.min(MAX_ANALYSIS / program.code.len().max(1));
-        let mut zeros = Self { lazy_slots, unwritten: Vec::new(), live: liveness(program, lazy_slots) };
+        let lazy_slot_count = program.field_slot_count.min(MAX_ANALYSIS / program.code.len().max(1));
+        let mut zeros = Self { lazy_slot_count, unwritten: Vec::new(), live: liveness(program, lazy_slot_count) };
         zeros.unwritten = zeros.find_unwritten(program);
         zeros
     }
 
-    /// For hot paths, which have no joins: only [`at_start`](Self::at_start) may be called.
-    pub(super) fn without_analysis(program: &Program) -> Self {
-        Self { lazy_slots: program.field_slots, unwritten: Vec::new(), live: Liveness::default() }
+    /// For the code of the frequent paths. These never join, so the generator follows their zeros itself, and only
+    /// [`at_start`](Self::at_start) may be called.
+    pub(super) fn for_hot_paths(program: &Program) -> Self {
+        Self { lazy_slot_count: program.field_slot_count, unwritten: Vec::new(), live: Liveness::default() }
     }
 
     /// The slots that are 0 before an instruction.
@@ -54,7 +66,7 @@ impl Zeros {
 
     /// The slots to clear on a jump to `target`, from a position where `unstored` are 0 without being stored: those
     /// that the target does not know to be 0, and still reads.
-    pub(super) fn to_store(&self, unstored: &SlotSet, target: u32) -> Vec<Slot> {
+    pub(super) fn to_clear_on_jump(&self, unstored: &SlotSet, target: u32) -> Vec<Slot> {
         let mut slots = unstored.clone();
         slots.remove_all(self.before(target));
         slots.retain_all(self.live.before(target));
@@ -62,9 +74,9 @@ impl Zeros {
     }
 
     fn lazy_subset(&self, slots: Vec<Slot>) -> SlotSet {
-        let mut set = SlotSet::new(self.lazy_slots);
+        let mut set = SlotSet::new(self.lazy_slot_count);
         for slot in slots {
-            if usize::from(slot) < self.lazy_slots {
+            if usize::from(slot) < self.lazy_slot_count {
                 set.insert(slot);
             }
         }
@@ -73,10 +85,11 @@ impl Zeros {
 
     /// Follows the zeros forward from the entry points, until no instruction loses another one.
     fn find_unwritten(&self, program: &Program) -> Vec<SlotSet> {
-        let no_slots = SlotSet::new(self.lazy_slots);
+        let no_slots = SlotSet::new(self.lazy_slot_count);
         let mut analysis = Propagation { zero_before: vec![None; program.code.len()], has_changed: false };
 
         analysis.arrive(program.start, &self.at_start(program));
+        // A resubmitted or recirculated packet starts again with the fields that it preserves.
         if let Some(slots) = program.zero_at_restart() {
             analysis.arrive(program.restart, &self.lazy_subset(slots));
         }
@@ -86,6 +99,7 @@ impl Zeros {
             zero.remove(cloned);
             analysis.arrive(program.reparse, &zero);
         }
+        // Replicas continue in egress with the slots of their packet, so none is known to be 0.
         for pc in program.copy_entry_points() {
             analysis.arrive(pc, &no_slots);
         }
@@ -127,7 +141,7 @@ impl Propagation {
         // An extraction writes either the error or the header, so each of its successors keeps the other's zeros.
         if let Op::Extract { h: header, t: on_failure } = *op {
             let mut after_failure = zero.clone();
-            after_failure.remove(program.error_slot);
+            after_failure.remove(program.parser_error_slot);
             self.arrive(on_failure, &after_failure);
 
             let header = &program.headers[usize::from(header)];
@@ -148,15 +162,15 @@ impl Propagation {
 ///
 /// The deparser reads valid headers only, and the instructions that make a whole header valid store its fields. So the
 /// zeros of a header's fields matter to it only if the program assigns the validity bit by itself, as BMv2 JSON can.
-fn liveness(program: &Program, lazy_slots: usize) -> Liveness {
+fn liveness(program: &Program, lazy_slot_count: usize) -> Liveness {
     let assigned = individually_assigned_slots(program);
-    Liveness::with_accesses(program, lazy_slots, &|op, visit| {
+    Liveness::with_accesses(program, lazy_slot_count, &|op, visit| {
         if *op != Op::End {
             program.for_each_access(op, visit);
             return;
         }
 
-        for header in &program.deparse {
+        for header in &program.emitted_headers {
             let header = &program.headers[*header];
             visit(header.valid, Access::Read);
             if assigned.contains(header.valid) {
@@ -169,7 +183,7 @@ fn liveness(program: &Program, lazy_slots: usize) -> Liveness {
 /// Slots that are written other than by an instruction for whole headers. This includes the fields that a copy of a
 /// packet preserves.
 fn individually_assigned_slots(program: &Program) -> SlotSet {
-    let mut assigned = SlotSet::new(program.slots);
+    let mut assigned = SlotSet::new(program.slot_count);
     for field in program.field_lists.iter().flatten() {
         assigned.insert(field.slot);
     }
@@ -181,12 +195,16 @@ fn individually_assigned_slots(program: &Program) -> SlotSet {
     assigned
 }
 
+/// Whether an instruction changes a header's validity together with all that belongs to it.
 fn writes_whole_headers(program: &Program, op: &Op) -> bool {
     match *op {
         Op::Extract { .. } | Op::SlowExtract { .. } => true,
         Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::CopyHeader { .. } => true,
         Op::Slow { ix } => {
-            matches!(program.slow[ix as usize], Slow::Copy { .. } | Slow::Add(_) | Slow::Remove(_) | Slow::Shift { .. })
+            matches!(
+                program.slow[ix as usize],
+                Slow::CopyHeader { .. } | Slow::SetValid(_) | Slow::SetInvalid(_) | Slow::ShiftStack { .. }
+            )
         }
         _ => false,
     }

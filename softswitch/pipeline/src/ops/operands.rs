@@ -1,12 +1,14 @@
 //! Operands that are too large for an [instruction](super::Op), which refers to them by an index into a list of the
-//! `Program`: the parser's selects, hashes, checksums, and what a table lookup needs at run time.
+//! `Program`: the parser's selects, hashes, checksums, and what a table lookup needs at run time. The compiler fills
+//! them in, and the interpreter and the translation to machine code read them.
 //!
-//! A *slot* is one of the 64-bit words that hold a packet's fields. A *target* is an index into the code.
+//! A *slot* is one of the 64-bit words that hold a packet's fields. A *target* is the position of an instruction in the
+//! code. BMv2 is P4's reference switch, whose behaviour this one follows.
 
 use crate::layout::{Field, Slot};
 use crate::numbers::ones;
 
-/// The key of a `select`, and its cases in order.
+/// The transition at the end of a parser state, P4's `select`: a key, and the cases that it is compared with in order.
 #[derive(Debug, Clone)]
 pub(crate) struct Select {
     /// The parts of the key, the most significant first.
@@ -37,7 +39,7 @@ impl Select {
     }
 }
 
-/// A select with a key of at most 64 bits.
+/// A select whose key fits one word, prepared so that building the key takes a mask and a shift for each field.
 #[derive(Debug, Clone)]
 pub(crate) struct NarrowSelect {
     /// (slot, mask, shift); the key is the bitwise or of all `(slot & mask) << shift`.
@@ -113,7 +115,7 @@ pub(crate) struct ChecksumOp {
     /// Index into `Program::calcs`, which has the algorithm and the inputs.
     pub calc: u16,
     /// The field that holds the checksum.
-    pub target: Field,
+    pub field: Field,
 }
 
 /// One field of a table's key, or at most 128 bits of a wider one (see [`pieces`](crate::pieces)).
@@ -125,13 +127,13 @@ pub(crate) struct KeyPart {
     pub valid: Option<Slot>,
     /// The position of its lowest bit in the packed key, which is all parts joined into one number.
     pub pos: u32,
-    /// The program's constant mask over the field.
+    /// The bits of the field that take part in the match: all, unless the program's key is `field & constant`.
     pub mask: u128,
     /// Index of the key field.
     pub field: u16,
 }
 
-/// An action that a table may run.
+/// The slots of an action's parameters, into which a lookup copies the arguments of the entry that it has found.
 #[derive(Debug, Clone)]
 pub(crate) struct TableAction {
     /// The first slot of the parameters.
@@ -146,18 +148,18 @@ pub(crate) struct ActionTargets {
     /// For each of the table's actions, the position of its code after a hit, and after a miss.
     pub actions: Box<[(u32, u32)]>,
     /// The position after a miss without an action.
-    pub none: u32,
+    pub no_action: u32,
 }
 
 impl ActionTargets {
     /// All positions, that without an action first.
     pub(crate) fn targets(&self) -> impl Iterator<Item = u32> {
-        std::iter::once(self.none).chain(self.actions.iter().flat_map(|&(on_hit, on_miss)| [on_hit, on_miss]))
+        std::iter::once(self.no_action).chain(self.actions.iter().flat_map(|&(on_hit, on_miss)| [on_hit, on_miss]))
     }
 
     /// All positions, that without an action last, for changing them.
     pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut u32> {
-        self.actions.iter_mut().flat_map(|(on_hit, on_miss)| [on_hit, on_miss]).chain([&mut self.none])
+        self.actions.iter_mut().flat_map(|(on_hit, on_miss)| [on_hit, on_miss]).chain([&mut self.no_action])
     }
 }
 
@@ -169,7 +171,7 @@ pub(crate) struct TableRuntime {
     /// Slot and width of the field for the direct meter's colour.
     pub meter: Option<(Slot, u8)>,
     /// `None` if the entries have their actions themselves.
-    pub via: Option<IndirectRuntime>,
+    pub indirect: Option<IndirectRuntime>,
 }
 
 /// The run-time data of an indirect table, whose entries refer to members or groups of an action profile.
@@ -177,10 +179,10 @@ pub(crate) struct TableRuntime {
 pub(crate) struct IndirectRuntime {
     /// Index into `Program::profiles`.
     pub profile: usize,
-    /// The hash that selects a group's member; `None` in a profile without a selector.
+    /// The hash that selects a group's member, as an index into `Program::calcs`; `None` in a profile without groups.
     pub hash: Option<u16>,
-    /// For each action of the profile, its index among the table's actions, or `empty` if the table does not have it.
-    pub local: Box<[u16]>,
-    /// Index of the no-op action for empty groups.
-    pub empty: u16,
+    /// For each action of the profile, its index among the table's actions, or `no_op` if the table does not have it.
+    pub index_in_table: Box<[u16]>,
+    /// The index of the action that does nothing, which is appended to the table's own. It runs for an empty group.
+    pub no_op: u16,
 }

@@ -1,15 +1,17 @@
-//! Buckets of a [ternary table](super::tuple_space): entries with equal value and mask, which differ by priority or by
-//! the bounds of their range fields.
+//! Buckets of a [table with priorities](super::tuple_space). That table finds entries by their value and mask. A
+//! *bucket* has the entries in which both are equal, so that they differ only by priority or by the bounds of their
+//! range fields. An entry is known here by its number, and its contents are in the table's [`Records`]. Its
+//! [*rank*](Records::rank) is its priority, made unique; of all matching entries, the one with the highest rank wins.
 //!
-//! A small bucket is one chain: a linked list of entries, highest [rank](Records::rank) first. A large bucket is split
-//! by one range field. Each entry's range is divided into blocks, which are aligned and have a power of two as their
-//! size (at most two of each size), and each block has a chain.
+//! A small bucket is one *chain*: a linked list of entries, highest rank first. A large bucket is *split* by one range
+//! field. Each entry's range is divided into *blocks*, as a range of addresses is into prefixes: a block of *order* n
+//! has 2ⁿ values and is aligned. Each block has a chain.
 //!
 //! ```text
 //!   range 3..=12  =  [3]  [4 5 6 7]  [8 9 10 11]  [12]        the entry is in four chains
 //! ```
-//! A value lies in one block of each size, so a search visits at most one chain per size, for any number and overlap of
-//! ranges.
+//! A value lies in one block of each order, so a search visits at most one chain per order, for any number and overlap
+//! of ranges.
 
 use std::collections::BTreeSet;
 

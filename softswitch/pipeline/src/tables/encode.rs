@@ -3,6 +3,13 @@
 //!
 //! A key has one match value for each [piece](pieces) of each field: a field of more than 128 bits has several. A
 //! [`KeyPart`] describes one piece, with its position in the packed key.
+//!
+//! The *packed key* is all fields joined into one number, which is what a table searches. Range fields are not in it,
+//! but in a list of bounds. A [`FullKey`] has both, with the mask, the prefix length and the priority:
+//!
+//! ```text
+//!   [Exact(0x2), Lpm(0x0a00_0000 / 8)]  ─ encode ─▶  value 0x2 ‖ 0x0a00_0000, prefix: all of the exact field + 8 bits
+//! ```
 
 use super::bits::{Bits, Key, put_wide, read_wide};
 use super::record::FullKey;
@@ -249,7 +256,7 @@ pub(super) fn check_args<'a>(program: &'a Program, call: &ActionCall) -> Result<
     Ok(())
 }
 
-/// The arguments of a call as the 64-bit words of a record.
+/// The arguments of a call as 64-bit words, the form in which a table stores them and a packet reads them.
 pub(super) fn argument_words<'a>(program: &'a Program, call: &'a ActionCall) -> impl Iterator<Item = u64> + 'a {
     let mut args = &call.args[..];
     program.actions[call.action.0].params.iter().flat_map(move |param| {

@@ -1,5 +1,6 @@
-//! A bitmap filter that tells a [ternary table](super::tuple_space) which groups can contain an entry for a key. A
-//! group is the table's entries with one mask, and is known here by its index.
+//! A bitmap filter that speeds up a [ternary table](super::tuple_space) with many different masks. The table's entries
+//! with one mask are a *group*, known here by its index, and a lookup would have to search each group. The filter tells
+//! which groups can contain an entry for a key. It may name too many, but never too few.
 //!
 //! The filter has a bitmap of groups for each value of each byte of the key. The intersection of the bitmaps of a key's
 //! bytes is the set of groups to search, mostly a few of hundreds.

@@ -3,14 +3,14 @@
 
 use super::Dataplane;
 use crate::error::TableError;
-use crate::hashes::{CrcParams, State};
+use crate::hashes::{CrcParams, HashState};
 
 fn bad_hash(calculation: &str, what: &'static str) -> TableError {
     TableError::BadHash { name: calculation.to_owned(), what }
 }
 
 impl Dataplane {
-    fn hash_state(&self, calculation: &str) -> Result<&State, TableError> {
+    fn hash_state(&self, calculation: &str) -> Result<&HashState, TableError> {
         let index = self.program.calc_names.iter().position(|name| name == calculation);
         let state = index.and_then(|index| self.hash_states.get(index));
         state.ok_or_else(|| bad_hash(calculation, "there is no such calculation"))

@@ -5,12 +5,15 @@
 //! entry was hit meanwhile, the timer is restarted from the hit, otherwise from the current time.
 //!
 //! The owner of the data plane calls [`Dataplane::idled`] at the time that [`Dataplane::next_idle_us`] gives.
+//!
+//! An entry is known here by its *cell*, its index in the table's arrays of counters, meters and last hits. Packets
+//! write only the [`LastHit`]. The timers belong to the control plane, and are used under its lock.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::encode::decode;
-use super::memory::Zero;
+use super::memory::Zeroable;
 use super::record::FullKey;
 use super::{Dataplane, Txn};
 use crate::entry::{IdleState, MatchValue};
@@ -25,7 +28,7 @@ pub(crate) struct LastHit {
 }
 
 // SAFETY: two atomic integers.
-unsafe impl Zero for LastHit {}
+unsafe impl Zeroable for LastHit {}
 
 impl LastHit {
     /// Notes a packet's hit.
@@ -105,7 +108,7 @@ impl IdleTimers {
 
     /// Restarts the timers that are due, and returns the entries among them that had no hit. Stops after `most` such
     /// entries.
-    fn expire(&mut self, dataplane: &Dataplane, now_us: u64, most: usize) -> Vec<Idled> {
+    fn check_due_timers(&mut self, dataplane: &Dataplane, now_us: u64, most: usize) -> Vec<Idled> {
         let mut idled = Vec::new();
         while idled.len() < most
             && let Some((due_us, entry)) = self.by_due_time.first().copied()
@@ -114,7 +117,7 @@ impl IdleTimers {
             self.by_due_time.pop_first();
             let Some(timer) = self.timers.get_mut(&entry) else { continue };
 
-            let shared = &dataplane.shared[entry.table];
+            let shared = &dataplane.shared_tables[entry.table];
             let state = shared.last_hit(entry.cell).map_or(IdleState { timeout_ns: 0, last_hit_us: 0 }, LastHit::state);
             let idle_from_us = state.last_hit_us.saturating_add(timer.timeout_us);
             if idle_from_us > now_us {
@@ -153,8 +156,8 @@ impl Txn<'_> {
         priority: i32,
         timeout_ns: u64,
     ) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
-        let shared = &self.dataplane.shared[table];
+        let table = self.dataplane.table_index(table)?;
+        let shared = &self.dataplane.shared_tables[table];
         if shared.last_hits.is_none() {
             return Err(TableError::NoIdleTimeout { table: self.dataplane.program.tables[table].name.clone() });
         }
@@ -178,7 +181,7 @@ impl Dataplane {
     /// At most `most` entries with an idle timeout that has passed by `now_us`. Each is returned once per timeout. If
     /// the result has `most` entries, there may be more.
     pub fn idled(&self, now_us: u64, most: usize) -> Vec<Idled> {
-        self.writer.lock().idle.expire(self, now_us, most)
+        self.writer.lock().idle.check_due_timers(self, now_us, most)
     }
 
     /// The time at which the next idle timeout may pass, in microseconds on the data plane's clock.

@@ -1,11 +1,12 @@
-//! The index of a table: from key to entry number, with a search structure that depends on the match kinds. Each
-//! [side](super) of a table has its own. The keys are in the entries' [`Records`].
+//! The index of a table: from a key to the number of an entry, with a search structure that depends on the match kinds.
+//! The tables exist in two copies, the *sides*: packets read one while a control plane writes the other. Each side has
+//! its own index. An index holds no keys, but compares with those in the entries' [`Records`], which both sides share.
 //!
 //! ```text
 //!   Index: by the length of the packed key ─▶ Matcher: by the match kinds ─▶ Map, Trie or TupleSpace
 //! ```
-//! A packet's fields are in its slots, an array of 64-bit words. A lookup packs them into a key, except for the range
-//! fields, which are compared one by one.
+//! A packet's fields are in its *slots*, an array of 64-bit words. A lookup joins the key's fields into one number, the
+//! *packed key*. Range fields are left out of it, and compared one by one.
 
 use std::sync::atomic::AtomicU64;
 
@@ -104,9 +105,9 @@ impl Index {
         self.large_map().is_some()
     }
 
-    /// Prefetches the hash map cell of a key of at most two words, and returns the key's hash.
+    /// Prefetches the hash map bin of a key of at most two words, and returns the key's hash.
     #[inline]
-    pub(crate) fn prefetch_cell(&self, key: [u64; 2]) -> Option<u64> {
+    pub(crate) fn prefetch_bin(&self, key: [u64; 2]) -> Option<u64> {
         let map = self.large_map()?;
         let hash = match self {
             Self::K64(_) => key[0].mix(map.seed),

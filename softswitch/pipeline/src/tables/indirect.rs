@@ -5,9 +5,15 @@
 //! ```text
 //!   write ─▶ validation ─▶ ProfileAllocator: ids, limits, references ─▶ the inactive side, and the batch's log
 //! ```
-//! The [allocator](super::profile_allocator) exists once and only writers use it. What packets read is in
-//! [`profiles`](super::profiles), on the two [sides](super) of the tables. In private functions, `profile` is an index
-//! in the program.
+//! The tables exist in two copies, the *sides*: packets read one while a control plane writes the other. A [`Txn`] is
+//! one batch of writes. It changes the inactive side, and logs each change, to repeat it on the other side later. What
+//! packets read is in [`profiles`](super::profiles). The [allocator](super::profile_allocator) exists once, and only
+//! writers use it.
+//!
+//! A control plane knows members and groups by their *ids*. Packets know a member by the number of its *record*, and a
+//! group by its *number*; the allocator assigns both. A *one-shot action set* is a group that is written as a part of
+//! one entry. A member may *watch* a port, and is not selected while that is down. In private functions, `profile` is
+//! an index in the program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +29,7 @@ use crate::info::ProfileIx;
 
 impl Dataplane {
     /// The index of a profile, if the program has it.
-    fn check_profile(&self, ProfileIx(profile): ProfileIx) -> Result<usize, TableError> {
+    fn profile_index(&self, ProfileIx(profile): ProfileIx) -> Result<usize, TableError> {
         if profile >= self.profiles.len() {
             return Err(TableError::NoSuchObject { kind: "action profile", index: profile });
         }
@@ -62,7 +68,7 @@ impl Dataplane {
         profile: ProfileIx,
         read: impl FnOnce(&ProfileAllocator) -> R,
     ) -> Result<R, TableError> {
-        let profile = self.check_profile(profile)?;
+        let profile = self.profile_index(profile)?;
         let writer = self.writer.lock();
         Ok(read(&writer.profiles[profile]))
     }
@@ -218,7 +224,7 @@ impl Txn<'_> {
     /// The id is 0 or in use, the action is not one of the profile's, a size limit is exceeded, or the profile is
     /// programmed with one-shot action sets.
     pub fn insert_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         if id == 0 {
             return Err(self.bad_profile(profile, "a member's id cannot be 0"));
         }
@@ -239,7 +245,7 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or the action is not one of the profile's.
     pub fn modify_member(&mut self, profile: ProfileIx, id: u32, call: &ActionCall) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         self.check_call(profile, call)?;
         let Some(member) = self.writer.profiles[profile].members.get_mut(&id) else {
             return Err(self.no_such_member(profile, "member", id));
@@ -256,11 +262,11 @@ impl Txn<'_> {
     /// # Errors
     /// The member does not exist, or a group or an entry refers to it.
     pub fn delete_member(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         let Some(member) = self.writer.profiles[profile].members.get(&id) else {
             return Err(self.no_such_member(profile, "member", id));
         };
-        if member.is_in_groups() || member.entries > 0 {
+        if member.is_in_groups() || member.referring_entries > 0 {
             let by = if member.is_in_groups() { "a group" } else { "an entry" };
             return Err(TableError::InUse { profile: self.dataplane.profile_name(profile), what: "member", id, by });
         }
@@ -300,7 +306,7 @@ impl Txn<'_> {
     /// The id is 0 or in use, a member does not exist or is listed twice, a weight is 0, a size limit is exceeded, the
     /// profile has no selector, or it is programmed with one-shot action sets.
     pub fn insert_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         self.set_mode(profile, ProgrammingMode::Manual)?;
         if self.writer.profiles[profile].groups.contains_key(&spec.id) {
             return Err(TableError::MemberExists {
@@ -322,7 +328,7 @@ impl Txn<'_> {
     /// # Errors
     /// As [`insert_group`](Self::insert_group), or the group does not exist, or its `max_size` differs.
     pub fn modify_group(&mut self, profile: ProfileIx, spec: &GroupSpec) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         if !self.writer.profiles[profile].groups.contains_key(&spec.id) {
             return Err(self.no_such_member(profile, "group", spec.id));
         }
@@ -340,11 +346,11 @@ impl Txn<'_> {
     /// # Errors
     /// The group does not exist, or an entry refers to it.
     pub fn delete_group(&mut self, profile: ProfileIx, id: u32) -> Result<(), TableError> {
-        let profile = self.dataplane.check_profile(profile)?;
+        let profile = self.dataplane.profile_index(profile)?;
         let Some(group) = self.writer.profiles[profile].groups.get(&id) else {
             return Err(self.no_such_member(profile, "group", id));
         };
-        if group.entries > 0 {
+        if group.referring_entries > 0 {
             return Err(TableError::InUse {
                 profile: self.dataplane.profile_name(profile),
                 what: "group",

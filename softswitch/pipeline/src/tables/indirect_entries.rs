@@ -1,9 +1,11 @@
 //! A control plane's writes of indirect tables' entries (P4Runtime 1.4 §9.2). Such an entry has no action, but refers
-//! to a member or a group of the table's [action profile](super::indirect), or has a one-shot action set.
+//! to a member or a group of the table's [action profile](super::indirect), or has a *one-shot action set*: a list of
+//! weighted actions that is written with the entry. The writes are methods of [`Txn`], a batch that packets see as a
+//! whole.
 //!
 //! Members and groups count the entries that refer to them, so that none is deleted while it is in use. A one-shot set
-//! becomes a group of its own, which is removed with its entry. An entry's record has the kind of its reference in
-//! place of an action, and the number of the member or group as its only argument.
+//! becomes a group of its own, which is removed with its entry. An entry's *record*, its stored form, has the kind of
+//! its reference in place of an action, and the number of the member or group as its only argument.
 //!
 //! In private functions, `profile` and `table` are indices in the program.
 
@@ -32,7 +34,7 @@ impl Txn<'_> {
                 let Some(member) = self.writer.profiles[profile].members.get_mut(id) else {
                     return Err(self.no_such_member(profile, "member", *id));
                 };
-                member.entries += 1;
+                member.referring_entries += 1;
                 Ok(EntryReference::Member(member.record()))
             }
             IndirectAction::Group(id) => {
@@ -40,7 +42,7 @@ impl Txn<'_> {
                 let Some(group) = self.writer.profiles[profile].groups.get_mut(id) else {
                     return Err(self.no_such_member(profile, "group", *id));
                 };
-                group.entries += 1;
+                group.referring_entries += 1;
                 Ok(EntryReference::Group(group.number))
             }
             IndirectAction::Set(set) => self.add_set(profile, set).map(EntryReference::Group),
@@ -70,17 +72,17 @@ impl Txn<'_> {
 
     /// Releases the reference of an entry.
     fn release_reference(&mut self, profile: usize, reference: EntryReference) {
-        let via = self.side.profiles[profile].describe(reference);
+        let via = self.side.profiles[profile].to_indirect_action(reference);
         let allocator = &mut self.writer.profiles[profile];
         match (via, reference) {
             (Some(IndirectAction::Member(id)), _) => {
                 if let Some(member) = allocator.members.get_mut(&id) {
-                    member.entries -= 1;
+                    member.referring_entries -= 1;
                 }
             }
             (Some(IndirectAction::Group(id)), _) => {
                 if let Some(group) = allocator.groups.get_mut(&id) {
-                    group.entries -= 1;
+                    group.referring_entries -= 1;
                 }
             }
             (Some(IndirectAction::Set(_)), EntryReference::Group(number)) => {
@@ -112,11 +114,11 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let profile = self.profile_of(table)?;
         let key = self.encode_new_key(table, key, priority)?;
 
-        let (action, number) = self.take_reference(profile, via)?.words();
+        let (action, number) = self.take_reference(profile, via)?.encode();
         self.add_entry(table, &key, action, std::iter::once(number));
         Ok(())
     }
@@ -133,14 +135,14 @@ impl Txn<'_> {
         priority: i32,
         via: &IndirectAction,
     ) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let profile = self.profile_of(table)?;
         self.check_writable(table)?;
         let (key, old) = self.find_entry(table, key, priority)?;
 
-        // The new reference is taken before the old one is released, as in PI, because the order determines the
-        // handles.
-        let (action, number) = self.take_reference(profile, via)?.words();
+        // The new reference is taken before the old one is released, as in BMv2's P4Runtime server. The order decides
+        // which numbers the members of an action set get, and so which member a hash selects.
+        let (action, number) = self.take_reference(profile, via)?.encode();
         self.release_entry_reference(table, old);
         self.replace_record(table, &key, old, action, std::iter::once(number));
         Ok(())
@@ -152,14 +154,14 @@ impl Txn<'_> {
     /// As [`set_default`](Self::set_default), or the member or group does not exist, or the action set does not match
     /// the profile.
     pub fn set_default_via(&mut self, table: TableIx, via: &IndirectAction) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let profile = self.profile_of(table)?;
         let info = &self.dataplane.program.tables[table];
         if info.const_default {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });
         }
 
-        let (action, number) = self.take_reference(profile, via)?.words();
+        let (action, number) = self.take_reference(profile, via)?.encode();
         self.release_entry_reference(table, self.side.tables[table].default);
         self.replace_default_record(table, action, std::iter::once(number));
         Ok(())

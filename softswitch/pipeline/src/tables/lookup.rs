@@ -1,7 +1,15 @@
-//! The packets' view of tables: lookups, and the state that a hit updates (counter, meter, time of the last hit).
+//! The packets' view of tables: lookups, and the state that a hit updates (counter, meter, time of the last hit). The
+//! two are separate calls, because a packet may reuse the lookup of an earlier one from its flow cache, and must still
+//! count the hit.
 //!
-//! The two are separate calls, because the flow cache skips a lookup whose result it knows, and must still count the
-//! hit. A parameter `table` is an index among the program's tables, and `cell` is the index of an entry's state.
+//! | term | meaning |
+//! | --- | --- |
+//! | `side` | the one of the two copies of the tables' indexes that packets read; a control plane writes the other |
+//! | `shared` | the parts of a table that exist once: its records, counters and meters |
+//! | record | an entry's key, action and arguments; an index gives its number |
+//! | `cell` | the index of an entry's counter, meter and time of the last hit |
+//! | `slots` | the 64-bit words that hold a packet's fields |
+//! | `table` | an index among the program's tables |
 
 use std::sync::atomic::AtomicU64;
 
@@ -29,7 +37,7 @@ impl Dataplane {
     /// Looks up the key in a packet's slots. Changes nothing; see [`count_hit`](Self::count_hit).
     #[inline]
     pub(crate) fn lookup(&self, side: &Side, table: usize, slots: &[u64]) -> LookupResult<'_> {
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         let side_table = &side.tables[table];
         let found = if shared.is_keyless {
             None
@@ -42,7 +50,7 @@ impl Dataplane {
     /// As [`lookup`](Self::lookup), by a packed key of one or two words, in a table without range fields.
     #[inline]
     pub(crate) fn lookup_packed(&self, side: &Side, table: usize, key: [u64; 2]) -> LookupResult<'_> {
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         let side_table = &side.tables[table];
         shared.result(side_table, side_table.index.lookup_packed(&shared.records, key))
     }
@@ -53,7 +61,7 @@ impl Dataplane {
     pub(crate) fn count_hit(&self, table: usize, cell: u32, frame_len: u64, now_us: u64) -> Option<u64> {
         self.count_hits(table, cell, 1, frame_len, now_us);
 
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         let unit = shared.meter_unit?;
         let meter = shared.meters.get(cell).first()?;
         Some(meter.execute(unit, frame_len, now_us))
@@ -62,7 +70,7 @@ impl Dataplane {
     /// Updates the counter and the last hit of an entry, for frames of one length.
     #[inline]
     pub(crate) fn count_hits(&self, table: usize, cell: u32, frames: u64, frame_len: u64, now_us: u64) {
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         if let Some(counter) = shared.counter(cell) {
             counter.count_many(frames, frame_len);
         }
@@ -74,7 +82,7 @@ impl Dataplane {
     /// The direct counter with this cell, if the table has direct counters.
     #[inline]
     pub(crate) fn entry_counter(&self, table: usize, cell: u32) -> Option<&Counter> {
-        self.shared[table].counters.get(cell).first()
+        self.shared_tables[table].counters.get(cell).first()
     }
 
     /// The address of the direct counter with this cell, valid as long as the data plane; 0 if there is none.

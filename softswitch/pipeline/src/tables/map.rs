@@ -1,11 +1,15 @@
 //! A hash map from key to entry number: the index of an exact table, and a part of that of a ternary one.
 //!
-//! It uses open addressing with linear probing. A cell has eight bytes: the tag, which is the upper 32 bits of the
-//! key's hash, and then the entry's number. The key itself is in the entry's record, because a hit reads the record
-//! anyway and both sides of the tables share it. So the caller computes hashes and compares keys. The tags avoid most
-//! reads of other records.
+//! It uses open addressing with linear probing, in an array of *bins* of eight bytes:
 //!
-//! The position of a cell increases with its tag, so the map can grow by any factor without reading the keys.
+//! ```text
+//!   bin:  │ tag: the upper 32 bits of the key's hash │ the entry's number, or 0 if the bin is free │
+//! ```
+//! The map holds no keys. A key is in the entry's *record*, with its action, which a hit reads anyway. So the caller
+//! computes the hashes, and compares keys in a callback. The tags avoid most reads of other entries' records.
+//!
+//! The search for a tag begins at its *home* bin, which follows from the tag alone. So the map can grow by any factor
+//! without reading the keys.
 
 use std::hash::BuildHasher;
 
@@ -14,17 +18,17 @@ use foldhash::fast::RandomState;
 use super::memory::zeroed;
 use crate::prefetch::prefetch;
 
-/// Minimum cells of a non-empty map.
-const MIN_CELLS: usize = 8;
-/// Maximum entries with cells and records that fit the processor's cache.
+/// Minimum bins of a non-empty map.
+const MIN_BINS: usize = 8;
+/// Maximum entries with bins and records that fit the processor's cache.
 const MAX_CACHED_ENTRIES: usize = 32_768;
-/// A free cell. No entry has this number.
+/// A free bin. No entry has this number.
 const FREE: u32 = 0;
 
-/// Entry numbers by hash. At most three quarters of the cells are used, and half of them after the map has grown.
+/// Entry numbers by hash. At most three quarters of the bins are used, and half of them after the map has grown.
 pub(crate) struct Map {
-    cells: Box<[u64]>,
-    /// Number of cells with an entry.
+    bins: Box<[u64]>,
+    /// Number of bins with an entry.
     used: usize,
     /// The seed for the callers' hashes. It differs for each map, so that no set of keys collides in all tables.
     pub(crate) seed: u64,
@@ -32,54 +36,54 @@ pub(crate) struct Map {
 
 impl Default for Map {
     fn default() -> Self {
-        Self { cells: Box::default(), used: 0, seed: RandomState::default().hash_one(0) }
+        Self { bins: Box::default(), used: 0, seed: RandomState::default().hash_one(0) }
     }
 }
 
-/// The tag of a hash, or of a cell.
+/// The tag of a hash, or of a bin.
 #[inline]
 fn tag(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
-/// The entry of a cell.
+/// The entry of a bin.
 #[inline]
-fn entry(cell: u64) -> u32 {
-    cell as u32
+fn entry(bin: u64) -> u32 {
+    bin as u32
 }
 
-fn new_cell(hash: u64, entry: u32) -> u64 {
+fn new_bin(hash: u64, entry: u32) -> u64 {
     u64::from(tag(hash)) << 32 | u64::from(entry)
 }
 
 impl Map {
-    /// The cell at which the search for a tag begins.
+    /// The bin at which the search for a tag begins.
     #[inline]
     fn home(&self, tag: u32) -> usize {
-        ((u64::from(tag) * self.cells.len() as u64) >> 32) as usize
+        ((u64::from(tag) * self.bins.len() as u64) >> 32) as usize
     }
 
-    /// The next cell of a search, which wraps around.
+    /// The next bin of a search, which wraps around.
     #[inline]
     fn after(&self, at: usize) -> usize {
-        if at + 1 == self.cells.len() { 0 } else { at + 1 }
+        if at + 1 == self.bins.len() { 0 } else { at + 1 }
     }
 
-    /// The cell of the entry with this hash for which `is_wanted` returns true. There is always a free cell, which ends
+    /// The bin of the entry with this hash for which `is_wanted` returns true. There is always a free bin, which ends
     /// the search.
     #[inline]
-    fn find_cell(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> bool) -> Option<usize> {
+    fn find_bin(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> bool) -> Option<usize> {
         if self.used == 0 {
             return None;
         }
 
         let mut at = self.home(tag(hash));
         loop {
-            let cell = self.cells[at];
-            if entry(cell) == FREE {
+            let bin = self.bins[at];
+            if entry(bin) == FREE {
                 return None;
             }
-            if tag(cell) == tag(hash) && is_wanted(entry(cell)) {
+            if tag(bin) == tag(hash) && is_wanted(entry(bin)) {
                 return Some(at);
             }
             at = self.after(at);
@@ -89,14 +93,14 @@ impl Map {
     /// The entry with this hash for which `is_wanted` returns true.
     #[inline]
     pub(crate) fn get(&self, hash: u64, is_wanted: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.find_cell(hash, is_wanted).map(|at| entry(self.cells[at]))
+        self.find_bin(hash, is_wanted).map(|at| entry(self.bins[at]))
     }
 
     /// The result of `is_wanted` for the first entry with this hash for which it returns `Some`.
     #[inline]
     pub(crate) fn get_with<R>(&self, hash: u64, mut is_wanted: impl FnMut(u32) -> Option<R>) -> Option<R> {
         let mut found = None;
-        self.find_cell(hash, |entry| {
+        self.find_bin(hash, |entry| {
             found = is_wanted(entry);
             found.is_some()
         });
@@ -115,77 +119,77 @@ impl Map {
         self.used > MAX_CACHED_ENTRIES
     }
 
-    /// Prefetches the first cell of a search.
+    /// Prefetches the first bin of a search.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {
-        if let Some(cell) = self.cells.get(self.home(tag(hash))) {
-            prefetch(cell);
+        if let Some(bin) = self.bins.get(self.home(tag(hash))) {
+            prefetch(bin);
         }
     }
 
     /// Adds an entry (not 0).
     pub(crate) fn insert(&mut self, hash: u64, entry: u32) {
-        let exceeds_three_quarters = (self.used + 1) * 4 > self.cells.len() * 3;
+        let exceeds_three_quarters = (self.used + 1) * 4 > self.bins.len() * 3;
         if exceeds_three_quarters {
             self.grow();
         }
         self.used += 1;
-        self.put(new_cell(hash, entry));
+        self.put(new_bin(hash, entry));
     }
 
-    /// Writes a cell to the first free position from its home on.
-    fn put(&mut self, cell: u64) {
-        let mut at = self.home(tag(cell));
-        while entry(self.cells[at]) != FREE {
+    /// Writes a bin to the first free position from its home on.
+    fn put(&mut self, bin: u64) {
+        let mut at = self.home(tag(bin));
+        while entry(self.bins[at]) != FREE {
             at = self.after(at);
         }
-        self.cells[at] = cell;
+        self.bins[at] = bin;
     }
 
     fn grow(&mut self) {
-        let size = (self.cells.len() * 3 / 2).max(MIN_CELLS);
-        let old = std::mem::replace(&mut self.cells, zeroed(size));
-        for cell in old.into_iter().filter(|cell| entry(*cell) != FREE) {
-            self.put(cell);
+        let size = (self.bins.len() * 3 / 2).max(MIN_BINS);
+        let old = std::mem::replace(&mut self.bins, zeroed(size));
+        for bin in old.into_iter().filter(|bin| entry(*bin) != FREE) {
+            self.put(bin);
         }
     }
 
     /// Replaces an entry with another one of the same key.
     pub(crate) fn replace(&mut self, hash: u64, old: u32, new: u32) {
-        if let Some(at) = self.find_cell(hash, |other| other == old) {
-            self.cells[at] = new_cell(hash, new);
+        if let Some(at) = self.find_bin(hash, |other| other == old) {
+            self.bins[at] = new_bin(hash, new);
         }
     }
 
     /// Removes an entry, if the map has it.
     pub(crate) fn remove(&mut self, hash: u64, removed: u32) {
-        let Some(mut hole) = self.find_cell(hash, |other| other == removed) else { return };
+        let Some(mut hole) = self.find_bin(hash, |other| other == removed) else { return };
         self.used -= 1;
 
-        // A search would end at the hole. So each later cell moves into it, unless that is before the cell's home.
+        // A search would end at the hole. So each later bin moves into it, unless that is before the bin's home.
         let mut at = hole;
         loop {
             at = self.after(at);
-            let cell = self.cells[at];
-            if entry(cell) == FREE {
+            let bin = self.bins[at];
+            if entry(bin) == FREE {
                 break;
             }
-            if self.distance(self.home(tag(cell)), at) >= self.distance(hole, at) {
-                self.cells[hole] = cell;
+            if self.distance(self.home(tag(bin)), at) >= self.distance(hole, at) {
+                self.bins[hole] = bin;
                 hole = at;
             }
         }
-        self.cells[hole] = 0;
+        self.bins[hole] = 0;
     }
 
-    /// The steps that a search takes from one cell to another.
+    /// The steps that a search takes from one bin to another.
     fn distance(&self, from: usize, to: usize) -> usize {
-        if to >= from { to - from } else { to + self.cells.len() - from }
+        if to >= from { to - from } else { to + self.bins.len() - from }
     }
 
     /// All entries, in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
-        self.cells.iter().map(|cell| entry(*cell)).filter(|entry| *entry != FREE)
+        self.bins.iter().map(|bin| entry(*bin)).filter(|entry| *entry != FREE)
     }
 }
 

@@ -15,41 +15,42 @@ const PAGE_BYTES: usize = 4096;
 ///
 /// # Safety
 /// The all-zero bit pattern must be a valid value, and the type must not need a drop.
-pub(crate) unsafe trait Zero: Sized {}
+pub(crate) unsafe trait Zeroable: Sized {}
 
 // SAFETY: an integer.
-unsafe impl Zero for u64 {}
+unsafe impl Zeroable for u64 {}
 // SAFETY: an atomic has the representation of its integer.
-unsafe impl Zero for AtomicU64 {}
+unsafe impl Zeroable for AtomicU64 {}
 // SAFETY: two atomics.
-unsafe impl Zero for Counter {}
+unsafe impl Zeroable for Counter {}
 
-/// The element type of a [`Slab`](super::slab::Slab).
-pub(crate) trait Cell: Sized {
-    /// An array of `len` cells in their initial state.
+/// An element type of a [`Slab`](super::slab::Slab), the growable array of tables. Most are allocated as zeros; a meter
+/// has a lock, so it is constructed.
+pub(crate) trait SlabElement: Sized {
+    /// An array of `len` elements in their initial state.
     fn new_array(len: usize) -> Box<[Self]>;
 }
 
-impl<T: Zero> Cell for T {
+impl<T: Zeroable> SlabElement for T {
     fn new_array(len: usize) -> Box<[Self]> {
         zeroed(len)
     }
 }
 
-impl Cell for Meter {
+impl SlabElement for Meter {
     fn new_array(len: usize) -> Box<[Self]> {
         (0..len).map(|_| Self::default()).collect()
     }
 }
 
 /// An array of `len` zeros, which takes memory only where it is written.
-pub(crate) fn zeroed<T: Zero>(len: usize) -> Box<[T]> {
-    // SAFETY: `Zero` guarantees that all bytes 0 is a valid value.
-    let cells = unsafe { Box::<[T]>::new_zeroed_slice(len).assume_init() };
+pub(crate) fn zeroed<T: Zeroable>(len: usize) -> Box<[T]> {
+    // SAFETY: `Zeroable` guarantees that all bytes 0 is a valid value.
+    let elements = unsafe { Box::<[T]>::new_zeroed_slice(len).assume_init() };
 
-    let bytes = size_of_val(&*cells);
+    let bytes = size_of_val(&*elements);
     if bytes >= LARGE_BYTES {
-        let address = cells.as_ptr() as usize;
+        let address = elements.as_ptr() as usize;
         let start = address.next_multiple_of(PAGE_BYTES);
         let end = (address + bytes) / PAGE_BYTES * PAGE_BYTES;
         // SAFETY: `madvise` gets whole pages within the allocation and does not change their contents. It is a hint, so
@@ -58,5 +59,5 @@ pub(crate) fn zeroed<T: Zero>(len: usize) -> Box<[T]> {
             libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_HUGEPAGE);
         }
     }
-    cells
+    elements
 }

@@ -19,6 +19,9 @@
 //! | packets | [`lookup`], and [`profiles`] for indirect tables |
 //! | a control plane's writes | [`txn`], and [`indirect`] and [`indirect_entries`] for action profiles |
 //! | a control plane's reads | [`read`] |
+//!
+//! An *indirect* table's entries refer to an action profile instead of an action. An indirect counter or meter is an
+//! array that the program indexes, and a *direct* one belongs to a table's entry.
 
 mod arena;
 mod bits;
@@ -64,7 +67,7 @@ use self::slab::Slab;
 use self::tallies::Tallies;
 use crate::digest::Digests;
 use crate::entry::CounterValue;
-use crate::hashes::State;
+use crate::hashes::HashState;
 use crate::info::{MAX_ENTRIES, MeterUnit, ProfileIx, TableIx};
 use crate::link_states::LinkStates;
 use crate::ops::KeyPart;
@@ -141,24 +144,24 @@ impl Side {
         self.tables.get(table).is_some_and(|side_table| side_table.index.exceeds_cache())
     }
 
-    /// Prefetches the index cell of a key of at most two words, and returns the key's hash.
+    /// Prefetches the hash map bin of a key of at most two words, and returns the key's hash.
     #[inline]
-    pub(crate) fn prefetch_cell(&self, table: usize, key: [u64; 2]) -> Option<u64> {
-        self.tables.get(table)?.index.prefetch_cell(key)
+    pub(crate) fn prefetch_bin(&self, table: usize, key: [u64; 2]) -> Option<u64> {
+        self.tables.get(table)?.index.prefetch_bin(key)
     }
 
     /// The first entry with the hash of this key (at most two words). The key is not compared.
     #[cfg(test)]
     pub(crate) fn first_with_hash(&self, table: usize, key: [u64; 2]) -> Option<u32> {
         let index = &self.tables.get(table)?.index;
-        index.first_with_hash(index.prefetch_cell(key)?)
+        index.first_with_hash(index.prefetch_bin(key)?)
     }
 
     /// Prefetches the record and the counter of the first entry with this hash.
     #[inline]
     pub(crate) fn prefetch_record(&self, dataplane: &Dataplane, table: usize, hash: u64) {
         let Some(side_table) = self.tables.get(table) else { return };
-        let Some(shared) = dataplane.shared.get(table) else { return };
+        let Some(shared) = dataplane.shared_tables.get(table) else { return };
         let Some(record) = side_table.index.first_with_hash(hash) else { return };
 
         shared.records.prefetch(record);
@@ -182,8 +185,8 @@ pub(crate) struct SharedTable {
     last_hits: Option<Slab<LastHit>>,
     /// Whether a hit updates a counter, a meter or the time of the last hit.
     has_hit_state: bool,
-    /// Whether entries have cells: for the state that hits update, or because the cell number decides between equal
-    /// priorities.
+    /// Whether entries have cells. They need them for the state that hits update, and in a table with priorities, where
+    /// the lowest cell wins among equal priorities.
     has_cells: bool,
     /// Maximum number of entries.
     capacity: usize,
@@ -206,7 +209,7 @@ impl SharedTable {
     /// The empty table with this index in the program.
     fn new(program: &Program, table: usize) -> Self {
         let info = &program.tables[table];
-        let key = &program.table_rt[table].key;
+        let key = &program.table_runtimes[table].key;
         let Packing { search, words, fields, ranges, packed } = Packing::of(info, key);
         let is_ternary = search == Search::Ternary;
 
@@ -271,7 +274,7 @@ impl SharedTable {
 /// The words that a table's records need for arguments.
 fn max_argument_words(program: &Program, table: usize) -> usize {
     if program.tables[table].profile.is_none() {
-        let actions = &program.table_rt[table].actions;
+        let actions = &program.table_runtimes[table].actions;
         return actions.iter().map(|action| usize::from(action.param_words)).max().unwrap_or(0);
     }
 
@@ -281,7 +284,7 @@ fn max_argument_words(program: &Program, table: usize) -> usize {
     default.map_or(0, |call| argument_words(program, call).count()).max(1)
 }
 
-/// State that only the control plane uses.
+/// The state that only the control plane uses: which numbers of records and cells are free, and the idle timers.
 pub(crate) struct Writer {
     tables: Vec<EntryAllocator>,
     profiles: Vec<ProfileAllocator>,
@@ -357,7 +360,7 @@ pub struct Dataplane {
     /// Locked during a whole batch of writes.
     writer: Mutex<Writer>,
     /// The parts of each table that both sides share.
-    pub(crate) shared: Vec<SharedTable>,
+    pub(crate) shared_tables: Vec<SharedTable>,
     /// The same for each action profile.
     profiles: Vec<MemberRecords>,
     /// The cells of each indirect counter.
@@ -371,9 +374,9 @@ pub struct Dataplane {
     /// Held during a read-modify-write of a register.
     register_lock: Arc<Mutex<()>>,
     pub(crate) value_sets: Vec<ValueSet>,
-    /// Run-time state by the index of the calculation.
-    pub(crate) hash_states: Vec<State>,
-    /// Misses and hits of each table, if the program has marks.
+    /// For each hash of the program, its parameters or its memory of earlier packets, if its algorithm has any.
+    pub(crate) hash_states: Vec<HashState>,
+    /// Misses and hits of each table, if the program was compiled to count them.
     pub(crate) tallies: Arc<Tallies>,
     replication: Replication,
     digests: Digests,
@@ -396,14 +399,14 @@ impl Dataplane {
             sides,
             active: AtomicUsize::new(0),
             writer: Mutex::new(Writer::new(&program)),
-            shared,
+            shared_tables: shared,
             profiles: (0..program.profiles.len()).map(|index| MemberRecords::new(&program, ProfileIx(index))).collect(),
             counters: program.counters.iter().map(|info| default_cells(info.size)).collect(),
             meters: program.meters.iter().map(|info| (info.unit, default_cells(info.size))).collect(),
             register_lock: Arc::default(),
             register_cells: registers.iter().map(|register| register.address()).collect(),
             registers,
-            hash_states: program.calcs.iter().map(|calc| State::new(calc.algo)).collect(),
+            hash_states: program.calcs.iter().map(|calc| HashState::new(calc.algo)).collect(),
             value_sets: program.value_sets.iter().map(|_| ValueSet::default()).collect(),
             tallies: Tallies::new(program.tables.len()),
             replication: Replication::new(),
@@ -419,7 +422,7 @@ impl Dataplane {
     /// Makes the entries of a table with initial entries writable. BMv2 JSON does not distinguish initial from constant
     /// entries, and limits such a table to the size of its initial entries. The P4Info has both facts.
     pub fn open(&mut self, TableIx(table): TableIx, capacity: usize) {
-        if let Some(shared) = self.shared.get_mut(table) {
+        if let Some(shared) = self.shared_tables.get_mut(table) {
             shared.is_const = false;
             shared.capacity = shared.capacity.max(capacity).min(MAX_ENTRIES);
         }
@@ -427,7 +430,7 @@ impl Dataplane {
 
     /// Maximum number of entries of a table; 0 if there is no such table.
     pub fn capacity(&self, TableIx(table): TableIx) -> usize {
-        self.shared.get(table).map_or(0, |shared| shared.capacity)
+        self.shared_tables.get(table).map_or(0, |shared| shared.capacity)
     }
 
     /// Hits and misses of a table since the program was loaded; `None` if they are not counted
@@ -463,7 +466,7 @@ impl Dataplane {
 
     /// The side that packets read, locked until the guard is dropped. Never waits for a writer.
     #[inline]
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Side> {
+    pub(crate) fn read_active_side(&self) -> RwLockReadGuard<'_, Side> {
         loop {
             // A side is locked for writing only while it is inactive or has just become inactive. In both cases the
             // other side is free.
@@ -495,7 +498,7 @@ impl Dataplane {
         self.register_lock.lock()
     }
 
-    fn lock_side(&self, side: usize) -> RwLockWriteGuard<'_, Side> {
+    fn lock_side_for_writing(&self, side: usize) -> RwLockWriteGuard<'_, Side> {
         self.sides[side].write()
     }
 }

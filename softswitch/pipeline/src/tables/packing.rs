@@ -1,5 +1,7 @@
-//! The layout of a table's packed key, in which all key fields except ranges are concatenated into one number. The
-//! tables, the flow cache and the prefetcher all pack keys by it.
+//! The layout of a table's *packed key*: all key fields except ranges, concatenated into one number, so that a lookup
+//! hashes or compares a few words. Everything that builds such a key follows this layout: a control plane's writes, a
+//! packet's lookups, and the caching and prefetching of lookups. A [`KeyPart`] is a key field, or 128 bits of a wider
+//! one, and its `pos` is the position of its lowest bit.
 //!
 //! ```text
 //!   exact and ternary tables:   │ unused │ first field │ …          │ last field │     the last field ends at bit 0
@@ -38,8 +40,9 @@ impl Packing {
         let mut words = bits.div_ceil(64);
         let mut pos = bits;
         if search == Search::Lpm {
+            // The sort is stable, so it only moves the lpm field to the end.
             order.sort_by_key(|index| kind_of(&key[*index]) == MatchKind::Lpm);
-            // The trie's last step needs a bit of padding after the longest prefix.
+            // The trie reads the bits that follow a prefix, so even the longest one needs a bit of padding after it.
             words = (bits + 1).div_ceil(64);
             pos = words * 64;
         }

@@ -1,16 +1,24 @@
-//! The bookkeeping of one action profile for a control plane's [writes](super::indirect): members and groups by their
-//! P4Runtime ids, their limits, and the handles that BMv2 would allocate for them. Packets never read it.
+//! The bookkeeping of one action profile for a control plane's [writes](super::indirect): its members (actions with
+//! arguments) and groups of members, and their limits. Packets never read it.
 //!
-//! BMv2 selects among a group's members in the order of their handles. It gives the lowest free handle to an added
-//! member. PI, its P4Runtime server, creates copies of a member (with further handles) for weights above 1, as many as
-//! the largest weight in use. Handles are allocated here by the same rules, so that the same hash selects the same
-//! member. Packets read one record per member, for any number of handles.
+//! A packet's hash is to select the same member of a group as it would in BMv2, P4's reference switch. So this file
+//! repeats how BMv2 numbers the members:
+//!
+//! | number | meaning |
+//! | --- | --- |
+//! | id | what the control plane calls a member or a group |
+//! | handle | BMv2's number of a member: the lowest free one. A group selects in the order of the handles |
+//! | record | the place of a member's action, which packets read; it is the member's first handle |
+//!
+//! BMv2 has no weights. PI, its P4Runtime server, emulates them by *copies* of a member, each with a further handle, as
+//! many as the member's largest weight in any group:
 //!
 //! ```text
 //!   member 7: handles 0, 2, 3 ─ weight 3 ─┐
 //!   member 9: handle  1       ─ weight 1 ─┴─▶ a group selects among the records 0, 1, 0, 0
 //! ```
-//! A one-shot action set is a group that belongs to one entry, with members of its own that have no ids.
+//! A *one-shot action set* is a group that belongs to one entry, with members of its own that have no ids. Section
+//! numbers are those of the P4Runtime specification.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,7 +84,7 @@ pub(super) struct Member {
     /// For each weight, the number of groups that contain the member with that weight.
     weights: BTreeMap<u32, u32>,
     /// Number of entries that refer to it.
-    pub entries: u32,
+    pub referring_entries: u32,
 }
 
 impl Member {
@@ -117,7 +125,7 @@ pub(super) struct Group {
     pub number: u32,
     pub spec: GroupSpec,
     /// Number of entries that refer to it.
-    pub entries: u32,
+    pub referring_entries: u32,
 }
 
 /// The action set of a one-shot entry.
@@ -239,7 +247,7 @@ impl ProfileAllocator {
         self.check_room_for_members(1)?;
         self.check_room_for_handles(1)?;
         let record = self.handles.take();
-        self.members.insert(id, Member { call, handles: vec![record], weights: BTreeMap::new(), entries: 0 });
+        self.members.insert(id, Member { call, handles: vec![record], weights: BTreeMap::new(), referring_entries: 0 });
         Ok(record)
     }
 
@@ -283,7 +291,7 @@ impl ProfileAllocator {
         let number = self.group_numbers.take();
         self.size += size;
         self.change_weights(&[], &spec.members);
-        self.groups.insert(spec.id, Group { number, spec, entries: 0 });
+        self.groups.insert(spec.id, Group { number, spec, referring_entries: 0 });
         Ok(number)
     }
 

@@ -5,9 +5,12 @@
 //!   record of an entry ─┬─ member ──────────────────────────────────┬─▶ record of the member: action, arguments
 //!                       └─ group ─▶ its selectable members ─ hash ──┘
 //! ```
-//! As tables do, a profile has two [sides](super), of which packets read one while a control plane writes the other. A
-//! member's record has a version for each side. A group's members are in the order of BMv2's handles, so that the same
-//! hash selects the same member. [`indirect`](super::indirect) has the writes.
+//! A *record* is the stored form of an entry or a member, and is known by its number. A member is *selectable* unless
+//! it watches a port that is down. A group lists its members in the order that BMv2, P4's reference switch, has, so
+//! that the same hash selects the same member. A *one-shot* entry has a group of its own, an action set.
+//!
+//! As tables do, a profile exists in two copies, the [*sides*](super), of which packets read one while a control plane
+//! writes the other. A member's record has a *version* for each side. [`indirect`](super::indirect) has the writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +51,7 @@ impl EntryReference {
     }
 
     /// The encoding in a record: the value for the action, and the first argument.
-    pub(super) fn words(self) -> (u64, u64) {
+    pub(super) fn encode(self) -> (u64, u64) {
         match self {
             Self::Member(member) => (MEMBER, member.into()),
             Self::Group(group) => (GROUP, group.into()),
@@ -179,7 +182,7 @@ impl SideProfile {
     }
 
     /// The control plane's ids for a reference.
-    pub(super) fn describe(&self, reference: EntryReference) -> Option<IndirectAction> {
+    pub(super) fn to_indirect_action(&self, reference: EntryReference) -> Option<IndirectAction> {
         match reference {
             EntryReference::Member(member) => {
                 self.member_ids.get(member as usize).map(|id| IndirectAction::Member(*id))
@@ -205,7 +208,7 @@ fn set_growing<T: Default + Clone>(all: &mut Vec<T>, at: u32, value: T) {
 impl Dataplane {
     /// The reference in the record of an indirect table's entry.
     pub(super) fn reference_of(&self, table: usize, entry: u32) -> EntryReference {
-        let stored = self.shared[table].records.action(entry);
+        let stored = self.shared_tables[table].records.action(entry);
         EntryReference::of(stored.action, stored.args)
     }
 
@@ -216,24 +219,24 @@ impl Dataplane {
     pub(crate) fn resolve<'a>(
         &'a self,
         side: &Side,
-        via: &IndirectRuntime,
+        indirect: &IndirectRuntime,
         found: LookupResult<'a>,
         draw: impl FnOnce(MemberSelection) -> u64,
     ) -> LookupResult<'a> {
-        let no_action = LookupResult { action: u64::from(via.empty), args: &[], ..found };
+        let no_action = LookupResult { action: u64::from(indirect.no_op), args: &[], ..found };
         let member = match EntryReference::of(found.action, found.args) {
             EntryReference::Plain => return found,
             EntryReference::Member(member) => member,
-            EntryReference::Group(number) => match side.profiles[via.profile].groups.get(number as usize) {
-                Some(group) if !group.selectable.is_empty() => group.select(via.hash, draw),
+            EntryReference::Group(number) => match side.profiles[indirect.profile].groups.get(number as usize) {
+                Some(group) if !group.selectable.is_empty() => group.select(indirect.hash, draw),
                 _ => return no_action,
             },
         };
 
-        let version = self.profiles[via.profile].version(member, side.number);
+        let version = self.profiles[indirect.profile].version(member, side.number);
         let Some((action, args)) = version.split_first() else { return no_action };
         // The member has the action's index in the profile, and the result needs that in the table.
-        let action = via.local.get(action.load(Ordering::Relaxed) as usize).unwrap_or(&via.empty);
+        let action = indirect.index_in_table.get(action.load(Ordering::Relaxed) as usize).unwrap_or(&indirect.no_op);
         LookupResult { action: u64::from(*action), args, ..found }
     }
 }

@@ -1,10 +1,12 @@
 //! A control plane's reads of table entries, and its reads and writes of counters, meters and registers.
 //!
-//! Entries are read from the [side](super) of the tables that packets read. Counters, meters and registers exist only
+//! The tables exist in two copies, the *sides*: packets read one while a control plane writes the other. Entries are
+//! read from the packets' side, so a read sees only whole batches of writes. Counters, meters and registers exist only
 //! once, so their writes need no batch and take effect at once. A *direct* counter or meter belongs to a table's entry,
-//! and the others are arrays with an index.
+//! and the others are arrays of *cells*.
 //!
-//! In private functions, `table` is an index among the program's tables, and `entry` is the number of a record.
+//! In private functions, `table` is an index among the program's tables, and `entry` is the number of a *record*, which
+//! holds an entry's key and action. A record's `cell` is the index of its direct counter and meter.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,7 +21,7 @@ use crate::numbers::pieces;
 
 impl Dataplane {
     /// The index of a table, if the program has it.
-    pub(super) fn check_table(&self, TableIx(table): TableIx) -> Result<usize, TableError> {
+    pub(super) fn table_index(&self, TableIx(table): TableIx) -> Result<usize, TableError> {
         if table >= self.program.tables.len() {
             return Err(TableError::NoSuchObject { kind: "table", index: table });
         }
@@ -28,7 +30,7 @@ impl Dataplane {
 
     /// The action of a record, if it has one.
     fn action_of(&self, table: usize, entry: u32) -> Option<ActionCall> {
-        let stored = self.shared[table].records.action(entry);
+        let stored = self.shared_tables[table].records.action(entry);
         let action = *self.program.tables[table].actions.get(stored.action as usize)?;
         Some(ActionCall { action, args: arguments_of(&self.program.actions[action.0].params, stored.args) })
     }
@@ -36,7 +38,7 @@ impl Dataplane {
     /// The member, group or action of a record.
     fn outcome_of(&self, table: usize, entry: u32, side: &Side) -> Option<Outcome> {
         if let Some(ProfileIx(profile)) = self.program.tables[table].profile
-            && let Some(via) = side.profiles[profile].describe(self.reference_of(table, entry))
+            && let Some(via) = side.profiles[profile].to_indirect_action(self.reference_of(table, entry))
         {
             return Some(Outcome::Via(via));
         }
@@ -44,7 +46,7 @@ impl Dataplane {
     }
 
     fn view(&self, table: usize, entry: u32, side: &Side) -> Option<EntryView> {
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         let key = shared.records.full_key(entry);
         let cell = shared.records.cell(entry);
         Some(EntryView {
@@ -62,7 +64,7 @@ impl Dataplane {
     /// The entry that matches a packet's slots, for a trace. Counters do not change.
     #[cold]
     pub(crate) fn matched(&self, side: &Side, table: usize, slots: &[u64]) -> Option<EntryView> {
-        let shared = self.shared.get(table)?;
+        let shared = self.shared_tables.get(table)?;
         if shared.is_keyless {
             return None;
         }
@@ -79,12 +81,12 @@ impl Dataplane {
         priority: i32,
         access: impl FnOnce(u32, &Side) -> R,
     ) -> Result<R, TableError> {
-        let table = self.check_table(table)?;
+        let table = self.table_index(table)?;
         let info = &self.program.tables[table];
-        let shared = &self.shared[table];
+        let shared = &self.shared_tables[table];
         let key = encode(info, &shared.fields, key, priority)?;
 
-        let side = self.read();
+        let side = self.read_active_side();
         match side.tables[table].index.find(&shared.records, &key) {
             Some(entry) => Ok(access(entry, &side)),
             None => Err(TableError::NotFound { table: info.name.clone(), priority }),
@@ -106,11 +108,11 @@ impl Dataplane {
     /// # Errors
     /// There is no such table.
     pub fn for_each_entry(&self, table: TableIx, f: &mut dyn FnMut(EntryView)) -> Result<(), TableError> {
-        let table = self.check_table(table)?;
+        let table = self.table_index(table)?;
 
         // The lock excludes writers, so the active side cannot change.
         let _writer = self.writer.lock();
-        let side = self.read();
+        let side = self.read_active_side();
         side.tables[table].index.for_each(&mut |entry| {
             if let Some(view) = self.view(table, entry, &side) {
                 f(view);
@@ -130,8 +132,8 @@ impl Dataplane {
     /// # Errors
     /// There is no such table.
     pub fn default_entry(&self, table: TableIx) -> Result<Option<Outcome>, TableError> {
-        let table = self.check_table(table)?;
-        let side = self.read();
+        let table = self.table_index(table)?;
+        let side = self.read_active_side();
         Ok(self.outcome_of(table, side.tables[table].default, &side))
     }
 
@@ -148,7 +150,7 @@ impl Dataplane {
         access: impl FnOnce(&Counter) -> R,
     ) -> Result<R, TableError> {
         let found = self.with_entry(table, key, priority, |entry, _| {
-            let shared = &self.shared[table.0];
+            let shared = &self.shared_tables[table.0];
             shared.counter(shared.records.cell(entry)).map(access)
         })?;
         found.ok_or_else(|| self.missing_direct_resource(table.0, "counter"))
@@ -162,7 +164,7 @@ impl Dataplane {
         access: impl FnOnce(&Meter) -> R,
     ) -> Result<R, TableError> {
         let found = self.with_entry(table, key, priority, |entry, _| {
-            let shared = &self.shared[table.0];
+            let shared = &self.shared_tables[table.0];
             shared.meter(shared.records.cell(entry)).map(access)
         })?;
         found.ok_or_else(|| self.missing_direct_resource(table.0, "meter"))

@@ -1,5 +1,6 @@
-//! Records: the contents of a table's entries as 64-bit words. The indexes on both [sides](super) of the table refer to
-//! an entry by the number of its record.
+//! Records: the contents of a table's entries, as 64-bit words. A table has two search indexes, its [*sides*](super),
+//! so that packets read one while a control plane writes the other. Both refer to an entry by the number of its record,
+//! which exists once. The *packed key* is all key fields except ranges, joined into one number.
 //!
 //! ```text
 //!   head ─ packed key ─ arguments ─ in tables with priorities: priority ─ mask ─ bounds of each range field
@@ -9,6 +10,9 @@
 //! A record is written before the first side refers to it, and is immutable until no side does: a modified entry gets
 //! another record. State that packets change (counter, meter) is in separate arrays at the index `cell`, which an entry
 //! keeps for its lifetime.
+//!
+//! The words are atomics only so that they can be written through a shared reference. The locks of the sides order the
+//! accesses, so all are relaxed. A table with priorities is called *ternary* here.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

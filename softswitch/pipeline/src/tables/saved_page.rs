@@ -1,7 +1,14 @@
-//! A part of a register, in the form in which the switch saves it to a file, so that it outlasts the process.
+//! A page of a P4 register's contents, in the form in which the switch saves it to a file, so that the register
+//! outlasts the process.
 //!
-//! The type is in this crate because the switch copies all registers several times a second, and test builds optimise
-//! only this crate.
+//! ```text
+//!   │ 511 words of the register │ checksum │      4096 bytes
+//! ```
+//! The checksum tells a damaged page when the file is read. A page of zeros has the checksum 0, so a part of the file
+//! that was never written is a valid, empty page.
+//!
+//! Only `dmux-softswitch` uses the type. It is in this crate because the switch copies all registers several times a
+//! second, and test builds optimise only this crate.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,8 +1,9 @@
-//! A growable array that never moves, so that packets read entries while a control plane adds more. It holds the
-//! records, counters and meters of a table's entries.
+//! A growable array that never moves, so that packets read it while a control plane adds more. A table keeps its
+//! entries' contents, counters and meters in such arrays, with one *row* of equal length for each entry. The rows are
+//! in *chunks* that double in size.
 //!
 //! ```text
-//!   chunk 0: records 0..64     chunk 1: records 64..192     chunk 2: records 192..448     …
+//!   chunk 0: rows 0..64     chunk 1: rows 64..192     chunk 2: rows 192..448     …
 //! ```
 
 use std::ptr::null_mut;
@@ -10,46 +11,46 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 use parking_lot::Mutex;
 
-use super::memory::Cell;
+use super::memory::SlabElement;
 
-/// Records of the first chunk. Each further chunk has twice the size of the previous one.
-const FIRST_CHUNK_RECORDS: usize = 64;
-/// Number of chunks, enough for 2^32 records.
+/// Rows of the first chunk. Each further chunk has twice the size of the previous one.
+const FIRST_CHUNK_ROWS: usize = 64;
+/// Number of chunks, enough for 2^32 rows.
 const CHUNKS: usize = 27;
 
-/// An array of records of `stride` cells each. Reads need no lock, because a chunk is allocated once and never moves.
+/// An array of rows of `row_len` elements each. Reads need no lock, because a chunk is allocated once and never moves.
 /// Pages that were never written take no memory.
 pub(crate) struct Slab<T> {
-    stride: usize,
+    row_len: usize,
     /// Pointers to the chunks; null if not allocated.
     chunks: [AtomicPtr<T>; CHUNKS],
     /// Held while a chunk is allocated.
     growing: Mutex<()>,
 }
 
-impl<T: Cell> Slab<T> {
-    /// An empty slab with records of `stride` cells.
-    pub(crate) fn new(stride: usize) -> Self {
-        Self { stride, chunks: [const { AtomicPtr::new(null_mut()) }; CHUNKS], growing: Mutex::new(()) }
+impl<T: SlabElement> Slab<T> {
+    /// An empty slab with rows of `row_len` elements.
+    pub(crate) fn new(row_len: usize) -> Self {
+        Self { row_len, chunks: [const { AtomicPtr::new(null_mut()) }; CHUNKS], growing: Mutex::new(()) }
     }
 
-    /// The chunk of a record, and the record's index in that chunk.
+    /// The chunk of a row, and the row's index in that chunk.
     #[inline]
-    fn locate(record: u32) -> (usize, usize) {
+    fn locate(row: u32) -> (usize, usize) {
         // With this offset, each chunk begins at a power of two.
-        let shifted = record as usize + FIRST_CHUNK_RECORDS;
-        let chunk = (shifted.ilog2() - FIRST_CHUNK_RECORDS.ilog2()) as usize;
-        (chunk, shifted - (FIRST_CHUNK_RECORDS << chunk))
+        let shifted = row as usize + FIRST_CHUNK_ROWS;
+        let chunk = (shifted.ilog2() - FIRST_CHUNK_ROWS.ilog2()) as usize;
+        (chunk, shifted - (FIRST_CHUNK_ROWS << chunk))
     }
 
-    /// Number of cells of a chunk.
-    fn chunk_cells(&self, chunk: usize) -> usize {
-        (FIRST_CHUNK_RECORDS << chunk) * self.stride
+    /// Number of elements of a chunk.
+    fn chunk_len(&self, chunk: usize) -> usize {
+        (FIRST_CHUNK_ROWS << chunk) * self.row_len
     }
 
-    /// Allocates the chunk of the record, if it is not yet allocated.
-    pub(crate) fn reserve(&self, record: u32) {
-        let (chunk, _) = Self::locate(record);
+    /// Allocates the chunk of the row, if it is not yet allocated.
+    pub(crate) fn reserve(&self, row: u32) {
+        let (chunk, _) = Self::locate(row);
         let pointer = &self.chunks[chunk];
         if !pointer.load(Ordering::Acquire).is_null() {
             return;
@@ -61,24 +62,24 @@ impl<T: Cell> Slab<T> {
             return;
         }
 
-        let cells = Box::into_raw(T::new_array(self.chunk_cells(chunk)));
+        let elements = Box::into_raw(T::new_array(self.chunk_len(chunk)));
         // `get` and `drop` rely on this length.
-        assert_eq!(cells.len(), self.chunk_cells(chunk));
+        assert_eq!(elements.len(), self.chunk_len(chunk));
         // Release: a thread that reads the pointer also sees the chunk's contents.
-        pointer.store(cells.cast(), Ordering::Release);
+        pointer.store(elements.cast(), Ordering::Release);
     }
 
-    /// The cells of a record; empty if it was never reserved.
+    /// The elements of a row; empty if it was never reserved.
     #[inline]
-    pub(crate) fn get(&self, record: u32) -> &[T] {
-        let (chunk, at) = Self::locate(record);
+    pub(crate) fn get(&self, row: u32) -> &[T] {
+        let (chunk, at) = Self::locate(row);
         let first = self.chunks[chunk].load(Ordering::Acquire);
         if first.is_null() {
             return &[];
         }
-        // SAFETY: the chunk has `FIRST_CHUNK_RECORDS << chunk` records of `stride` cells, `at` is below that
+        // SAFETY: the chunk has `FIRST_CHUNK_ROWS << chunk` rows of `row_len` elements, `at` is below that
         // number by construction, and chunks live as long as the slab.
-        unsafe { std::slice::from_raw_parts(first.add(at * self.stride), self.stride) }
+        unsafe { std::slice::from_raw_parts(first.add(at * self.row_len), self.row_len) }
     }
 }
 
@@ -87,9 +88,9 @@ impl<T> Drop for Slab<T> {
         for (chunk, first) in self.chunks.iter_mut().enumerate() {
             let first = *first.get_mut();
             if !first.is_null() {
-                let cells = std::ptr::slice_from_raw_parts_mut(first, (FIRST_CHUNK_RECORDS << chunk) * self.stride);
+                let elements = std::ptr::slice_from_raw_parts_mut(first, (FIRST_CHUNK_ROWS << chunk) * self.row_len);
                 // SAFETY: `reserve` created it from a box of this length, and no reference to it remains.
-                drop(unsafe { Box::from_raw(cells) });
+                drop(unsafe { Box::from_raw(elements) });
             }
         }
     }

@@ -1,5 +1,9 @@
 //! Counters, meters and registers: the state that packets change. All workers and the control plane share it, so
 //! counters and registers are atomics, and each meter has a lock.
+//!
+//! Each of them is an array, whose elements are called *cells*. A meter gives each packet a colour, by token buckets:
+//! green within the committed rate, yellow within the peak rate or the excess burst, and red beyond. It is
+//! *colour-blind*: it ignores any colour that the packet had before.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -242,7 +246,7 @@ impl Meter {
 #[derive(Debug)]
 pub(crate) struct Register {
     width: u32,
-    /// The words of all cells, low word first. The kernel path can read them in place.
+    /// The words of all cells, low word first. They can be shared with eBPF programs, which then read them in place.
     cells: Words,
     lock: Mutex<()>,
 }
@@ -270,7 +274,7 @@ impl Register {
         self.cells.as_ptr().expose_provenance()
     }
 
-    /// The cells as a map for eBPF. The caller has locked the registers.
+    /// The cells as an eBPF map, for the kernel's forwarding of busy flows. The caller has locked the registers.
     pub(crate) fn share(&self) -> std::io::Result<std::os::fd::RawFd> {
         self.cells.share(1)
     }

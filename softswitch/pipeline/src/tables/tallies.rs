@@ -1,8 +1,8 @@
-//! Tallies: the numbers of hits and misses of each table. Only a program with marks counts them (see
+//! Tallies: the numbers of hits and misses of each table. Only a program that was compiled to count them does so (see
 //! [`Marking`](crate::Marking)).
 //!
-//! Each worker has counts of its own, because an atomic addition to shared ones would cost more than a lookup in the
-//! flow cache. A read sums the counts of all workers.
+//! Each worker (a thread that processes packets) has counts of its own, because an atomic addition to shared ones would
+//! cost more than a cached lookup. A read sums the counts of all workers, including those that have ended.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -3,7 +3,7 @@
 //!
 //! The key is one bit string: the exact fields first, then the lpm field. So an entry is a prefix of the string, and
 //! exact fields cost no more than longer prefixes. The trie holds only the numbers of entries. Their keys and prefix
-//! lengths are in the table's [`Records`].
+//! lengths are in the table's [`Records`], where an entry's *record* is found by its number.
 //!
 //! ```text
 //!   node at depth d (a multiple of 6); a step is the key's bits d..d+6
@@ -199,6 +199,7 @@ impl Trie {
         if longest.length <= common_len {
             return Some(longest.entry);
         }
+        // A skipped bit differs within that prefix, so the search is repeated for the prefixes that end before the bit.
         let shorter = self.walk(key, words, common_len).longest?;
         Some(shorter.entry)
     }

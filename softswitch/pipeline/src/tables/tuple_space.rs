@@ -9,6 +9,13 @@
 //! A group is the entries with one mask. Entries that differ only by priority or ranges share a [`Bucket`]. An entry's
 //! [rank](Records::rank) is its priority, made unique. The groups are roughly sorted by their highest rank, and a group
 //! that cannot exceed the best match so far is skipped. With many masks, a [`Filter`] excludes groups in advance.
+//!
+//! An entry is known here by its number. Its value, mask, priority and ranges are in the table's [`Records`]. A key has
+//! all fields except the ranges, joined into one number. An *item* is what a group's hash table has for one value: an
+//! entry, or a bucket.
+//!
+//! A deletion leaves the groups' highest ranks and the filter too generous, which costs only time. Both are made exact
+//! again by a *rebuild*, after a number of changes.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

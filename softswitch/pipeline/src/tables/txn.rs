@@ -1,6 +1,7 @@
 //! A control plane's writes of table entries, in batches that become visible to packets atomically.
 //!
-//! The tables have two [sides](super), which index the same records. A batch goes through four steps:
+//! The tables have two search indexes, the [*sides*](super), of which packets read the *active* one. Both refer to the
+//! same *records*, which hold the entries' keys and actions. A batch goes through four steps:
 //!
 //! 1. Each write changes the inactive side, and is logged. It never changes a record, but writes a new one.
 //! 2. That side becomes the active one, so new packets see the whole batch.
@@ -8,6 +9,9 @@
 //! 4. The records that the batch has replaced or deleted are freed, because no side refers to them any more.
 //!
 //! In private functions, `table` is an index among the program's tables, and an entry is the number of its record.
+//!
+//! An entry's *cell* is the index of its direct counter, meter and idle time, and stays when the entry is modified. A
+//! [`Txn`] is atomic only for packets: it has no rollback, and a write that fails does not undo the earlier ones.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
@@ -86,7 +90,7 @@ impl Dataplane {
         let previous = self.active.load(Ordering::Acquire);
         let next = 1 - previous;
 
-        let mut side = self.lock_side(next);
+        let mut side = self.lock_side_for_writing(next);
         let mut txn = Txn { dataplane: self, writer: &mut writer, side: &mut side, log: Log::default(), author };
         let result = write(&mut txn);
         let log = txn.log;
@@ -99,7 +103,7 @@ impl Dataplane {
 
         // Waits for the packets that still read the previous side. This takes microseconds, because packets start on
         // the active side only.
-        let mut side = self.lock_side(previous);
+        let mut side = self.lock_side_for_writing(previous);
         self.repeat_log(&mut side, &log);
         self.free_old_records(&mut writer, &log);
         result
@@ -124,7 +128,7 @@ impl Dataplane {
     fn free_old_records(&self, writer: &mut Writer, log: &Log) {
         for logged in &log.tables {
             let allocator = &mut writer.tables[logged.table as usize];
-            let shared = &self.shared[logged.table as usize];
+            let shared = &self.shared_tables[logged.table as usize];
             match logged.change {
                 Change::Insert(_) | Change::SetDefault { old: NO_ENTRY, .. } => {}
                 Change::Modify { old, .. } | Change::SetDefault { old, .. } => allocator.free_records.push(old),
@@ -143,7 +147,7 @@ impl Dataplane {
         let table = logged.table as usize;
         side.stamps[table] = logged.stamp;
 
-        let records = &self.shared[table].records;
+        let records = &self.shared_tables[table].records;
         let side_table = &mut side.tables[table];
         match logged.change {
             Change::Insert(new) => side_table.index.insert(records, new),
@@ -167,7 +171,8 @@ impl Dataplane {
     /// Deletes all entries written by a control plane, and resets default actions, counters, meters and registers.
     pub fn clear(&self) {
         let tables = 0..self.program.tables.len();
-        let (constant, writable): (Vec<_>, Vec<_>) = tables.clone().partition(|table| self.shared[*table].is_const);
+        let (constant, writable): (Vec<_>, Vec<_>) =
+            tables.clone().partition(|table| self.shared_tables[*table].is_const);
         for table in &writable {
             self.write(|txn| txn.delete_all(*table));
         }
@@ -186,8 +191,10 @@ impl Dataplane {
         // Constant entries stay, but their counters, meters and idle times start again.
         let now_us = self.clock.now_us();
         for table in constant {
-            let shared = &self.shared[table];
-            self.read().tables[table].index.for_each(&mut |entry| shared.reset(shared.records.cell(entry), now_us));
+            let shared = &self.shared_tables[table];
+            self.read_active_side().tables[table]
+                .index
+                .for_each(&mut |entry| shared.reset(shared.records.cell(entry), now_us));
         }
 
         self.counters.iter().flatten().for_each(|counter| counter.write(CounterValue::default()));
@@ -226,7 +233,7 @@ impl Dataplane {
 impl Txn<'_> {
     /// Refuses a control plane's write to a constant table.
     pub(super) fn check_writable(&self, table: usize) -> Result<(), TableError> {
-        if self.dataplane.shared[table].is_const && self.author == Author::ControlPlane {
+        if self.dataplane.shared_tables[table].is_const && self.author == Author::ControlPlane {
             let table = self.dataplane.program.tables[table].name.clone();
             return Err(TableError::Constant { table, what: "the table" });
         }
@@ -250,7 +257,7 @@ impl Txn<'_> {
     /// table.
     pub fn insert(&mut self, table: TableIx, spec: &EntrySpec) -> Result<(), TableError> {
         let program = &self.dataplane.program;
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let key = self.encode_new_key(table, &spec.key, spec.priority)?;
         let action = check_action(program, &program.tables[table], &spec.action)?;
 
@@ -268,7 +275,7 @@ impl Txn<'_> {
     ) -> Result<FullKey, TableError> {
         self.check_writable(table)?;
         let info = &self.dataplane.program.tables[table];
-        let shared = &self.dataplane.shared[table];
+        let shared = &self.dataplane.shared_tables[table];
 
         let key = encode(info, &shared.fields, key, priority)?;
         if self.side.tables[table].index.find(&shared.records, &key).is_some() {
@@ -283,7 +290,7 @@ impl Txn<'_> {
     /// Adds an entry; its key must not exist.
     #[inline]
     pub(super) fn add_entry(&mut self, table: usize, key: &FullKey, action: u64, args: impl Iterator<Item = u64>) {
-        let shared = &self.dataplane.shared[table];
+        let shared = &self.dataplane.shared_tables[table];
         let allocator = &mut self.writer.tables[table];
         allocator.entries += 1;
         let record = allocator.allocate_record();
@@ -306,7 +313,7 @@ impl Txn<'_> {
         action: u64,
         args: impl Iterator<Item = u64>,
     ) {
-        let records = &self.dataplane.shared[table].records;
+        let records = &self.dataplane.shared_tables[table].records;
         let new = self.writer.tables[table].allocate_record();
         records.write(new, action, records.cell(old), Some(key), args);
         self.change(table, Change::Modify { old, new });
@@ -315,7 +322,7 @@ impl Txn<'_> {
     /// Gives the table a new record for its default action.
     pub(super) fn replace_default_record(&mut self, table: usize, action: u64, args: impl Iterator<Item = u64>) {
         let new = self.writer.tables[table].allocate_record();
-        self.dataplane.shared[table].records.write(new, action, 0, None, args);
+        self.dataplane.shared_tables[table].records.write(new, action, 0, None, args);
         self.change(table, Change::SetDefault { old: self.side.tables[table].default, new });
     }
 
@@ -334,7 +341,7 @@ impl Txn<'_> {
         key: &[MatchValue],
         priority: i32,
     ) -> Result<(FullKey, u32), TableError> {
-        let shared = &self.dataplane.shared[table];
+        let shared = &self.dataplane.shared_tables[table];
         let key = encode(&self.dataplane.program.tables[table], &shared.fields, key, priority)?;
         match self.side.tables[table].index.find(&shared.records, &key) {
             Some(record) => Ok((key, record)),
@@ -355,9 +362,9 @@ impl Txn<'_> {
         counter: Option<CounterValue>,
         meter: Option<MeterConfig>,
     ) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let (_, entry) = self.find_entry(table, key, priority)?;
-        let shared = &self.dataplane.shared[table];
+        let shared = &self.dataplane.shared_tables[table];
         let cell = shared.records.cell(entry);
 
         if let Some(value) = counter {
@@ -384,7 +391,7 @@ impl Txn<'_> {
         priority: i32,
         action: &ActionCall,
     ) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         self.check_writable(table)?;
         let action_index = check_action(&self.dataplane.program, &self.dataplane.program.tables[table], action)?;
         let (key, old) = self.find_entry(table, key, priority)?;
@@ -398,7 +405,7 @@ impl Txn<'_> {
     /// # Errors
     /// The entry does not exist, the table is constant, or the key does not match the table's key fields.
     pub fn delete(&mut self, table: TableIx, key: &[MatchValue], priority: i32) -> Result<(), TableError> {
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         self.check_writable(table)?;
         let (_, entry) = self.find_entry(table, key, priority)?;
         self.delete_entry(table, entry);
@@ -407,7 +414,7 @@ impl Txn<'_> {
 
     fn delete_entry(&mut self, table: usize, entry: u32) {
         self.release_entry_reference(table, entry);
-        let shared = &self.dataplane.shared[table];
+        let shared = &self.dataplane.shared_tables[table];
         if shared.last_hits.is_some() {
             self.writer.idle.stop(EntryId { table, cell: shared.records.cell(entry) });
         }
@@ -430,7 +437,7 @@ impl Txn<'_> {
     /// The program declares the default action constant, or the action does not match the table.
     pub fn set_default(&mut self, table: TableIx, action: Option<&ActionCall>) -> Result<(), TableError> {
         let program = &self.dataplane.program;
-        let table = self.dataplane.check_table(table)?;
+        let table = self.dataplane.table_index(table)?;
         let info = &program.tables[table];
         if info.const_default && self.author == Author::ControlPlane {
             return Err(TableError::Constant { table: info.name.clone(), what: "its default action" });

@@ -1,5 +1,6 @@
-//! The members of parser value sets. A control plane replaces all members of a set at once, and a parser's `select`
-//! asks whether any member matches its key.
+//! The members of parser value sets. A value set is P4's way to let a control plane write cases of a parser's `select`,
+//! such as the UDP ports of a tunnel protocol. The control plane replaces all members of a set at once, and the
+//! `select` asks whether any member matches its key.
 //!
 //! Members and keys have one value for each of the [`pieces`] of each field: a field of more than 128 bits has several.
 

@@ -1,6 +1,9 @@
 //! The optimizer's second step: the removal of instructions that only compute results which are never read.
 //!
 //! Specialisation leaves many of them, because it removes the branches that have read their results.
+//!
+//! An instruction is *dead* if it has no effect but its result, and no path from it reads that result. The analysis
+//! ignores the reads of dead instructions ([`Liveness::strong`]), so one pass removes whole chains of them.
 
 use super::map_targets;
 use crate::liveness::{Liveness, is_dead};

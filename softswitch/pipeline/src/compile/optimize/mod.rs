@@ -36,7 +36,7 @@ pub(super) fn optimize(program: &mut Program) {
 }
 
 fn can_be_analysed(program: &Program) -> bool {
-    program.code.len().saturating_mul(program.slots) <= MAX_ANALYSIS
+    program.code.len().saturating_mul(program.slot_count) <= MAX_ANALYSIS
 }
 
 /// Changes every reference to a position of the code: in instructions, in their operands, and in the entry points.

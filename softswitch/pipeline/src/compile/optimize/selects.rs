@@ -1,8 +1,13 @@
-//! Specialisation of the parser's selects, for `specialize`.
+//! The optimizer's treatment of a `select`, the parser's choice of its next state: the fields of a *key* are joined
+//! into one number, and the first *case* that matches it gives the target.
 //!
-//! If the values of some fields of the key are known, the cases that contradict them are removed. In the other
-//! direction, a case that matches a whole field tells its target that field's value. A select with few cases, which
-//! each test one field, becomes plain comparisons.
+//! `specialize` walks the *old code* with *facts*, the known values of slots (the 64-bit words that hold fields), and
+//! writes *new code*. It calls this module for each select on its way, which uses the facts in three ways:
+//! - Cases that contradict the known fields of the key are removed.
+//! - A case that matches a whole field adds that field's value to the facts of its target.
+//! - A select with few cases, which each test one field, becomes plain comparisons.
+//!
+//! `label_for` returns the label of the new code for an old position under some facts.
 
 use super::specialize::{Facts, Specializer};
 use crate::folding::SlotValue;
@@ -84,6 +89,7 @@ impl Specializer<'_> {
     /// `None` if it has ended with a `Select`.
     pub(super) fn specialize_select(&mut self, index: u32, facts: &Facts) -> Option<u32> {
         let mut select = self.program.selects[index as usize].clone();
+        // A key of more than 64 bits, or with a lookahead, is not analysed. Only the targets are replaced.
         let Some(narrow) = &select.narrow else {
             for target in select.targets_mut() {
                 *target = self.label_for(*target, facts);

@@ -11,6 +11,10 @@
 //! ```
 //!
 //! Jumps in the new code have *labels* as their targets, until all copies are generated.
+//!
+//! A *basic block* is the instructions from one jump target to the next. `pc` is always a position in the old code. A
+//! fact is *worth a copy* if later code may still read its slot (the slot is *live*), and enough branches of the
+//! program test it. That bounds the growth of the code.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -102,8 +106,8 @@ pub(super) fn specialize(program: &mut Program, live: &Liveness) {
     program.code = code;
     program.selects = selects;
     program.action_targets = action_targets;
-    program.consts.extend(new_constants);
-    program.slots = slot_count;
+    program.constants.extend(new_constants);
+    program.slot_count = slot_count;
     program.start = start;
     program.restart = restart;
     program.reparse = reparse;
@@ -124,10 +128,10 @@ impl<'a> Specializer<'a> {
             starts_block: block_starts(program),
             branch_reads: count_branch_reads(program),
             max_bits: max_bits(program),
-            constants: program.consts.iter().copied().collect(),
-            slots_by_constant: program.consts.iter().map(|(slot, value)| (*value, *slot)).collect(),
+            constants: program.constants.iter().copied().collect(),
+            slots_by_constant: program.constants.iter().map(|(slot, value)| (*value, *slot)).collect(),
             new_constants: Vec::new(),
-            slot_count: program.slots,
+            slot_count: program.slot_count,
             labels: BTreeMap::new(),
             copy_counts: HashMap::new(),
             label_positions: Vec::new(),
@@ -236,7 +240,7 @@ impl<'a> Specializer<'a> {
             _ => self.computation(op, facts),
         }
 
-        // The old code goes on after these two, although no packet does. The new code keeps that part.
+        // No packet continues after `NoQueue` or `Resubmit`, but the instructions after them are copied all the same.
         let is_followed = !op.is_terminator() || matches!(op, Op::NoQueue | Op::Resubmit);
         if is_followed { Some(pc + 1) } else { None }
     }
@@ -258,14 +262,14 @@ impl<'a> Specializer<'a> {
     /// Generates `ToIngress`, which copies the errors into the standard metadata, and resets the flag of `exit`.
     fn enter_ingress(&mut self, facts: &mut Facts) {
         let program = self.program;
-        let has_no_parser_error = self.value_of(program.error_slot, facts) == Some(0);
-        let has_no_checksum_error = self.value_of(program.checksum_slot, facts) == Some(0);
+        let has_no_parser_error = self.value_of(program.parser_error_slot, facts) == Some(0);
+        let has_no_checksum_error = self.value_of(program.checksum_error_slot, facts) == Some(0);
         self.emit(Op::ToIngress, facts);
 
-        if has_no_parser_error && let Some(field) = program.std.parser_error {
+        if has_no_parser_error && let Some(field) = program.std_meta.parser_error {
             facts.insert(field.slot, 0);
         }
-        if has_no_checksum_error && let Some(field) = program.std.checksum_error {
+        if has_no_checksum_error && let Some(field) = program.std_meta.checksum_error {
             facts.insert(field.slot, 0);
         }
         facts.insert(program.exit_slot, 0);
@@ -307,8 +311,8 @@ impl<'a> Specializer<'a> {
     /// Generates a branch that the facts do not decide, or a parser instruction, which jumps if it fails. Each side
     /// learns what follows from it.
     fn undecided_branch(&mut self, op: Op, facts: &mut Facts) {
-        let error_slot = self.program.error_slot;
-        let error_before = self.value_of(error_slot, facts);
+        let parser_error_slot = self.program.parser_error_slot;
+        let error_before = self.value_of(parser_error_slot, facts);
         let tests_one_bit = condition(&op).is_some_and(|(_, left, _)| self.max_bits[usize::from(left)] == 1);
         let implied = implied_values(&op, &|slot| self.value_of(slot, facts), tests_one_bit);
 
@@ -316,7 +320,7 @@ impl<'a> Specializer<'a> {
         self.forget_results(&op, facts);
         if let Op::Extract { h, .. } = op {
             // A failed extraction writes the error only.
-            facts_at_target.remove(&error_slot);
+            facts_at_target.remove(&parser_error_slot);
             facts.insert(self.program.headers[usize::from(h)].valid, 1);
         } else {
             self.forget_results(&op, &mut facts_at_target);
@@ -324,7 +328,7 @@ impl<'a> Specializer<'a> {
 
         // Without a failure, the error is unchanged.
         if let Some(error) = error_before {
-            facts.insert(error_slot, error);
+            facts.insert(parser_error_slot, error);
         }
         if let Some(SlotValue { slot, value }) = implied.if_not_taken {
             facts.insert(slot, value);
@@ -353,6 +357,7 @@ impl<'a> Specializer<'a> {
         facts.insert(slot, value);
     }
 
+    /// Turns a `Mov`, which truncates to its width, into a plain `Copy` if the source always fits.
     fn without_needless_truncation(&self, op: Op) -> Op {
         match op {
             Op::Mov { d, a: source, w: width } if self.max_bits[usize::from(source)] <= width => {

@@ -1,5 +1,11 @@
-//! Three analyses of the whole program, which `specialize` consults. Each result is indexed by slot (one of the 64-bit
-//! words that hold a packet's fields) or by the position of an instruction.
+//! Three analyses of the whole program, made once before the optimizer (`specialize`) copies code for known values of
+//! *slots*, the 64-bit words that hold a packet's fields.
+//!
+//! | analysis | tells the optimizer |
+//! | --- | --- |
+//! | [`count_branch_reads`] | whether knowing a slot's value is worth a copy of the code |
+//! | [`block_starts`] | where paths may join, so that an existing copy can be reused |
+//! | [`max_bits`] | that a truncation is needless, or that a slot which is not 0 must be 1 |
 
 use crate::effects::Access;
 use crate::folding::condition;
@@ -10,9 +16,11 @@ use crate::tree::{LValue, Slow};
 
 /// For each slot, the number of instructions that could be removed or simplified if its value were known.
 pub(super) fn count_branch_reads(program: &Program) -> Vec<u32> {
-    let mut reads = vec![0; program.slots];
+    let mut reads = vec![0; program.slot_count];
     for op in &program.code {
         let is_branch = condition(op).is_some();
+        // These decide something by their operands, too: the next parser state, whether a header is valid already, or
+        // whether there is an error to pass on to ingress.
         let acts_like_branch =
             matches!(op, Op::Select { .. } | Op::AddHeader { .. } | Op::RemoveHeader { .. } | Op::ToIngress);
         if !is_branch && !acts_like_branch {
@@ -56,8 +64,8 @@ pub(super) fn max_bits(program: &Program) -> Vec<u8> {
 
 /// The bits of each slot that holds a constant, a field or a parameter; 0 for temporaries.
 fn declared_bits(program: &Program) -> Vec<u8> {
-    let mut bits = vec![0u8; program.slots];
-    for (slot, value) in &program.consts {
+    let mut bits = vec![0u8; program.slot_count];
+    for (slot, value) in &program.constants {
         bits[usize::from(*slot)] = (64 - value.leading_zeros()) as u8;
     }
 
@@ -73,7 +81,7 @@ fn declared_bits(program: &Program) -> Vec<u8> {
     }
 
     // The arguments in a table fit the widths of their parameters.
-    for (info, table) in program.tables.iter().zip(&program.table_rt) {
+    for (info, table) in program.tables.iter().zip(&program.table_runtimes) {
         for (action, table_action) in info.actions.iter().zip(&table.actions) {
             let mut slot = usize::from(table_action.param_base);
             for param in &program.actions[action.0].params {
@@ -87,7 +95,7 @@ fn declared_bits(program: &Program) -> Vec<u8> {
     for stack in &program.stacks {
         bits[usize::from(stack.next.slot)] = 64;
     }
-    bits[usize::from(program.error_slot)] = 64;
+    bits[usize::from(program.parser_error_slot)] = 64;
     bits
 }
 

@@ -1,4 +1,5 @@
-//! The eBPF programs of the [kernel path](super). A packet passes three of them, on one processor:
+//! The eBPF programs of the [kernel path](super), which forwards the packets of busy flows so that they need not be
+//! copied to the switch's threads, the *workers*. A packet passes three programs, on one processor:
 //!
 //! | program | runs | job |
 //! | --- | --- | --- |
@@ -6,11 +7,21 @@
 //! | [`shape`] | there, too | checks the guards, counts, and leaves the new headers in the scratch map |
 //! | [`classifier`] | at the interface's tc ingress | writes these headers into the packet, and redirects it |
 //!
-//! A shape is the code for one path through the P4 program, and a record has the values of one flow for it. The first
-//! two programs may not change a packet, but their result decides whether the socket, and so a worker, gets it.
+//! The first two may not change a packet, but their result decides whether the socket, and so a worker, gets it.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | shape | the code for one path through the P4 program, which many flows share |
+//! | record | a map value with one flow's numbers for its shape, and its counts |
+//! | guard | a comparison that a packet must satisfy to take the shape's path |
+//! | scratch map | a value for each processor, with the state of the current packet |
+//! | pending | a flow's packets that are still with the workers, and that the kernel must not overtake |
+//! | offloads | work that the kernel or a NIC does later: finishing a checksum, and cutting a packet into segments |
 //!
 //! The functions here run once and *emit* code. `require` emits a check whose failure leaves the packet to the workers,
-//! `when` emits an `if`, and `set` emits a write to the scratch map. See [`Emitter`].
+//! `when` emits an `if`, and `set_scratch` emits a write to the scratch map. Their operands are nodes of an expression
+//! graph: `Scratch(n)`, `Record(n)` and `Port(n)` are words of those map values, `Context` is a field of `__sk_buff`,
+//! and `Node::bytes` are bytes of the received frame. See [`Emitter`].
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -33,8 +44,8 @@ use crate::ops::Cc::{Eq, LeU, LtU, Ne};
 /// The result of a socket filter is the number of bytes that the socket gets: all, or none.
 const TO_WORKERS: i32 = -1;
 const NOT_TO_WORKERS: i32 = 0;
-/// Pending packets of a flow from which the kernel overtakes them. They fill a ring, so the flow is losing some, and is
-/// too fast for its worker ever to catch up.
+/// The number of a flow's pending packets at which the kernel stops waiting for them. So many fill a socket's ring: the
+/// flow is losing packets anyway, and is too fast for its worker ever to catch up.
 pub const MAX_PENDING: u64 = 8192;
 
 // TCP flags.
@@ -52,13 +63,14 @@ const SWITCH: Register = R9;
 /// While a packet is sent: the index of the egress interface.
 const INTERFACE: Register = R9;
 
-/// A program that stores the kernel's time as the clock's offset.
+/// A program that stores the kernel's time in the word for the clock's offset. It is run at start-up only, to compute
+/// that offset.
 pub(super) fn clock(maps: &Maps) -> Vec<Instruction> {
     let mut emitter = Emitter::new(maps, Graph::default());
     emitter.asm.call(Helper::KtimeGetNs);
     emitter.asm.map_value(R1, maps.switch_map, 0);
     emitter.asm.store(Size::U64, word(R1, switch::CLOCK_OFFSET), R0);
-    emitter.place(emitter.otherwise);
+    emitter.place(emitter.on_failure);
     emitter.exit(0);
     emitter.asm.finish()
 }
@@ -66,7 +78,7 @@ pub(super) fn clock(maps: &Maps) -> Vec<Instruction> {
 /// The filter of a port's sockets. Packets to the `local` addresses are this machine's.
 pub(super) fn filter(maps: &Maps, ingress: u16, local: &[Ipv4Addr]) -> Vec<Instruction> {
     let mut emitter = Emitter::new(maps, Graph::default());
-    let uncounted = emitter.otherwise;
+    let uncounted = emitter.on_failure;
 
     // A packet socket also sees the packets that this machine sends.
     let outgoing = Constant(libc::PACKET_OUTGOING.into());
@@ -75,7 +87,7 @@ pub(super) fn filter(maps: &Maps, ingress: u16, local: &[Ipv4Addr]) -> Vec<Instr
     // If the previous packet is still waiting to be sent, it has not reached the classifier, and is lost.
     emitter.asm.map_value(SWITCH, maps.switch_map, 0);
     emitter.when(Scratch(scratch::INTERFACE), Ne, Constant(0), |emitter| {
-        emitter.set(scratch::INTERFACE, Constant(0));
+        emitter.set_scratch(scratch::INTERFACE, Constant(0));
         emitter.asm.store(Size::U64, word(SWITCH, switch::IS_BYPASSED), 1);
     });
 
@@ -90,7 +102,7 @@ pub(super) fn filter(maps: &Maps, ingress: u16, local: &[Ipv4Addr]) -> Vec<Instr
     emitter.find_record(ingress);
 
     // From here on, a packet for the workers counts as pending in its record.
-    emitter.otherwise = emitter.asm.label();
+    emitter.on_failure = emitter.asm.label();
     emitter.require_usable_record();
 
     // A tail call returns only if there is no such program.
@@ -107,7 +119,7 @@ pub(super) fn shape(maps: &Maps, shape: &Shape, registers: BTreeMap<u16, RawFd>,
     let mut emitter = Emitter::new(maps, shape.graph.clone());
     emitter.registers = registers;
     emitter.lookup(RECORD, maps.records_map, Scratch(scratch::RECORD));
-    let uncounted = std::mem::replace(&mut emitter.otherwise, emitter.asm.label());
+    let uncounted = std::mem::replace(&mut emitter.on_failure, emitter.asm.label());
 
     // The filter has copied the headers as far as a UDP header reaches.
     emitter.copy_received(Transport::Udp.end()..shape.received);
@@ -115,9 +127,9 @@ pub(super) fn shape(maps: &Maps, shape: &Shape, registers: BTreeMap<u16, RawFd>,
 
     // Until it turns out to have several segments, the packet is one frame.
     for number in [scratch::LENGTH, scratch::LONGEST, scratch::BYTES] {
-        emitter.set(number, Context(sk_buff::LEN));
+        emitter.set_scratch(number, Context(sk_buff::LEN));
     }
-    emitter.set(scratch::FRAMES, Constant(1));
+    emitter.set_scratch(scratch::FRAMES, Constant(1));
     emitter.require_all(&shape.guards);
 
     // The new headers.
@@ -126,8 +138,8 @@ pub(super) fn shape(maps: &Maps, shape: &Shape, registers: BTreeMap<u16, RawFd>,
         emitter.asm.network_order(R1, 64);
         emitter.asm.store(Size::U64, word(SCRATCH, scratch::SENT + index), R1);
     }
-    emitter.set(scratch::SENT_LENGTH, Constant(shape.sent as u64));
-    emitter.set(scratch::GROWTH, Constant((shape.sent as u64).wrapping_sub(shape.received as u64)));
+    emitter.set_scratch(scratch::SENT_LENGTH, Constant(shape.sent as u64));
+    emitter.set_scratch(scratch::GROWTH, Constant((shape.sent as u64).wrapping_sub(shape.received as u64)));
 
     emitter.handle_offloads(shape);
     emitter.require_all(&shape.segment_guards);
@@ -139,7 +151,7 @@ pub(super) fn shape(maps: &Maps, shape: &Shape, registers: BTreeMap<u16, RawFd>,
     emitter.reserve_link();
 
     emitter.count();
-    emitter.set(scratch::INTERFACE, Port(port::INTERFACE));
+    emitter.set_scratch(scratch::INTERFACE, Port(port::INTERFACE));
     match mode {
         Mode::Live => emitter.exit(NOT_TO_WORKERS),
         Mode::Forced => emitter.send(),
@@ -153,7 +165,7 @@ pub(super) fn classifier(maps: &Maps) -> Vec<Instruction> {
     let mut emitter = Emitter::new(maps, Graph::default());
     emitter.require(Scratch(scratch::INTERFACE), Ne, Constant(0));
     emitter.send();
-    emitter.place(emitter.otherwise);
+    emitter.place(emitter.on_failure);
     emitter.exit(TCX_NEXT);
     emitter.asm.finish()
 }
@@ -161,7 +173,7 @@ pub(super) fn classifier(maps: &Maps) -> Vec<Instruction> {
 impl Emitter<'_> {
     fn require_all(&mut self, guards: &[Guard]) {
         for guard in guards {
-            self.jump_unless(*guard, self.otherwise);
+            self.jump_unless(*guard, self.on_failure);
         }
     }
 
@@ -207,8 +219,8 @@ impl Emitter<'_> {
         let hash = self.graph.binary(BPF_XOR, hash, Node::bytes(PORTS));
         let hash = self.graph.with_constant(BPF_MUL, hash, HASH_FACTOR);
         let number = self.graph.with_constant(BPF_RSH, hash, (64 - RECORD_BITS).into());
-        self.set(scratch::INGRESS, Constant(ingress.into()));
-        self.set(scratch::RECORD, number);
+        self.set_scratch(scratch::INGRESS, Constant(ingress.into()));
+        self.set_scratch(scratch::RECORD, number);
         self.lookup(RECORD, self.maps.records_map, number);
     }
 
@@ -249,7 +261,7 @@ impl Emitter<'_> {
         let is_partial = Node::Compare(self.graph.guard(partial, Eq, Node::bytes(checksum.clone())));
         let has_offloads = self.graph.binary(BPF_OR, is_partial, Context(sk_buff::GSO_SIZE));
 
-        self.set(scratch::CHECKSUM_AT, Constant(0));
+        self.set_scratch(scratch::CHECKSUM_AT, Constant(0));
         let Some(changes) = shape.checksum_changes else {
             // The path does not suit offloads.
             self.require(has_offloads, Eq, Constant(0));
@@ -260,9 +272,9 @@ impl Emitter<'_> {
             // The checksum stays as it was received, and the classifier has the kernel update it.
             emitter.asm.load(Size::U16, R1, byte(scratch::RECEIVED, checksum.start));
             emitter.asm.store(Size::U16, byte(scratch::SENT, checksum.start), R1);
-            emitter.set(scratch::CHECKSUM_AT, Constant(checksum.start as u64));
+            emitter.set_scratch(scratch::CHECKSUM_AT, Constant(checksum.start as u64));
             for (number, change) in scratch::CHANGES.into_iter().zip(changes) {
-                emitter.set(number, change);
+                emitter.set_scratch(number, change);
             }
 
             match shape.transport {
@@ -297,9 +309,9 @@ impl Emitter<'_> {
         let frames = self.graph.with_constant(BPF_ADD, earlier_segments, 1);
         let repeated_headers = self.graph.binary(BPF_MUL, earlier_segments, headers_len);
         let bytes = self.graph.binary(BPF_ADD, packet_len, repeated_headers);
-        self.set(scratch::FRAMES, frames);
-        self.set(scratch::BYTES, bytes);
-        self.set(scratch::LONGEST, full_segment_len);
+        self.set_scratch(scratch::FRAMES, frames);
+        self.set_scratch(scratch::BYTES, bytes);
+        self.set_scratch(scratch::LONGEST, full_segment_len);
 
         // The last segment has the rest of the payload, and the packet's flags.
         let earlier_payload = self.graph.binary(BPF_MUL, earlier_segments, segment_payload);
@@ -316,7 +328,7 @@ impl Emitter<'_> {
 
     /// Gives the received headers the length of a segment.
     fn examine_segment(&mut self, length: Id) {
-        self.set(scratch::LENGTH, length);
+        self.set_scratch(scratch::LENGTH, length);
         let total = self.graph.with_constant(BPF_SUB, LENGTH, IP.start as u64);
         self.load(R1, total);
         self.asm.network_order(R1, 16);
@@ -324,8 +336,8 @@ impl Emitter<'_> {
         self.forget_results();
     }
 
-    /// Reserves the packet's time on the egress port's link, as the workers' shaper does for the lowest priority. A
-    /// busy link is left to the shaper.
+    /// Limits the egress port to its rate: the packet reserves its time on the link, in the same words in which the
+    /// workers reserve theirs. If the link is busy, the packet is left to the workers, which can queue it.
     fn reserve_link(&mut self) {
         self.require(Port(port::WAITING), Eq, Constant(0));
         self.when(Port(port::RATE), Ne, Constant(0), |emitter| {
@@ -342,9 +354,9 @@ impl Emitter<'_> {
 
             // The packet's time on the link follows from its bytes, with padding and each frame's overhead.
             let bytes = emitter.graph.binary(BPF_ADD, Scratch(scratch::BYTES), Scratch(scratch::GROWTH));
-            emitter.set(scratch::LENGTH, bytes);
+            emitter.set_scratch(scratch::LENGTH, bytes);
             let padded = Constant(port::MIN_FRAME as u64);
-            emitter.when(LENGTH, LtU, padded.clone(), |emitter| emitter.set(scratch::LENGTH, padded));
+            emitter.when(LENGTH, LtU, padded.clone(), |emitter| emitter.set_scratch(scratch::LENGTH, padded));
             let overhead = emitter.graph.with_constant(BPF_MUL, Scratch(scratch::FRAMES), port::FRAME_OVERHEAD as u64);
             let link_bytes = emitter.graph.binary(BPF_ADD, LENGTH, overhead);
             let scaled = emitter.graph.with_constant(BPF_MUL, link_bytes, BYTE_NS);
@@ -366,14 +378,14 @@ impl Emitter<'_> {
         self.load(R0, Scratch(scratch::STATE));
         self.asm.alu64(BPF_MOV, R2, R0);
         self.asm.atomic(BPF_CMPXCHG, word(RECORD, record::STATE), R1);
-        self.asm.jump64(BPF_JNE, R0, R2, self.otherwise);
+        self.asm.jump64(BPF_JNE, R0, R2, self.on_failure);
     }
 
     /// Rewrites and redirects the packet as the scratch map says. Only a lack of memory makes that fail.
     fn send(&mut self) {
-        let outer = std::mem::replace(&mut self.otherwise, self.asm.label());
+        let outer = std::mem::replace(&mut self.on_failure, self.asm.label());
         self.load(INTERFACE, Scratch(scratch::INTERFACE));
-        self.set(scratch::INTERFACE, Constant(0));
+        self.set_scratch(scratch::INTERFACE, Constant(0));
 
         self.when(Scratch(scratch::GROWTH), Ne, Constant(0), |emitter| {
             emitter.load(R2, Scratch(scratch::GROWTH));
@@ -391,9 +403,9 @@ impl Emitter<'_> {
         self.asm.call(Helper::Redirect);
         self.asm.exit();
 
-        self.place(self.otherwise);
+        self.place(self.on_failure);
         self.exit(TCX_DROP);
-        self.otherwise = outer;
+        self.on_failure = outer;
     }
 
     /// Copies the sent headers to the packet, in two parts: the sum that a NIC has computed begins after the Ethernet
@@ -436,7 +448,7 @@ impl Emitter<'_> {
     /// Ends a program with the way to the workers, on which a packet counts as pending in its record. Packets without a
     /// record's address take that way from `uncounted` on.
     fn finish_for_workers(mut self, uncounted: Label) -> Vec<Instruction> {
-        self.place(self.otherwise);
+        self.place(self.on_failure);
         self.asm.alu64(BPF_MOV, R1, 1);
         self.asm.atomic(BPF_ADD, word(RECORD, record::PENDING), R1);
         self.place(uncounted);

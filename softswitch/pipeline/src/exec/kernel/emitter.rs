@@ -1,11 +1,20 @@
 //! The translation of [expressions](super::graph) to eBPF, and the building blocks of the programs in
-//! [`code`](super::code): loads, comparisons, lookups and calls.
+//! [`code`](super::code): loads, comparisons, lookups and calls. These programs forward the packets of busy flows in
+//! the kernel. The methods run once, when a program is built, and append instructions to it.
 //!
-//! R6 to R9, which calls preserve, hold the addresses of the packet and of three [map values](super::maps). An
-//! expression is computed in R1, with its second operand in R2. Results stay in the scratch map, because the stack has
+//! | register | content |
+//! | --- | --- |
+//! | R1, R2 | the result of an expression, and its second operand |
+//! | R6 | the packet |
+//! | R7 | the *scratch map*: a map value for each processor, with the state of the current packet |
+//! | R8 | the *record*: the map value with the numbers of the packet's flow |
+//! | R9 | the map value of the egress port |
+//!
+//! Calls preserve R6 to R9. The result of each node of an expression stays in the scratch map, because the stack has
 //! only 512 bytes, and writes to it cost barriers against speculation without CAP_PERFMON.
 //!
-//! Whatever fails at run time jumps to one label, [`Emitter::otherwise`].
+//! A *guard* is a comparison that the packet must satisfy. Whatever fails at run time, a guard, a lookup or a call,
+//! jumps to one label, [`Emitter::on_failure`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd, RawFd};
@@ -43,7 +52,7 @@ pub(super) struct Emitter<'a> {
     pub graph: Graph,
     pub maps: &'a Maps,
     /// The target of failed guards, lookups and calls.
-    pub otherwise: Label,
+    pub on_failure: Label,
     /// The map of each P4 register that the expressions read.
     pub registers: BTreeMap<u16, RawFd>,
     /// The nodes whose results are in the scratch map.
@@ -54,10 +63,10 @@ impl<'a> Emitter<'a> {
     /// Begins a program, with code that sets [`CONTEXT`] and [`SCRATCH`].
     pub fn new(maps: &'a Maps, graph: Graph) -> Self {
         let mut asm = Assembler::default();
-        let otherwise = asm.label();
+        let on_failure = asm.label();
         asm.alu64(BPF_MOV, CONTEXT, R1);
         asm.map_value(R2, maps.switch_map, 8 * switch::ZERO as i32);
-        let mut emitter = Self { asm, graph, maps, otherwise, registers: BTreeMap::new(), computed: BTreeSet::new() };
+        let mut emitter = Self { asm, graph, maps, on_failure, registers: BTreeMap::new(), computed: BTreeSet::new() };
         emitter.lookup_key_at_r2(SCRATCH, maps.scratch.as_raw_fd());
         emitter
     }
@@ -66,7 +75,7 @@ impl<'a> Emitter<'a> {
     fn lookup_key_at_r2(&mut self, to: Register, map: RawFd) {
         self.asm.map(R1, map);
         self.asm.call(Helper::MapLookupElem);
-        self.asm.jump64(BPF_JEQ, R0, 0, self.otherwise);
+        self.asm.jump64(BPF_JEQ, R0, 0, self.on_failure);
         self.asm.alu64(BPF_MOV, to, R0);
     }
 
@@ -89,7 +98,7 @@ impl<'a> Emitter<'a> {
     pub fn call_on_packet(&mut self, helper: Helper) {
         self.asm.alu64(BPF_MOV, R1, CONTEXT);
         self.asm.call(helper);
-        self.asm.jump32(BPF_JNE, R0, 0, self.otherwise);
+        self.asm.jump32(BPF_JNE, R0, 0, self.on_failure);
     }
 
     /// Ends the program with a result.
@@ -110,7 +119,7 @@ impl<'a> Emitter<'a> {
     }
 
     /// Writes a word of the scratch map.
-    pub fn set(&mut self, number: usize, value: impl Operand) {
+    pub fn set_scratch(&mut self, number: usize, value: impl Operand) {
         self.load(R1, value);
         self.asm.store(Size::U64, word(SCRATCH, number), R1);
     }
@@ -118,7 +127,7 @@ impl<'a> Emitter<'a> {
     /// Continues only if a comparison holds.
     pub fn require(&mut self, a: impl Operand, cc: Cc, b: impl Operand) {
         let guard = self.graph.guard(a, cc, b);
-        self.jump_unless(guard, self.otherwise);
+        self.jump_unless(guard, self.on_failure);
     }
 
     /// Emits code that runs only if a comparison holds.

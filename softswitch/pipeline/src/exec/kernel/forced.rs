@@ -1,8 +1,12 @@
-//! [`FlowCaching::Kernel`](crate::FlowCaching::Kernel), for tests of the [kernel path](super): a worker has the kernel
-//! run each frame by a system call (`BPF_PROG_TEST_RUN`), so tests need no interfaces and no busy flows.
+//! A test mode, [`FlowCaching::Kernel`](crate::FlowCaching::Kernel). The [kernel path](super) forwards the packets of
+//! busy flows in eBPF, so that they need not be copied to the switch's threads, the *workers*. In this mode a worker
+//! instead has the kernel run each of its frames by a system call (`BPF_PROG_TEST_RUN`), so tests need no interfaces
+//! and no busy flows.
 //!
-//! A frame first tries the record that an earlier frame has left, which tests the guards. If the kernel refuses it, the
-//! frame gets a record of its own and tries again.
+//! The kernel forwards a flow by its *record*, which is made from one packet and has *guards*: the conditions under
+//! which later packets take the same way. A frame first tries the record that an earlier frame has left, which tests
+//! the guards. If the kernel refuses it, the frame gets a record of its own and tries again. If that fails, too, the
+//! worker runs it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -24,7 +28,7 @@ pub fn forced_packets() -> u64 {
 }
 
 /// The kernel path of one worker.
-pub(in crate::exec) struct Forced {
+pub(in crate::exec) struct ForcedKernelPath {
     flows: KernelFlows,
     /// The filter of each ingress port; `None` if the kernel has refused it.
     filters: BTreeMap<u16, Option<Program>>,
@@ -32,7 +36,7 @@ pub(in crate::exec) struct Forced {
     stamps: Vec<u64>,
 }
 
-impl Forced {
+impl ForcedKernelPath {
     /// `None`, after a warning, if the process may not use eBPF.
     pub(in crate::exec) fn new() -> Option<Box<Self>> {
         let flows = match KernelFlows::with_mode(Mode::Forced) {
@@ -82,9 +86,10 @@ impl Forced {
         Some(RunResult { sent: 0..length, ..RunResult::without_frame(&packet) })
     }
 
-    /// Starts afresh after a write of the tables, for another data plane, and when there is no room for more shapes.
+    /// Starts afresh after a write of the tables, for another data plane, and when there is no room for more shapes,
+    /// the eBPF programs that the records refer to.
     fn forget_stale_records(&mut self, batch: &Batch<'_, '_>) {
-        let has_changed = self.stamps != batch.side.stamps() || !self.flows.is_for(batch.dataplane);
+        let has_changed = self.stamps != batch.side.stamps() || !self.flows.has_shapes_of(batch.dataplane);
         if has_changed || self.flows.shapes.len() == MAX_SHAPES {
             self.flows.revoke_all(batch.dataplane);
             self.flows.forget_shapes();
@@ -96,7 +101,8 @@ impl Forced {
 /// Runs a frame through a filter. Returns the length of the frame in `out`, if the kernel would have sent it.
 fn forward(filter: &Program, maps: &Maps, flow: Flow, frame: &[u8], out: &mut [u8]) -> Option<usize> {
     let (result, sent) = filter.run(frame, out).ok()?;
-    // A refused frame counts as pending, which would keep the next one from the record.
+    // The filter has counted a refused frame as on its way to a worker. The kernel would not let the flow's next frame
+    // overtake it.
     maps.release(flow, 1);
     (result == TCX_REDIRECT).then_some(sent.len())
 }
@@ -105,9 +111,9 @@ impl Batch<'_, '_> {
     /// The result of a frame that the kernel has forwarded; `None` if it leaves the frame to the worker.
     #[cold]
     pub(in crate::exec) fn run_in_kernel(&mut self, frame: &[u8], port: u16, now_us: u64) -> Option<RunResult> {
-        let mut forced = self.worker.forced.take()?;
+        let mut forced = self.worker.forced_kernel_path.take()?;
         let result = forced.run(self, frame, port, now_us);
-        self.worker.forced = Some(forced);
+        self.worker.forced_kernel_path = Some(forced);
         result
     }
 }

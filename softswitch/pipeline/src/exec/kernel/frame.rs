@@ -1,8 +1,14 @@
-//! The frames that the [kernel path](super) may forward: untagged unicast with TCP or UDP, over IPv4 without options or
+//! The [kernel path](super) forwards the packets of busy flows in eBPF, so that they need not be copied to the switch's
+//! threads, the *workers*. It takes only untagged unicast frames with TCP or UDP, over IPv4 without options or
 //! fragments. Their fields have fixed positions, which are named here.
 //!
-//! The kernel has a record for each busy flow. A record fixes the bytes that identify the flow, and leaves the others
-//! free to vary from packet to packet.
+//! The kernel has a *record* for each busy flow, at an index that follows from the flow's hash ([`Flow`]). A record
+//! applies to packets that are equal in the bytes marked `=`. The others may vary ([`byte_varies`]):
+//!
+//! ```text
+//!   │ Ethernet │ version, TOS │ length, id │ fragment, TTL, protocol │ checksum │ addresses │ ports │ the rest
+//!        =            =           varies                =               varies        =         =      varies
+//! ```
 
 use std::ops::Range;
 

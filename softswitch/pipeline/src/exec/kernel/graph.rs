@@ -1,8 +1,14 @@
 //! Expressions over the parts of a packet that vary within its flow, such as lengths, checksums and sequence numbers.
+//! The [kernel path](super) forwards the packets of busy flows in eBPF, so that they need not be copied to the switch's
+//! threads, the *workers*. What the P4 program does with the other, fixed parts is the same for the whole flow, so only
+//! these expressions need code.
 //!
 //! A [recording](super::recording) builds them from the instructions of a packet's path, and the
 //! [emitter](super::emitter) turns them into eBPF. They form a graph, in which a node refers to its operands by their
 //! indices. The value of each node has 64 bits.
+//!
+//! A *path* is one way through the P4 program. All flows on it share one eBPF program, the *shape*, and each has its
+//! own numbers in a map value, its *record*. The *scratch map* has the state of the current packet.
 
 use std::ops::Range;
 
@@ -32,13 +38,13 @@ pub(super) enum Node {
     Context(i16),
     /// Bits of the received frame, within eight bytes.
     Bits(Range<usize>),
-    /// An operation of eBPF on 64 bits.
+    /// An ALU operation of eBPF on 64 bits, such as `BPF_ADD`, and its operands.
     Binary(u8, Id, Id),
     /// 1 if the guard is satisfied, else 0.
     Compare(Guard),
     /// The Internet checksum of terms of up to 32 bits, each shifted left by up to 15.
     Checksum(Vec<(Id, u32)>),
-    /// A register, and the index of an existing cell.
+    /// An element of a P4 register array: the register's number, and the index, which is within its bounds.
     Cell(u16, Id),
 }
 

@@ -1,14 +1,19 @@
-//! The maps of the [kernel path's](super) eBPF programs, and the numbers of the 64-bit words in their values.
+//! The eBPF maps of the [kernel path](super), which forwards the packets of busy flows so that they need not be copied
+//! to the switch's threads, the *workers*. Each value of a map is an array of 64-bit words, and the modules below name
+//! their indices.
 //!
 //! | map | a value for each | content |
 //! | --- | --- | --- |
-//! | records | busy flow | its shape, the values that the shape needs, and its counts |
+//! | records | busy flow | the number of its shape, the values that the shape needs, and its counts |
 //! | ports | egress port | its interface, and the state of its link |
 //! | switch | (one) | the clock |
 //! | scratch | processor | the current packet |
 //! | shapes | path through the P4 program | the eBPF program that all flows on that path share |
 //!
 //! The first three are mapped into this process, which reads and writes their words without system calls.
+//!
+//! Three programs handle a packet in turn, and pass their results on in the scratch map: the socket *filter* finds the
+//! record, the *shape* computes the new headers, and the tc *classifier* writes them and sends the packet.
 
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
@@ -34,9 +39,13 @@ pub(super) const MAX_NODES: usize = 768;
 
 /// A flow's record.
 pub(super) mod record {
-    /// From the highest bits: a version, which is odd while the record is valid; forwarded frames; their bytes. A
-    /// packet is forwarded only if it can exchange the word that it began with, so none uses a record that has been
-    /// revoked.
+    /// A version, which is odd while the record is valid, and the counts of what the record has forwarded:
+    ///
+    /// ```text
+    ///   │ version: 9 bits │ frames: 22 bits │ bytes: 33 bits │
+    /// ```
+    /// A packet is forwarded only if it can add itself by a compare-and-swap with the word that it began with. So none
+    /// uses a record that has been revoked meanwhile.
     pub const STATE: usize = 0;
     /// One frame in the state.
     pub const FRAME: u64 = 1 << 33;
@@ -54,7 +63,8 @@ pub(super) mod record {
     pub const WORDS: usize = 128;
 }
 
-/// An egress port. The kernel shares these words with the workers' shaper, so that both keep to one rate.
+/// An egress port. The workers limit the port's rate by the same words, so that they and the kernel together keep to
+/// it.
 pub mod port {
     /// The rate of the link, bit/s. 0: none.
     pub const RATE: usize = 0;
@@ -173,7 +183,8 @@ impl Maps {
         self.ports.chunks_exact(port::WORDS).nth(number.into())
     }
 
-    /// Notes that a worker is done with some packets.
+    /// Notes that a worker has sent or dropped some packets of a flow. The kernel forwards the flow again once none is
+    /// pending.
     pub fn release(&self, flow: Flow, packets: u64) {
         let pending = &self.record(flow.record())[record::PENDING];
         let _ = pending.fetch_update(Release, Relaxed, |pending| Some(pending.saturating_sub(packets)));

@@ -1,5 +1,6 @@
-//! The kernel path: eBPF that forwards the packets of busy flows, so that they need not be copied to a worker. The
-//! switch attaches the programs to its ports, and its workers [offer](KernelFlows::offer) packets of busy flows.
+//! The kernel path: eBPF that forwards the packets of busy flows, so that they need not be copied to a *worker*, a
+//! thread of the switch. The switch attaches the programs to its ports, and its workers [offer](KernelFlows::offer)
+//! packets of busy flows.
 //!
 //! ```text
 //!   packet ─▶ socket filter ─ the flow's record ─▶ its shape ─ all guards hold ─▶ classifier ─▶ egress interface
@@ -10,15 +11,18 @@
 //!
 //! | term | meaning |
 //! | --- | --- |
+//! | path | the instructions of the P4 program that a packet runs |
 //! | recording | what the P4 program has done with one packet, as expressions over the bytes that vary in a flow |
 //! | guard | a condition under which another packet takes the same path |
 //! | shape | the eBPF program for one path, which many flows share |
 //! | record | one flow's values for its shape, such as addresses and the egress port, and its counts |
 //!
-//! A packet socket sees packets before tc does. So its filter decides, and the classifier, which alone may change a
-//! packet, follows on the same processor. The kernel has no tables: a write revokes all records. It reads registers in
-//! place and never writes them. It counts for each record, and [`KernelFlows::collect`] passes that on to the counters
-//! of its path.
+//! The workers receive from packet sockets, which see a packet before tc does. So the socket's filter decides, and the
+//! tc classifier, which alone may change a packet, follows on the same processor.
+//!
+//! The kernel has no P4 tables. Their results are part of a record, so a write of a table *revokes* all records, and
+//! their flows return to the workers. The kernel reads P4 registers in place and never writes them. It counts for each
+//! record, and [`KernelFlows::collect`] passes that on to the counters of its path.
 
 mod code;
 mod emitter;
@@ -62,7 +66,7 @@ const CLOCK_READINGS: usize = 3;
 enum Mode {
     /// The programs are attached to ports.
     Live,
-    /// See [`forced`].
+    /// For tests: a worker has the kernel run each frame by a system call; see [`forced`].
     Forced,
 }
 
@@ -80,8 +84,8 @@ pub struct PortTotals {
     pub sent: [u64; 2],
 }
 
-/// The part of a valid record that the kernel does not need.
-struct Installed {
+/// What this process keeps of a flow that has a valid record, to pass its counts on.
+struct InstalledFlow {
     ingress: u16,
     egress: u16,
     priority: u8,
@@ -104,10 +108,10 @@ pub struct KernelFlows {
     /// The number of each shape; `None` if the kernel has refused it.
     shapes: HashMap<Shape, Option<u32>, foldhash::fast::RandomState>,
     /// The valid records by number.
-    installed: BTreeMap<usize, Installed>,
+    installed: BTreeMap<usize, InstalledFlow>,
     /// For each record, whether it has forwarded a packet since the last offer.
     was_used: Vec<bool>,
-    /// The kernel's counts of tables' hits and misses, in the data plane that the shapes are for.
+    /// The kernel's share of the counts of tables' hits and misses. It also tells which data plane the shapes are for.
     tallies: Option<WorkerTallies>,
 }
 
@@ -176,7 +180,7 @@ impl KernelFlows {
     ) -> bool {
         let Some(number) = Flow::of(ingress, frame).map(Flow::record) else { return false };
         let dataplane = batch.dataplane;
-        if !self.is_for(dataplane) {
+        if !self.has_shapes_of(dataplane) {
             self.forget_shapes();
             self.tallies = Some(dataplane.tallies.for_worker());
         }
@@ -184,7 +188,7 @@ impl KernelFlows {
         self.collect_record(dataplane, number, Afterwards::Keep);
         if let Some((FlowShape { shape, values }, installed)) = batch.record_path(Packet::new(frame, ingress, now_us))
             && reaches(installed.egress)
-            && let Some(shape) = self.number_of(shape, dataplane)
+            && let Some(shape) = self.shape_number(shape, dataplane)
         {
             self.revoke(dataplane, number);
             self.write_record(number, shape, &values);
@@ -194,7 +198,7 @@ impl KernelFlows {
     }
 
     /// Whether the shapes are those of this data plane.
-    fn is_for(&self, dataplane: &Dataplane) -> bool {
+    fn has_shapes_of(&self, dataplane: &Dataplane) -> bool {
         self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dataplane.tallies))
     }
 
@@ -210,7 +214,7 @@ impl KernelFlows {
 
     /// The number of a shape, which is loaded unless it is known. `None` if the kernel refuses it, or there are too
     /// many.
-    fn number_of(&mut self, shape: Shape, dataplane: &Dataplane) -> Option<u32> {
+    fn shape_number(&mut self, shape: Shape, dataplane: &Dataplane) -> Option<u32> {
         if let Some(known) = self.shapes.get(&shape) {
             return *known;
         }
@@ -328,8 +332,8 @@ fn add_to_counter(counter: Option<&Counter>, frames: u64, bytes: u64) {
 }
 
 impl Batch<'_, '_> {
-    /// Records a packet's path in a dry run. `None` if the kernel cannot take that path.
-    fn record_path(&mut self, packet: Packet<'_>) -> Option<(FlowShape, Installed)> {
+    /// Interprets a packet without any effect, and records its path. `None` if the kernel cannot take that path.
+    fn record_path(&mut self, packet: Packet<'_>) -> Option<(FlowShape, InstalledFlow)> {
         let Packet { frame, ingress_port: ingress, now_us, .. } = packet;
         // The kernel has neither traces nor egress queues.
         if self.flags != 0 || frame.len() > MAX_FRAME {
@@ -344,12 +348,12 @@ impl Batch<'_, '_> {
 
         // SAFETY: the packet has just run in these slots.
         let length = unsafe { deparse(machine.program, None, machine.slots, &machine.packet, parts.out) };
-        let (received, payload) = frame.split_at(recording.received);
+        let (received, payload) = frame.split_at(recording.received_len);
         let sent = &parts.out[..length - payload.len()];
 
         let egress = machine.packet.port;
-        let flow_shape = recording.divide(ingress, egress, Headers { received, sent })?;
-        let installed = Installed {
+        let flow_shape = recording.split_off_flow_values(ingress, egress, Headers { received, sent })?;
+        let installed = InstalledFlow {
             ingress,
             egress,
             priority: machine.packet.priority,

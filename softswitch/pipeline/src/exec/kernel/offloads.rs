@@ -1,7 +1,13 @@
-//! The proof that a [recorded](super::recording) path suits packets with offloads. The TCP or UDP checksum of such a
-//! packet is incomplete, and its segments do not exist yet: the kernel or a NIC finishes both later.
+//! The [kernel path](super) forwards the packets of busy flows in eBPF, so that they need not be copied to the switch's
+//! threads, the *workers*. It repeats what the P4 program did with one packet of the flow, its *path*, from a
+//! [recording](super::recording): expressions for the bits that vary within the flow, and *guards*, the comparisons by
+//! which the program decided.
 //!
-//! A path suits them if it
+//! This file proves that a path also suits packets with *offloads*. The TCP or UDP checksum of such a packet is
+//! incomplete, and its segments do not exist yet: the kernel or a NIC finishes both later. Without the proof, such
+//! packets stay with the workers.
+//!
+//! A path suits offloads if it
 //! - changes only bytes that are the same in all packets of the flow, such as addresses and ports;
 //! - keeps both checksums right;
 //! - and decides nothing by a field that the kernel has yet to write.
@@ -16,8 +22,8 @@ use dmux_kernel::bpf::uapi::BPF_XOR;
 
 use super::frame::*;
 use super::graph::{Graph, Guard, Id, Node};
-use super::recording::{Piece, Recording};
-use crate::hashes::{fold, sum16};
+use super::recording::{Recording, VaryingBits};
+use crate::hashes::{fold_to_16_bits, sum16};
 use crate::ops::Cc;
 
 const MODULUS: u64 = 0xffff;
@@ -25,7 +31,7 @@ const MINUS_ONE: u64 = MODULUS - 1;
 
 /// The one's complement sum of 16-bit words. It is 0 over bytes that contain their own correct checksum.
 pub(super) fn sum(bytes: &[u8]) -> u64 {
-    u64::from(fold(sum16(bytes))) % MODULUS
+    u64::from(fold_to_16_bits(sum16(bytes))) % MODULUS
 }
 
 /// The amount by which the path has changed the sum over some bytes.
@@ -94,7 +100,7 @@ impl Recording {
     pub fn suits_offloads(&self, headers: Headers<'_>) -> bool {
         self.is_right_in_recorded_packet(headers)
             && self.sends_all_varying_bits(headers)
-            && self.pieces.iter().all(|piece| self.keeps_meaning(piece))
+            && self.sent_varying.iter().all(|varying| self.keeps_meaning(varying))
             && self.decides_by_written_fields()
     }
 
@@ -112,25 +118,25 @@ impl Recording {
 
     /// Whether the path replaces no varying bit with a fixed one.
     fn sends_all_varying_bits(&self, headers: Headers<'_>) -> bool {
-        let computed_bits = self.pieces.iter().flat_map(|piece| piece.bits.clone());
+        let computed_bits = self.sent_varying.iter().flat_map(|varying| varying.bits.clone());
         let computed = computed_bits.filter(|bit| byte_varies(bit / 8)).count();
         let varying_bytes = (0..headers.received.len()).filter(|byte| byte_varies(*byte)).count();
         computed == 8 * varying_bytes
     }
 
     /// Whether some sent bits are the received ones at the same position, or a checksum that varies as it should.
-    fn keeps_meaning(&self, piece: &Piece) -> bool {
-        let position = Node::Bits(piece.bits.clone());
-        if self.graph.nodes[piece.value] == position {
+    fn keeps_meaning(&self, varying: &VaryingBits) -> bool {
+        let position = Node::Bits(varying.bits.clone());
+        if self.graph.nodes[varying.value] == position {
             return true;
         }
 
         // An incremental update adds a constant to the received checksum. That of IPv4 may also be computed anew.
         let transport_checksum = self.transport.checksum();
         if position == Node::bytes(IP_CHECKSUM) {
-            self.is_ip_checksum(piece.value) || is_sum(&self.graph, piece.value, 1, IP_CHECKSUM)
+            self.is_ip_checksum(varying.value) || is_sum(&self.graph, varying.value, 1, IP_CHECKSUM)
         } else if position == Node::bytes(transport_checksum.clone()) {
-            is_sum(&self.graph, piece.value, 1, transport_checksum)
+            is_sum(&self.graph, varying.value, 1, transport_checksum)
         } else {
             false
         }
@@ -185,7 +191,8 @@ impl Recording {
         }
 
         let field = Node::bytes(Transport::Udp.checksum());
-        let is_sent_checksum = |piece: &Piece| piece.value == value && Node::Bits(piece.bits.clone()) == field;
-        self.graph.nodes[value] == field || self.pieces.iter().any(is_sent_checksum)
+        let is_sent_checksum =
+            |varying: &VaryingBits| varying.value == value && Node::Bits(varying.bits.clone()) == field;
+        self.graph.nodes[value] == field || self.sent_varying.iter().any(is_sent_checksum)
     }
 }

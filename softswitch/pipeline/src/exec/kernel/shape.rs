@@ -1,4 +1,8 @@
-//! The division of a [recording](super::recording) into the values of its flow and a shape that many flows share.
+//! The [kernel path](super) forwards the packets of busy flows in eBPF, so that they need not be copied to the switch's
+//! threads, the *workers*. It works from a [*recording*](super::recording) of one packet's path through the P4 program:
+//! expressions for the sent headers, and *guards*, the comparisons that another packet must satisfy to take that path.
+//! This file divides a recording into a *shape* that many flows share, and the values of its own flow, which go into
+//! that flow's map value, its *record*.
 //!
 //! A recording has the flow's own values, such as its addresses and the arguments of its table entries, in `Fixed`
 //! nodes. The shape has a word of the flow's record in place of each. So all flows on one path through the P4 program
@@ -16,7 +20,7 @@ use super::frame::*;
 use super::graph::{Graph, Guard, Id, LENGTH, Node};
 use super::maps::{MAX_NODES, record, scratch};
 use super::offloads::{change_of_sum, sum};
-use super::recording::{Piece, Recording};
+use super::recording::{Recording, VaryingBits};
 use crate::ops::Cc;
 
 /// The bytes that are the same in all packets of a record, in parts of at most eight. Those in which flows differ most
@@ -29,7 +33,8 @@ pub(super) struct Shape {
     pub graph: Graph,
     /// The conditions under which a packet takes the path.
     pub guards: Vec<Guard>,
-    /// Guards on lengths and flags, in which the last segment of a packet differs from the others.
+    /// Guards on lengths and TCP flags. For a packet that the kernel will cut into segments they are checked twice,
+    /// because the last segment differs from the others in these.
     pub segment_guards: Vec<Guard>,
     /// The sent headers, eight bytes at a time.
     pub words: Vec<Id>,
@@ -42,7 +47,8 @@ pub(super) struct Shape {
     pub egress: Id,
     /// The sum of the pseudo header without the length.
     pub pseudo_header: Id,
-    /// The values of [`scratch::CHANGES`], if the path suits offloads.
+    /// The amounts by which the path changes the sum of the addresses and that of the ports, for [`scratch::CHANGES`].
+    /// `None` if the path cannot take packets whose checksum the kernel is still to finish.
     pub checksum_changes: Option<[Id; 2]>,
 }
 
@@ -53,8 +59,8 @@ pub(super) struct FlowShape {
     pub values: Vec<u64>,
 }
 
-/// A copy of the nodes that are used, without the flow's values.
-struct Division<'a> {
+/// Copies the nodes of a recording that are used, and moves the flow's values out of them.
+struct ShapeBuilder<'a> {
     from: &'a Graph,
     to: Graph,
     /// For each node of `from`, its copy in `to`.
@@ -62,7 +68,7 @@ struct Division<'a> {
     values: Vec<u64>,
 }
 
-impl<'a> Division<'a> {
+impl<'a> ShapeBuilder<'a> {
     fn new(from: &'a Graph) -> Self {
         Self { from, to: Graph::default(), copies: vec![None; from.nodes.len()], values: Vec::new() }
     }
@@ -105,7 +111,7 @@ impl<'a> Division<'a> {
 impl Recording {
     /// The shape and the values; `None` if they are too large, or the kernel cannot send such a frame. The ports and
     /// the headers are those of the recorded packet.
-    pub fn divide(&mut self, ingress: u16, egress: u16, headers: Headers<'_>) -> Option<FlowShape> {
+    pub fn split_off_flow_values(&mut self, ingress: u16, egress: u16, headers: Headers<'_>) -> Option<FlowShape> {
         let Headers { received, sent } = headers;
         if Transport::of(sent).is_none() || sent.len() > MAX_HEADERS {
             return None;
@@ -122,19 +128,19 @@ impl Recording {
         let words: Vec<_> =
             sent.chunks(8).enumerate().map(|(index, bytes)| self.sent_word(64 * index, bytes)).collect();
 
-        let mut division = Division::new(&self.graph);
-        let guards = division.copy_guards(&self.guards);
-        let segment_guards = division.copy_guards(&segment_guards);
-        let words = words.into_iter().map(|word| division.copy_node(word)).collect();
-        let egress = division.add_value(egress.into());
-        let pseudo_header = division.add_value(sum(&received[ADDRESSES]) + big_endian(&received[PROTOCOL]));
+        let mut builder = ShapeBuilder::new(&self.graph);
+        let guards = builder.copy_guards(&self.guards);
+        let segment_guards = builder.copy_guards(&segment_guards);
+        let words = words.into_iter().map(|word| builder.copy_node(word)).collect();
+        let egress = builder.add_value(egress.into());
+        let pseudo_header = builder.add_value(sum(&received[ADDRESSES]) + big_endian(&received[PROTOCOL]));
         let checksum_changes = if suits_offloads {
-            Some([division.add_checksum_change(headers, ADDRESSES), division.add_checksum_change(headers, PORTS)])
+            Some([builder.add_checksum_change(headers, ADDRESSES), builder.add_checksum_change(headers, PORTS)])
         } else {
             None
         };
 
-        let Division { to: graph, values, .. } = division;
+        let ShapeBuilder { to: graph, values, .. } = builder;
         if graph.nodes.len() > MAX_NODES || record::VALUES + values.len() > record::WORDS {
             return None;
         }
@@ -186,7 +192,7 @@ impl Recording {
         let mut varying = 0;
         let mut unmoved = 0;
 
-        for Piece { bits, value } in &self.pieces {
+        for VaryingBits { bits, value } in &self.sent_varying {
             if bits.end <= start || end <= bits.start {
                 continue;
             }

@@ -1,15 +1,19 @@
-//! One run for all segments of a [`Train`]: consecutive TCP segments of one flow, which all have the same
-//! length. They differ only in their payloads, identifications, sequence numbers and checksums. The switch calls
+//! One run of the program for all segments of a [`Train`]: consecutive TCP segments of one flow, which all have the
+//! same length. They differ only in their payloads, identifications, sequence numbers and checksums. The switch calls
 //! [`process_train`] before it would process them one by one.
 //!
-//! The first segment takes its [hot path](crate::hot_paths), the machine code for its way through the program. That
-//! lists the effects in a [`TrainReport`] instead of performing them. All other segments get the same result if
-//! - no branch, key or index of the path depends on a field that differs between them ([`variation`]);
+//! The first segment takes its [*hot path*](crate::hot_paths), the machine code for a frequent way through the program.
+//! That code does not count the segment, but lists the counters in a [`TrainReport`]. All other segments would get the
+//! same result if
+//! - no branch, key or index of the path depends on a field that differs between them;
 //! - the path changes no register, so that the next segment finds the same state;
 //! - the frames that leave are a train again.
 //!
-//! Then the counters count all segments at once. Otherwise nothing has happened, and the caller runs each segment. So
-//! it does with meters, copies, digests and egress queues, which no hot path has.
+//! The machine code checks the second condition. [`variation`] proves the others, once for each path, by watching a
+//! *dry run*: the interpreter runs the first segment without any effect. A path that passes is *uniform*.
+//!
+//! If all holds, the counters count all segments at once. Otherwise nothing has happened, and the caller runs each
+//! segment. That is always so with meters, copies, digests and egress queues, which no hot path has.
 
 mod variation;
 
@@ -25,9 +29,9 @@ use super::{Batch, MAX_FRAME, Packet, Verdict};
 use crate::hot_paths::Path;
 use crate::tables::Counter;
 
-/// Maximum counts of a path that passes trains.
+/// Maximum counts in a report. On a path with more, the segments run one by one.
 pub(crate) const MAX_COUNTS: usize = 128;
-/// Maximum analyses that a worker keeps. All are forgotten then.
+/// Maximum analyses that a worker keeps. When it has that many, it forgets them all.
 const MAX_ANALYSES: usize = 128;
 
 /// The path of a train's first segment, and its counts. Machine code writes it.
@@ -54,7 +58,8 @@ pub(crate) struct Count {
 pub(crate) enum CountKind {
     /// The counter at the address `argument`.
     DirectCounter,
-    /// The entry of table `index` with the cell `argument`.
+    /// The direct counter and the idle timer of an entry of table `index`. `argument` is the entry's index in the
+    /// arrays of these.
     Entry,
     /// The cell `argument` of counter `index`.
     Counter,
@@ -118,7 +123,7 @@ impl Trains {
             }
         }
 
-        let mut variations = Variations::new(received, machine.program.slots);
+        let mut variations = Variations::new(received, machine.program.slot_count);
         let mut taken = Vec::new();
         let is_followed = machine.dry_run(&mut taken, |op, machine| variations.follow(op, machine));
         // A register has changed since the hot path ran, so the result would be that of another path.
@@ -126,7 +131,7 @@ impl Trains {
             return false;
         }
         let has_taken_whole_path = is_followed && *taken == **path;
-        let is_uniform = has_taken_whole_path && variations.are_those_of(sent, machine);
+        let is_uniform = has_taken_whole_path && variations.differ_like_frames_of(sent, machine);
 
         if self.analyses.len() == MAX_ANALYSES {
             self.analyses.clear();

@@ -1,18 +1,23 @@
-//! The analysis whether a path treats all segments of a [train](super) alike. It watches a dry run of the first
-//! segment, and tracks how each slot (a 64-bit word of the packet's fields and temporary values) differs between the
-//! segments.
+//! The analysis whether one way through the program treats all segments of a [*train*](super) alike. A train is
+//! consecutive TCP segments of one flow and of one length. If the analysis succeeds, only the first segment has to run,
+//! and the others get its headers.
 //!
-//! The fields that differ, [`TrainField`], may be copied, but nothing may be decided by them. At the end, the sent
-//! headers must differ in just the way that those of a train do.
+//! The analysis watches the interpreter run the first segment, and tracks the [`Variation`] of each slot (a 64-bit word
+//! of the packet's fields and temporary values): how it would differ between the segments.
 //!
-//! Checksums differ, too, and programs update them. But the Internet checksum is linear (RFC 1624): if it is correct in
-//! the first segment, and changes with the same terms as before, it is correct in all. In its arithmetic, the
-//! complement of a word is its negative:
+//! Four fields differ ([`TrainField`]): the IPv4 identification and header checksum, and TCP's sequence number and
+//! checksum. They may be copied, but nothing may be decided by them. At the end, the sent headers must differ in just
+//! the way that those of a train do.
+//!
+//! Programs update the checksums. But the Internet checksum is linear (RFC 1624): if it is correct in the first
+//! segment, and changes with the same terms as before, it is correct in all. In its arithmetic, the complement of a
+//! word is its negative:
 //!
 //! ```text
 //!   IPv4 checksum       = constant − identification
-//!   TCP or UDP checksum = constant − content
+//!   TCP or UDP checksum = constant − content (the sequence number and the payload)
 //! ```
+//! In an instruction, `d` is the destination slot, `a` the operand's slot, and `w` the width of the result.
 
 use std::ops::Range;
 
@@ -143,8 +148,8 @@ impl<'a> Variations<'a> {
             Op::Mov { d, a, w } => self.set(d, self.get(a).truncated(w.into())),
             Op::Not { d, a, w } if u32::from(w) == WORD => self.set(d, self.get(a).complement()),
             Op::UpdateChecksum { ix } => {
-                let ChecksumOp { calc, target } = program.checksums[usize::from(ix)];
-                self.store(target, self.calculation(calc, machine));
+                let ChecksumOp { calc, field } = program.checksums[usize::from(ix)];
+                self.store(field, self.calculation(calc, machine));
             }
             Op::Hash { ix } => {
                 let hash = &program.hashes[usize::from(ix)];
@@ -164,9 +169,9 @@ impl<'a> Variations<'a> {
     }
 
     /// Whether the deparsed segments differ as the frames of `sent` do. The run has ended.
-    pub(super) fn are_those_of(&self, sent: &Train<'_>, machine: &Machine<'_, '_>) -> bool {
+    pub(super) fn differ_like_frames_of(&self, sent: &Train<'_>, machine: &Machine<'_, '_>) -> bool {
         let mut emitted = 0;
-        let headers = machine.program.deparse.iter().map(|index| &machine.program.headers[*index]);
+        let headers = machine.program.emitted_headers.iter().map(|index| &machine.program.headers[*index]);
         for header in headers.filter(|header| machine.slots.get(header.valid) != 0) {
             for field in &header.fields {
                 let needed = Variation::of_bits(sent, 8 * emitted + field.bit_offset as usize, field.width);
@@ -233,7 +238,7 @@ impl<'a> Variations<'a> {
     /// Whether the verification of a checksum has the same result in all segments.
     fn verify(&self, checksum: ChecksumOp, machine: &Machine<'_, '_>) -> bool {
         let computed = self.calculation(checksum.calc, machine);
-        let received = self.get(checksum.target.slot);
+        let received = self.get(checksum.field.slot);
         matches!(
             (computed, received),
             (Constant, Constant) | (Minus(Term::Identification), Variation::Field(TrainField::HeaderChecksum))

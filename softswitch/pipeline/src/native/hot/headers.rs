@@ -1,9 +1,16 @@
-//! `setValid`, the assignment of headers, and the deparser on hot paths (those that many packets take), for the parent
-//! module.
+//! Machine code for `setValid`, the assignment of headers, and the deparser on *hot paths*: the frequent ways through
+//! the program, which the parent module compiles apart from the code for any packet.
 //!
 //! A path decides which headers the parser extracts, so their validity and their positions in the frame are constants
-//! during translation. These instructions then need no branches, and the deparser writes to constant offsets. It copies
-//! unchanged fields from the received frame.
+//! at compile time. These instructions then need no branches, and the deparser writes to constant offsets. It copies
+//! unchanged fields from the received frame. Where something is not constant after all, the result is [`NotConstant`],
+//! and packets that get there start again in the code for any packet.
+//!
+//! A header's fields, its validity and its `origin` (its place in the received frame) are *slots*, 64-bit words of the
+//! packet. `constant_in` returns a slot's value if it is known at compile time.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time.
 
 use cranelift_codegen::ir::{InstBuilder, Value, types};
 
@@ -87,7 +94,7 @@ impl Generator<'_, '_> {
 
     /// Makes a header valid, and the other members of its union invalid.
     fn make_valid(&mut self, header: &Header) {
-        for other_validity in &header.others {
+        for other_validity in &header.sibling_validities {
             self.write_constant(*other_validity, 0);
         }
         self.write_constant(header.valid, 1);
@@ -103,7 +110,7 @@ impl Generator<'_, '_> {
     /// Emits the valid headers, and ends the path.
     fn deparse_and_finish(&mut self) -> Result<(), NotConstant> {
         let mut valid_headers = Vec::new();
-        for index in &self.program.deparse {
+        for index in &self.program.emitted_headers {
             let header = &self.program.headers[*index];
             if !self.is_valid(header)? {
                 continue;
@@ -144,7 +151,7 @@ impl Generator<'_, '_> {
             }
 
             let mut writer = FieldWriter::new(out, (out_offset + first_byte) as i32);
-            for (slot, width) in group.fields.iter().flat_map(FieldWriter::pieces) {
+            for (slot, width) in group.fields.iter().flat_map(FieldWriter::slots_in_wire_order) {
                 let value = self.read_slot(slot);
                 writer.put(&mut self.builder, value, width);
             }

@@ -1,7 +1,10 @@
-//! Translation of [hot paths](crate::hot_paths), the sequences of instructions that many packets take.
+//! Machine code for [hot paths](crate::hot_paths): the sequences of instructions that many packets take. A worker tries
+//! this code first. It is faster than the *general code*, which runs any packet, because it knows how a packet has come
+//! to each instruction.
 //!
-//! The paths are merged by their common beginnings into a tree, so each instruction has one predecessor. Slots are then
-//! values instead of memory, most of them constants, and so are the positions of headers.
+//! The paths are merged by their common beginnings into a tree, so each instruction has one predecessor. The packet's
+//! *slots* (the 64-bit words with its fields) then need no memory: the generator keeps a value for each, in [`Known`].
+//! Most are constants, and so are the positions of headers. Branches on constants disappear.
 //!
 //! ```text
 //!   start ─ ethernet ─┬─ ipv4 ─ lookup ─┬─ forward ─ … ─ effects ─▶ return the length of the headers
@@ -9,8 +12,13 @@
 //!                     └─ ipv6 ─ …
 //! ```
 //!
-//! A jump to an instruction outside of the tree returns [`MISSED`], and the general code, which runs any packet, starts
-//! the packet again. So counters and registers are written only at the end of a path: see [`Effect`].
+//! A packet *leaves* the hot paths by a jump to an instruction outside of the tree. The code then returns [`MISSED`],
+//! and the general code starts the packet again. So counters and registers are written only at the end of a path: see
+//! [`Effect`].
+//!
+//! The methods run at compile time and emit code for cranelift, the code generator. A `Value` names a number that
+//! exists at run time, and a `Block` is a jump target with the straight code after it. `pc` is the position of an
+//! instruction in the program.
 
 mod headers;
 mod train;
@@ -50,7 +58,7 @@ struct PendingNode {
 }
 
 /// The tree, and the position of its translation.
-pub(super) struct Tree {
+pub(super) struct HotTree {
     nodes: Vec<Node>,
     /// Index of the node that is being translated.
     current: usize,
@@ -66,7 +74,8 @@ pub(super) struct Tree {
 pub(super) enum Effect {
     /// Counts the packet in the direct counter at this address, unless the address is 0.
     DirectCounter(Value),
-    /// Updates the state of a table's entry, which is in `cell`, unless `is_hit` is 0.
+    /// Updates the direct counter, meter and idle timer of a table's entry, unless `is_hit` is 0. `cell` is the entry's
+    /// index in the arrays of these.
     Hit { table: u16, cell: Value, is_hit: Value },
     /// Counts the packet in a cell of an indexed counter.
     Count { counter: u16, index: Value },
@@ -104,7 +113,7 @@ impl<'f> Generator<'_, 'f> {
     pub(super) fn translate_hot_paths(mut self, paths: &[Path], out: Value) -> FunctionBuilder<'f> {
         let missed = self.cold_block();
         let nodes = merge_paths(self.program, paths);
-        self.hot_tree = Some(Tree { nodes, current: ROOT, pending: Vec::new(), missed, out });
+        self.hot_tree = Some(HotTree { nodes, current: ROOT, pending: Vec::new(), missed, out });
         self.start_received_packet();
 
         self.translate_chain(ROOT);
@@ -130,9 +139,9 @@ impl<'f> Generator<'_, 'f> {
         let port = self.load_machine(types::I16, fields::INGRESS_PORT);
         let port = self.builder.ins().uextend(types::I64, port);
         let now = self.load_machine(types::I64, fields::NOW_US);
-        self.write_metadata(program.std.ingress_port, port);
-        self.write_metadata(program.std.packet_length, self.frame_len);
-        self.write_metadata(program.std.ingress_ts, now);
+        self.write_metadata(program.std_meta.ingress_port, port);
+        self.write_metadata(program.std_meta.packet_length, self.frame_len);
+        self.write_metadata(program.std_meta.ingress_ts, now);
     }
 
     /// Translates a node and those that follow it without a jump. The targets of jumps become pending.
@@ -177,6 +186,7 @@ impl<'f> Generator<'_, 'f> {
             return Some(next_pc);
         }
 
+        // These have their own translations, which need to know which headers are valid.
         if matches!(op, Op::AddHeader { .. } | Op::CopyHeader { .. } | Op::End) {
             if self.translate_with_known_validity(op).is_err() {
                 self.leave_hot_paths();
@@ -191,7 +201,8 @@ impl<'f> Generator<'_, 'f> {
     /// Translates an instruction as the general code does. If it is a comparison that makes a slot constant on one of
     /// its sides, the code of that side gets to know the constant.
     fn translate_and_learn(&mut self, op: &Op, implied: ImpliedValues) {
-        // Extracted fields keep their values, because the deparser would take them for changed.
+        // A field that is unchanged since its extraction keeps its value. With a new one, even an equal one, the
+        // deparser would take it for changed, and could not copy it from the frame.
         let if_taken = implied.if_taken.filter(|fact| self.position_in_frame(fact.slot).is_none());
         let if_not_taken = implied.if_not_taken.filter(|fact| self.position_in_frame(fact.slot).is_none());
 
@@ -233,8 +244,8 @@ impl<'f> Generator<'_, 'f> {
         let tree = self.hot_tree.as_mut()?;
         let Some(child) = find_child(&tree.nodes, tree.current, target) else { return Some(tree.missed) };
 
-        // Several jumps of one instruction can share the block. What is known at them differs only in the arguments of
-        // actions, which their common code cannot read.
+        // Several jumps of one instruction can share the block. That happens for a table's actions, where what is known
+        // at the jumps differs only in the actions' arguments, and the code that they share cannot read those.
         if let Some(earlier) = tree.pending.iter().find(|pending| pending.node == child) {
             return Some(earlier.block);
         }

@@ -1,8 +1,16 @@
-//! The end of a hot path for a [train](crate::exec::train): TCP segments that the kernel has handed over as one packet.
+//! Machine code for the end of a hot path (a frequent way through the program) if the packet is a
+//! [train](crate::exec::train): TCP segments that the kernel has handed over as one packet.
 //!
-//! Only the first segment runs the path, and `Machine::train` then points to a [`TrainReport`]. The code performs none
-//! of the path's effects (counts and writes of registers). It lists the counts in the report, so that the caller can
-//! count all segments at once. If the train leaves the hot paths instead, the caller runs its segments one by one.
+//! Only the first segment runs the path, and `Machine::train` then points to a [`TrainReport`]; for a single packet it
+//! is null. The code performs none of the path's *effects* (counts and writes of registers). It lists the counts in the
+//! report, so that the caller can count all segments at once. A write of a register is allowed only if it changes
+//! nothing.
+//!
+//! To *leave* the hot paths is to return without any effect. The caller then runs the segments one by one.
+//!
+//! The methods run once, at compile time, and emit code for cranelift, the code generator: `builder.ins().x(…)` appends
+//! the instruction `x`, and a `Value` names its result at run time. A *block* is a jump target with the straight code
+//! after it. `brif(c, a, …, b, …)` jumps to the block `a` if `c` is not 0, else to `b`.
 
 use std::mem::offset_of;
 

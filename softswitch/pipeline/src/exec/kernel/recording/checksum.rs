@@ -1,8 +1,12 @@
-//! The [recording](super) of the instructions that verify and update checksums.
+//! The kernel path forwards a busy flow in eBPF, which is made from a [recording](super) of what the P4 program did
+//! with one of its packets. This file records the instructions that verify and update checksums.
 //!
-//! An Internet checksum becomes an expression, in which the fields that vary within the flow are terms, and all fixed
-//! ones together are one more. For any other algorithm, the inputs are *pinned*: a later packet must have the same
-//! values, or else goes to the workers.
+//! Each slot (a 64-bit word of the packet's fields) is either *fixed*, the same in all packets of the flow, or
+//! *varying*, and then has an expression. An Internet checksum becomes an expression, too, in which the varying fields
+//! are terms, and all fixed ones together are one more. A verification becomes a *guard*: a later packet must have the
+//! same result, or else the kernel leaves it to the switch.
+//!
+//! For any other algorithm, the inputs are *pinned*: they get the guard that they have the same values as now.
 
 use super::{Obstacle, Recording};
 use crate::calc::{Calc, Input};
@@ -21,7 +25,7 @@ impl Recording {
         machine: &Machine<'_, '_>,
     ) -> Result<(), Obstacle> {
         let calc = &machine.program.calcs[usize::from(checksum.calc)];
-        let target = checksum.target;
+        let target = checksum.field;
         if calc.payload {
             return Err(Obstacle::Payload);
         }
@@ -33,7 +37,7 @@ impl Recording {
 
         let sum = self.internet_checksum(calc, machine)?;
         if matches!(op, Op::UpdateChecksum { .. }) {
-            self.set(target.slot, Some(sum));
+            self.set_expression(target.slot, Some(sum));
         } else {
             let field = self.node_of(target.slot, machine);
             let is_right = value_without(calc, &[], machine) == machine.slots.get(target.slot);
@@ -75,6 +79,7 @@ impl Recording {
             }
         }
 
+        // A checksum is the complement of its sum. So this is the sum of the fixed inputs alone.
         let fixed_sum = value_without(calc, &varying_slots, machine) ^ 0xffff;
         terms.push((self.graph.add(Node::Fixed(fixed_sum)), 0));
         Ok(self.graph.add(Node::Checksum(terms)))

@@ -1,5 +1,6 @@
-//! The recording of one packet's path through the P4 program, from which the [kernel path](super) makes eBPF for the
-//! packet's whole flow. It watches a dry run of the interpreter, and sees each instruction just before it runs.
+//! The recording of one packet's *path*, the instructions of the P4 program that it runs. The [kernel path](super)
+//! makes eBPF from it, which forwards the packet's whole flow without the switch's threads, the *workers*. The
+//! recording watches the interpreter run the packet without any effect, and sees each instruction just before it runs.
 //!
 //! Each slot (a 64-bit word of the packet's fields and temporary values) is of one of two kinds:
 //!
@@ -10,6 +11,9 @@
 //! Each decision on a varying slot becomes a *guard*: a comparison that a later packet must satisfy, or else go to the
 //! workers. To *pin* a slot is to add the guard that it has its present value. An instruction without a rule here pins
 //! its operands, which is always right, and at worst fits no other packet.
+//!
+//! In an instruction, `d` is the destination slot, `a` and `b` are the slots of the operands, `w` is the width of the
+//! result, and `h`, `t` and `ix` are indices of a header, a table or another object of the program.
 
 mod checksum;
 mod parser;
@@ -41,8 +45,8 @@ pub(super) enum Count {
     Tally { table: usize, hit: bool },
 }
 
-/// Varying bits of the sent headers.
-pub(super) struct Piece {
+/// Bits of the sent headers that vary within the flow: their position, and the expression for them.
+pub(super) struct VaryingBits {
     pub bits: Range<usize>,
     pub value: Id,
 }
@@ -66,9 +70,10 @@ pub(super) struct Recording {
     pub graph: Graph,
     pub guards: Vec<Guard>,
     pub counts: Vec<Count>,
-    pub pieces: Vec<Piece>,
+    /// The parts of the sent headers that vary within the flow. All other bits are as in the recorded packet.
+    pub sent_varying: Vec<VaryingBits>,
     /// Bytes at the start of the frame that are read and replaced.
-    pub received: usize,
+    pub received_len: usize,
     pub transport: Transport,
     /// The expression of each slot; `None` for a fixed one.
     expressions: Vec<Option<Id>>,
@@ -78,7 +83,8 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    /// `None` unless the packet is sent, on a hot path that changes no register. The caller has locked the registers.
+    /// Records the machine's packet. `None` unless it is sent, on a path that changes no register and has only
+    /// instructions that may be on a hot path (`Program::may_be_hot`). The caller has locked the registers.
     pub fn of(machine: &mut Machine<'_, '_>) -> Option<Self> {
         let transport = Transport::of(machine.packet.frame)?;
         let mut graph = Graph::default();
@@ -87,17 +93,17 @@ impl Recording {
             graph,
             guards: Vec::new(),
             counts: Vec::new(),
-            pieces: Vec::new(),
-            received: 0,
+            sent_varying: Vec::new(),
+            received_len: 0,
             transport,
-            expressions: vec![None; machine.program.slots],
+            expressions: vec![None; machine.program.slot_count],
             pinned_cells: Vec::new(),
             now_us,
         };
 
         recording.read_up_to(8 * transport.end(), machine).ok()?;
-        recording.set_metadata(machine.program.std.packet_length, LENGTH);
-        recording.set_metadata(machine.program.std.ingress_ts, now_us);
+        recording.set_metadata(machine.program.std_meta.packet_length, LENGTH);
+        recording.set_metadata(machine.program.std_meta.ingress_ts, now_us);
 
         let is_complete = machine.dry_run(&mut Vec::new(), |op, machine| recording.follow(op, machine).is_ok());
         let is_sent = is_complete && machine.packet.verdict == Verdict::Sent;
@@ -116,7 +122,7 @@ impl Recording {
             Op::Lookahead { ix, .. } => self.look_ahead(&program.lookaheads[usize::from(ix)], machine)?,
             Op::Select { ix } => self.select(&program.selects[ix as usize], op, machine)?,
 
-            Op::Copy { d, a } => self.set(d, self.expression(a)),
+            Op::Copy { d, a } => self.set_expression(d, self.expression(a)),
             Op::AddHeader { h } => self.add_header(header(h), machine),
             Op::CopyHeader { d, s } => self.copy_header(header(d), header(s), d == s, machine),
             Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => {
@@ -138,7 +144,7 @@ impl Recording {
             }
             Op::RegRead { reg, index, d } => {
                 self.pin_cell(reg, index, machine)?;
-                self.set(d, None);
+                self.set_expression(d, None);
             }
             Op::RegWrite { reg, index, a } => self.write_register(reg, index, a, machine)?,
 
@@ -154,7 +160,7 @@ impl Recording {
         if let Some((cc, a, b)) = condition(op) {
             self.branch(cc, a, b, machine);
         } else if let Some((slot, value)) = self.arithmetic(op, machine) {
-            self.set(slot, Some(value));
+            self.set_expression(slot, Some(value));
         } else {
             self.pin_operands(op, machine);
         }
@@ -170,8 +176,8 @@ impl Recording {
         for field in &header.fields {
             self.set_fixed(*field);
         }
-        for valid in header.others.iter().chain([&header.valid]) {
-            self.set(*valid, None);
+        for valid in header.sibling_validities.iter().chain([&header.valid]) {
+            self.set_expression(*valid, None);
         }
     }
 
@@ -179,14 +185,14 @@ impl Recording {
         if self.pin(from.valid, machine) != 0 && !is_same {
             for (to_field, from_field) in to.fields.iter().zip(&from.fields) {
                 for (to_slot, from_slot) in to_field.slots().zip(from_field.slots()) {
-                    self.set(to_slot, self.expression(from_slot));
+                    self.set_expression(to_slot, self.expression(from_slot));
                 }
             }
-            for valid in &to.others {
-                self.set(*valid, None);
+            for valid in &to.sibling_validities {
+                self.set_expression(*valid, None);
             }
         }
-        self.set(to.valid, None);
+        self.set_expression(to.valid, None);
     }
 
     /// Pins the key of a table, so that all packets get the same entry.
@@ -279,14 +285,14 @@ impl Recording {
         // Egress sees the length with the headers that ingress has added and removed.
         let growth = machine.packet.length.wrapping_sub(machine.packet.frame.len() as u64);
         let length = self.graph.with_constant(BPF_ADD, LENGTH, growth);
-        self.set_metadata(machine.program.std.packet_length, length);
-        self.set_metadata(machine.program.std.enq_timestamp, self.now_us);
+        self.set_metadata(machine.program.std_meta.packet_length, length);
+        self.set_metadata(machine.program.std_meta.enq_timestamp, self.now_us);
     }
 
     /// Lists the varying pieces of the sent headers.
     fn deparse(&mut self, machine: &Machine<'_, '_>) {
         let mut emitted_bits = 0;
-        for index in &machine.program.deparse {
+        for index in &machine.program.emitted_headers {
             let header = &machine.program.headers[*index];
             if self.pin(header.valid, machine) == 0 {
                 continue;
@@ -294,16 +300,17 @@ impl Recording {
             for field in &header.fields {
                 for (slot, bits) in slots_of(*field, emitted_bits + field.bit_offset as usize) {
                     let Some(value) = self.expression(slot) else { continue };
-                    self.pieces.push(Piece { value: self.graph.truncate(value, bits.len() as u32), bits });
+                    self.sent_varying.push(VaryingBits { value: self.graph.truncate(value, bits.len() as u32), bits });
                 }
             }
             emitted_bits += 8 * header.bytes as usize;
         }
 
         // Received bytes that the parser has not consumed follow the emitted headers.
-        for byte in (machine.packet.parsed..self.received).filter(|byte| byte_varies(*byte)) {
+        for byte in (machine.packet.parsed..self.received_len).filter(|byte| byte_varies(*byte)) {
             let start = emitted_bits + 8 * (byte - machine.packet.parsed);
-            self.pieces.push(Piece { bits: start..start + 8, value: self.graph.add(Node::bytes(byte..byte + 1)) });
+            self.sent_varying
+                .push(VaryingBits { bits: start..start + 8, value: self.graph.add(Node::bytes(byte..byte + 1)) });
         }
     }
 }
@@ -344,7 +351,7 @@ impl Recording {
                 self.pin(slot, machine);
             }
             if access != Access::Read {
-                self.set(slot, None);
+                self.set_expression(slot, None);
             }
         });
     }
@@ -370,7 +377,7 @@ impl Recording {
             return expression;
         }
         let value = machine.slots.get(slot);
-        let is_constant = machine.program.consts.iter().any(|(constant, _)| *constant == slot);
+        let is_constant = machine.program.constants.iter().any(|(constant, _)| *constant == slot);
         self.graph.add(if is_constant { Node::Constant(value) } else { Node::Fixed(value) })
     }
 
@@ -384,7 +391,7 @@ impl Recording {
 
     fn set_fixed(&mut self, field: Field) {
         for slot in field.slots() {
-            self.set(slot, None);
+            self.set_expression(slot, None);
         }
     }
 
@@ -393,7 +400,7 @@ impl Recording {
         self.expressions[usize::from(slot)]
     }
 
-    fn set(&mut self, slot: Slot, expression: Option<Id>) {
+    fn set_expression(&mut self, slot: Slot, expression: Option<Id>) {
         self.expressions[usize::from(slot)] = expression;
     }
 }

@@ -1,8 +1,12 @@
-//! The [recording](super) of the parser's instructions, which give fields the bits of the frame and choose the next
-//! state.
+//! The kernel path forwards a busy flow in eBPF, which is made from a [recording](super) of what the P4 program did
+//! with one of its packets. This file records the parser's instructions, which give fields the bits of the frame and
+//! choose the next state. Each method sees the interpreter's [`Machine`] just before the instruction runs.
 //!
-//! A field is *fixed* if its bytes are the same in all packets of the flow. Otherwise it is *varying*, and gets an
-//! expression that reads the bits. A `select` on varying bits becomes guards, which later packets must satisfy.
+//! A field's slot (a 64-bit word) is *fixed* if its bytes are the same in all packets of the flow, and then has no
+//! expression. Otherwise it is *varying*, and gets an expression that reads the bits.
+//!
+//! A `select` on varying bits becomes *guards*: comparisons that a later packet must satisfy, or else the kernel leaves
+//! it to the switch. To *pin* or to `require` a value is to add the guard that it is the same as now.
 
 use dmux_kernel::bpf::uapi::*;
 
@@ -22,7 +26,7 @@ impl Recording {
         for field in &header.fields {
             self.extract_field(*field, start + field.bit_offset as usize)?;
         }
-        self.set(header.valid, None);
+        self.set_expression(header.valid, None);
         Ok(())
     }
 
@@ -42,22 +46,22 @@ impl Recording {
         for (slot, bits) in slots_of(field, start) {
             let bytes = bits.start / 8..bits.end.div_ceil(8);
             if !bytes.clone().any(byte_varies) {
-                self.set(slot, None);
+                self.set_expression(slot, None);
                 continue;
             }
             if field.signed || bytes.len() > 8 {
                 return Err(Obstacle::UnsupportedField);
             }
             let value = self.graph.add(Node::Bits(bits));
-            self.set(slot, Some(value));
+            self.set_expression(slot, Some(value));
         }
         Ok(())
     }
 
     /// Extends the received headers up to a bit.
     pub(super) fn read_up_to(&mut self, bit: usize, machine: &Machine<'_, '_>) -> Result<(), Obstacle> {
-        self.received = self.received.max(bit.div_ceil(8));
-        if self.received > machine.packet.frame.len().min(MAX_HEADERS) {
+        self.received_len = self.received_len.max(bit.div_ceil(8));
+        if self.received_len > machine.packet.frame.len().min(MAX_HEADERS) {
             return Err(Obstacle::LongHeaders);
         }
         Ok(())
@@ -78,7 +82,7 @@ impl Recording {
             self.read_up_to(end, machine)?;
             for at in (start..end).step_by(32) {
                 let bits = at..end.min(at + 32);
-                let value = bytes::bits(machine.packet.frame, at, bits.len() as u32);
+                let value = bytes::read_bits(machine.packet.frame, at, bits.len() as u32);
                 self.require(Node::Bits(bits), value as u64);
             }
         }
@@ -101,6 +105,7 @@ impl Recording {
         }
         let Some(varying_key) = varying_key else { return };
 
+        // Each case before the matching one must fail again. One that differs in the fixed bits always does.
         for &(value, mask, _) in &select.cases {
             let differs_in_fixed_bits = ((key & mask) ^ value) & !varying_bits != 0;
             if differs_in_fixed_bits {
