@@ -61,14 +61,30 @@ const MAX_TERMS: usize = 1 << 16;
 pub(crate) struct InternetChecksum {
     /// Validity slots of the headers with input fields.
     validity_slots: Vec<Slot>,
-    /// Slot, right shift, mask and left shift. The mask keeps at most 32 bits of a field, so that no sum overflows.
-    masked_terms: Box<[(Slot, u8, u32, u8)]>,
-    /// Slot and left shift of unsigned fields of at most 32 bits. The slot's upper bits are 0, so no mask is needed.
-    plain_terms: Box<[(Slot, u8)]>,
+    masked_terms: Box<[MaskedTerm]>,
+    plain_terms: Box<[PlainTerm]>,
     /// The sum of the constant inputs.
     constant: u64,
     /// The payload starts at an odd byte.
     is_payload_odd: bool,
+}
+
+/// The term of an unsigned field of at most 32 bits: `value << left_shift`. The slot's upper bits are 0, so it needs no
+/// mask.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlainTerm {
+    pub slot: Slot,
+    pub left_shift: u8,
+}
+
+/// One of the two terms of a wider or signed field: `(value >> right_shift & mask) << left_shift`. The mask keeps at
+/// most 32 bits, so that no sum overflows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MaskedTerm {
+    pub slot: Slot,
+    pub right_shift: u8,
+    pub mask: u32,
+    pub left_shift: u8,
 }
 
 impl Calc {
@@ -191,13 +207,13 @@ impl InternetChecksum {
         &self.validity_slots
     }
 
-    /// Slot, right shift, mask and left shift of the fields that need a mask.
-    pub(crate) fn masked_terms(&self) -> &[(Slot, u8, u32, u8)] {
+    /// The terms of the fields that need a mask.
+    pub(crate) fn masked_terms(&self) -> &[MaskedTerm] {
         &self.masked_terms
     }
 
-    /// Slot and left shift of the fields that need no mask.
-    pub(crate) fn plain_terms(&self) -> &[(Slot, u8)] {
+    /// The terms of the fields that need no mask.
+    pub(crate) fn plain_terms(&self) -> &[PlainTerm] {
         &self.plain_terms
     }
 
@@ -220,23 +236,26 @@ impl InternetChecksum {
                 return None;
             }
             end += input.width();
-            let shift = ((16 - end % 16) % 16) as u8;
+            let left_shift = ((16 - end % 16) % 16) as u8;
 
             let field = match input {
                 Input::Field(field) => field,
                 Input::Varbit(..) => return None,
                 Input::Const { value, .. } => {
-                    constant = add_with_carry(constant, (*value as u64) << shift);
+                    constant = add_with_carry(constant, (*value as u64) << left_shift);
                     continue;
                 }
             };
 
+            let slot = field.slot;
             if field.width <= 32 && !field.signed {
-                plain_terms.push((field.slot, shift));
+                plain_terms.push(PlainTerm { slot, left_shift });
             } else {
-                masked_terms.push((field.slot, 0, low_ones(field.width.min(32)), shift));
+                let low_mask = low_ones(field.width.min(32));
+                let high_mask = low_ones(field.width.saturating_sub(32));
+                masked_terms.push(MaskedTerm { slot, right_shift: 0, mask: low_mask, left_shift });
                 // Bits 32 and up are two 16-bit words higher, so they need the same left shift.
-                masked_terms.push((field.slot, 32, low_ones(field.width.saturating_sub(32)), shift));
+                masked_terms.push(MaskedTerm { slot, right_shift: 32, mask: high_mask, left_shift });
             }
             if let Some(slot) = field.valid
                 && !validity_slots.contains(&slot)
@@ -262,10 +281,10 @@ impl InternetChecksum {
     #[inline]
     fn sum(&self, read_slot: impl Fn(Slot) -> u64, payload: &[u8]) -> u16 {
         let mut sum = 0;
-        for (slot, right_shift, mask, left_shift) in &self.masked_terms {
+        for MaskedTerm { slot, right_shift, mask, left_shift } in &self.masked_terms {
             sum += (read_slot(*slot) >> right_shift & u64::from(*mask)) << left_shift;
         }
-        for (slot, left_shift) in &self.plain_terms {
+        for PlainTerm { slot, left_shift } in &self.plain_terms {
             sum += read_slot(*slot) << left_shift;
         }
         sum = add_with_carry(sum, self.constant);

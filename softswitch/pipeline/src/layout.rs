@@ -182,8 +182,16 @@ pub(crate) struct Patch {
     pub at: u16,
     /// Mask of the bits that stay as received.
     pub keep: u64,
-    /// Slot, mask and shift of each field.
-    pub fields: Box<[(Slot, u64, u8)]>,
+    /// The fields that replace the other bits.
+    pub fields: Box<[FieldInWord]>,
+}
+
+/// A field as a part of a 64-bit word, to which it contributes `(the slot's value & mask) << shift`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FieldInWord {
+    pub slot: Slot,
+    pub mask: u64,
+    pub shift: u8,
 }
 
 /// All headers of a program, and the slots that are allocated so far. Only the compiler uses it.

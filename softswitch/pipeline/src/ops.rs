@@ -28,8 +28,8 @@
 mod operands;
 
 pub(crate) use self::operands::{
-    ActionTargets, ChecksumOp, HashOp, IndirectRuntime, KeyPart, Lookahead, NarrowSelect, Select, SelectFrom,
-    SelectPart, TableAction, TableRuntime,
+    ActionCode, ActionTargets, ChecksumOp, HashOp, IndirectRuntime, KeyPart, Lookahead, NarrowSelect, Select,
+    SelectCase, SelectFrom, SelectPart, TableAction, TableRuntime,
 };
 use crate::layout::Slot;
 

@@ -63,8 +63,8 @@ fn for_each_header_slot(header: &Header, visit: &mut dyn FnMut(Slot)) {
     for window in &partial.read {
         visit(window.slot);
     }
-    for (slot, _mask, _shift) in partial.patches.iter().flat_map(|patch| &patch.fields) {
-        visit(*slot);
+    for field in partial.patches.iter().flat_map(|patch| &patch.fields) {
+        visit(field.slot);
     }
 }
 
@@ -74,7 +74,7 @@ fn all_targets_exist(program: &Program) -> bool {
     for select in &program.selects {
         targets.extend(select.targets());
         if let Some(narrow) = &select.narrow {
-            targets.extend(narrow.cases.iter().map(|(_value, _mask, target)| target));
+            targets.extend(narrow.cases.iter().map(|case| case.target));
         }
     }
     for table in &program.action_targets {

@@ -53,7 +53,7 @@ use self::expr::{Param, Scope};
 use crate::error::LoadError;
 use crate::layout::{Field, Layout, Slot};
 use crate::marks::Marking;
-use crate::ops::{ActionTargets, Op, TableAction, TableRuntime};
+use crate::ops::{ActionCode, ActionTargets, Op, TableAction, TableRuntime};
 use crate::program::{Program, StdMeta};
 use crate::steps::Steps;
 use crate::target::Target;
@@ -338,10 +338,11 @@ impl<'a> Compiler<'a> {
 
     /// The positions of the code after a lookup. They are all 0 for a table that is never looked up.
     fn action_targets(&self, table: usize, action_count: usize) -> Result<ActionTargets, LoadError> {
-        let mut targets = ActionTargets { actions: vec![(0, 0); action_count].into(), no_action: 0 };
+        let mut targets = ActionTargets { actions: vec![ActionCode::default(); action_count].into(), no_action: 0 };
         if let Some(labels) = self.table_labels.get(&table) {
             for (target, action) in targets.actions.iter_mut().zip(&labels.actions) {
-                *target = (self.builder.position(action.on_hit)?, self.builder.position(action.on_miss)?);
+                target.on_hit = self.builder.position(action.on_hit)?;
+                target.on_miss = self.builder.position(action.on_miss)?;
             }
             targets.no_action = self.builder.position(labels.no_action)?;
         }

@@ -14,7 +14,7 @@
 //! The result is a header's [`PartialHeader`], which the interpreter and machine code both follow.
 
 use crate::effects::Access;
-use crate::layout::{Field, Header, PartialHeader, Patch, Window};
+use crate::layout::{Field, FieldInWord, Header, PartialHeader, Patch, Window};
 use crate::ops::Op;
 use crate::program::Program;
 use crate::tree::Slow;
@@ -122,7 +122,7 @@ fn patch(windows: &[Window]) -> Patch {
     for window in windows {
         let mask = u64::MAX >> (64 - window.width);
         keep &= !(mask << window.shift);
-        fields.push((window.slot, mask, window.shift));
+        fields.push(FieldInWord { slot: window.slot, mask, shift: window.shift });
     }
     Patch { at: windows[0].at, keep, fields: fields.into() }
 }

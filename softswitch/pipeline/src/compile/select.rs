@@ -22,7 +22,7 @@ use super::values::Need;
 use crate::error::LoadError;
 use crate::json;
 use crate::layout::Field;
-use crate::ops::{Op, Select, SelectFrom, SelectPart};
+use crate::ops::{Op, Select, SelectCase, SelectFrom, SelectPart};
 use crate::tree::{BinaryOp, Expr, Relation};
 
 /// A case of a select.
@@ -174,7 +174,7 @@ impl Compiler<'_> {
             // A case with a 1 beyond the key's width never matches.
             let Ok(value) = u128::try_from(value) else { continue };
             let mask = mask.and_then(|mask| u128::try_from(mask).ok()).unwrap_or(u128::MAX);
-            select.cases.push((value & mask, mask, case.next_state.0));
+            select.cases.push(SelectCase { value: value & mask, mask, target: case.next_state.0 });
         }
 
         let ix = self.index_as_u16(self.program.selects.len(), "selects")?;

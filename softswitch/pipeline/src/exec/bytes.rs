@@ -12,7 +12,7 @@ use num_bigint::BigUint;
 
 use super::mask;
 use super::slots::Slots;
-use crate::layout::{Field, Header, PartialHeader, Varbit};
+use crate::layout::{Field, FieldInWord, Header, PartialHeader, Varbit};
 
 /// Eight bytes at `at`, big-endian. Bytes after the end read 0.
 #[inline]
@@ -185,7 +185,7 @@ fn copy_words(out: &mut [u8], source: &[u8]) {
 fn patch(out: &mut [u8], partial: &PartialHeader, slots: Slots<'_>) {
     for patch in &partial.patches {
         let mut word = load_word(out, patch.at) & patch.keep;
-        for (slot, mask, shift) in &patch.fields {
+        for FieldInWord { slot, mask, shift } in &patch.fields {
             word |= (slots.get(*slot) & mask) << shift;
         }
         let at = usize::from(patch.at);

@@ -36,6 +36,7 @@ use super::slots::Slots;
 use super::trace::Trace;
 use super::train::TrainReport;
 use super::{ASSERT_FAILED, MAX_PARSER_STATES, Packet, Verdict, mask, wide_mask};
+use crate::layout::FieldInWord;
 use crate::machine_code::{HotCode, MachineCode, RECEIVED};
 use crate::ops::{Op, Select, SelectFrom};
 use crate::program::Program;
@@ -367,14 +368,14 @@ impl Machine<'_, '_> {
         let actions = &self.program.table_runtimes[table].actions;
         let targets = &self.program.action_targets[targets];
         let index = found.action as usize;
-        let (Some(action), Some((after_hit, after_miss))) = (actions.get(index), targets.actions.get(index)) else {
+        let (Some(action), Some(code)) = (actions.get(index), targets.actions.get(index)) else {
             return targets.no_action;
         };
 
         for (slot, word) in (action.param_base..action.param_base + action.param_words).zip(found.args) {
             self.slots.set(slot, word.load(Ordering::Relaxed));
         }
-        if found.hit { *after_hit } else { *after_miss }
+        if found.hit { code.on_hit } else { code.on_miss }
     }
 
     /// Extracts a header of fixed length. False if the frame is too short.
@@ -398,14 +399,10 @@ impl Machine<'_, '_> {
         let select = &self.program.selects[index];
         let Some(narrow) = &select.narrow else { return self.wide_select(select) };
         let mut key = 0;
-        for (slot, mask, shift) in &narrow.parts {
+        for FieldInWord { slot, mask, shift } in &narrow.parts {
             key |= (self.slots.get(*slot) & mask) << shift;
         }
-        narrow
-            .cases
-            .iter()
-            .find(|(value, mask, _)| key & mask == *value)
-            .map_or(select.default, |(_, _, target)| *target)
+        narrow.cases.iter().find(|case| key & case.mask == case.value).map_or(select.default, |case| case.target)
     }
 
     /// As [`select`](Self::select), for a key of more than 64 bits or with a lookahead.
@@ -423,11 +420,7 @@ impl Machine<'_, '_> {
             };
             key = key.checked_shl(part.bits).unwrap_or(0) | value;
         }
-        select
-            .cases
-            .iter()
-            .find(|(value, mask, _)| key & mask == *value)
-            .map_or(select.default, |(_, _, target)| *target)
+        select.cases.iter().find(|case| key & case.mask == case.value).map_or(select.default, |case| case.target)
     }
 
     /// Reads unparsed bits into a field. False if the frame is too short.

@@ -22,7 +22,7 @@ use cranelift_codegen::ir::{InstBuilder, Type, Value, types};
 
 use super::generator::Generator;
 use super::module::NO_ARGS;
-use crate::calc::{Input, InternetChecksum};
+use crate::calc::{Input, InternetChecksum, MaskedTerm, PlainTerm};
 use crate::layout::{Field, Slot};
 use crate::ops::Op;
 
@@ -151,7 +151,7 @@ impl Generator<'_, '_> {
     /// The complement of the one's complement sum of all 16-bit words.
     fn compute_checksum(&mut self, prepared: &InternetChecksum) -> Value {
         let mut sum = None;
-        for &(slot, right_shift, mask, left_shift) in prepared.masked_terms() {
+        for &MaskedTerm { slot, right_shift, mask, left_shift } in prepared.masked_terms() {
             let value = self.read_slot(slot);
             let value = self.shift_right(value, right_shift);
             let value = self.builder.ins().band_imm_u(value, i64::from(mask));
@@ -179,14 +179,14 @@ impl Generator<'_, '_> {
     fn plain_terms(&mut self, prepared: &InternetChecksum) -> Vec<Term> {
         let mut terms = Vec::new();
         let mut fields = prepared.plain_terms().iter().peekable();
-        while let Some(&(slot, mut shift)) = fields.next() {
+        while let Some(&PlainTerm { slot, left_shift: mut shift }) = fields.next() {
             let Some(first) = self.position_in_frame(slot) else {
                 terms.push(Term { value: self.read_slot(slot), shift });
                 continue;
             };
 
             let mut merged = first;
-            while let Some(&&(next_slot, next_shift)) = fields.peek() {
+            while let Some(&&PlainTerm { slot: next_slot, left_shift: next_shift }) = fields.peek() {
                 let Some(next) = self.position_in_frame(next_slot) else { break };
                 let is_adjacent_in_frame = next.start == merged.end();
                 // Shifted to its place in the sum, the next field must end where the previous one begins.

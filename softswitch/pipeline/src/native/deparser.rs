@@ -19,7 +19,7 @@ use cranelift_module::{FuncId, Linkage, Module, ModuleError};
 
 use super::module::{NO_ARGS, aligned_access, define_function, unaligned_access};
 use super::values::slot_offset;
-use crate::layout::{Field, Header, PartialHeader, Patch, Slot};
+use crate::layout::{Field, FieldInWord, Header, PartialHeader, Patch, Slot};
 use crate::program::Program;
 
 /// Defines an [`Emit`](crate::machine_code::Emit) function, which returns the number of bytes that it has written.
@@ -124,7 +124,7 @@ impl Deparser<'_> {
     fn apply_patch(&mut self, patch: &Patch, big_endian: Value) -> Value {
         let word = self.builder.ins().bswap(big_endian);
         let mut word = self.builder.ins().band_imm_u(word, patch.keep as i64);
-        for &(slot, mask, shift) in &patch.fields {
+        for &FieldInWord { slot, mask, shift } in &patch.fields {
             let mut field = self.load_slot(slot);
             if mask != u64::MAX {
                 field = self.builder.ins().band_imm_u(field, mask as i64);

@@ -31,7 +31,7 @@ use super::module::NO_ARGS;
 use super::values::Known;
 use crate::layout::Slot;
 use crate::machine_code::RECEIVED;
-use crate::ops::Op;
+use crate::ops::{ActionCode, Op};
 
 /// The blocks of the general code.
 #[derive(Default)]
@@ -107,7 +107,7 @@ impl<'f> Generator<'_, 'f> {
                 starts_block[target as usize] = true;
             }
             if let Op::Apply { ways: index, .. } | Op::ApplyVia { ways: index, .. } = *op {
-                for &(on_hit, on_miss) in &program.action_targets[index as usize].actions {
+                for &ActionCode { on_hit, on_miss } in &program.action_targets[index as usize].actions {
                     // An action with the same code for hit and miss was counted twice, but has one jump to it.
                     if on_hit == on_miss {
                         predecessors[on_hit as usize] -= 1;

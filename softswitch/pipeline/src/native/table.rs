@@ -25,7 +25,8 @@ use super::generator::Generator;
 use super::hot::Effect;
 use super::module::NO_ARGS;
 use super::{calls, fields};
-use crate::ops::{ActionTargets, NarrowSelect, Op, TableAction};
+use crate::layout::FieldInWord;
+use crate::ops::{ActionCode, ActionTargets, NarrowSelect, Op, SelectCase, TableAction};
 use crate::steps::{EntryState, Step};
 
 /// Maximum actions for which comparisons are generated instead of a jump table.
@@ -61,7 +62,7 @@ impl Generator<'_, '_> {
     /// Joins the fields of the key into one word, and compares it with each case in order.
     fn select(&mut self, select: &NarrowSelect, default: u32) {
         let mut key = None;
-        for &(slot, mask, shift) in &select.parts {
+        for &FieldInWord { slot, mask, shift } in &select.parts {
             let part = self.read_slot(slot);
             let part = self.mask(part, mask);
             let part = self.shift_left(part, shift);
@@ -72,7 +73,7 @@ impl Generator<'_, '_> {
         }
         let key = key.unwrap_or_else(|| self.constant(0));
 
-        for &(value, mask, target) in &select.cases {
+        for &SelectCase { value, mask, target } in &select.cases {
             let masked_key = self.mask(key, mask);
             let value = self.constant(value);
             let matches = self.builder.ins().icmp(IntCC::Equal, masked_key, value);
@@ -134,7 +135,9 @@ impl Generator<'_, '_> {
         }
 
         let known_after_lookup = self.known.clone();
-        for ((block, action), &(on_hit, on_miss)) in action_blocks.into_iter().zip(actions).zip(&targets.actions) {
+        for ((block, action), &ActionCode { on_hit, on_miss }) in
+            action_blocks.into_iter().zip(actions).zip(&targets.actions)
+        {
             self.builder.switch_to_block(block);
             self.known.clone_from(&known_after_lookup);
             self.enter_action(action, lookup, on_hit, on_miss);
@@ -171,7 +174,7 @@ impl Generator<'_, '_> {
         let action_index = self.builder.ins().ushr_imm_u(lookup.outcome, 1);
         let known_after_lookup = self.known.clone();
 
-        for (candidate, (action, &(on_hit, on_miss))) in actions.iter().zip(&targets.actions).enumerate() {
+        for (candidate, (action, &ActionCode { on_hit, on_miss })) in actions.iter().zip(&targets.actions).enumerate() {
             if !self.hot_path_continues_at(on_hit) && !self.hot_path_continues_at(on_miss) {
                 continue;
             }

@@ -5,7 +5,7 @@
 //! A *slot* is one of the 64-bit words that hold a packet's fields. A *target* is the position of an instruction in the
 //! code. BMv2 is P4's reference switch, whose behaviour this one follows.
 
-use crate::layout::{Field, Slot};
+use crate::layout::{Field, FieldInWord, Slot};
 use crate::numbers::ones;
 
 /// The transition at the end of a parser state, P4's `select`: a key, and the cases that it is compared with in order.
@@ -13,24 +13,33 @@ use crate::numbers::ones;
 pub(crate) struct Select {
     /// The parts of the key, the most significant first.
     pub parts: Vec<SelectPart>,
-    /// (value, mask, target); the first case with `key & mask == value` wins.
-    pub cases: Vec<(u128, u128, u32)>,
+    /// The first case that matches wins.
+    pub cases: Vec<SelectCase<u128>>,
     /// The target if no case matches.
     pub default: u32,
     /// A faster form for keys of at most 64 bits that consist of fields only.
     pub narrow: Option<NarrowSelect>,
 }
 
+/// A case of a select, which matches if `key & mask == value`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SelectCase<Key> {
+    pub value: Key,
+    pub mask: Key,
+    /// The code of the next parser state.
+    pub target: u32,
+}
+
 impl Select {
     /// The default, and the target of each case.
     pub(crate) fn targets(&self) -> impl Iterator<Item = u32> {
-        std::iter::once(self.default).chain(self.cases.iter().map(|(_, _, target)| *target))
+        std::iter::once(self.default).chain(self.cases.iter().map(|case| case.target))
     }
 
     /// As [`targets`](Self::targets), for changing them. The narrow form is then out of date, until
     /// [`derive_narrow`](Self::derive_narrow).
     pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut u32> {
-        std::iter::once(&mut self.default).chain(self.cases.iter_mut().map(|(_, _, target)| target))
+        std::iter::once(&mut self.default).chain(self.cases.iter_mut().map(|case| &mut case.target))
     }
 
     /// Makes `narrow` agree with the other fields.
@@ -42,10 +51,9 @@ impl Select {
 /// A select whose key fits one word, prepared so that building the key takes a mask and a shift for each field.
 #[derive(Debug, Clone)]
 pub(crate) struct NarrowSelect {
-    /// (slot, mask, shift); the key is the bitwise or of all `(slot & mask) << shift`.
-    pub parts: Box<[(Slot, u64, u8)]>,
-    /// (value, mask, target)
-    pub cases: Box<[(u64, u64, u32)]>,
+    /// The key is the bitwise or of these fields.
+    pub parts: Box<[FieldInWord]>,
+    pub cases: Box<[SelectCase<u64>]>,
 }
 
 impl NarrowSelect {
@@ -60,14 +68,14 @@ impl NarrowSelect {
         for part in &select.parts {
             bits_below -= part.bits;
             let SelectFrom::Slot { slot, width } = part.from else { return None };
-            parts.push((slot, ones(width) as u64, bits_below as u8));
+            parts.push(FieldInWord { slot, mask: ones(width) as u64, shift: bits_below as u8 });
         }
 
         let mut cases = Vec::new();
-        for &(value, mask, target) in &select.cases {
+        for &SelectCase { value, mask, target } in &select.cases {
             // A case with a 1 beyond the key's width never matches.
             if let Ok(value) = u64::try_from(value) {
-                cases.push((value, mask as u64, target));
+                cases.push(SelectCase { value, mask: mask as u64, target });
             }
         }
         Some(Self { parts: parts.into(), cases: cases.into() })
@@ -145,21 +153,29 @@ pub(crate) struct TableAction {
 /// The code positions after a lookup.
 #[derive(Debug, Clone)]
 pub(crate) struct ActionTargets {
-    /// For each of the table's actions, the position of its code after a hit, and after a miss.
-    pub actions: Box<[(u32, u32)]>,
+    /// For each of the table's actions.
+    pub actions: Box<[ActionCode]>,
     /// The position after a miss without an action.
     pub no_action: u32,
+}
+
+/// The positions of an action's code. They differ if the program continues differently after a hit and after a miss, or
+/// counts these.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ActionCode {
+    pub on_hit: u32,
+    pub on_miss: u32,
 }
 
 impl ActionTargets {
     /// All positions, that without an action first.
     pub(crate) fn targets(&self) -> impl Iterator<Item = u32> {
-        std::iter::once(self.no_action).chain(self.actions.iter().flat_map(|&(on_hit, on_miss)| [on_hit, on_miss]))
+        std::iter::once(self.no_action).chain(self.actions.iter().flat_map(|code| [code.on_hit, code.on_miss]))
     }
 
     /// All positions, that without an action last, for changing them.
     pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut u32> {
-        self.actions.iter_mut().flat_map(|(on_hit, on_miss)| [on_hit, on_miss]).chain([&mut self.no_action])
+        self.actions.iter_mut().flat_map(|code| [&mut code.on_hit, &mut code.on_miss]).chain([&mut self.no_action])
     }
 }
 

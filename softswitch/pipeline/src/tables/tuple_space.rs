@@ -14,8 +14,8 @@
 //! all fields except the ranges, joined into one number. An *item* is what a group's hash table has for one value: an
 //! entry, or a bucket.
 //!
-//! A deletion leaves the groups' highest ranks and the filter too generous, which costs only time. Both are made exact
-//! again by a *rebuild*, after a number of changes.
+//! A deletion leaves the groups' highest ranks and the filter too generous, which costs only time. Both are computed
+//! anew by a *rebuild*, after a number of changes.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

@@ -11,19 +11,14 @@
 
 use super::specialize::{Facts, Specializer};
 use crate::folding::SlotValue;
-use crate::layout::Slot;
-use crate::ops::{NarrowSelect, Op, Select};
+use crate::layout::{FieldInWord, Slot};
+use crate::ops::{NarrowSelect, Op, Select, SelectCase};
 
 /// Maximum cases of a select that is replaced by comparisons.
 const MAX_COMPARISONS: usize = 3;
 
-/// A case, which matches if `key & mask == value`.
-#[derive(Clone, Copy)]
-struct Case {
-    value: u64,
-    mask: u64,
-    target: u32,
-}
+/// A case of a key of at most 64 bits. It matches if `key & mask == value`.
+type Case = SelectCase<u64>;
 
 /// A field of the key.
 struct KeyField {
@@ -55,7 +50,7 @@ struct Key {
 impl Key {
     fn new(select: &NarrowSelect, facts: &Facts, max_bits: &[u8]) -> Self {
         let mut key = Self { fields: Vec::new(), unknown_bits: 0, known_value: 0 };
-        for &(slot, mask, shift) in &select.parts {
+        for &FieldInWord { slot, mask, shift } in &select.parts {
             match facts.get(&slot) {
                 Some(value) => key.known_value |= (value & mask) << shift,
                 None => key.unknown_bits |= mask << shift,
@@ -101,14 +96,13 @@ impl Specializer<'_> {
 
         let mut cases = Vec::new();
         let mut default = select.default;
-        for &(value, mask, target) in &narrow.cases {
-            let case = Case { value, mask, target };
+        for &case in &narrow.cases {
             if key.contradicts(case) {
                 continue;
             }
             // A case that tests only known bits always matches, so the later ones never do.
-            if mask & key.unknown_bits == 0 {
-                default = target;
+            if case.mask & key.unknown_bits == 0 {
+                default = case.target;
                 break;
             }
             cases.push(case);
@@ -126,7 +120,9 @@ impl Specializer<'_> {
             return Some(default);
         }
 
-        select.cases = cases.iter().map(|case| (case.value.into(), case.mask.into(), case.target)).collect();
+        let widened =
+            |case: &Case| SelectCase { value: case.value.into(), mask: case.mask.into(), target: case.target };
+        select.cases = cases.iter().map(widened).collect();
         select.default = self.label_for(default, facts);
         self.emit_select(select);
         None

@@ -15,8 +15,8 @@ use crate::exec::bytes;
 use crate::exec::interpreter::Machine;
 use crate::exec::kernel::frame::{MAX_HEADERS, byte_varies};
 use crate::exec::kernel::graph::{Guard, Node};
-use crate::layout::{Field, Header};
-use crate::ops::{Cc, Lookahead, NarrowSelect, Op, Select, SelectFrom};
+use crate::layout::{Field, FieldInWord, Header};
+use crate::ops::{Cc, Lookahead, NarrowSelect, Op, Select, SelectCase, SelectFrom};
 
 impl Recording {
     /// Records the extraction of a header.
@@ -95,7 +95,7 @@ impl Recording {
         let mut key = 0;
         let mut varying_bits = 0;
         let mut varying_key = None;
-        for &(slot, mask, shift) in &select.parts {
+        for &FieldInWord { slot, mask, shift } in &select.parts {
             key |= (machine.slots.get(slot) & mask) << shift;
             let Some(part) = self.expression(slot) else { continue };
             let part = self.graph.with_constant(BPF_AND, part, mask);
@@ -106,7 +106,7 @@ impl Recording {
         let Some(varying_key) = varying_key else { return };
 
         // Each case before the matching one must fail again. One that differs in the fixed bits always does.
-        for &(value, mask, _) in &select.cases {
+        for &SelectCase { value, mask, .. } in &select.cases {
             let differs_in_fixed_bits = ((key & mask) ^ value) & !varying_bits != 0;
             if differs_in_fixed_bits {
                 continue;
