@@ -12,7 +12,7 @@
 //! A packet is addressed to a *stack* of identifiers. A trigger either leads to a host, or replaces the first
 //! identifier by a stack of its own.
 
-mod ring;
+mod placement;
 mod triggers;
 
 use std::collections::{BTreeMap, HashMap};
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Id, Name};
 use crate::message::{Error, MAX_TRIGGERS, Proof, Request, Target, ToHost, ToServer, check};
-use ring::Ring;
+use placement::Placement;
 use triggers::{Destination, LEASE, Triggers};
 
 /// A server counts as dead after 0.6 s. A false alarm loses nothing, because the next server has the triggers.
@@ -117,7 +117,7 @@ pub struct Server {
     /// The sessions with all other servers.
     mesh: Mesh<()>,
     /// Selects the servers of each identifier.
-    ring: Ring,
+    placement: Placement,
     triggers: Triggers,
     /// Time at which expired triggers are next freed.
     expire_at: Duration,
@@ -139,7 +139,7 @@ impl Server {
             address,
             host_rate,
             hosts: Attachments::new(random.random()),
-            ring: Ring::new(address, random.next_u32()),
+            placement: Placement::new(address, random.next_u32()),
             mesh: Mesh::new(SESSIONS, address, key, 0, random),
             triggers: Triggers::default(),
             expire_at: Duration::ZERO,
@@ -207,7 +207,7 @@ impl Server {
     fn send_cookie(&mut self, now: Duration, origin: Origin, is_attached: bool, request_len: usize) {
         let path = ReturnPath(origin.path);
         let next = self.hosts.cookie(now, path);
-        let Ring { locator, epoch, .. } = self.ring;
+        let Placement { locator, epoch, .. } = self.placement;
         let answer = encode(&ToHost::Cookie { cookie: origin.cookie, next, is_attached, locator, epoch }, &[]);
         if answer.len() <= request_len {
             self.output.push((vec![path], answer));
@@ -256,8 +256,8 @@ impl Server {
 
     /// Passes one order to the first server of an identifier, and one to the server with the copies, if there is one.
     fn pass_to_both(&mut self, now: Duration, id: Id, for_first: Order, for_second: Order) -> Result<(), Error> {
-        let first_result = self.pass(now, self.ring.first(id.locator()), for_first, &[]);
-        let Some(second) = self.ring.second(id.locator()) else { return first_result };
+        let first_result = self.pass(now, self.placement.first(id.locator()), for_first, &[]);
+        let Some(second) = self.placement.second(id.locator()) else { return first_result };
         let second_result = self.pass(now, second, for_second, &[]);
         first_result.and(second_result)
     }
@@ -265,7 +265,7 @@ impl Server {
     /// Passes a packet to the server of its first identifier.
     fn forward(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
         check(&packet.stack, payload)?;
-        let server = self.ring.first(packet.stack[0].locator());
+        let server = self.placement.first(packet.stack[0].locator());
         self.pass(now, server, Order::Forward(packet), payload)
     }
 
@@ -417,7 +417,7 @@ impl daemon::Router for Server {
     }
 
     fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
-        let result = match self.mesh.receive(now, from, datagram, &mut self.ring) {
+        let result = match self.mesh.receive(now, from, datagram, &mut self.placement) {
             Ok(Content::Packet(bytes)) => {
                 decode(bytes).map_err(Error::from).and_then(|(order, payload)| self.execute(now, order, payload))
             }
@@ -432,7 +432,7 @@ impl daemon::Router for Server {
     }
 
     fn poll(&mut self, now: Duration) {
-        self.mesh.poll(now, &mut self.ring);
+        self.mesh.poll(now, &mut self.placement);
         self.hosts.expire(now);
         if now >= self.expire_at {
             self.expire_at = now + LEASE / 3;

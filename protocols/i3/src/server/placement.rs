@@ -1,5 +1,5 @@
 //! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own
-//! share. Despite the name, the servers have no order on a ring.
+//! share.
 //!
 //! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest
 //! stores the identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
@@ -12,7 +12,7 @@ use dmux_wire::splitmix::finalise;
 
 /// This server, and those with which it has a session.
 #[derive(Debug)]
-pub struct Ring {
+pub struct Placement {
     own: Ipv4Addr,
     servers: BTreeSet<Ipv4Addr>,
     /// Changes with the servers. A host that sees another epoch inserts all its triggers again.
@@ -21,7 +21,7 @@ pub struct Ring {
     pub locator: u32,
 }
 
-impl Ring {
+impl Placement {
     /// `epoch` must be random, so that it differs from that of other servers and from that before a restart.
     pub fn new(own: Ipv4Addr, epoch: u32) -> Self {
         Self { own, servers: [own].into(), epoch, locator: 0 }
@@ -44,7 +44,7 @@ impl Ring {
     }
 }
 
-impl Listener for Ring {
+impl Listener for Placement {
     type Update = ();
 
     /// The share of a lost server passes to the remaining ones, even if only this one remains.
@@ -72,16 +72,16 @@ mod tests {
     #[test]
     fn servers_have_equal_shares_and_the_second_takes_over() {
         let server = |n| Ipv4Addr::new(10, 0, 0, n);
-        let mut ring = Ring::new(server(0), 0);
-        (1..10).for_each(|n| ring.changed(server(n), true));
-        assert_eq!(ring.first(ring.locator), server(0));
-        let before: Vec<_> = (0..10_000).map(|locator| (ring.first(locator), ring.second(locator))).collect();
+        let mut placement = Placement::new(server(0), 0);
+        (1..10).for_each(|n| placement.changed(server(n), true));
+        assert_eq!(placement.first(placement.locator), server(0));
+        let before: Vec<_> = (0..10_000).map(|locator| (placement.first(locator), placement.second(locator))).collect();
         for n in 0..10 {
             assert!(before.iter().filter(|(first, _)| *first == server(n)).count().abs_diff(1000) < 100);
         }
-        ring.changed(server(3), false);
+        placement.changed(server(3), false);
         for (locator, (first, second)) in (0..).zip(before) {
-            assert_eq!(Some(ring.first(locator)), if first == server(3) { second } else { Some(first) });
+            assert_eq!(Some(placement.first(locator)), if first == server(3) { second } else { Some(first) });
         }
     }
 }
