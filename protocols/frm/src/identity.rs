@@ -1,5 +1,10 @@
-//! Source addresses of hosts, which are hashes of their public keys (as in RFC 3972). Any router can check them, so a
-//! sender keeps its addresses when it moves to another router, and no router assigns any.
+//! The source addresses of multicast senders. A host's IPv4 and IPv6 addresses are hashes of its public key (as in RFC
+//! 3972). Any router can check them, so a sender keeps its addresses when it moves to another router, and no router
+//! assigns any.
+//!
+//! A host makes its [`Identity`] at its start. When it attaches to a router, that router sends it a number, the
+//! *cookie*. The host answers with a [`Proof`]: its public key, and its signature of the cookie. The router computes
+//! the addresses from that key, and accepts the host's packets from no others.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -13,7 +18,8 @@ use crate::scope::covers;
 pub const IPV4_SOURCES: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 5);
 /// The IPv6 sources: a unique local prefix (RFC 4193).
 pub const IPV6_SOURCES: (Ipv6Addr, u8) = (Ipv6Addr::new(0xfd9c, 0x51e7, 0x0f43, 0, 0, 0, 0, 0), 48);
-/// Zero bits at the start of a valid hash. Each doubles the cost of a key for another host's address (RFC 3972 §7.2).
+/// Zero bits at the start of a valid hash, as a proof of work. Each bit doubles the cost of searching for a key that
+/// has another host's address (RFC 3972 §7.2).
 const WORK_BITS: u32 = 16;
 /// Start of all signed and hashed bytes, so that they mean nothing in other protocols.
 const CONTEXT: &[u8] = b"dmux frm host";
@@ -71,7 +77,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The same key always has the same addresses.
+    /// Searches for the modifier, which takes about 65,000 hashes. The same key always has the same addresses.
     pub fn new(key: SigningKey) -> Self {
         let public_key = key.verifying_key().to_bytes();
         let mut modifier = 0;

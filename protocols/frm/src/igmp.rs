@@ -36,7 +36,8 @@ const IPV6: usize = 16;
 /// The router alert option of IPv4 (RFC 2113), and hop-by-hop options with that of IPv6 (RFC 2711).
 const ROUTER_ALERT: [u8; 4] = [0x94, 4, 0, 0];
 const MLD_OPTIONS: [u8; 8] = [ICMPV6, 0, 5, 2, 0, 0, 1, 0];
-/// Time within which hosts answer a query, ms. Short, because each link has one host.
+/// Time within which a host's own kernel answers a query, ms. It is short, because the kernel is alone on its TUN
+/// device, so there are no answers to spread out.
 const MAX_RESPONSE_MS: u16 = 100;
 /// Number of times that a host sends each change (QRV).
 const ROBUSTNESS: u8 = 3;
@@ -52,10 +53,12 @@ pub enum Change {
     /// A change of the mode.
     Include = 3,
     Exclude = 4,
+    /// The host now wants these sources, or no longer wants them.
     Allow = 5,
     Block = 6,
-    /// A report of IGMPv1, and one of IGMPv2 or MLDv1.
+    /// A report of IGMPv1.
     OldestJoin,
+    /// A report of IGMPv2 or MLDv1.
     OlderJoin,
 }
 

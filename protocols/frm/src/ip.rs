@@ -171,7 +171,9 @@ impl<'a> Packet<'a> {
         }
     }
 
-    /// This UDP datagram or fragment from another source, in packets of at most `mtu` bytes. `next_id` is for new fragments.
+    /// Rewrites this UDP datagram or fragment with another source address and TTL, and splits it into packets of at
+    /// most `mtu` bytes. `next_id` is the identification if a whole datagram must be split. `None` for other protocols,
+    /// and for a malformed datagram.
     pub fn translated(&self, source: IpAddr, ttl: u8, mtu: usize, next_id: u32) -> Option<Vec<Vec<u8>>> {
         let original = self.as_fragment(next_id)?;
         let mut data = original.data.to_vec();
@@ -185,6 +187,7 @@ impl<'a> Packet<'a> {
             }
         }
 
+        // The size of the parts leaves room for the headers of IPv6, which are the longer ones.
         let fits = original.is_whole() && self.header_len + data.len() <= mtu;
         let part_len = if fits { data.len() } else { (mtu - IPV6_LEN - FRAGMENT_LEN) / OFFSET_UNIT * OFFSET_UNIT };
         let mut packets = Vec::new();
@@ -214,7 +217,8 @@ impl<'a> Packet<'a> {
             sum = sum.word(Sum::default().bytes(&octets(self.source)).finish());
         }
 
-        // A result of 0 is sent as all ones (RFC 768).
+        // Adding `!before` cancels the old checksum in a whole datagram, and brings in the old sum for a fragment. A
+        // result of 0 is sent as all ones (RFC 768).
         match sum.word(!before).finish() {
             0 => u16::MAX,
             checksum => checksum,

@@ -1,5 +1,6 @@
-//! The groups of one host, from its reports. A router keeps a [`Membership`] for each host, and the host keeps a copy
-//! for its status.
+//! The multicast groups of one host, as its reports of IGMP or MLD state them. A router keeps a [`Membership`] for each
+//! host, and the host keeps a copy for its status. Reports add and remove groups. What the host does not report again
+//! expires after several of the router's queries.
 //!
 //! The host is alone on its link, so a leave needs no query for other members (explicit tracking, RFC 3376 appendix
 //! A.2).
@@ -34,7 +35,8 @@ impl SourceFilter {
         self.excludes != self.sources.contains(&source)
     }
 
-    /// Its share of [`MAX_ENTRIES`]; 0 if it accepts nothing.
+    /// The number of entries that the filter counts towards [`MAX_ENTRIES`]: one for the group, and one for each
+    /// source. It is 0 if the filter accepts nothing.
     pub fn entries(&self) -> usize {
         let accepts_nothing = !self.excludes && self.sources.is_empty();
         if accepts_nothing { 0 } else { 1 + self.sources.len() }
@@ -44,7 +46,8 @@ impl SourceFilter {
     fn after(&self, record: &Record) -> Self {
         let named = record.sources.iter().copied().collect();
         match (record.change, self.excludes) {
-            // A host splits a long list over several reports, so only a `Block` or its silence removes a source.
+            // `false` is the mode INCLUDE. In it, a record without sources is a leave. Other lists are added and
+            // replace nothing, because a host splits a long list over several reports.
             (Change::Include, false) if record.sources.is_empty() => Self::default(),
             (Change::IsInclude | Change::Include, false) => Self { excludes: false, sources: &self.sources | &named },
             (Change::IsInclude | Change::Include, true) => Self { excludes: false, sources: named },

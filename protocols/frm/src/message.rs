@@ -1,4 +1,5 @@
-//! Messages between a host and its router: a header in postcard's encoding, then an IP packet or padding.
+//! Messages between a host and its multicast router: a header in postcard's encoding, then an IP packet or padding. A
+//! host first *attaches*, and then stays attached by *refreshes*:
 //!
 //! ```text
 //!  host                                           router
@@ -18,7 +19,8 @@ use crate::DropReason;
 use crate::identity::Proof;
 use crate::scope::Scope;
 
-/// Length to which a host pads its refreshes at least, because no answer is longer than its request.
+/// A host pads its refreshes to at least this length. That leaves room for the answer, because a router never sends
+/// more than it has received, so that forged requests gain nothing.
 pub const MIN_REFRESH_LEN: usize = 48;
 
 /// The header of a host's message.
@@ -35,17 +37,18 @@ pub struct ToRouter {
 pub enum Request {
     /// A packet for a group follows.
     Packet,
-    /// A report of IGMP or MLD follows.
+    /// A report of IGMP or MLD follows. Reports are numbered, so that the router notices a lost one.
     Report { sequence: u64 },
     /// The host is still at this path, and its last report had this number. Padding follows.
     Refresh { sequence: u64 },
-    /// The answer to a challenge.
+    /// The answer to a challenge: the signed cookie, and the groups that the host passes through its tunnel.
     Attach { proof: Proof, scope: Scope },
     /// The host stops.
     Detach,
 }
 
-/// The header of a router's message. `instance` is a random number of the router's process.
+/// The header of a router's message. `instance` is a random number of the router's process, by which a host that has
+/// moved ignores the packets of its previous router.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToHost {
     /// A packet for a group follows.
@@ -63,7 +66,8 @@ pub enum ToHost {
         answered: u64,
         cookie: u64,
         instance: u32,
-        /// Whether this message stands for the general queries of IGMP and MLD, which are always the same.
+        /// Whether the host is to send the general queries of IGMP and MLD to its kernel. They are always the same, so
+        /// a flag stands for them.
         queries: bool,
         /// The limit that the host has exceeded since the last answer.
         exceeded: Option<DropReason>,

@@ -31,10 +31,10 @@ struct Group {
     excludes_until: Option<Duration>,
     /// The source timers. In mode EXCLUDE, the sources whose timers have expired are the excluded ones.
     sources: BTreeMap<IpAddr, Duration>,
-    /// A host of IGMPv1 is present until then.
-    oldest_until: Duration,
-    /// A host of IGMPv1, IGMPv2 or MLDv1 is present until then.
-    older_until: Duration,
+    /// A host of IGMPv1, which never sends a leave, is present until then.
+    igmpv1_host_until: Duration,
+    /// A host of any version without sources (IGMPv1, IGMPv2 or MLDv1) is present until then.
+    any_old_host_until: Duration,
     /// The times of the pending queries for this group, the earliest last.
     queries: Vec<Duration>,
 }
@@ -47,14 +47,16 @@ impl Group {
 
         // Hosts of earlier versions name no sources, so newer hosts must not take any away from them (§7.3.2).
         match change {
+            // A report of IGMPv1.
             Change::OldestJoin => {
-                self.oldest_until = renewed;
-                self.older_until = renewed;
+                self.igmpv1_host_until = renewed;
+                self.any_old_host_until = renewed;
             }
-            Change::OlderJoin => self.older_until = renewed,
-            Change::Block if now < self.older_until => return,
-            Change::Include if now < self.oldest_until => return,
-            Change::Exclude if now < self.older_until => named = &[],
+            // A report of IGMPv2 or MLDv1.
+            Change::OlderJoin => self.any_old_host_until = renewed,
+            Change::Block if now < self.any_old_host_until => return,
+            Change::Include if now < self.igmpv1_host_until => return,
+            Change::Exclude if now < self.any_old_host_until => named = &[],
             _ => {}
         }
 
@@ -160,7 +162,8 @@ impl Querier {
         Ok(())
     }
 
-    /// Runs the timers. Returns the queries that are due; `None` is the general one.
+    /// Runs the timers. Returns the queries that are due, each as its group. `None` is the general query, for all
+    /// groups.
     pub fn poll(&mut self, now: Duration) -> Vec<Option<IpAddr>> {
         let mut queries = Vec::new();
         if now >= self.query_at {
@@ -192,12 +195,14 @@ mod tests {
     use crate::membership::Membership;
 
     const NOW: Duration = Duration::from_secs(100);
-    /// The timers in [`ROWS`]: the source's and the group's before the record, a new one, one after a query, and an ended one.
+    /// The timers in [`ROWS`]: the source's and the group's before the record, a new one, one after a query, and an
+    /// ended one.
     const TIMERS: [(char, u64); 5] = [('s', 110), ('g', 120), ('n', 131), ('q', 102), ('0', 0)];
     const INCLUDE: &str = "-ss---";
     const EXCLUDE: &str = "gss00-";
-    /// The tables of RFC 3376 §6.4 and RFC 3810 §7.4, for a record with the sources 1, 3 and 5. A state is the group's timer and
-    /// those of the sources 1 to 5. The last column has the sources that a host which is alone on its link gets.
+    /// The tables of RFC 3376 §6.4 and RFC 3810 §7.4, for a record with the sources 1, 3 and 5. A state is the group's
+    /// timer and those of the sources 1 to 5. The last column has the sources that a host which is alone on its link
+    /// gets.
     const ROWS: [(&str, Change, &str, &[u8]); 12] = [
         (INCLUDE, IsInclude, "-nsn-n", &[1, 2, 3, 5]),
         (INCLUDE, IsExclude, "ns-0-0", &[2, 4, 6]),

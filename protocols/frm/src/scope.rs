@@ -1,4 +1,4 @@
-//! The groups that pass through the tunnel. The others stay on the host's LAN.
+//! The multicast groups that pass through the tunnel between a host and its router. The others stay on the host's LAN.
 //!
 //! A group is *wide* if its address is meant for more than one site. Wide groups are tunnelled, and so are the groups
 //! that the user names. Hosts and routers check each packet and each join against a [`Scope`], and a host routes its

@@ -1,4 +1,5 @@
-//! Routers and hosts in simulated time, for tests and for `dmux-bench multicast`. A seed determines a run.
+//! Multicast routers and their hosts in simulated time, for tests and for `dmux-bench multicast`. Both run their real
+//! code, while the network and the hosts' kernels are simulated. A seed determines a run.
 //!
 //! A *domain* is one router with its hosts. Domains and hosts are numbered from 0. Each step of time collects the
 //! datagrams that all machines have queued, and delivers those that are not lost.
@@ -30,7 +31,7 @@ pub const HOST_RATE: u64 = 50_000_000;
 enum Datagram {
     ToRouter { host: usize, bytes: Vec<u8> },
     ToHost { path: ReturnPath, bytes: Vec<u8> },
-    Backbone { from: usize, to: usize, bytes: Vec<u8> },
+    BetweenRouters { from: usize, to: usize, bytes: Vec<u8> },
 }
 
 /// A host with the part of its kernel that answers queries.
@@ -80,8 +81,8 @@ pub fn key(number: usize) -> SigningKey {
     SigningKey::from_bytes(&seed)
 }
 
-/// A return path for each number. Numbers that differ only in their lowest 16 bits get paths with the same public
-/// address.
+/// A *return path*, which is the address at which a router reaches a host, for each number. Numbers that differ only in
+/// their lowest 16 bits get paths with the same public IP address, like hosts behind one NAT.
 pub fn path(number: usize) -> ReturnPath {
     let mut path = [0; PATH_LEN];
 
@@ -110,7 +111,7 @@ impl Simulation {
         simulation
     }
 
-    /// Starts a router anew. The others have the public key of [`key`] for it.
+    /// Starts a router anew, with this private key. The other routers accept it only if that is the domain's [`key`].
     pub fn start_router(&mut self, domain: usize, key: SigningKey) {
         let ends = self.links.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
         let neighbours = ends.filter(|(own, _)| *own == domain).map(|(_, other)| address(other)).collect();
@@ -220,7 +221,7 @@ impl Simulation {
                     lengths.push(bytes.len());
                 }
                 let to = (to.to_bits() - address(0).to_bits()) as usize;
-                self.in_flight.push_back(Datagram::Backbone { from, to, bytes });
+                self.in_flight.push_back(Datagram::BetweenRouters { from, to, bytes });
             }
             for (paths, bytes) in to_hosts.drain(..) {
                 self.in_flight.extend(paths.into_iter().map(|path| Datagram::ToHost { path, bytes: bytes.clone() }));
@@ -241,7 +242,7 @@ impl Simulation {
                     simulated.host.receive_from_router(self.now, &bytes);
                 }
             }
-            Datagram::Backbone { from, to, mut bytes } => {
+            Datagram::BetweenRouters { from, to, mut bytes } => {
                 if let Some(router) = &mut self.routers[to]
                     && !self.blocked.contains(&(from, to))
                 {

@@ -1,9 +1,13 @@
-//! A host's attachment to its nearest server, and the leases of its triggers. [`Client`] has no IO:
-//! [`Host`](crate::Host) feeds it with messages and the time, and sends its output.
+//! A host's side of i3 (the Internet Indirection Infrastructure): its attachment to its nearest server, and the leases
+//! of its triggers. [`Client`] has no IO: [`Host`](crate::Host) feeds it with messages and the time, and sends its
+//! output.
 //!
-//! A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its
-//! *lease* expires, so the client inserts it again and again. A *cookie* is the server's number for the host's return
-//! path: the host *attaches* by signing it, and repeats it in each request. A *refresh* is the host's keepalive.
+//! - A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its
+//!   *lease* expires, so the client inserts it again and again.
+//! - A *refresh* is the host's keepalive. The server answers each with a *cookie*, a number for the address at which it
+//!   reaches the host. Each request repeats the cookie, which proves that the host receives there.
+//! - If the answer says that the server does not know the host, the host *attaches* by signing the cookie. It then
+//!   inserts all its triggers again, as it does when the set of servers has changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,25 +19,28 @@ use ed25519_dalek::SigningKey;
 use crate::id::Id;
 use crate::message::{Error, MAX_TRIGGERS, Proof, REFRESH_LEN, Request, Target, ToHost, ToServer, check};
 
-/// Interval of refreshes, from which the servers learn a new path. It is short for a while after the start and after
-/// each packet, so that a running connection pauses briefly.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const BUSY_INTERVAL: Duration = Duration::from_millis(100);
-const BUSY_TIME: Duration = Duration::from_secs(3);
-/// Minimum interval of attachments, because each packet under way causes a challenge.
+/// Interval of refreshes, from which the servers learn that the host has moved.
+const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the host is *busy*. It is short, so that a move interrupts a running connection only briefly.
+const BUSY_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which the host is busy after its start, and after each packet.
+const STAYS_BUSY_FOR: Duration = Duration::from_secs(3);
+/// Minimum interval of requests to attach. Without it the host would sign many cookies, because the server answers each
+/// message of an unknown host with one.
 const ATTACH_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which a trigger is renewed, a third of its lease, and at which it is repeated without an answer.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Insertions that are sent together, and the pause after so many. They stay below the servers' limit.
-const BATCH: usize = 64;
+const INSERTIONS_PER_BATCH: usize = 64;
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
 
 /// A message for the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Received {
-    /// A packet for one of the host's triggers. A service in a chain sends its result to `rest`.
+    /// A packet for one of the host's triggers. `rest` has the identifiers that the packet is still to visit: a host
+    /// that processes packets for others sends its result there.
     Packet { id: Id, rest: Vec<Id>, data: Vec<u8> },
     /// A packet of this host has found no trigger for this identifier.
     NoTrigger(Id),
@@ -73,12 +80,15 @@ struct ServerInfo {
 #[derive(Debug)]
 pub struct Client {
     key: SigningKey,
-    /// The cookie for requests, and the one before it, which answers that are under way still repeat.
-    cookies: [u64; 2],
+    /// The cookie for requests.
+    cookie: u64,
+    /// The cookie before it, which answers that are under way still repeat.
+    previous_cookie: u64,
     /// `None` until a server has answered.
     server: Option<ServerInfo>,
-    /// Whether the server has refused this host.
+    /// Whether the server has said that it is full. That is logged only once.
     is_refused: bool,
+    /// Time of the last refresh; `None` if one is due at once.
     refreshed_at: Option<Duration>,
     /// The earliest time of the next attachment.
     attach_at: Duration,
@@ -92,16 +102,17 @@ pub struct Client {
 }
 
 impl Client {
-    /// `nonce` must be random.
+    /// `nonce` must be random. It stands for the cookie until a server has sent one.
     pub fn new(key: SigningKey, nonce: u64) -> Self {
         Self {
             key,
-            cookies: [nonce; 2],
+            cookie: nonce,
+            previous_cookie: nonce,
             server: None,
             is_refused: false,
             refreshed_at: None,
             attach_at: Duration::ZERO,
-            busy_until: BUSY_TIME,
+            busy_until: STAYS_BUSY_FOR,
             leases: BTreeMap::new(),
             leases_at: Duration::MAX,
             output: Vec::new(),
@@ -113,10 +124,10 @@ impl Client {
         self.server.map(|server| server.locator)
     }
 
-    /// Queues a packet for a stack of identifiers.
+    /// Queues a packet for a *stack*: the identifiers that it visits in order.
     pub fn send(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Result<(), Error> {
         check(stack, data)?;
-        self.busy_until = now + BUSY_TIME;
+        self.busy_until = now + STAYS_BUSY_FOR;
         self.request(Request::Send(stack.to_vec()), data);
         Ok(())
     }
@@ -155,7 +166,7 @@ impl Client {
     }
 
     fn request(&mut self, request: Request, payload: &[u8]) {
-        self.output.push(encode(&ToServer { cookie: self.cookies[0], request }, payload));
+        self.output.push(encode(&ToServer { cookie: self.cookie, request }, payload));
     }
 
     /// Handles a message that has come through the tunnel. An answer counts only if it repeats one of this host's
@@ -164,26 +175,28 @@ impl Client {
         let (header, data) = decode(message).ok()?;
         match header {
             ToHost::Packet(stack) => self.on_packet(now, &stack, data),
-            ToHost::Cookie { cookie, next, is_attached, locator, epoch } if self.cookies.contains(&cookie) => {
+            ToHost::Cookie { cookie, next, is_attached, locator, epoch } if self.is_own_cookie(cookie) => {
                 self.on_cookie(now, next, is_attached, ServerInfo { locator, epoch });
                 None
             }
-            ToHost::Inserted { cookie, id, result } if self.cookies.contains(&cookie) => {
-                self.on_inserted(now, id, result)
-            }
-            ToHost::NoTrigger { cookie, id } if self.cookies.contains(&cookie) => {
+            ToHost::Inserted { cookie, id, result } if self.is_own_cookie(cookie) => self.on_inserted(now, id, result),
+            ToHost::NoTrigger { cookie, id } if self.is_own_cookie(cookie) => {
                 Some(Event::Received(Received::NoTrigger(id)))
             }
-            ToHost::Full { cookie } if self.cookies.contains(&cookie) => {
+            ToHost::Full { cookie } if self.is_own_cookie(cookie) => {
                 if !self.is_refused {
                     tracing::warn!("{}", Error::TooManyHosts);
                 }
                 self.is_refused = true;
-                self.attach_at = now + IDLE_INTERVAL;
+                self.attach_at = now + IDLE_REFRESH_INTERVAL;
                 None
             }
             _ => None,
         }
+    }
+
+    fn is_own_cookie(&self, cookie: u64) -> bool {
+        cookie == self.cookie || cookie == self.previous_cookie
     }
 
     fn on_packet(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Option<Event> {
@@ -193,13 +206,14 @@ impl Client {
         let same_prefix = Id { suffix: 0, ..id }..=Id { suffix: u128::MAX, ..id };
         self.leases.range(same_prefix).next()?;
 
-        self.busy_until = now + BUSY_TIME;
+        self.busy_until = now + STAYS_BUSY_FOR;
         Some(Event::Received(Received::Packet { id, rest: rest.to_vec(), data: data.to_vec() }))
     }
 
     fn on_cookie(&mut self, now: Duration, cookie: u64, is_attached: bool, server: ServerInfo) {
-        if cookie != self.cookies[0] {
-            self.cookies = [cookie, self.cookies[0]];
+        if cookie != self.cookie {
+            self.previous_cookie = self.cookie;
+            self.cookie = cookie;
         }
         if is_attached {
             self.is_refused = false;
@@ -251,8 +265,8 @@ impl Client {
     fn refresh_due(&self) -> Duration {
         match self.refreshed_at {
             None => Duration::ZERO,
-            Some(last) if last < self.busy_until => last + BUSY_INTERVAL,
-            Some(last) => last + IDLE_INTERVAL,
+            Some(last) if last < self.busy_until => last + BUSY_REFRESH_INTERVAL,
+            Some(last) => last + IDLE_REFRESH_INTERVAL,
         }
     }
 
@@ -265,7 +279,7 @@ impl Client {
     pub fn poll(&mut self, now: Duration) {
         if now >= self.refresh_due() {
             self.refreshed_at = Some(now);
-            self.output.push(padded(&ToServer { cookie: self.cookies[0], request: Request::Refresh }, REFRESH_LEN));
+            self.output.push(padded(&ToServer { cookie: self.cookie, request: Request::Refresh }, REFRESH_LEN));
         }
         if now >= self.leases_at {
             self.send_leases(now);
@@ -277,10 +291,10 @@ impl Client {
         // The oldest first, so that none starves while no server answers.
         let mut due: Vec<_> = self.leases.iter_mut().filter(|(_, lease)| lease.send_at <= now).collect();
         due.sort_by_key(|(_, lease)| lease.send_at);
-        for (id, lease) in due.into_iter().take(BATCH) {
+        for (id, lease) in due.into_iter().take(INSERTIONS_PER_BATCH) {
             lease.send_at = now + RETRY_INTERVAL;
             let request = Request::Insert(*id, lease.target.clone());
-            self.output.push(encode(&ToServer { cookie: self.cookies[0], request }, &[]));
+            self.output.push(encode(&ToServer { cookie: self.cookie, request }, &[]));
         }
 
         let next = self.leases.values().map(|lease| lease.send_at).min();

@@ -1,4 +1,6 @@
-//! The calls of i3, for applications. A [`Host`] adds tasks and a transport to the [`Client`], which has the protocol.
+//! The calls of i3 (the Internet Indirection Infrastructure), for applications. A receiver inserts a *trigger* for an
+//! identifier at the servers, and a sender sends to that identifier. A [`Host`] adds tasks and a transport to the
+//! [`Client`], which has the protocol without IO.
 //!
 //! ```text
 //!  the application's calls ─┐
@@ -43,10 +45,12 @@ pub struct Host {
 #[doc(hidden)]
 pub struct Shared {
     client: Mutex<Client>,
+    /// Sends a message to the nearest server, through `dmux client`.
     transmit: Box<dyn Fn(Vec<u8>) + Send + Sync>,
+    /// The origin of the client's times.
     started: Instant,
-    /// Wakes the task of the timers.
-    is_due_earlier: Notify,
+    /// Wakes the task of the timers when the client has become due earlier than that task sleeps.
+    wake_timers: Notify,
     /// The first bits of identifiers that the nearest server stores itself; `None` until a server has answered.
     locator: watch::Sender<Option<u32>>,
     /// The insertions that wait for their answers.
@@ -102,7 +106,7 @@ impl Host {
             client: Mutex::new(Client::new(key, rand::random())),
             transmit: Box::new(transmit),
             started: Instant::now(),
-            is_due_earlier: Notify::new(),
+            wake_timers: Notify::new(),
             locator: watch::Sender::new(None),
             insertions: Mutex::default(),
             received: sender,
@@ -198,7 +202,7 @@ impl Shared {
         let result = change(&mut client, self.started.elapsed());
         client.output.drain(..).for_each(&self.transmit);
         if client.due() < due {
-            self.is_due_earlier.notify_one();
+            self.wake_timers.notify_one();
         }
         result
     }
@@ -226,6 +230,7 @@ impl Shared {
                     let _ = sender.send(result);
                 }
             }
+            // The answer to a refresh is no event, but may have brought another locator.
             None => {
                 self.locator.send_if_modified(|known| {
                     let has_changed = *known != locator;
@@ -244,7 +249,7 @@ impl Shared {
             });
             tokio::select! {
                 () = sleep_until(self.started + due) => {}
-                () = self.is_due_earlier.notified() => {}
+                () = self.wake_timers.notified() => {}
             }
         }
     }

@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// The first bit of a prefix that is derived from a key.
-const OWNED: u128 = 1 << 127;
+const NAME_BIT: u128 = 1 << 127;
 
 /// An identifier of 256 bits. A packet goes to the triggers with the same prefix and the longest match of the suffix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct Id {
 impl Id {
     /// The public identifier of a text. Any host may insert triggers for it.
     pub fn of(text: &str) -> Self {
-        Self { prefix: hash(b"dmux i3 text", text.as_bytes()) & !OWNED, suffix: 0 }
+        Self { prefix: hash(b"dmux i3 text", text.as_bytes()) & !NAME_BIT, suffix: 0 }
     }
 
     /// The 32 bytes of this identifier, to send it to another host.
@@ -45,15 +45,15 @@ impl Id {
         (self.prefix >> (u128::BITS - u32::BITS)) as u32
     }
 
-    /// A secret identifier with this locator.
+    /// An identifier with this locator, whose other bits are random. Only hosts that are told of it can send to it.
     pub(crate) fn private(locator: u32, random: u128) -> Self {
         let prefix = u128::from(locator) << (u128::BITS - u32::BITS) | random >> u32::BITS;
-        Self { prefix: prefix & !OWNED, suffix: 0 }
+        Self { prefix: prefix & !NAME_BIT, suffix: 0 }
     }
 
     /// Whether the host with this name may insert triggers for this identifier.
     pub(crate) fn may_be_inserted_by(self, name: Name) -> bool {
-        self.prefix & OWNED == 0 || self.prefix == name.0
+        self.prefix & NAME_BIT == 0 || self.prefix == name.0
     }
 }
 
@@ -70,7 +70,7 @@ pub struct Name(#[serde(with = "postcard::fixint::be")] u128);
 impl Name {
     /// The name of an Ed25519 public key.
     pub fn of(public_key: &[u8; 32]) -> Self {
-        Self(hash(b"dmux i3 name", public_key) | OWNED)
+        Self(hash(b"dmux i3 name", public_key) | NAME_BIT)
     }
 
     /// The identifier with this prefix, and the suffix 0.
@@ -95,7 +95,7 @@ impl FromStr for Name {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        parse(text).filter(|bits| bits & OWNED != 0).map(Self).ok_or(InvalidName)
+        parse(text).filter(|bits| bits & NAME_BIT != 0).map(Self).ok_or(InvalidName)
     }
 }
 

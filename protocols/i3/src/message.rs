@@ -1,4 +1,6 @@
-//! Messages between a host and its server: a header in postcard's encoding, then a payload or padding.
+//! Messages between a host and its nearest i3 server: a header in postcard's encoding, then a payload or padding. A
+//! host first *attaches*. It then inserts *triggers*, which make the servers pass it the packets for an identifier, and
+//! sends packets to identifiers.
 //!
 //! ```text
 //!  host                                         server
@@ -26,7 +28,8 @@ pub const MAX_PAYLOAD: usize = 1376;
 pub const MAX_STACK: usize = 4;
 /// Maximum number of triggers of one host, and of one prefix.
 pub const MAX_TRIGGERS: usize = 1024;
-/// Length to which a host pads its refreshes, because no answer is longer than its request.
+/// A host pads its refreshes to this length. That leaves room for the answer, because a server sends no cookie in a
+/// message that is longer than the request.
 pub const REFRESH_LEN: usize = 48;
 
 /// The destination of a trigger's packets.
@@ -111,14 +114,14 @@ pub struct ToServer {
 /// The kind of a host's message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// A packet follows.
+    /// A packet for this stack follows.
     Send(Vec<Id>),
     /// Inserts or renews a trigger.
     Insert(Id, Target),
     Remove(Id),
     /// The host is still at this path. Padding follows.
     Refresh,
-    /// The answer to a challenge.
+    /// The answer to a `Cookie` that says that the host is not attached.
     Attach(Proof),
 }
 
@@ -129,13 +132,15 @@ pub enum ToHost {
     Packet(Vec<Id>),
     /// The answer to a refresh or an attachment, or to any message of a host that is not attached.
     Cookie {
+        /// The cookie of the request.
         cookie: u64,
         /// The cookie for the next requests.
         next: u64,
         is_attached: bool,
         /// The first bits of identifiers that this server has itself.
         locator: u32,
-        /// Changes when triggers belong on other servers.
+        /// Changes when a server comes or goes. Triggers may then belong on other servers, so the host inserts them
+        /// again.
         epoch: u32,
     },
     /// The answer to an insertion.

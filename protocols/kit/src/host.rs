@@ -1,4 +1,8 @@
-//! The host's side: a program behind `dmux client --socket ADDRESS --events`.
+//! The host's side of a protocol: a program that exchanges UDP datagrams with `dmux client --socket ADDRESS --events`.
+//! That daemon, the *client*, tunnels the program's packets to the protocol's nearest router.
+//!
+//! The program sends bare packets. Each datagram of the client begins with a byte that says whether a packet follows,
+//! or an [`Event`] in JSON.
 //!
 //! ```no_run
 //! use dmux_kit::host::{Event, Host, Message};

@@ -1,5 +1,9 @@
 //! The library for the programs of a new protocol. `docs/guide/protocols.md` is the manual.
 //!
+//! dmux carries a protocol's packets between its *hosts* and their nearest *router*. The daemons `dmux client` and
+//! `dmux router` do the tunnelling, and exchange UDP datagrams with the protocol's own programs. This crate writes and
+//! parses those datagrams.
+//!
 //! ```text
 //!  host's program ── dmux client --socket ── gateway ── dmux router --socket ── router's program
 //!  host::Host                                                                   router::Router

@@ -1,4 +1,6 @@
-//! The router's side: a program behind `dmux router --socket ADDRESS`, with or without `--events`.
+//! The router's side of a protocol: a program that exchanges UDP datagrams with `dmux router --socket ADDRESS`, with or
+//! without `--events`. That daemon registers the router at a *gateway*, the switch of dmux that passes it the packets
+//! of hosts.
 //!
 //! ```no_run
 //! use dmux_kit::router::{Message, Router};
@@ -35,9 +37,11 @@ use crate::{MAX_DATAGRAM, is_timeout};
 pub const PATH_LEN: usize = 22;
 /// The return path in front of events, which leads nowhere.
 const NO_PATH: [u8; PATH_LEN] = [0; PATH_LEN];
-/// Offsets of the shim's flags and of the origin header in a return path (docs/reference/formats.md).
+/// Offsets in a return path: of the flags of dmux's tunnel header (the shim), and of the origin header, which begins
+/// with the host's IPv4 address (docs/reference/formats.md).
 const FLAGS: usize = 7;
 const ORIGIN: usize = 14;
+/// The flag which says that the origin header names a metalink instead of an address.
 const METALINK_FLAG: u8 = 1;
 /// The severities of a problem.
 const WARNING: u8 = 1;
@@ -45,7 +49,8 @@ const CRITICAL: u8 = 2;
 /// Peers in one datagram, which then has less than 8,000 bytes.
 const PEERS_PER_PAGE: usize = 32;
 
-/// The return path to a host. Any router of the protocol can send on it.
+/// The return path to a host: the bytes by which `dmux router` reaches it through a gateway. Any router of the protocol
+/// can send on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReturnPath(#[serde(with = "hex")] pub [u8; PATH_LEN]);
 
@@ -55,7 +60,8 @@ impl ReturnPath {
         [&self.0, packet].concat()
     }
 
-    /// The host's public IPv4 address, which the hosts behind one NAT share. `None` on a metalink.
+    /// The host's public IPv4 address, which the hosts behind one NAT share. `None` for a host on a metalink, which is
+    /// a virtual link on the gateway's own LAN.
     pub fn address(&self) -> Option<Ipv4Addr> {
         if self.0[FLAGS] & METALINK_FLAG != 0 {
             return None;
@@ -64,8 +70,8 @@ impl ReturnPath {
     }
 }
 
-/// The datagrams that make `dmux router` send a copy of a packet on each path. It sends the copies for consecutive paths
-/// through one gateway with one system call; sorted paths are in this order.
+/// The datagrams that make `dmux router` send a copy of a packet on each path. It sends the copies for consecutive
+/// paths through one gateway with one system call; sorted paths are in this order.
 pub fn copy_requests<'a>(paths: &'a [ReturnPath], packet: &'a [u8]) -> impl Iterator<Item = Vec<u8>> + 'a {
     paths.chunks(u8::MAX.into()).map(|paths| {
         let mut datagram = Vec::with_capacity((paths.len() + 1) * PATH_LEN + 1 + packet.len());
@@ -97,7 +103,7 @@ impl fmt::Debug for ReturnPath {
 pub struct Problem {
     /// The cause and the remedy. The first 256 bytes are shown.
     pub text: String,
-    /// The finding is critical, and not a warning.
+    /// Whether hosts suffer from it. `dmux status` then shows it as critical, and otherwise as a warning.
     pub affects_clients: bool,
 }
 
@@ -129,6 +135,7 @@ pub struct Peer {
     pub address: Ipv4Addr,
     /// UDP port of its `dmux router`.
     pub port: u16,
+    /// The number of the organisation that runs it.
     pub provider: u32,
     /// Id of its gateway.
     pub gateway: u16,
@@ -160,7 +167,8 @@ pub enum Event {
     Alive { path: ReturnPath },
     /// The host that had the path `old` has the path `new`.
     Moved { old: ReturnPath, new: ReturnPath },
-    /// Peers from number `offset` on, of `total`. [`Router`] returns whole lists, and only those that differ from the last.
+    /// Peers from number `offset` on, of `total`. [`Router`] returns whole lists, and only those that differ from the
+    /// last.
     Peers { protocol: u16, offset: usize, total: usize, peers: Vec<Peer> },
 }
 
@@ -209,7 +217,8 @@ pub struct PeerLists {
 }
 
 impl PeerLists {
-    /// Takes a message. Returns it, a whole list that has changed, or nothing.
+    /// Takes each message from `dmux router`. A page of peers is kept, and the last page yields the whole list, if that
+    /// has changed. All other messages are returned as they are.
     pub fn join(&mut self, message: Message) -> Option<Message> {
         let Message::Event(Event::Peers { protocol, offset, total, peers }) = message else { return Some(message) };
         if offset != self.partial.len() {
@@ -239,7 +248,7 @@ impl PeerLists {
 pub struct Router {
     socket: UdpSocket,
     /// Address of `dmux router`, once it has sent a datagram.
-    adaptor: Option<SocketAddr>,
+    daemon: Option<SocketAddr>,
     buffer: Vec<u8>,
     peers: PeerLists,
 }
@@ -248,25 +257,25 @@ impl Router {
     /// Listens at the address of `dmux router --socket`. That router registers while the socket is open.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(address)?;
-        Ok(Self { socket, adaptor: None, buffer: vec![0; MAX_DATAGRAM], peers: PeerLists::default() })
+        Ok(Self { socket, daemon: None, buffer: vec![0; MAX_DATAGRAM], peers: PeerLists::default() })
     }
 
     /// Sends a packet to a host. It is lost if `dmux router` has sent nothing yet.
     pub fn send(&self, path: &ReturnPath, packet: &[u8]) -> io::Result<()> {
-        let Some(adaptor) = self.adaptor else { return Ok(()) };
-        self.socket.send_to(&path.datagram(packet), adaptor).map(drop)
+        let Some(daemon) = self.daemon else { return Ok(()) };
+        self.socket.send_to(&path.datagram(packet), daemon).map(drop)
     }
 
     /// Sends a packet to many hosts, in less time than [`send`](Self::send) takes for each.
     pub fn send_to_all(&self, paths: &[ReturnPath], packet: &[u8]) -> io::Result<()> {
-        let Some(adaptor) = self.adaptor else { return Ok(()) };
-        copy_requests(paths, packet).try_for_each(|datagram| self.socket.send_to(&datagram, adaptor).map(drop))
+        let Some(daemon) = self.daemon else { return Ok(()) };
+        copy_requests(paths, packet).try_for_each(|datagram| self.socket.send_to(&datagram, daemon).map(drop))
     }
 
     /// Reports a problem. Repeat this every second while it lasts.
     pub fn report(&self, problem: &Problem) -> io::Result<()> {
-        let Some(adaptor) = self.adaptor else { return Ok(()) };
-        self.socket.send_to(&problem.datagram(), adaptor).map(drop)
+        let Some(daemon) = self.daemon else { return Ok(()) };
+        self.socket.send_to(&problem.datagram(), daemon).map(drop)
     }
 
     /// Waits for a packet or an event. Returns `None` after the timeout.
@@ -282,7 +291,7 @@ impl Router {
             };
 
             if let Some(message) = Message::parse(&self.buffer[..length]) {
-                self.adaptor = Some(from);
+                self.daemon = Some(from);
                 if let Some(message) = self.peers.join(message) {
                     return Ok(Some(message));
                 }
@@ -351,17 +360,17 @@ mod tests {
     fn a_router_answers_on_the_path_of_a_packet_and_skips_probes() {
         let mut router = Router::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         assert_eq!(router.receive(Some(Duration::ZERO)).unwrap(), None);
-        let adaptor = UdpSocket::bind("127.0.0.1:0").unwrap();
-        adaptor.connect(router.socket.local_addr().unwrap()).unwrap();
+        let daemon = UdpSocket::bind("127.0.0.1:0").unwrap();
+        daemon.connect(router.socket.local_addr().unwrap()).unwrap();
         let path = ReturnPath([9; PATH_LEN]);
         for datagram in [vec![0; PATH_LEN + 1], vec![9; 3], Event::Alive { path }.datagram(), path.datagram(b"hi")] {
-            adaptor.send(&datagram).unwrap();
+            daemon.send(&datagram).unwrap();
         }
         assert_eq!(router.receive(None).unwrap(), Some(Message::Event(Event::Alive { path })));
         assert_eq!(router.receive(None).unwrap(), Some(Message::Packet { path, packet: b"hi".to_vec() }));
         router.send(&path, b"ho").unwrap();
         let mut buffer = [0; 100];
-        let length = adaptor.recv(&mut buffer).unwrap();
+        let length = daemon.recv(&mut buffer).unwrap();
         assert_eq!(buffer[..length], path.datagram(b"ho"));
     }
 

@@ -58,7 +58,7 @@ impl Ports {
         Self { host, ..Self::default() }
     }
 
-    /// Chooses the next free ephemeral port after the last one.
+    /// Chooses the next free ephemeral port after the last one, so that a closed port is not reused soon.
     fn choose(&mut self, socket: SocketId) -> Result<u16, Refusal> {
         let next = self.last.saturating_add(1).max(*EPHEMERAL_PORTS.start());
         let mut candidates = (next..=*EPHEMERAL_PORTS.end()).chain(EPHEMERAL_PORTS);

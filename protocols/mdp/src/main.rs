@@ -1,4 +1,13 @@
-//! The command `mdp`: the control daemon, a router, and two programs.
+//! The command `mdp`, with all parts of the example protocol MDP (a minimal datagram protocol).
+//!
+//! ```text
+//!  `echo`, `send` ── dmux endpoint ── gateway ── dmux router ── `router`
+//!                         │
+//!                     `daemon`
+//! ```
+//!
+//! `dmux endpoint` moves the packets of all sockets on a host. The *control daemon* describes MDP to it, and gives each
+//! socket its address. The router learns from each packet the *return path* on which it reaches the sender.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,15 @@
-//! The interface between a protocol's router and the daemon that runs it. FRM's router and i3's server implement it.
+//! The interface between a protocol's router and the daemon that runs it. The multicast router (FRM) and i3's server
+//! implement it.
 //!
 //! The daemon owns the sockets and the clock. It passes each datagram to the router, calls `poll` when that is `due`,
-//! and then sends the router's `output`.
+//! and then sends the router's `output`. Times are monotonic, from any common start.
+//!
+//! ```text
+//!  hosts ── gateway ── dmux's usual port, or OWN_PORT ──▶ router ◀── PORT ── the protocol's other routers
+//! ```
+//!
+//! A *gateway* is the switch of dmux that passes messages between hosts and routers. Routers register there, and learn
+//! of each other from it. A *return path* is the address at which a router reaches a host through a gateway.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -14,12 +22,14 @@ use crate::mesh::Datagrams;
 
 /// A protocol's router, without IO.
 pub trait Router: Send + 'static {
-    /// The protocol's number, and the UDP port at which its routers reach each other.
+    /// The protocol's number in dmux.
     const PROTOCOL: u16;
+    /// The UDP port at which the protocol's routers reach each other.
     const PORT: u16;
-    /// The default UDP port at which gateways reach this router if dmux's usual port is taken, as by another protocol's
-    /// router. A gateway passes the messages between hosts and routers.
+    /// The fallback for the UDP port at which gateways reach this router. It is used if the operator names no port and
+    /// dmux's usual one is taken, for example by another protocol's router on the same machine.
     const OWN_PORT: u16;
+    /// The result of [`status`](Self::status).
     type Status: serde::Serialize + Send + 'static;
 
     /// Takes the key of a renewed certificate.
@@ -39,8 +49,10 @@ pub trait Router: Send + 'static {
     /// The state and the counters, for the operator.
     fn status(&self) -> Self::Status;
 
-    /// The registered neighbours without a session, and whether their absence affects hosts. The daemon reports both as
-    /// a problem if it lasts.
+    /// Returns `(missing, affects_hosts)`. The daemon reports a problem if `missing` is not empty for some time.
+    ///
+    /// - `missing` has the registered routers with which this one wants a session, and has none.
+    /// - `affects_hosts` says whether hosts suffer from that. The problem is then critical, and otherwise a warning.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
         (Vec::new(), false)
     }

@@ -1,4 +1,5 @@
-//! Messages: a header in postcard's encoding, then a payload or padding.
+//! The form of all messages of the multicast protocol (FRM) and of i3: a header in the encoding of the crate postcard,
+//! then a payload or padding. The header carries no length, because decoding it shows where it ends.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,7 +19,8 @@ pub fn encode(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A header, with zeros up to this length.
+/// A header, with zeros up to this length. Hosts pad short requests, because a router sends no answer that is longer
+/// than its request.
 pub fn padded(header: &impl Serialize, length: usize) -> Vec<u8> {
     let mut bytes = encode(header, &[]);
     bytes.resize(length.max(bytes.len()), 0);

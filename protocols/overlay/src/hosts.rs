@@ -5,6 +5,12 @@
 //! host that receives on the path can return it. As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for
 //! a path, and sends it no more than it receives from it, until the host there has returned a cookie. The host must go
 //! on returning new cookies, in its *refreshes*.
+//!
+//! ```text
+//!  unknown ── valid cookie: `admit`, the protocol's own checks, `insert` ──▶ attached ◀─┐ `refresh`
+//!     ▲                                                                        │  └─────┘
+//!     └─────────────── `remove`, or `expire` after 10 s without a refresh ─────┘
+//! ```
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -13,17 +19,19 @@ use std::time::Duration;
 use dmux_kit::router::ReturnPath;
 use dmux_mechanisms::{Cookies, RateLimiter};
 
-/// Maximum number of hosts, and of those behind one NAT.
+/// Maximum number of hosts.
 const MAX_HOSTS: usize = 1 << 16;
+/// Maximum number of hosts behind one public address, such as that of a NAT.
 pub const MAX_HOSTS_PER_ADDRESS: usize = 256;
 /// Silence after which a host is forgotten.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which silent hosts are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// 100 attachments a second for each address, and their burst.
+/// A rate limiter counts in time: each attempt to attach costs 10 ms, which allows 100 a second for each address. The
+/// allowance of 4 s may be used at once.
 const ATTACHMENT_COST: Duration = Duration::from_millis(10);
 const ATTACHMENT_BURST: Duration = Duration::from_secs(4);
-/// Burst of a sender, which takes the key frames of a video.
+/// A host may send the data of this much time at once, which is enough for the key frame of a video.
 const SENDING_BURST: Duration = Duration::from_millis(200);
 /// Short packets cost the network as much as those of this length.
 const MIN_COST_BYTES: usize = 256;
@@ -69,9 +77,11 @@ struct Address {
 #[derive(Debug)]
 pub struct Attachments<State> {
     hosts: HashMap<ReturnPath, Attachment<State>>,
-    /// Hosts on metalinks have no address.
+    /// By the hosts' public addresses. `None` stands for all hosts on metalinks, which are virtual links on a gateway's
+    /// own LAN and have no IP address.
     addresses: HashMap<Option<Ipv4Addr>, Address>,
     cookies: Cookies<8>,
+    /// Time of the next search for silent hosts.
     expire_at: Duration,
 }
 
@@ -113,7 +123,8 @@ impl<State> Attachments<State> {
         Some(host)
     }
 
-    /// Counts an attempt to attach, with a valid cookie. It comes before costly checks.
+    /// Counts an attempt to attach against the rate limit of the host's address. Call it for a valid cookie, and before
+    /// costly checks such as that of a signature.
     pub fn admit(&mut self, now: Duration, path: ReturnPath) -> Result<(), Refusal> {
         if self.addresses.len() >= MAX_HOSTS && !self.addresses.contains_key(&path.address()) {
             return Err(Refusal::TooManyHosts);

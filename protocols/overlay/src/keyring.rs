@@ -1,4 +1,6 @@
-//! The keys of a session, and their regular replacement by a new Noise handshake. The session's link calls it.
+//! The keys of a session between two routers, and their regular replacement by a new Noise handshake. The session's
+//! `Link` calls this module for each datagram and each keepalive. To *seal* is to encrypt and authenticate, and to
+//! *open* is the inverse.
 //!
 //! ```text
 //!  router with the lower address                         its neighbour
@@ -21,6 +23,7 @@ pub const REKEY_AFTER: Duration = Duration::from_secs(120);
 /// Time for which the old keys open late datagrams, after the neighbour has used the new keys.
 pub const KEEP_PREVIOUS: Duration = Duration::from_secs(10);
 
+/// The keys with which this router seals, and any others that it can open with.
 #[derive(Debug)]
 pub struct Keyring {
     current: Keys,
@@ -28,6 +31,13 @@ pub struct Keyring {
     state: State,
 }
 
+/// The progress of a replacement.
+///
+/// ```text
+///  Settled ─┬─ lower address: the keys are old ──▶ Initiated ── response ─────────────────┬─▶ Replaced
+///     ▲     └─ higher address: initiation ───────▶ Answered ─── datagram in the new keys ─┘      │
+///     └───────────────────────────── the previous keys are forgotten ────────────────────────────┘
+/// ```
 #[derive(Debug)]
 enum State {
     Settled,
@@ -73,6 +83,8 @@ impl Keyring {
             State::Replaced { previous, .. } => previous.open(datagram)?,
             State::Settled | State::Initiated(_) => return None,
         };
+
+        // A datagram in the new keys proves that the neighbour has got the response.
         match mem::replace(&mut self.state, State::Settled) {
             State::Answered(answered) => self.replace(now, answered.keys),
             other => self.state = other,
@@ -102,8 +114,8 @@ impl Keyring {
         }
     }
 
-    /// Handles the bytes after the neighbour's keepalive. A late message of the last replacement starts nothing: it is in
-    /// the previous keys, and all messages are ignored until those are forgotten.
+    /// Handles the bytes after the neighbour's keepalive. A late message of the last replacement starts nothing: it is
+    /// in the previous keys, and all messages are ignored until those are forgotten.
     pub fn receive(&mut self, now: Duration, handshake: &mut Handshake, message: &[u8]) {
         if !Handshake::is_message(message) {
             return;

@@ -1,13 +1,17 @@
-//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order. The mesh has
-//! one [`Link`] for each neighbour. A link begins with a handshake, whose datagrams are called *hellos* here, and then
-//! has one session until the mesh drops it. A session's datagrams have this form:
+//! The session with one neighbouring router: authenticated and encrypted datagrams, and updates that arrive in order.
+//! The `Mesh` has one [`Link`] for each neighbour, passes it that neighbour's datagrams, and polls it. A link begins
+//! with a handshake, and then has one session until the mesh drops the link. A session's datagrams have this form:
 //!
 //! ```text
-//!  1 │ counter (8) │ frame │ tag (16)
+//!  1 │ counter (8) │ encrypted frame │ tag (16)
 //! ```
 //!
-//! Packets are sent once. Updates are sent in *rounds* of numbered frames. The unacknowledged frames of a round are
-//! repeated, and the next round begins when all are acknowledged (go-back-N).
+//! A frame carries a packet, updates or an acknowledgement. *Packets* are the hosts' data, and are sent once. *Updates*
+//! are the protocol's own messages, such as routes, and are sent in *rounds* of numbered frames. The unacknowledged
+//! frames of a round are repeated, and the next round begins when all are acknowledged (go-back-N).
+//!
+//! Acknowledgements are also the keepalives. A neighbour without them is first *suspect* and then *dead*. The link only
+//! gives this verdict, and the mesh decides when it ends the session.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -37,7 +41,7 @@ const UPDATES_PER_FRAME: usize = 3;
 pub struct Protocol {
     /// Part of all keys, because a certificate may be for several protocols.
     pub name: &'static str,
-    /// Interval of hellos, of keepalives, and of retransmissions.
+    /// Interval of a handshake's attempts, of keepalives, and of retransmissions.
     pub interval: Duration,
 }
 
@@ -67,7 +71,7 @@ enum Frame<Update> {
 #[derive(Debug)]
 pub enum Received<'a, Update> {
     Nothing,
-    /// A hello, to be sent back.
+    /// A message of the handshake, to be sent back.
     Answer(Vec<u8>),
     /// The session has begun. The datagram is to be sent back.
     Established(Vec<u8>),
@@ -81,21 +85,25 @@ pub struct Link<Update> {
     interval: Duration,
     handshake: Handshake,
     session: Option<Session<Update>>,
-    /// Time of the next hello or acknowledgement.
+    /// Time of the next attempt at a handshake, or of the next acknowledgement.
     send_at: Duration,
-    neighbour: Liveness,
-    /// A hello has arrived while the neighbour was suspect, so it has probably restarted.
+    /// Judges the neighbour by its silence.
+    liveness: Liveness,
+    /// The neighbour has begun a handshake while it was suspect, so it has probably restarted.
     has_restarted: bool,
 }
 
 #[derive(Debug)]
 struct Session<Update> {
     keys: Keyring,
-    /// The counters run on when the keys change.
+    /// The counter of the last sent datagram. It runs on when the keys change.
     sent: u64,
+    /// The counters of the received datagrams.
     received: ReplayWindow,
-    /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
+    /// Sequence number of the next frame of updates from the neighbour.
     expected: u64,
+    /// Number of this router's frames of updates that are acknowledged. It is the sequence number of the first frame in
+    /// `unacknowledged`.
     acknowledged: u64,
     unacknowledged: VecDeque<Frame<Update>>,
     /// Time of the last round or its retransmission.
@@ -117,7 +125,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             handshake: Handshake::new(protocol.name, own, neighbour, nonce)?,
             session: None,
             send_at: now,
-            neighbour: Liveness::new(Patience { suspect_after, dead_after: DEAD_AFTER.max(suspect_after) }),
+            liveness: Liveness::new(Patience { suspect_after, dead_after: DEAD_AFTER.max(suspect_after) }),
             has_restarted: false,
         })
     }
@@ -129,17 +137,18 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 
     /// What the silence of the session's neighbour means.
     pub fn verdict(&self, now: Duration) -> Verdict {
-        if self.has_restarted { Verdict::Dead } else { self.neighbour.verdict(now) }
+        if self.has_restarted { Verdict::Dead } else { self.liveness.verdict(now) }
     }
 
     /// The next change of the verdict, unless the neighbour sends something.
     pub fn verdict_due(&self, now: Duration) -> Option<Duration> {
-        self.neighbour.deadline(now)
+        self.liveness.deadline(now)
     }
 
-    /// Takes the time at which the caller was due, so that a stall of this process is not the neighbour's silence.
+    /// Takes the time at which the caller was `due` to run. If this process was stalled since then, that time does not
+    /// count as the neighbour's silence.
     pub fn woke(&mut self, now: Duration, due: Duration) {
-        self.neighbour.woke(now, due);
+        self.liveness.woke(now, due);
     }
 
     /// Handles a datagram of the neighbour, which is decrypted in place.
@@ -152,7 +161,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
                 return Err(Rejection::NotANeighbour);
             }
             // Even an authentic one may be a replay, so it only ends a session that is silent anyway.
-            let is_silent = self.neighbour.verdict(now) != Verdict::Alive;
+            let is_silent = self.liveness.verdict(now) != Verdict::Alive;
             if is_silent && self.handshake.receive(now, datagram).is_some() {
                 self.has_restarted = true;
             }
@@ -162,8 +171,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         let content = session.open(now, datagram).ok_or(Rejection::NotANeighbour)?;
         let (frame, rest) = decode(content).map_err(|_| Rejection::Malformed)?;
         // The silence ends, and the next one counts from the time at which the neighbour's next keepalive is due.
-        self.neighbour.heard(now);
-        self.neighbour.asked(now + self.interval);
+        self.liveness.heard(now);
+        self.liveness.asked(now + self.interval);
 
         Ok(match frame {
             Frame::Packet => Received::Packet(rest),
@@ -191,7 +200,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         let Progress { answer, keys } = self.handshake.receive(now, datagram)?;
         let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
 
-        self.neighbour.asked(now + self.interval);
+        self.liveness.asked(now + self.interval);
         let session = self.session.insert(Session {
             keys: Keyring::new(now, keys),
             sent: 0,
@@ -206,7 +215,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         answer.or_else(|| session.seal(&Frame::<Update>::Ack(0), &[])).map(Received::Established)
     }
 
-    /// Whether the session has the handshake of release 4118787.
+    /// Whether the session has the handshake of the release before 0.1.1.
     pub fn lacks_forward_secrecy(&self) -> bool {
         self.session.as_ref().is_some_and(|session| matches!(session.keys.current(), Keys::Earlier { .. }))
     }
@@ -216,21 +225,21 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         self.session.as_mut()?.seal(&(Frame::<Update>::Packet, header), packet)
     }
 
-    /// Time of the next [`poll`](Self::poll), if there are updates to send or not.
+    /// Time of the next [`poll`](Self::poll). `has_updates` says whether the protocol has updates for this neighbour.
     pub fn due(&self, has_updates: bool) -> Duration {
         let round_due = self.session.as_ref().and_then(|session| session.round_due(self.interval, has_updates));
         round_due.map_or(self.send_at, |due| due.min(self.send_at))
     }
 
-    /// The datagrams that are due. Hellos are sent only if this router is the `active` side: it wants the neighbour,
-    /// and has not just accepted its call.
-    pub fn poll(&mut self, now: Duration, active: bool, updates: impl Iterator<Item = Update>) -> Vec<Vec<u8>> {
+    /// Returns the datagrams that are due. This router begins a handshake only if it `wants_session`; otherwise it only
+    /// answers that of the neighbour. `updates` is read when a new round begins.
+    pub fn poll(&mut self, now: Duration, wants_session: bool, updates: impl Iterator<Item = Update>) -> Vec<Vec<u8>> {
         let mut datagrams = Vec::new();
         if now >= self.send_at {
             self.send_at = now + self.interval;
             match &mut self.session {
                 Some(session) => datagrams.extend(session.keepalive(now, &self.handshake)),
-                None if active => datagrams.extend(self.handshake.first_datagrams().into_iter().flatten()),
+                None if wants_session => datagrams.extend(self.handshake.first_datagrams().into_iter().flatten()),
                 None => {}
             }
         }

@@ -1,9 +1,12 @@
 //! The sessions of a router with its neighbours, which are registered routers of its protocol. FRM's router and i3's
 //! server each have one [`Mesh`], and learn of its sessions as its [`Listener`].
 //!
-//! The gateway lists the *registered* routers with their keys. A router is *certified* while it is listed, and for a
-//! short time afterwards. Each neighbour has a *link*, which sends *hellos* until its handshake has led to a *session*.
-//! A neighbour that falls silent is first *suspect*, after a few missing keepalives, and later *dead*.
+//! Routers register at a *gateway* of dmux, which lists the *registered* routers with their keys. A router is
+//! *certified* while it is listed, and for a short time afterwards. The protocol names the routers that it *wants* as
+//! neighbours. Each neighbour has a *link*, which repeats its handshake until that has led to a *session*.
+//!
+//! A neighbour that falls silent is first *suspect*, after a few missing keepalives, and later *dead*. The session with
+//! a suspect neighbour ends at once if something can take its place, and otherwise when it is dead.
 //!
 //! ```text
 //!  no link ── wanted, or it calls first ──▶ link in its handshake ──▶ session
@@ -28,7 +31,8 @@ pub use crate::link::{Protocol, Rejection};
 
 /// Time for which a router counts as certified after its registration has ended, as it does when its gateway fails.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(30);
-/// Time after which a link without a session is replaced. It grows, because a handshake takes several round trips.
+/// Time after which a link without a session is replaced. It grows with each failure, because a handshake takes several
+/// round trips, which may be slow.
 const HANDSHAKE_TIMEOUT: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(8) };
 /// Mean interval of key exchanges with routers that call first, because anyone can forge their addresses.
 const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
@@ -42,7 +46,7 @@ pub type Datagrams = Vec<(Ipv4Addr, Vec<u8>)>;
 pub enum NeighbourState {
     /// The gateway does not list it as a registered router.
     NotRegistered,
-    /// It does not answer hellos.
+    /// It completes no handshake.
     Silent,
     Established,
 }
@@ -57,7 +61,7 @@ pub struct NeighbourStatus {
     pub received: u64,
 }
 
-/// The state of a protocol that depends on its neighbours.
+/// The part of a protocol that the mesh tells of its sessions, and asks for updates.
 pub trait Listener {
     /// A message that reaches the neighbour once, and in order.
     type Update: Clone + Serialize + DeserializeOwned;
@@ -65,7 +69,8 @@ pub trait Listener {
     /// A session has begun, or ended.
     fn changed(&mut self, neighbour: Ipv4Addr, is_established: bool);
 
-    /// Whether this router can do the work of its last neighbour. If not, it keeps a suspect one until that is dead.
+    /// Whether this router can take over the work of a lost neighbour even if it has no other one. If not, it keeps a
+    /// suspect neighbour until that is dead, unless another neighbour is alive.
     fn can_serve_alone(&self) -> bool {
         false
     }
@@ -116,7 +121,7 @@ pub struct Mesh<Update> {
     own: Ipv4Addr,
     /// The key of this router's certificate, for the next sessions.
     pub key: SigningKey,
-    /// The routers to which this one sends hellos.
+    /// The routers with which this one begins handshakes.
     pub wanted: BTreeSet<Ipv4Addr>,
     /// Other routers are accepted while there are fewer neighbours than this.
     accepts_below: usize,
@@ -124,6 +129,7 @@ pub struct Mesh<Update> {
     neighbours: BTreeMap<Ipv4Addr, Neighbour<Update>>,
     key_exchanges: RateLimiter,
     random: StdRng,
+    /// Time of the next poll.
     due: Duration,
     /// The datagrams that the caller has to send.
     pub output: Datagrams,
@@ -193,13 +199,13 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
             }
             Received::Nothing => {}
             Received::Updates(received) => updates = received,
-            Received::Answer(hello) => self.output.push((from, hello)),
-            Received::Established(hello) => {
+            Received::Answer(answer) => self.output.push((from, answer)),
+            Received::Established(answer) => {
                 let forward_secrecy =
                     self.neighbours.get(&from).is_some_and(|known| !known.link.lacks_forward_secrecy());
                 tracing::info!(neighbour = %from, forward_secrecy, "the session with a neighbour is established");
                 listener.changed(from, true);
-                self.output.push((from, hello));
+                self.output.push((from, answer));
             }
         }
 
@@ -249,7 +255,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         self.due
     }
 
-    /// Ends and begins sessions, and sends hellos, keepalives and updates.
+    /// Ends and begins sessions, and sends the handshakes' messages, keepalives and updates.
     pub fn poll(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
         self.certified.retain(|_, certified| certified.left_at.is_none_or(|at| now < at + REGISTRATION_GRACE));
         self.end_links(now, listener);

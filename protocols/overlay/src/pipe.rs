@@ -1,4 +1,6 @@
-//! The datagrams of `dmux-kit` between two tasks. A loopback socket would cost two system calls for each.
+//! A pipe for datagrams between two tasks of one process. It joins a built-in protocol to `dmux client` or `dmux
+//! router`, where an external program would use a UDP socket. The datagrams are the same, those of `dmux-kit`, but a
+//! loopback socket would cost two system calls for each.
 
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
@@ -8,6 +10,7 @@ const QUEUE_LEN: usize = 4096;
 /// One end of a pipe.
 #[derive(Debug)]
 pub struct Pipe {
+    /// A task that only sends may clone this.
     pub sender: Sender<Vec<u8>>,
     receiver: Receiver<Vec<u8>>,
 }

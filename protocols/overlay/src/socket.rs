@@ -1,4 +1,5 @@
-//! The UDP sockets of routers and hosts.
+//! Helpers for the UDP sockets of routers and hosts. Their loops never wait for a socket to take a datagram: they call
+//! `try_send`, and treat a failure as a loss.
 
 use std::io;
 use std::net::SocketAddrV4;
@@ -12,7 +13,8 @@ pub const MAX_DATAGRAM: usize = 65_535;
 /// Maximum number of datagrams that are read from one socket before the others get their turn.
 pub const MAX_BATCH: usize = 32;
 
-/// A socket on which `try_send` works at once.
+/// Binds a socket with a large receive buffer. It waits until tokio has seen the socket writable, because `try_send`
+/// fails before that.
 pub async fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(address).await?;
     // A refusal is no error, because the room only reduces loss under load.

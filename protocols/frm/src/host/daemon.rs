@@ -1,4 +1,6 @@
-//! The IO around a [`Host`]. `dmux client --multicast` calls [`Daemon::step`] in a loop.
+//! The sockets and timers around a [`Host`], which is a machine's end of the multicast tunnel. `dmux client
+//! --multicast` calls [`Daemon::step`] in a loop. Each step waits for input, passes it to the host, and sends what the
+//! host has queued.
 //!
 //! ```text
 //!  applications ── kernel ── TUN device ──┐
@@ -21,12 +23,14 @@ use crate::MTU;
 use crate::identity::Identity;
 use crate::scope::Scope;
 
-/// Interval at which removed addresses and routes are restored.
+/// Interval at which the device's addresses and routes are added again. The kernel removes them when the device goes
+/// down.
 const CONFIGURE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A host with its device, its way to the tunnel, and its LAN.
 pub struct Daemon {
     host: Host,
+    /// The way to `dmux client`, which runs the tunnel.
     client: Pipe,
     /// Declared before the device, so that the LAN's groups are left before the device is dropped.
     lan: Option<Lan>,

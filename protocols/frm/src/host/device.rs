@@ -1,4 +1,6 @@
-//! The TUN device of a host's daemon, with the addresses and routes that make the kernel use it for groups.
+//! The TUN device through which a host's applications send to and receive from multicast groups. The host's daemon
+//! creates it. The device gets a route for each group that passes the tunnel, and the host's two *source addresses*,
+//! which are derived from its key and are the only sources that routers accept.
 //!
 //! The kernel keeps the memberships of applications in the device, and forgets them when it is removed. So the device
 //! is persistent: it outlasts the daemon while applications are members, and the next daemon takes it over.
@@ -20,12 +22,13 @@ use crate::MTU;
 use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, Sources, is_source};
 use crate::scope::Scope;
 
-/// The route that the kernel gives each device, with its metric, and the metric of the one that replaces it.
+/// The kernel gives each device a route for this prefix, with [`KERNEL_METRIC`]. On this device, a route with
+/// [`LAST_RESORT_METRIC`] replaces it.
 const ALL_IPV6_GROUPS: Prefix = Prefix { address: IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), length: 8 };
 const KERNEL_METRIC: u32 = 256;
 const LAST_RESORT_METRIC: u32 = 4096;
 
-/// The alias by which the next process recognises the device.
+/// The device's alias (`ip link set alias`), by which the next daemon recognises that it may take the device over.
 const MARK: &str = "dmux client --multicast";
 
 /// An open device. Dropping it removes the device, or only its routes if applications are still members.
@@ -63,6 +66,7 @@ impl Device {
         Ok(device)
     }
 
+    /// Calls an ioctl of the TUN device.
     fn control(&self, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()> {
         // SAFETY: the requests of this file take their argument by value.
         if unsafe { libc::ioctl(self.tun.as_raw_fd(), request, value) } == 0 {
@@ -94,7 +98,7 @@ impl Device {
         false
     }
 
-    /// Removes the source addresses of other keys from the device.
+    /// Removes the source addresses that an earlier daemon with another key has left on the device.
     fn remove_other_sources(&self) -> io::Result<()> {
         let index = self.tun.if_index()?;
         let socket = Netlink::for_routing()?;
@@ -136,7 +140,8 @@ impl Device {
 
         if has_ipv6 {
             add_address(&socket, Prefix::new(self.sources.ipv6, IPV6_SOURCES.1), index)?;
-            // Queries need such a route. With the kernel's metric it would take the local groups of a LAN that comes up later.
+            // MLD's queries need a route for all groups. With the kernel's metric, that route would also take the local
+            // groups of a LAN that comes up later.
             add_route(&socket, route(ALL_IPV6_GROUPS, LAST_RESORT_METRIC, index))?;
             let kernel_route =
                 Route { protocol: Protocol::UNSPECIFIED, ..route(ALL_IPV6_GROUPS, KERNEL_METRIC, index) };

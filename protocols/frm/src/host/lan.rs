@@ -1,5 +1,6 @@
-//! Multicast for the machines of a LAN: the host acts as their IGMP and MLD proxy (RFC 4605). Its daemon calls this
-//! module.
+//! Multicast for the other machines on a host's LAN: the host acts as their IGMP and MLD proxy (RFC 4605). With
+//! `--lan`, the host's daemon calls this module. The [`Querier`] learns the LAN's groups from its reports, and the
+//! [`Host`] is this machine's end of the tunnel to the multicast router.
 //!
 //! ```text
 //!  LAN ── reports ──▶ Querier ── one socket for each group joins it on the TUN device ──▶ kernel ── report ──▶ Host
@@ -129,13 +130,15 @@ impl Lan {
             return Ok(());
         }
 
-        // Packets from the tunnel's sources are those of another client on this LAN, and would loop.
+        // A source address of the tunnel shows that another proxy has put the packet on this LAN. Sending it back into
+        // the tunnel would make a loop.
         if host.scope.contains(packet.destination) && !is_source(packet.source) {
             host.receive_from_lan(now, &packet);
         }
         Ok(())
     }
 
+    /// Passes a report's records on tunnelled groups to the querier.
     fn apply_report(&mut self, now: Duration, report: &Packet<'_>, host: &mut Host) {
         for record in igmp::records(report).unwrap_or_default() {
             if host.scope.contains(record.group) && self.querier.apply(now, &record).is_err() {

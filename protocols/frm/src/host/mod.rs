@@ -1,5 +1,5 @@
-//! A host's end of the tunnel: it passes the kernel's reports and packets to the router, and the router's queries and
-//! packets to the kernel. [`Host`] has no IO: [`daemon`] feeds it, and sends its [`Output`].
+//! A host's end of the multicast tunnel. It passes the kernel's reports and packets to the host's multicast router, and
+//! the router's queries and packets to the kernel. [`Host`] has no IO: [`daemon`] feeds it, and sends its [`Output`].
 //!
 //! ```text
 //!  NoRouter ── Challenge: the host signs the cookie ──▶ Attached, or Refused if the router is full
@@ -7,8 +7,10 @@
 //!     └────────────── no answer for 2.5 s ─────────────────┘
 //! ```
 //!
-//! A *cookie* is the router's number for the host's return path, and each request repeats it. A *refresh* is the host's
-//! keepalive. An *MTU probe* is a refresh that is padded to the longest packet; the router's answer is as long.
+//! A *cookie* is a number that the router sends to the host's address. Each request repeats it, which proves that the
+//! host receives there. A *refresh* is the host's keepalive. An *MTU probe* is a refresh that is padded to the longest
+//! packet, and the router's answer is as long. If several probes are lost while short refreshes are answered, the host
+//! reduces its MTU.
 //!
 //! A *report* is the kernel's IGMP or MLD message on its groups. Reports are numbered, and each refresh repeats the
 //! last number. A router that misses one sets `queries` in its answer, and the host then makes the kernel report anew.
@@ -35,15 +37,16 @@ use crate::{DropReason, Drops, MTU, igmp};
 /// Interval of refreshes while they are answered, and otherwise.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Minimum interval of attachments, because each packet under way causes a challenge.
+/// Minimum interval of requests to attach. Without it the host would sign many challenges, because the router answers
+/// each message of an unknown host with one.
 const ATTACH_INTERVAL: Duration = Duration::from_millis(50);
 /// Silence after which the router counts as lost.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 /// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_LOST_PROBES: u8 = 4;
-/// The MTU on such a path. It is needed with routers of release 4118787; with later ones, the tunnel fragments long
-/// packets.
+/// The MTU on such a path. It is needed with routers of the release before 0.1.1; with later ones, the tunnel fragments
+/// long packets.
 const SMALL_MTU: u16 = 1280;
 /// Length of the header before an IP packet in a message.
 const HEADER_LEN: usize = 9;
@@ -86,8 +89,19 @@ pub struct Output {
 /// A reason why packets or joins are lost, with its remedy.
 #[derive(Debug)]
 struct Problem {
+    kind: ProblemKind,
     since: Duration,
     text: String,
+}
+
+/// A problem with the MTU replaces a problem of another kind in the status. All other problems wait for their turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProblemKind {
+    /// The path loses packets of the usual MTU.
+    MtuReduced,
+    /// It even loses packets of [`SMALL_MTU`].
+    SmallMtuFails,
+    Other,
 }
 
 /// The protocol's state on one host. Times are monotonic, from any common start.
@@ -96,16 +110,19 @@ pub struct Host {
     identity: Identity,
     scope: Scope,
     state: State,
-    /// The cookie for requests, and the one before it, which answers that are under way still repeat.
-    cookies: [u64; 2],
-    /// The random number of the router's process. Packets with another one are duplicates from the router before a
-    /// move.
+    /// The cookie for requests.
+    cookie: u64,
+    /// The cookie before it, which answers that are under way still repeat.
+    previous_cookie: u64,
+    /// The random number by which the router's process marks its packets. After the host has moved to another router,
+    /// the old one may still send copies, which this number tells apart.
     instance: Option<u32>,
     /// Time of the next refresh, and the earliest time of the next attachment.
     refresh_at: Duration,
     attach_at: Duration,
-    router: Liveness,
-    /// The router's silence is logged.
+    /// Judges the router by the time for which refreshes have had no answer.
+    liveness: Liveness,
+    /// Whether the router's silence has been logged. At the start, `state` is `NoRouter` without this.
     is_router_lost: bool,
     mtu: u16,
     /// Time of the next MTU probe, and the number of probes since the last answered one.
@@ -123,17 +140,18 @@ pub struct Host {
 }
 
 impl Host {
-    /// `nonce` must be random.
+    /// `nonce` must be random. It stands for the cookie until the router has sent one.
     pub fn new(identity: Identity, scope: Scope, nonce: u64) -> Self {
         Self {
             identity,
             scope,
             state: State::NoRouter,
-            cookies: [nonce; 2],
+            cookie: nonce,
+            previous_cookie: nonce,
             instance: None,
             refresh_at: Duration::ZERO,
             attach_at: Duration::ZERO,
-            router: Liveness::new(PATIENCE),
+            liveness: Liveness::new(PATIENCE),
             is_router_lost: false,
             mtu: MTU,
             probe_at: Duration::ZERO,
@@ -237,12 +255,12 @@ impl Host {
     fn handle(&mut self, now: Duration, header: ToHost, payload: &[u8], length: usize) -> Result<(), DropReason> {
         match header {
             ToHost::Packet { instance } if Some(instance) == self.instance => return self.deliver(payload),
-            ToHost::Challenge { refused, cookie } if self.cookies.contains(&refused) => self.on_challenge(now, cookie),
-            ToHost::Full { cookie } if self.cookies.contains(&cookie) => {
+            ToHost::Challenge { refused, cookie } if self.is_own_cookie(refused) => self.on_challenge(now, cookie),
+            ToHost::Full { cookie } if self.is_own_cookie(cookie) => {
                 self.answered(now, State::Refused);
                 self.warn(now, || "the router has no room for more hosts, or for more behind this address".into());
             }
-            ToHost::Attached { answered, cookie, instance, queries, exceeded } if self.cookies.contains(&answered) => {
+            ToHost::Attached { answered, cookie, instance, queries, exceeded } if self.is_own_cookie(answered) => {
                 self.set_cookie(cookie);
                 self.instance = Some(instance);
 
@@ -267,6 +285,7 @@ impl Host {
         Ok(())
     }
 
+    /// Takes the router's cookie, and asks to attach with a signature of it.
     fn on_challenge(&mut self, now: Duration, cookie: u64) {
         self.set_cookie(cookie);
         if now >= self.attach_at {
@@ -292,9 +311,14 @@ impl Host {
         Ok(())
     }
 
+    fn is_own_cookie(&self, cookie: u64) -> bool {
+        cookie == self.cookie || cookie == self.previous_cookie
+    }
+
     fn set_cookie(&mut self, cookie: u64) {
-        if cookie != self.cookies[0] {
-            self.cookies = [cookie, self.cookies[0]];
+        if cookie != self.cookie {
+            self.previous_cookie = self.cookie;
+            self.cookie = cookie;
         }
     }
 
@@ -305,12 +329,13 @@ impl Host {
             tracing::info!(%ipv4, %ipv6, "attached to a multicast router");
         }
         self.state = state;
-        self.router.heard(now);
+        self.liveness.heard(now);
         self.is_router_lost = false;
         self.refresh_at = now + REFRESH_INTERVAL;
     }
 
-    /// Refreshes at once, because the router may be another one, or know another path. The path may have a larger MTU.
+    /// Handles a change of the tunnel's path. The host refreshes at once, because it may now reach another router, or
+    /// have another address there. It also tries the full MTU again.
     pub fn path_changed(&mut self, now: Duration) {
         self.refresh_at = now;
         self.probe_at = now;
@@ -325,18 +350,18 @@ impl Host {
 
     /// Sends a refresh, and an MTU probe if one is due.
     pub fn poll(&mut self, now: Duration) {
-        let is_answered = self.router.silent_for(now).is_none();
+        let is_answered = self.liveness.silent_for(now).is_none();
         if !is_answered {
             // Time in which this process was stalled does not count as the router's silence.
-            self.router.woke(now, self.refresh_at);
+            self.liveness.woke(now, self.refresh_at);
         }
-        if self.router.verdict(now) == Verdict::Dead && !self.is_router_lost {
+        if self.liveness.verdict(now) == Verdict::Dead && !self.is_router_lost {
             self.is_router_lost = true;
             self.state = State::NoRouter;
             tracing::warn!("no multicast router answers; `dmux client status` names the cause");
         }
 
-        let refresh = ToRouter { cookie: self.cookies[0], request: Request::Refresh { sequence: self.sequence } };
+        let refresh = ToRouter { cookie: self.cookie, request: Request::Refresh { sequence: self.sequence } };
         self.output.to_router.push(padded(&refresh, MIN_REFRESH_LEN));
 
         // Only while short refreshes are answered do lost probes show a limit of the length.
@@ -348,7 +373,7 @@ impl Host {
             self.output.to_router.push(padded(&refresh, self.probe_len()));
         }
 
-        self.router.asked(now);
+        self.liveness.asked(now);
         // An answer postpones the retry to the normal interval.
         self.refresh_at = now + if self.is_router_lost { REFRESH_INTERVAL } else { RETRY_INTERVAL };
     }
@@ -356,11 +381,15 @@ impl Host {
     fn reduce_mtu(&mut self, now: Duration) {
         self.lost_probes = 0;
         let failed = std::mem::replace(&mut self.mtu, SMALL_MTU);
-        let remedy = if failed > SMALL_MTU { "the device's MTU is reduced" } else { "programs must send shorter ones" };
+        let (kind, remedy) = if failed > SMALL_MTU {
+            (ProblemKind::MtuReduced, "the device's MTU is reduced")
+        } else {
+            (ProblemKind::SmallMtuFails, "programs must send shorter ones")
+        };
 
         // This problem replaces any other one, but is not logged again while it is shown.
-        self.problem.take_if(|problem| !problem.text.contains(remedy));
-        self.warn(now, || format!("the path to the router loses packets of {failed} bytes: {remedy}"));
+        self.problem.take_if(|problem| problem.kind != kind);
+        self.warn_of(now, kind, || format!("the path to the router loses packets of {failed} bytes: {remedy}"));
     }
 
     /// Tells the router that the host stops, so that its streams end at once.
@@ -369,15 +398,19 @@ impl Host {
     }
 
     fn send(&mut self, request: Request, payload: &[u8]) {
-        self.output.to_router.push(encode(&ToRouter { cookie: self.cookies[0], request }, payload));
+        self.output.to_router.push(encode(&ToRouter { cookie: self.cookie, request }, payload));
     }
 
     /// Logs a problem, unless a recent one is still shown.
     fn warn(&mut self, now: Duration, text: impl FnOnce() -> String) {
+        self.warn_of(now, ProblemKind::Other, text);
+    }
+
+    fn warn_of(&mut self, now: Duration, kind: ProblemKind, text: impl FnOnce() -> String) {
         if self.problem(now).is_none() {
             let text = text();
             tracing::warn!("{text}");
-            self.problem = Some(Problem { since: now, text });
+            self.problem = Some(Problem { kind, since: now, text });
         }
     }
 

@@ -1,4 +1,5 @@
-//! The side of a router that faces other domains: neighbours, routes, and forwarding by trees. The router calls it.
+//! The side of a multicast router that faces other routers: its neighbours, their routes, and forwarding by trees.
+//! `Router` passes it the datagrams of neighbours, and the packets that its own hosts send.
 //!
 //! A *domain* is one router with its hosts. Neighbours exchange routes, each with a Bloom filter of the groups that
 //! have members in its domain. From these, the sender's router computes a packet's *tree*: the paths to all domains
@@ -20,12 +21,14 @@ use super::tree::{self, Tree};
 use crate::DropReason;
 use crate::ip::Packet;
 
-/// Maximum number of neighbours. With more, copies that have left their tree would die out slowly.
+/// Maximum number of neighbours. A tree is a Bloom filter, so each neighbour is a chance for a false positive, which
+/// sends a stray copy. With more neighbours, such copies would die out slowly.
 pub const MAX_NEIGHBOURS: usize = 64;
 /// Number of nearest routers that become neighbours unless some are configured.
 const NEAREST: usize = 3;
 /// Maximum number of cached trees.
 const MAX_TREES: usize = 1 << 16;
+/// The name in the sessions' keys, and the interval of their keepalives.
 const SESSIONS: Protocol = Protocol { name: "frm", interval: Duration::from_millis(250) };
 
 /// The routes, and the trees that are made from them.
@@ -61,11 +64,11 @@ impl Listener for Routing {
 #[derive(Debug)]
 pub struct Backbone {
     own: Domain,
-    /// Whether the neighbours are configured.
+    /// Whether the operator has named the neighbours. Otherwise the router selects them.
     is_configured: bool,
     pub mesh: Mesh<Update>,
     pub routing: Routing,
-    /// Varies the false positives of trees.
+    /// Changes with each new tree, so that trees have different false positives.
     salt: u64,
 }
 
@@ -116,7 +119,8 @@ impl Backbone {
         }
     }
 
-    /// Sends a packet of one of this domain's hosts to all domains with members. `bytes` has the TTL for them.
+    /// Sends a packet of one of this domain's hosts to all domains with members. `bytes` is the packet with its TTL
+    /// decremented. Its trees are computed once, and are cached until a route changes.
     pub fn originate(&mut self, packet: &Packet<'_>, bytes: &[u8]) {
         let Packet { source, destination: group, .. } = *packet;
         let Routing { routes, trees } = &mut self.routing;

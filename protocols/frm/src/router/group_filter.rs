@@ -1,5 +1,6 @@
-//! The Bloom filter of the groups that have members in a domain (FRM §4.1). A router builds the [`OwnFilter`] from its
-//! hosts' joins, and each route has a [`GroupFilter`] of another domain.
+//! The Bloom filter of the multicast groups that have members in a *domain*, which is one router with its hosts (§4.1
+//! of the paper on Free Riding Multicast). A router builds its [`OwnFilter`] from its hosts' joins, and announces it.
+//! It keeps a [`GroupFilter`] of each other domain, to learn where to send a group's packets.
 //!
 //! A filter consists of pages, and all bits of a key are in one page, so a join changes one page whatever the filter's
 //! size.
@@ -15,18 +16,20 @@ use std::sync::Arc;
 
 use dmux_wire::splitmix::finalise;
 
-/// 2,048 bits.
+/// A part of a filter, with 2,048 bits. Routers exchange filters page by page.
 pub type Page = [u64; 32];
 const PAGE_BITS: u64 = 8 * size_of::<Page>() as u64;
 /// Number of bits that a key sets.
 const HASHES: u64 = 8;
-/// Mean keys of a page at most: 20 bits a key, for a false positive rate of 1 in 7,000.
+/// A filter grows when its pages have more keys than this on average. That leaves 20 bits for each key, for a false
+/// positive rate of 1 in 7,000.
 const KEYS_PER_PAGE: usize = 100;
 /// A filter has at most 2 to this power pages.
 const MAX_ORDER: u8 = 12;
 /// The capacity of the largest filter.
 pub const MAX_KEYS: usize = KEYS_PER_PAGE << MAX_ORDER;
-/// Maximum ones of a page: 60 %. That takes 230 keys, thirteen standard deviations above the mean.
+/// A neighbour's page is refused if more than 60 % of its bits are ones. That takes 230 keys, which is thirteen
+/// standard deviations above the mean.
 const MAX_ONES: u32 = PAGE_BITS as u32 * 6 / 10;
 
 /// The hash of a group with all its sources (*,G), or with one (S,G).
@@ -94,7 +97,8 @@ impl GroupFilter {
         &self.pages
     }
 
-    /// The next page that `other` needs to become equal.
+    /// The first page in which `other` differs from this filter, to be sent to the neighbour that has `other`. With
+    /// another size or salt, that is page 0, whose id makes the neighbour adapt its filter.
     pub fn next_difference(&self, other: &Self) -> Option<(PageId, Arc<Page>)> {
         let is_comparable = self.salt == other.salt && self.pages.len() == other.pages.len();
         let index = if is_comparable { self.pages.iter().zip(&other.pages).position(|(a, b)| a != b)? } else { 0 };

@@ -1,9 +1,12 @@
-//! The side of a router that faces its hosts: their attachments, their reports, and limits. The router passes each
-//! message of a host to [`Hosts::receive`].
+//! The side of a multicast router that faces its hosts: their attachments, their reports of IGMP or MLD, and limits.
+//! `Router` passes each message of a host to [`Hosts::receive`].
 //!
-//! A host is known by its return *path*. It *attaches* by signing a *cookie*, which the router has sent on that path in
-//! a challenge. Afterwards it sends a *refresh* each second, and the answer may ask it to query its kernel for its
-//! groups.
+//! A host is known by its return *path*, the address at which the router reaches it. The path may be forged, so the
+//! router answers an unknown host with a *challenge*, which has a *cookie* for that path. The host *attaches* by
+//! signing the cookie. Afterwards it sends a *refresh* each second.
+//!
+//! The answer to a refresh may ask the host to query its kernel, which then reports all its groups. That happens every
+//! 10 s, and at once when the numbers of the reports show that one was lost.
 
 use std::collections::HashMap;
 use std::net::Ipv6Addr;
@@ -23,7 +26,8 @@ use crate::membership::{Membership, SourceFilter};
 use crate::message::{Request, ToHost, ToRouter};
 use crate::scope::{MAX_NAMED_GROUPS, Scope};
 
-/// 2,000 group records a second for each host, and their burst.
+/// A rate limiter counts in time: each group record of a report costs 0.5 ms, which allows 2,000 a second for each
+/// host. The allowance of 4 s may be used at once.
 const RECORD_COST: Duration = Duration::from_micros(500);
 const RECORD_BURST: Duration = Duration::from_secs(4);
 
@@ -39,6 +43,7 @@ struct Host {
     query_at: Duration,
     /// Whether reports are missing. Each refresh is then answered with a query, until one arrives.
     lacks_reports: bool,
+    /// Limits the rate of its joins and leaves.
     records: RateLimiter,
     /// The limit that it has exceeded, for the next answer.
     exceeded: Option<DropReason>,
@@ -242,6 +247,7 @@ impl Host {
         result
     }
 
+    /// Applies one record of a report to the host, and to the members of its group.
     fn apply(
         &mut self,
         path: ReturnPath,
@@ -269,8 +275,8 @@ impl Host {
         }
     }
 
-    /// Returns whether to query the host. If so, the host leaves the groups that it has not reported for several
-    /// queries.
+    /// Handles a refresh, and returns whether its answer is to be a query. With each query, the host leaves the groups
+    /// that it has not reported for several queries.
     fn refresh(&mut self, now: Duration, path: ReturnPath, request: &Request, members: &mut Members) -> bool {
         if let Request::Refresh { sequence } = request {
             self.expect_reports(now, *sequence);

@@ -1,5 +1,8 @@
-//! The members of each group in this domain, which is one router with its hosts. The reports of hosts change them, and
-//! the router asks them for the receivers of each packet.
+//! The members of each multicast group among a router's own hosts. The hosts' reports change them, and the router asks
+//! them for the receivers of each packet.
+//!
+//! The router with its hosts is a *domain*. Other domains learn of its groups from a Bloom filter, which this module
+//! keeps in step with the members. A host is known by its *return path*, the address at which the router reaches it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

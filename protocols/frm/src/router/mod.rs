@@ -9,6 +9,9 @@
 //! ```
 //!
 //! `hosts` and `members` face the hosts. `backbone`, `routes` and `tree` face the other domains.
+//!
+//! A packet's *tree* is a Bloom filter of the links that it is to take, which travels in its header. So only the
+//! sender's router needs to know where a group has members.
 
 mod backbone;
 mod group_filter;
@@ -70,6 +73,7 @@ pub struct Status {
     pub dropped: Drops,
 }
 
+/// The protocol's state on one router. Times are monotonic, from any common start.
 #[derive(Debug)]
 pub struct Router {
     address: Ipv4Addr,
@@ -140,10 +144,11 @@ impl daemon::Router for Router {
     const OWN_PORT: u16 = 51708;
     type Status = Status;
 
-    /// Routes may lead around a missing neighbour, unless it is the last.
+    /// Missing neighbours affect hosts only if none is left, because routes may lead around them otherwise.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
         let is_isolated = self.backbone.mesh.established().next().is_none();
-        (self.backbone.mesh.unreachable(), is_isolated)
+        let missing = self.backbone.mesh.unreachable();
+        (missing, is_isolated)
     }
 
     fn set_key(&mut self, key: SigningKey) {
@@ -173,6 +178,7 @@ impl daemon::Router for Router {
     }
 
     fn due(&self) -> Duration {
+        // A change of this domain's groups is announced at once.
         if self.hosts.members.filter.has_changed() { Duration::ZERO } else { self.backbone.mesh.due() }
     }
 

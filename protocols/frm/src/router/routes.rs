@@ -1,5 +1,6 @@
-//! Routes between domains, by a path vector as in BGP. Each route has the group filter of its domain: a Bloom filter of
-//! the groups with members there, which is sent in *pages*.
+//! The routes between multicast routers, by a path vector as in BGP. A *domain* is one router with its hosts. Each
+//! route has the path to a domain, and that domain's *group filter*: a Bloom filter of the groups with members there,
+//! which is sent in parts, called *pages*.
 //!
 //! The backbone passes the updates of neighbours to [`Routes::receive`], and takes those for them from
 //! [`Routes::next_update`]. Updates are not queued. A change only marks its domain as *pending* for each neighbour, and
@@ -217,7 +218,8 @@ impl Routes {
         }
     }
 
-    /// The next update of a route that a neighbour has, and that route afterwards.
+    /// Compares the best route to a domain with `sent`, the route that the neighbour `to` has from this router. Returns
+    /// the next update for it, if they differ, and the route that the neighbour has after that update.
     fn difference(&self, to: Domain, domain: Domain, sent: Option<Route>) -> (Option<Update>, Option<Route>) {
         // A route that the neighbour would refuse is withdrawn.
         let is_acceptable = |route: &&Route| route.path.len() < MAX_PATH && !route.path.contains(&to);
@@ -251,7 +253,8 @@ impl Routes {
         routes.filter(|route| keys.iter().any(|key| route.filter.contains(*key))).map(|route| &route.path[..]).collect()
     }
 
-    /// This domain and others, up to a number. The false positives of a new tree are checked against them.
+    /// This domain and others, at most `most`. A new tree is checked for false positives that would lead to these
+    /// domains.
     pub fn some_domains(&self, most: usize) -> Vec<Domain> {
         [self.own].into_iter().chain(self.best.keys().copied()).take(most).collect()
     }

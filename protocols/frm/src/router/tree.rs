@@ -1,18 +1,24 @@
-//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2). The sender's router [encodes](encode) the paths to
-//! all domains with members. Each further router sends a copy to the neighbours whose edges are in the filter.
+//! The delivery tree of a multicast packet, as a Bloom filter of its edges (§4.2 of the paper on Free Riding
+//! Multicast). A *domain* is one router with its hosts. The sender's router [encodes](encode) the paths to all domains
+//! with members. Each further router sends a copy to the neighbours whose edges are in the filter.
 //!
-//! An edge is hashed with the whole path before it, and this hash is its *trail*:
+//! An edge is hashed with the whole path before it, and this hash is its *trail*. For the path from the sender over the
+//! routers A and B to the hosts of C:
 //!
 //! ```text
-//!  salt ── step(B) ──▶ trail of the edge to B ── step(C) ──▶ trail of the edge to C ── hosts_edge ──▶ C's hosts
+//!  edge          its trail
+//!  sender → A    a = a random number     It is not in the filter: the sender gives the packet to A itself.
+//!  A → B         b = step(a, B)
+//!  B → C         c = step(b, C)
+//!  C → hosts         hosts_edge(c)
 //! ```
 //!
-//! The first edge, from the sender to its neighbour, is in no filter. Here B is the domain after that neighbour.
+//! The header carries the trail of the last edge, from which a router computes those of the next edges.
 //!
-//! That has the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based
-//! multicast", 2011). A copy that a false positive has led astray therefore meets neither the tree nor its own path
-//! again. At most half of the bits are ones, so it passes each further edge with a probability of 1 in 256 at most, and
-//! dies out.
+//! A copy that a false positive has led astray has a trail of its own, so it meets neither the tree nor its own path
+//! again. That is the effect of the bit permutations of Särelä et al. ("Forwarding anomalies in Bloom filter-based
+//! multicast", 2011). At most half of the bits are ones, so the copy passes each further edge with a probability of 1
+//! in 256 at most, and dies out.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +35,7 @@ const BYTES_PER_EDGE: usize = 2;
 /// Bounds of a filter's length. Short filters would have few distinct patterns.
 const MIN_FILTER: usize = 16;
 const MAX_FILTER: usize = 64;
-/// The last edge of each path, to the domain's own hosts. It is no address of a domain.
+/// Stands for a domain's own hosts at the end of the last edge. It has more than 32 bits, so it is no domain's address.
 const TO_HOSTS: u64 = 1 << 32;
 
 /// Maximum number of domains against which a tree is checked. With many more, almost no tree would pass.
@@ -145,8 +151,9 @@ fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
         .map(|bit| (bit as usize / 8, 1 << (bit % 8)))
 }
 
-/// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several if its edges exceed one
-/// filter. `salt` varies the false positives, none of which gives one of `domains` a second copy.
+/// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several trees if its edges exceed
+/// one filter. Beginning with `salt`, first trails are tried until no false positive leads to the hosts of one of
+/// `domains`.
 pub fn encode(paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
     let mut trees = Vec::new();
     for branch in branches(paths) {
@@ -171,6 +178,7 @@ struct Branch<'a> {
     edges: usize,
 }
 
+/// Groups the paths by their first hop, and splits a group that is too large for one filter.
 fn branches(mut paths: Vec<&[Domain]>) -> Vec<Branch<'_>> {
     // In this order, each path shares the most edges with the one before it.
     paths.sort_unstable();

@@ -1,10 +1,13 @@
-//! QUIC connections to names, for `dmux i3 listen` and `dmux i3 connect`.
+//! QUIC connections over i3, for `dmux i3 listen` and `dmux i3 connect`. In i3, a host receives the packets for an
+//! identifier by inserting a *trigger* for it at the servers. So the two ends need no IP address of each other, and a
+//! connection survives when either moves.
 //!
 //! A *name* is the hash of a key. A *listener* inserts a trigger for its name, and a *dialler* connects to that name.
 //! The listener admits a dialler by its name, or by a *ticket*: an [`Address`] with a secret that is valid once.
 //!
 //! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
-//! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`] otherwise.
+//! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`]
+//! otherwise.
 
 mod outages;
 mod socket;
@@ -39,21 +42,24 @@ const IDLE_TIMEOUT: VarInt = VarInt::from_u32(120_000);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The round trip that is assumed before the first measurement. Lost first packets are repeated after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Maximum number of a connection's streams. More are granted, because quinn returns those that have ended in eighths.
+/// Maximum number of streams that a connection has at once.
 pub const MAX_STREAMS: u32 = 256;
+/// The limit that QUIC is given. It is higher, because quinn grants new streams only after an eighth of the limit have
+/// ended.
 const GRANTED_STREAMS: u32 = MAX_STREAMS + MAX_STREAMS / 4;
 /// Unread bytes of a stream, and of a connection: so many that paused streams never hold up another one.
 const STREAM_WINDOW: u32 = 4 << 20;
 const WINDOW: u32 = GRANTED_STREAMS * STREAM_WINDOW;
-/// The bytes before a connection's admission.
+/// The bytes that a dialler may send before it is admitted.
 const EARLY_WINDOW: u32 = 256 << 10;
 /// Maximum number of connections that wait for their admission, and the time for that.
 const MAX_WAITING: usize = 256;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time in which a name must have a trigger. A listener that restarts or moves has none for a moment.
+/// Time after which dialling fails if the name has no trigger. A listener that restarts or moves has none for a moment.
 const ABSENCE_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Time after which dialling fails in any case.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for the last packets at the end.
+/// Time for the last packets to leave when a node closes.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// Reason why a listener closes a connection. The numbers are QUIC's error codes.
@@ -192,7 +198,8 @@ fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
     config.into()
 }
 
-/// Whether another process listens at a host's name. Each QUIC server answers a version that it lacks (RFC 9000 §6).
+/// Whether another process already listens at this host's name. To find out, the host sends a QUIC packet with an
+/// unknown version to its own name, which each QUIC server answers (RFC 9000 §6).
 pub async fn is_taken(host: &Host) -> bool {
     const ATTEMPTS: usize = 5;
     /// Time for each attempt, beyond a round trip to the server, which shows the queues on the way.
@@ -204,7 +211,8 @@ pub async fn is_taken(host: &Host) -> bool {
 
     let own = host.private_id().await;
     let began = Instant::now();
-    // A refusal shows at the listener's own insertion.
+    // The trigger for the answer. Its result is ignored, because a server that refuses it will also refuse the
+    // listener's trigger, which is reported.
     _ = timeout(MAX_ROUND_TRIP, host.insert(own, Target::Host)).await;
     let patience = PATIENCE + began.elapsed();
 
@@ -255,7 +263,7 @@ impl Node {
 
     /// Connects to a listener. A refusal shows at the first read. A node dials one name only.
     pub async fn dial(&self, to: Address) -> Result<Connection, Failure> {
-        *self.socket.dialled.lock() = Some(Dialled { name: to.name, private: None, is_absent: false });
+        *self.socket.dialled.lock() = Some(Dialled { name: to.name, private_trigger: None, is_absent: false });
         let mut config = quinn::ClientConfig::new(Arc::new(tls::client(&self.key, to.name)?));
         config.transport_config(transport(0, WINDOW));
 
@@ -278,8 +286,10 @@ impl Node {
     async fn dial_timeout(&self) -> Failure {
         sleep(ABSENCE_TIMEOUT).await;
         match *self.socket.dialled.lock() {
-            Some(Dialled { private: None, is_absent: true, .. }) => return Failure::NoListener,
-            Some(Dialled { private: None, .. }) => tracing::warn!("{}; trying for some more seconds", Failure::Silent),
+            Some(Dialled { private_trigger: None, is_absent: true, .. }) => return Failure::NoListener,
+            Some(Dialled { private_trigger: None, .. }) => {
+                tracing::warn!("{}; trying for some more seconds", Failure::Silent)
+            }
             _ => {}
         }
 
@@ -326,7 +336,7 @@ impl Listener {
         if self.waiting.len() >= MAX_WAITING {
             return incoming.refuse();
         }
-        // Diallers that receive nothing cannot take the second half of the room.
+        // The second half of the room is for diallers that have answered a retry, and so have proved that they receive.
         if self.waiting.len() >= MAX_WAITING / 2 && !incoming.remote_address_validated() {
             return drop(incoming.retry());
         }

@@ -1,8 +1,9 @@
-//! Probes during an outage, so that a connection resumes within a second of its end.
+//! Makes a QUIC connection resume within a second after an outage of the network has ended. Both ends of a connection
+//! use this module.
 //!
-//! QUIC doubles the interval of its own probes without a bound (RFC 9002 §6.2.1), and a full congestion window holds back all
-//! other packets, keepalives included. So each connection has a task, [`probe`], that gives it something to send, and a
-//! congestion controller that lets this pass.
+//! QUIC doubles the interval of its own probes without a bound (RFC 9002 §6.2.1), and a full congestion window holds
+//! back all other packets, keepalives included. So each connection has a task, [`probe`], that gives it something to
+//! send, and a congestion controller that lets this pass.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use quinn_proto::RttEstimator;
 use tokio::time::timeout;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause after which the window opens for one transmission. It ends before the next probe.
-const STALL: Duration = Duration::from_millis(400);
+/// When nothing has been sent for this long, the congestion window opens for one transmission. This is shorter than
+/// [`PROBE_INTERVAL`], so the window is open for each probe.
+const OPEN_WINDOW_AFTER: Duration = Duration::from_millis(400);
 
 /// Makes a connection with this receive window send something while it gets no answers.
 pub async fn probe(connection: quinn::Connection, mut window: u32) {
@@ -22,6 +24,7 @@ pub async fn probe(connection: quinn::Connection, mut window: u32) {
     let mut is_unanswered = false;
     while timeout(PROBE_INTERVAL, connection.closed()).await.is_err() {
         let now = connection.stats();
+        // A datagram is unanswered from the interval in which it is sent until anything is received.
         let is_silent = now.udp_rx.datagrams == before.udp_rx.datagrams;
         is_unanswered = is_silent && (is_unanswered || now.udp_tx.datagrams > before.udp_tx.datagrams);
         before = now;
@@ -42,7 +45,7 @@ impl ControllerFactory for Factory {
     }
 }
 
-/// CUBIC, except that the window is unlimited when nothing has been sent for [`STALL`].
+/// CUBIC, except that the window is unlimited when nothing has been sent for [`OPEN_WINDOW_AFTER`].
 #[derive(Clone)]
 struct ProbingCubic {
     cubic: Cubic,
@@ -51,7 +54,7 @@ struct ProbingCubic {
 
 impl Controller for ProbingCubic {
     fn window(&self) -> u64 {
-        if tokio::time::Instant::from_std(self.sent_at).elapsed() >= STALL {
+        if tokio::time::Instant::from_std(self.sent_at).elapsed() >= OPEN_WINDOW_AFTER {
             u32::MAX.into()
         } else {
             self.cubic.window()

@@ -1,4 +1,6 @@
-//! A socket for quinn whose addresses are prefixes of identifiers. A `Node` runs its QUIC endpoint on it.
+//! A socket for quinn that sends through i3, and whose addresses are prefixes of i3's identifiers. A `Node` runs its
+//! QUIC endpoint on it. A *trigger* makes i3's servers pass the packets for an identifier to a host. A *listener*
+//! accepts connections, and a *dialler* opens one to the listener's *name*, which is the hash of its key.
 //!
 //! A listener's *public trigger* is for its name, and may be on a distant server. Each end also has a *private
 //! trigger*, for a random identifier on its nearest server.
@@ -34,17 +36,24 @@ const PRIVATE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Dialled {
     pub name: Name,
     /// The private trigger in its last datagram, and the time of that.
-    pub private: Option<(Id, Instant)>,
+    pub private_trigger: Option<(Id, Instant)>,
     /// Whether a server has reported that its name has no trigger.
     pub is_absent: bool,
+}
+
+/// The identifiers of this host's private triggers.
+#[derive(Debug, Clone, Copy)]
+struct PrivateTriggers {
+    current: Id,
+    /// The one before it, to which diallers send until they learn of the new one. At first it equals `current`.
+    previous: Id,
 }
 
 /// The socket of a listener or of a dialler.
 #[derive(Debug)]
 pub struct Socket {
     pub host: Host,
-    /// This host's private trigger, and the one before it, to which diallers send until they learn of the new one.
-    private: Mutex<[Id; 2]>,
+    own_triggers: Mutex<PrivateTriggers>,
     /// `None` for a listener. A dialler sets it when it dials.
     pub dialled: Mutex<Option<Dialled>>,
 }
@@ -54,10 +63,11 @@ pub fn address(id: Id) -> SocketAddr {
     (Ipv6Addr::from_bits(id.prefix), 1).into()
 }
 
-/// The identifiers that get a datagram. A listener answers to the trigger that QUIC knows as the dialler's address.
+/// The identifiers that get a datagram. A dialler sends to the listener's private trigger, and to its name while that
+/// trigger is unknown or silent. A listener answers to the trigger that QUIC knows as the dialler's address.
 fn destinations(dialled: Option<Dialled>, address: SocketAddr) -> [Option<Id>; 2] {
     match (dialled, address.ip()) {
-        (Some(Dialled { name, private, .. }), _) => match private {
+        (Some(Dialled { name, private_trigger, .. }), _) => match private_trigger {
             Some((id, heard_at)) if heard_at.elapsed() < PRIVATE_TIMEOUT => [Some(id), None],
             Some((id, _)) => [Some(id), Some(name.id())],
             None => [None, Some(name.id())],
@@ -73,21 +83,22 @@ impl Socket {
         let private = host.private_id().await;
         // No answer is awaited, because the nearest server stores this trigger before it forwards the next packet.
         drop(host.insert(private, Target::Host));
-        Arc::new(Self { host, private: Mutex::new([private; 2]), dialled: Mutex::default() })
+        let own_triggers = Mutex::new(PrivateTriggers { current: private, previous: private });
+        Arc::new(Self { host, own_triggers, dialled: Mutex::default() })
     }
 
     /// A listener's private trigger, which is replaced when another server has become the nearest.
     fn near_trigger(&self) -> Id {
-        let mut private = self.private.lock();
-        let [current, previous] = *private;
+        let mut triggers = self.own_triggers.lock();
+        let PrivateTriggers { current, previous } = *triggers;
         if let Some(locator) = self.host.locator().filter(|locator| *locator != current.locator()) {
             if previous != current {
                 self.host.remove(previous);
             }
-            *private = [Id::private(locator, rand::random()), current];
-            drop(self.host.insert(private[0], Target::Host));
+            *triggers = PrivateTriggers { current: Id::private(locator, rand::random()), previous: current };
+            drop(self.host.insert(triggers.current, Target::Host));
         }
-        private[0]
+        triggers.current
     }
 }
 
@@ -98,8 +109,8 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let dialled = *self.dialled.lock();
-        // A new trigger of a dialler would be a migration for the listener's QUIC.
-        let own = if dialled.is_some() { self.private.lock()[0] } else { self.near_trigger() };
+        // A dialler keeps its trigger, because the listener's QUIC would take a new one for a migration.
+        let own = if dialled.is_some() { self.own_triggers.lock().current } else { self.near_trigger() };
         let ids = destinations(dialled, transmit.destination);
         for datagram in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
             let packet = [&own.prefix.to_be_bytes(), datagram].concat();
@@ -131,7 +142,7 @@ impl AsyncUdpSocket for Socket {
                     // A dialler's QUIC knows the listener by its name, whichever private trigger the listener has.
                     let mut from = Id { prefix: u128::from_be_bytes(*prefix), suffix: 0 };
                     if let Some(dialled) = dialled {
-                        dialled.private = Some((from, Instant::now()));
+                        dialled.private_trigger = Some((from, Instant::now()));
                         from = dialled.name.id();
                     }
                     *meta =
@@ -157,7 +168,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// Packets above a queue's length are lost, as in the network.
+/// Tells quinn that the socket never blocks. When a queue is full, packets are lost, as in the network.
 #[derive(Debug)]
 struct AlwaysWritable;
 

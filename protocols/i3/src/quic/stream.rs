@@ -1,5 +1,6 @@
-//! A stream of a connection, joined to a TCP connection or to standard input and output. The dialler opens it, and the
-//! listener accepts it. Each direction has this form:
+//! A QUIC stream that is joined to a TCP connection, or to standard input and output. The *dialler* (`dmux i3 connect`)
+//! opens it, and the *listener* (`dmux i3 listen`) accepts it. Each direction has this form, in which a length with its
+//! data is a *frame*:
 //!
 //! ```text
 //!  greeting │ n × ( length (4) │ data ) │ 0 (4): the end │ 0 (4): all of the other direction is written
@@ -7,6 +8,9 @@
 //!
 //! A stream that ends earlier means a reset. Such a reset follows its data as TCP's does, where QUIC's reset would
 //! discard them. *Outward* is the direction from the local application into the stream, and *inward* is the other one.
+//!
+//! If the other end runs the release before 0.1.1, a stream has no frames: only the dialler's greeting, and the bare
+//! data.
 
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -30,15 +34,18 @@ const ABORTED: u32 = 2;
 const UNKNOWN_PORT: u32 = 3;
 const LENGTH_LEN: usize = size_of::<u32>();
 const BUFFER_LEN: usize = 256 << 10;
-/// Time for the last data of a program that takes no more, such as its error message.
-const LAST_DATA: Duration = Duration::from_secs(1);
+/// When an application takes no more data, its own last data, such as an error message, get this long to pass.
+const LAST_DATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the listener's greeting, which shows that the listener has reached its *target*: the local
 /// application to which it joins the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Greeting {
+    /// This end is the listener, and sends it first.
     ToSend,
+    /// This end is the dialler, and reads it first.
     Awaited,
+    /// This end is the dialler, and has read it.
     Done,
 }
 
@@ -46,6 +53,7 @@ enum Greeting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Output {
     Open,
+    /// All inward data are written, and the output is shut down.
     Written,
     /// A write has met the reset of the local TCP connection. A socket reports that only once, so the outward direction
     /// now reads an orderly end, which it must not pass on as one.
@@ -57,7 +65,7 @@ enum Output {
 pub struct Stream {
     send: SendStream,
     receive: RecvStream,
-    /// `false` with release 4118787, whose streams have only the dialler's greeting and the data.
+    /// `false` if the other end runs the release before 0.1.1.
     has_frames: bool,
     greeting: Greeting,
     /// The port that the dialler has asked for.
@@ -212,11 +220,11 @@ async fn both(
         sent = &mut outward => match sent {
             Ok(()) => inward.await,
             Err(Failure::Io(_)) => sent,
-            Err(_) => sent.and(timeout(LAST_DATA, inward).await.unwrap_or(Ok(()))),
+            Err(_) => sent.and(timeout(LAST_DATA_TIMEOUT, inward).await.unwrap_or(Ok(()))),
         },
         received = &mut inward => match received {
             Ok(()) => outward.await,
-            Err(Failure::Io(_)) => received.and(timeout(LAST_DATA, outward).await.unwrap_or(Ok(()))),
+            Err(Failure::Io(_)) => received.and(timeout(LAST_DATA_TIMEOUT, outward).await.unwrap_or(Ok(()))),
             Err(_) => received,
         },
     }

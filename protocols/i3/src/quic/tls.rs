@@ -1,5 +1,6 @@
-//! The TLS of the QUIC connections: version 1.3, with raw Ed25519 keys (RFC 7250) on both sides. There are no
-//! certificates, because a [`Name`] is the hash of a key. The listener is TLS's server, and the dialler is its client.
+//! The TLS of the QUIC connections over i3: version 1.3, with raw Ed25519 keys (RFC 7250) on both sides. There are no
+//! certificates, because a host's [`Name`] is the hash of its key. The *listener*, which accepts connections, is TLS's
+//! server. The *dialler*, which connects to a name, is its client.
 
 use std::io;
 use std::sync::Arc;
@@ -17,8 +18,12 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::Name;
 
-/// The versions of streams: with frames, and those of release 4118787.
-const ALPN: [&[u8]; 2] = [b"dmux-i3/2", b"dmux-i3/1"];
+/// The application protocol in which streams carry their data in frames with lengths.
+const WITH_FRAMES: &[u8] = b"dmux-i3/2";
+/// That of the release before 0.1.1, in which streams carry bare data.
+const WITHOUT_FRAMES: &[u8] = b"dmux-i3/1";
+/// The protocols that both ends offer, the preferred one first.
+const ALPN: [&[u8]; 2] = [WITH_FRAMES, WITHOUT_FRAMES];
 /// The DER structures around an Ed25519 private key and public key (RFC 8410).
 const PRIVATE_KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
@@ -63,7 +68,7 @@ pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> 
 pub fn has_frames(connection: &quinn::Connection) -> bool {
     let data =
         connection.handshake_data().and_then(|data| data.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
-    data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN[0]))
+    data.is_some_and(|data| data.protocol.as_deref() == Some(WITH_FRAMES))
 }
 
 /// The name of the other end's key.

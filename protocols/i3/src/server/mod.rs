@@ -1,4 +1,5 @@
-//! An i3 server. It has no IO: `dmux i3` drives it through [`daemon::Router`].
+//! A server of i3 (the Internet Indirection Infrastructure). Receivers insert *triggers* for identifiers at the
+//! servers, and senders send to identifiers. The server has no IO: `dmux i3` drives it through [`daemon::Router`].
 //!
 //! A host's nearest server checks its messages, and passes each as an *order* to the server of its identifier. That
 //! server stores the identifier's *triggers*. It answers or forwards on return paths itself, so a packet takes at most
@@ -11,6 +12,10 @@
 //!
 //! A packet is addressed to a *stack* of identifiers. A trigger either leads to a host, or replaces the first
 //! identifier by a stack of its own.
+//!
+//! Each trigger is stored twice: at the identifier's first server, and as a copy at its second, which takes over when
+//! the first fails. A *return path* is the address at which any server reaches a host. A *cookie* is a number for that
+//! path, which a host repeats in each request to prove that it receives there.
 
 mod placement;
 mod triggers;
@@ -35,14 +40,16 @@ use crate::message::{Error, MAX_TRIGGERS, Proof, Request, Target, ToHost, ToServ
 use placement::Placement;
 use triggers::{Destination, LEASE, Triggers};
 
-/// A server counts as dead after 0.6 s. A false alarm loses nothing, because the next server has the triggers.
+/// The sessions between servers. With this interval of keepalives, a silent server is given up after 0.6 s. A false
+/// alarm loses nothing, because the second server has the triggers.
 const SESSIONS: Protocol = Protocol { name: "i3", interval: Duration::from_millis(100) };
 /// Maximum number of servers, because each has a session with all others.
 const MAX_SERVERS: usize = 256;
 /// Maximum number of triggers with stacks that a packet passes in a row, and of the copies that they make of it.
 const MAX_CHAIN: u8 = 8;
 const MAX_BRANCHES: u8 = 16;
-/// 4,000 insertions and removals a second for each host, and their burst.
+/// A rate limiter counts in time: each insertion or removal costs 0.25 ms, which allows 4,000 a second for each host.
+/// The allowance of 1 s may be used at once.
 const INSERTION_COST: Duration = Duration::from_micros(250);
 const INSERTION_BURST: Duration = Duration::from_secs(1);
 
@@ -127,7 +134,8 @@ pub struct Server {
     output: Messages,
 }
 
-// The trait objects of `snow` would take these promised traits away.
+// Released versions of `Server` have these auto traits. The trait objects in the sessions' keys (crate `snow`) would
+// take them away.
 impl std::panic::UnwindSafe for Server {}
 impl std::panic::RefUnwindSafe for Server {}
 
@@ -222,7 +230,8 @@ impl Server {
             return Ok(());
         }
 
-        // The path's last key leaves no triggers, so that new keys do not raise its limit.
+        // Another key was attached at this path. Its triggers are removed, so that a host cannot exceed its limit of
+        // triggers by changing keys.
         if let Some(Host { name: owner, triggers, .. }) = self.hosts.remove(path) {
             for id in triggers.into_keys() {
                 self.remove_trigger(now, id, owner)?;
@@ -278,7 +287,8 @@ impl Server {
         Ok(())
     }
 
-    /// Executes an order here, also if this server would select another one: its sender may know of a failure earlier.
+    /// Executes an order here. It does so even if this server would select another one for the identifier, because the
+    /// sender may have learnt of that one's failure earlier.
     fn execute(&mut self, now: Duration, order: Order, payload: &[u8]) -> Result<(), Error> {
         match order {
             Order::Forward(packet) => {
@@ -396,7 +406,8 @@ impl daemon::Router for Server {
 
     /// Each missing server affects hosts, because the servers may then disagree on the place of a trigger.
     fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
-        (self.mesh.unreachable(), true)
+        let affects_hosts = true;
+        (self.mesh.unreachable(), affects_hosts)
     }
 
     fn set_key(&mut self, key: SigningKey) {

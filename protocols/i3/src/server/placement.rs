@@ -1,8 +1,11 @@
-//! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own
-//! share.
+//! Decides which i3 servers store the triggers of an identifier. A server asks for each packet and each insertion.
 //!
-//! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest
-//! stores the identifier's triggers, and the next one stores copies. The mesh reports each session that begins or ends.
+//! An identifier's *locator* is its first 32 bits. The server for which the hash of locator and address is highest is
+//! the *first* server, and stores the triggers. The one with the next highest hash is the *second*, and stores copies.
+//! This is rendezvous hashing: a server that comes or goes moves only its own share.
+//!
+//! The candidates are this server and those with which it has a session. The mesh of sessions reports each one that
+//! begins or ends.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -17,7 +20,8 @@ pub struct Placement {
     servers: BTreeSet<Ipv4Addr>,
     /// Changes with the servers. A host that sees another epoch inserts all its triggers again.
     pub epoch: u32,
-    /// A locator of which this server is the first server. Its hosts use it for their private triggers.
+    /// A locator of which this server is the first server. Its hosts make identifiers with it, so that their packets
+    /// need no hop to another server.
     pub locator: u32,
 }
 

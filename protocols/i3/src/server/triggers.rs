@@ -1,5 +1,9 @@
 //! The triggers that a server stores. A *trigger* sends the packets for an identifier to a host, or on to other
 //! identifiers. It has a *lease*, and expires unless its owner inserts it again.
+//!
+//! An identifier has a prefix and a suffix of 128 bits each. A packet goes to the triggers with exactly its prefix, and
+//! among these to the ones whose suffix matches best. Several hosts may have triggers for one identifier, and all get a
+//! copy.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +22,7 @@ const CAPACITY: usize = 1 << 22;
 /// Where a trigger sends its packets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Destination {
-    /// The return path of the host, which has returned a cookie on it.
+    /// The return path of a host, which is the address at which servers reach it.
     Path([u8; PATH_LEN]),
     /// Further identifiers, which the packet visits in order.
     Stack(Box<[Id]>),
@@ -71,8 +75,8 @@ impl Triggers {
         }
     }
 
-    /// The destinations of the identifier with the same prefix and the longest match of the suffix. Among equally long
-    /// matches the later bits decide, so that one identifier gets all packets of another.
+    /// The destinations of a packet for `id`: those of the triggers with the same prefix and the longest match of the
+    /// suffix. Among equally long matches the later bits decide, so that all packets for `id` go to the same suffix.
     pub fn matching(&self, now: Duration, id: Id) -> impl Iterator<Item = &Destination> {
         let alive =
             self.by_prefix.get(&id.prefix).into_iter().flatten().filter(move |trigger| trigger.until > seconds(now));

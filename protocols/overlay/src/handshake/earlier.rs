@@ -1,5 +1,6 @@
-//! The handshake of release 4118787, which has no forward secrecy. It is tried beside Noise, for neighbours of that
-//! release.
+//! The handshake between two routers as the release before 0.1.1 has it. Unlike the Noise handshake that has replaced
+//! it, it has no forward secrecy. A router begins both handshakes at once, so that it also gets a session with a
+//! neighbour of that release. This one has a single kind of message:
 //!
 //! ```text
 //!  hello    0 │ own nonce (8) │ the neighbour's nonce, or 0 (8) │ HMAC-SHA256 (32)
@@ -38,7 +39,8 @@ impl Earlier {
         Self { own, neighbour, secret, nonce: nonce | HAS_NOISE }
     }
 
-    /// The answer to a hello, and the keys if it has this router's nonce. `None` if it is forged.
+    /// Handles a neighbour's hello. Returns the answer, and the session's keys if the hello echoes this router's nonce.
+    /// The hello of a neighbour that has Noise is ignored. `None` if the hello is forged.
     pub fn receive(&self, datagram: &[u8]) -> Option<Progress> {
         let (hello, tag) = datagram.split_first_chunk::<HELLO_LEN>()?;
         hmac::verify(&self.hello_key(self.neighbour)?, hello, tag).ok()?;
@@ -90,7 +92,7 @@ impl Earlier {
         self.secret.expand(&[&sender.octets(), nonces.as_flattened()], algorithm).ok().map(K::from)
     }
 
-    /// Makes this router look like one of release 4118787.
+    /// Makes this router look like one of the release before 0.1.1.
     #[cfg(test)]
     pub fn forget_noise(&mut self) {
         self.nonce &= !HAS_NOISE;

@@ -1,5 +1,6 @@
-//! The keys of a session: Noise KK between the keys of both routers' certificates, in their X25519 form. A link calls
-//! this module to begin its session, and the session's keyring calls it to replace the keys.
+//! The handshake that gives two routers the keys of a session. It is Noise KK, in which each side knows the other's
+//! public key beforehand: that of its certificate, converted to X25519. A `Link` calls this module to begin its
+//! session, and the session's `Keyring` calls it to replace the keys.
 //!
 //! ```text
 //!  initiator ── INITIATION ──────────────────▶ responder
@@ -8,8 +9,8 @@
 //! ```
 //!
 //! An initiation may be a replay, so the responder's session begins with the first datagram that has the new keys. If
-//! both routers initiate, the lower address has *precedence*. `HELLO` belongs to the handshake of an [`earlier`]
-//! release.
+//! both routers initiate, the lower address has *precedence*. `HELLO` is the only message of another
+//! handshake, which [`earlier`] has for neighbours of an old release.
 
 mod earlier;
 
@@ -35,7 +36,8 @@ const HEADER_LEN: usize = 1 + size_of::<u64>();
 const TAG_LEN: usize = 16;
 /// Length of both Noise messages: an ephemeral key and a tag. A hello has the same length after its first byte.
 const MESSAGE_LEN: usize = 32 + TAG_LEN;
-/// Key exchanges a second, because anyone can forge a neighbour's address.
+/// Maximum number of key exchanges a second. They are costly, and anyone can ask for one by forging a neighbour's
+/// address.
 const MAX_EXCHANGES: u32 = 100;
 
 /// The keys of both directions of a session. To *seal* is to encrypt and authenticate, and to *open* is the inverse.
@@ -83,6 +85,7 @@ impl Keys {
     }
 }
 
+/// The AEAD nonce for a datagram's counter.
 fn nonce(counter: u64) -> Nonce {
     let mut nonce = [0; NONCE_LEN];
     nonce[NONCE_LEN - size_of::<u64>()..].copy_from_slice(&counter.to_be_bytes());
@@ -97,8 +100,9 @@ pub struct Initiated {
 }
 
 impl Initiated {
-    /// The new keys. `None` if the response is invalid, which ends this handshake. So it is only for a replacement of
-    /// keys, whose response arrives within the session and cannot be forged.
+    /// Returns the new keys, or `None` if the response is invalid. The handshake ends in either case, so a forged
+    /// response could abort it. It is therefore used only to replace keys, where the response arrives inside the
+    /// session.
     pub fn finish(mut self, response: &[u8]) -> Option<Keys> {
         self.state.read_message(response.strip_prefix(&[RESPONSE])?, &mut [0; TAG_LEN]).ok()?;
         keys(self.state)
@@ -131,9 +135,12 @@ pub struct Handshake {
     neighbours_key: [u8; 32],
     /// Whether this router's initiation counts if both have sent one.
     pub has_precedence: bool,
+    /// The initiation that this router has sent to begin a session, until it is answered.
     initiated: Option<Initiated>,
+    /// The neighbour's last initiation, until a sealed datagram confirms its keys.
     answered: Option<Answered>,
     exchanges: RateLimiter,
+    /// The handshake for a neighbour without Noise.
     pub earlier: Earlier,
 }
 
