@@ -3,6 +3,9 @@
 //!
 //! An *access link* is the capacity of a site's LAN. A *metanet* is a network that endpoints on such a LAN can join,
 //! and a *metalink* is one endpoint's leased share of the link, towards one metanet.
+//!
+//! The link here has room for exactly one metalink. So if a controller ever leaks one, the endpoint's next request
+//! fails, and the run notices.
 
 use dmux_controller::model::{AccessLink, Admission, Destination, LinkKey, Metanet};
 use dmux_host::endpoint::MetalinkRequest;
@@ -15,10 +18,12 @@ use crate::topology::{ACCESS_LINK, Site, gateway};
 pub const RATE: u64 = 15_000_000;
 /// Capacity of an access link: one metalink and 1 bit/s, so that a leaked metalink leaves no room for the next one.
 const CAPACITY: u64 = RATE + 1;
-/// Lease in runs in which endpoints crash.
+/// An access link offers a short and a long lease. Runs in which endpoints crash request the short one, so that a dead
+/// endpoint's metalink ends within the run.
 pub const SHORT_LEASE_MS: u64 = 10_000;
-/// Long enough for a controller outage within the lease.
+/// The long lease, which outlasts the outage of a controller.
 pub const LONG_LEASE_MS: u64 = 60_000;
+/// A metanet is named by the number of its protocol.
 const METANET: ProtocolId = ProtocolId(41);
 
 /// MAC address of a site's endpoint.

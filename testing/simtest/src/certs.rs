@@ -6,6 +6,9 @@
 //!                  ├─ controller, for peering
 //!                  └─ server n of an anycast group
 //! ```
+//!
+//! A *provider* is an organisation that runs routers, and its certificate names the protocols that they may serve.
+//! *Peering* is the connection between the controllers of two clusters.
 
 use std::sync::OnceLock;
 
@@ -35,6 +38,7 @@ struct Certificates {
     controller: Vec<Vec<u8>>,
 }
 
+/// The certificates of each cluster, which all runs of the process share.
 static PKI: OnceLock<Result<Vec<Certificates>, String>> = OnceLock::new();
 
 fn pki(cluster: usize) -> Result<&'static Certificates, String> {
@@ -60,7 +64,8 @@ pub fn router_keys(n: usize) -> Vec<Fingerprint> {
     fingerprints.map(|(fingerprint, _)| fingerprint).collect()
 }
 
-/// The chain that a cluster's controllers present to peers, and their listener at an address.
+/// What a cluster's controllers need for peering: the chain that they present to other clusters, and the description of
+/// their listener at `address`.
 pub fn peering(cluster: usize, address: String) -> Result<(Vec<Vec<u8>>, Listener), String> {
     let Certificates { authority, controller, .. } = pki(cluster)?;
     let (key, _) = certificate_fingerprint(authority).map_err(|e| e.to_string())?;

@@ -1,7 +1,9 @@
-//! A scenario: concurrent claims of one access link's capacity, through all controllers.
+//! A scenario: many requests compete for the capacity of one *access link*, which is a gateway's LAN, while a
+//! controller crashes. No bit/s may be promised twice, or be lost.
 //!
-//! A *claim* is the command by which a controller asks the cluster for a metalink, which is an endpoint's share of the
-//! link. Here tasks propose the claims directly, so that many are under way at once.
+//! A *metalink* is an endpoint's share of the link, and a *claim* is the command by which a controller asks the cluster
+//! for one. A metalink leads to a *metanet*, the network of one protocol. No endpoints run here: tasks propose the
+//! claims directly, through all controllers, so that many are under way at once.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use crate::world::{Clock, World};
 const CLAIMERS: u8 = 64;
 /// Maximum rate of a claim, bit/s. Together they exceed the capacity.
 const MAX_RATE: u64 = 10_000_000;
-/// Assignable capacity, bit/s.
+/// The link's capacity, bit/s. A claim that does not fit is offered the rest, so all of it is assigned in the end.
 const CAPACITY: u64 = 100_000_001;
 /// Attempts of a claimer, 0.1 s or a proposal's timeout apart. The cluster recovers long before the last one.
 const TRIES: usize = 200;

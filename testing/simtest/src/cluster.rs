@@ -3,6 +3,9 @@
 //!
 //! Each public function starts a cluster of three controllers, and runs the steps in the private function below it.
 //! `Run::settle` waits until all controllers agree and all switches are in sync.
+//!
+//! A *site* is one controller with its switch. Of the faults, `Sever` cuts a site's Raft connections, `ClosePort` drops
+//! only the calls to it, and `Hang` suspends its process. `true` begins such a fault, and `false` ends it.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ const WRITTEN_WITHIN: Duration = Duration::from_millis(4 * 300);
 const LED_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum time to replicate missed entries after an outage.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3);
-/// Long enough for TCP's retransmission interval to reach 30 s.
+/// Duration of a long outage. It is long enough for TCP's retransmission interval to reach 30 s.
 const OUTAGE: Duration = Duration::from_secs(60);
 /// Log entries: more than are kept after a snapshot, and more than the snapshot interval.
 const MANY_WRITES: usize = 60;

@@ -1,4 +1,6 @@
-//! Crash points: a controller crashes at a certain step of a request instead of at a certain time.
+//! Crash points: a controller crashes at a certain step of a request instead of at a certain time. The requests are
+//! those for a *metalink*, an endpoint's leased share of its gateway's LAN. A scenario [plans](CrashPoints::plan) one
+//! crash, and the simulated network and switch report each step by [`CrashPoints::reached`].
 //!
 //! All effects of a controller pass the edges of its process: received and sent frames, calls to other controllers, and
 //! writes to the switch. The applied state is also observable. So a crash between two of these points is equivalent to
@@ -142,7 +144,7 @@ impl CrashPoints {
         state.dead.contains(&site)
     }
 
-    /// Reports the state that a site's controller has applied.
+    /// Reports the state that a site's controller has applied. A state with the request's effect is step ③ or ④.
     pub fn applied(&self, site: Site, model: &Model) {
         let point = match &self.state().planned {
             Some((crash, _)) if (crash.applied)(model) && crash.home == site => FaultPoint::Applied,

@@ -1,9 +1,12 @@
 //! Scenarios of metalinks, above all: a controller crashes at a chosen step of a request by an endpoint or an operator.
 //! Nothing leaks, the capacity is accounted for, and a retry succeeds.
 //!
-//! A *metalink* is an endpoint's leased share of an access link, with an identifier (MLI) and a rate. The link here has
-//! room for exactly one, so a leaked metalink would block the next. Each scenario compares the endpoint, all replicas
-//! and the switch.
+//! A *metalink* is an endpoint's leased share of an *access link*, which is its gateway's LAN. It has an identifier
+//! (MLI) and a rate, and leads to a *metanet*, the network of one protocol. The link here has room for exactly one
+//! metalink, so a leaked one would block the next.
+//!
+//! Each request has a function below, with the same steps: plan the crash, make the request, cut the controller's power
+//! when it reaches the crash point, restart it, and compare the endpoint, all replicas and the switch.
 
 use std::fmt;
 use std::ops::Bound;

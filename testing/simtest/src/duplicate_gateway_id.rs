@@ -1,7 +1,9 @@
-//! Scenarios in which two controllers have the same gateway id in their configurations.
+//! Scenarios in which two controllers have the same gateway id, as when an operator copies a configuration file. A
+//! *gateway* is one switch with its controller, and two controllers must never both write that switch.
 //!
-//! The cluster records which Raft node *owns* each gateway. Only the owner gets an *epoch*, with which it may write the
-//! switch.
+//! The cluster records which Raft node *owns* each gateway. Only the owner gets an *epoch*, a number with which it may
+//! write the switch. Versions of the replicated state's format (`Level`) before 16 do not protect the owner, so there
+//! is a scenario for each case.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -9,7 +11,7 @@ use std::time::Duration;
 use dmux_controller::internal::model::{Command, Gateway, Level, Reply};
 
 use crate::node::Node;
-use crate::outages::wait_for_newest_format;
+use crate::outages::wait_for_format_16;
 use crate::run::{Failure, Run};
 use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_with, site_of_seed, wait, with_log};
 use crate::setup::Setup;
@@ -32,7 +34,7 @@ pub async fn a_gateway_id_is_copied(seed: u64) -> Result<(), Failure> {
 }
 
 async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String> {
-    wait_for_newest_format(run).await?;
+    wait_for_format_16(run).await?;
     let owner = run.nodes[site].id();
 
     // The copy joins the cluster, but does not get the gateway.
@@ -67,7 +69,7 @@ async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Resul
     Ok(())
 }
 
-/// While controllers of the previous release run, a copied id takes a gateway over. Its original controller detects
+/// While the cluster has format version 15, a copied id takes a gateway over. Its original controller detects
 /// that and takes it back.
 ///
 /// # Errors
@@ -85,7 +87,7 @@ async fn take_over(run: &mut Run, site: Site) -> Result<(), String> {
     let store = run.nodes[site].store().ok_or("its controller is off")?;
     let known = store.read(|state| state.gateway(id).cloned()).ok_or("it has not announced its epoch")?;
 
-    // These are the commands that a controller of the previous release with the copied id would propose.
+    // These are the commands that a controller of that version with the copied id would propose.
     let node = run.nodes[(site + 1) % SITES].id();
     let copied = Gateway { name: "copied".into(), unicast: Ipv4Addr::new(192, 0, 2, 99), node, ..known.clone() };
     for takeover in

@@ -1,6 +1,9 @@
-//! An endpoint on a site's access LAN: the real state machine of `dmux endpoint` on a simulated switch port. It
-//! requests one *metalink*, a leased share of the access link. Runs and scenarios start and stop an [`Endpoint`], and
-//! read its view.
+//! An *endpoint*, which is a machine on a gateway's LAN: the real state machine of `dmux endpoint` on a simulated
+//! switch port. It asks the gateway's controller for one *metalink*, a leased share of the LAN's capacity, and keeps
+//! renewing it.
+//!
+//! Runs and scenarios start and stop an [`Endpoint`]. Each start spawns a [`Process`], which publishes its state in an
+//! [`EndpointView`] for the checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,6 +156,7 @@ impl Process {
         self.view.lock().stopped = true;
     }
 
+    /// Endpoints have no wall clocks of their own, and read that of router 0.
     fn now(&self) -> Now {
         Now { mono: self.world.now(), unix: self.world.wall(Clock::Router(0)) }
     }

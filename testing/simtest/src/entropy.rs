@@ -1,8 +1,8 @@
 //! Replaces the operating system's random numbers by those of a seed.
 //!
-//! Hash maps, probes and incarnations start with a `getrandom` of their thread. The C function is defined here, so the
-//! linker prefers it to libc's. On a thread with a seed it answers from the seed, on all others it calls the kernel. So
-//! the simulated code needs no interface for randomness and is the same as in a release.
+//! The order of hash maps and the controllers' random ids go back to calls of `getrandom`. The C function is defined
+//! here, so the linker prefers it to libc's. On a thread with a seed it answers from the seed, on all others it calls
+//! the kernel. So the simulated code needs no interface for randomness and is the same as in a release.
 //!
 //! There are two exceptions. Tokio's own random choices (`select!`, the order in which a `watch` wakes tasks) start
 //! from a count of runtimes, so the runtimes of simulations get their seed explicitly (`--cfg tokio_unstable`,

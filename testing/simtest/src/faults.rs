@@ -1,8 +1,12 @@
 //! The faults of a run, and their generation from its seed. [`draw`] returns them with their times, and the `Run`
 //! applies each.
 //!
-//! A seed selects a few [`Kind`]s, and then some episodes of these kinds. Each episode yields one or more [`Fault`]s.
-//! The order of the random draws here determines which run a seed means, and tests name the seeds of rare failures.
+//! A seed selects a few [`Kind`]s, and then some *episodes* of these kinds. An episode has a time span, a site and a
+//! router, and yields one or more [`Fault`]s, usually a failure and its repair. The order of the random draws here
+//! determines which run a seed means, and tests name the seeds of rare failures.
+//!
+//! A *site* is one switch with its controller. *Routers* register at the site to which anycast leads them, *servers*
+//! join an anycast group there, and *endpoints* lease a share of a site's LAN (a *metalink*).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,7 +21,8 @@ use crate::topology::Site;
 use crate::topology::{CLUSTER_SITES, SERVERS};
 use crate::world::Clock;
 
-/// A fault, or its end. A `usize` is the number of a router, an endpoint, a cluster or a server.
+/// A fault, or its end. A `usize` is the number of a router, an endpoint, a cluster or a server. Unless a variant says
+/// otherwise, `true` or `Some` begins the fault, and `false` or `None` ends it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     /// Drops all traffic from the first site to the second of each pair (`true`), or ends that.
@@ -36,7 +41,7 @@ pub enum Fault {
     Clock(Clock, i64),
     /// Changes loss, duplication and jitter of datagrams.
     Weather(DatagramFaults),
-    /// Maximum duration of each disk sync.
+    /// A disk is slow: each sync takes up to this long.
     Disk(Site, Option<Duration>),
     /// A router stops, with a deregistration (`true`) or without.
     RouterStop(usize, bool),
@@ -44,19 +49,19 @@ pub enum Fault {
     RouterStart(usize),
     /// Anycast routes a router's datagrams to another site.
     RouterMove(usize, Site),
-    /// A switch refuses some updates.
+    /// A switch refuses this many updates.
     Refuse(Site, u32),
-    /// A switch accepts some updates without storing them.
+    /// A switch accepts this many updates without storing them.
     Forget(Site, u32),
     /// Cuts the Raft connections of a controller, and nothing else, or restores them.
     Sever(Site, bool),
     /// A controller hangs with open connections, or resumes.
     Hang(Site, bool),
-    /// Maximum additional latency of a controller's calls to others.
+    /// A controller's calls to the others are delayed by up to this long.
     Stall(Site, Option<Duration>),
-    /// A router starts or ends draining.
+    /// A router asks to drain, which is to keep its clients and get no new ones.
     RouterDrain(usize, bool),
-    /// An operator starts or ends draining a router.
+    /// An operator drains a router.
     Drain(usize, bool),
     /// An endpoint stops, with a release of its metalinks (`true`) or without.
     EndpointStop(usize, bool),
@@ -77,7 +82,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Whether a router may be charged with a flap because of this fault.
+    /// Whether this fault may rightly give the `n`th router a penalty for *flapping*, which is coming and going.
     pub fn may_be_a_flap_of(&self, n: usize) -> bool {
         match self {
             Self::RouterStop(router, _) | Self::RouterMove(router, _) | Self::RouterDrain(router, _) => *router == n,
@@ -113,7 +118,7 @@ enum Kind {
     MoveFromPartition,
     /// A router dies soon after a move.
     DeathAfterMove,
-    /// A router returns while its expiry is delayed.
+    /// A silent router returns while the command that would expire its registration is delayed.
     StalledExpiry,
     Hang,
     Drain,
@@ -371,8 +376,8 @@ impl Episode<'_> {
     }
 }
 
-/// Generates the starts of the group's servers at the start of `time`, and then their failures and moves, at most `max_pause`
-/// apart.
+/// Generates the starts of the group's servers at the start of `time`, and then their failures and moves, at most
+/// `max_pause` apart.
 pub fn draw_server_events(seed: u64, time: Range<Duration>, max_pause: Duration) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed ^ 0x5e4);
     let mut drawn: Vec<_> =

@@ -1,8 +1,13 @@
 //! Clusters of different operators that peer under one anycast prefix: runs with seeded faults, and the scenarios that
 //! peering promises.
 //!
-//! Peers *import* each other's routers, so a gateway may send its clients to a router of another cluster. A router that
-//! anycast leads to another operator's gateway registers there as a *guest*. Sites are numbered through all clusters.
+//! Two clusters *peer* by a connection between their controllers, over which they *import* each other's routers. So a
+//! gateway may send its clients to a router of another cluster. When the connection is lost, the peer is *suspect*, and
+//! its routers stay in use until they expire. A router that anycast leads to another operator's gateway registers there
+//! as a *guest*.
+//!
+//! A *site* is one gateway: a switch with its controller. Sites are numbered through all clusters, so the second
+//! cluster begins at site 3.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +20,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::certs;
-use crate::check::{PlanDestinations, new_clients};
+use crate::check::{PlanDestinations, routers_of_new_clients};
 use crate::faults::Fault;
 use crate::router::Router;
 use crate::run::{Failure, Report, Run, ScheduledEvent};
@@ -110,7 +115,7 @@ async fn share_all_routers(run: &Run, site: Site) -> Result<(), String> {
 }
 
 /// The failure of a run whose clusters could not be peered.
-fn at_start(seed: u64, world: &World, what: String) -> Failure {
+fn failure_at_start(seed: u64, world: &World, what: String) -> Failure {
     Failure { seed, what, story: world.log_lines() }
 }
 
@@ -124,7 +129,7 @@ pub async fn run_federation(seed: u64, prints_log: bool) -> Result<Report, Failu
     let setup = Setup { clusters, endpoints: false, group: None, upgrade: None, buckets: 16, ..Setup::draw(seed) };
     let world = World::new(seed, clusters * CLUSTER_SITES, setup, prints_log);
     world.log(|| format!("{:?}", world.setup()));
-    let mut run = peered(&world).await.map_err(|what| at_start(seed, &world, what))?;
+    let mut run = peered(&world).await.map_err(|what| failure_at_start(seed, &world, what))?;
 
     schedule_cluster_faults(&mut run, seed);
     match run.run_seeded_faults(seed).await {
@@ -162,7 +167,7 @@ fn schedule_cluster_faults(run: &mut Run, seed: u64) {
 async fn two_clusters(seed: u64) -> Result<Run, Failure> {
     let world = World::new(seed, 2 * CLUSTER_SITES, Setup { clusters: 2, ..Setup::PLAIN }, false);
     world.net.set_latencies([(0, NEAR.site, Duration::from_millis(5)), (0, FAR.site, Duration::from_millis(30))]);
-    let mut run = peered(&world).await.map_err(|what| at_start(seed, &world, what))?;
+    let mut run = peered(&world).await.map_err(|what| failure_at_start(seed, &world, what))?;
     for Placed { router: n, site } in [FAR, NEAR] {
         run.routers.push(Router::new(world.clone(), n, site));
         run.schedule(world.now(), ScheduledEvent::Fault(Fault::RouterStart(n)));
@@ -172,16 +177,20 @@ async fn two_clusters(seed: u64) -> Result<Run, Failure> {
         run.start().await?;
         wait(&mut run, Duration::from_secs(8)).await?;
         run.settle().await?;
-        if uses(&run, NEAR.router) { Ok(()) } else { Err("the closer router of the peer is not used".to_owned()) }
+        if site_0_uses(&run, NEAR.router) {
+            Ok(())
+        } else {
+            Err("the closer router of the peer is not used".to_owned())
+        }
     };
     let outcome = settled.await;
     with_log(seed, &run, outcome).await.map(|()| run)
 }
 
 /// Whether the switch of site 0 sends its clients to a router.
-fn uses(run: &Run, n: usize) -> bool {
+fn site_0_uses(run: &Run, n: usize) -> bool {
     let index = read(run, 0, |model| model.registration(&topology::router_key(n)).map(|known| known.router.0));
-    let used = new_clients(run.world.switch(0).tables(), Destination::any(topology::protocol(n)));
+    let used = routers_of_new_clients(run.world.switch(0).tables(), Destination::any(topology::protocol(n)));
     used.len() == 1 && used.first().copied() == index.ok().flatten()
 }
 
@@ -191,7 +200,12 @@ async fn until(run: &mut Run, within: Duration, what: &str, holds: impl Fn(&Run)
 }
 
 /// Checks that a condition holds all the time.
-async fn keeps(run: &mut Run, time: Duration, what: &str, holds: impl Fn(&Run) -> bool) -> Result<(), String> {
+async fn holds_throughout(
+    run: &mut Run,
+    time: Duration,
+    what: &str,
+    holds: impl Fn(&Run) -> bool,
+) -> Result<(), String> {
     let end = run.world.now() + time;
     until(run, time + POLL_INTERVAL, what, |run| !holds(run) || run.world.now() >= end).await?;
     if holds(run) { Ok(()) } else { Err(format!("{what}: not all the time")) }
@@ -207,7 +221,7 @@ pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
         for fault in [Fault::RouterStop(NEAR.router, false), Fault::Crash(NEAR.site), Fault::SwitchOff(NEAR.site)] {
             run.perform(fault).await?;
         }
-        until(&mut run, FAILOVER_WITHIN, "the own router is used", |run| uses(run, FAR.router)).await
+        until(&mut run, FAILOVER_WITHIN, "the own router is used", |run| site_0_uses(run, FAR.router)).await
     };
     let outcome = steps.await;
     with_log(seed, &run, outcome).await
@@ -224,10 +238,11 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
         let is_lost = |run: &Run| read(run, 0, |model| model.peers().all(|peer| peer.lost.is_some())) == Ok(true);
         until(&mut run, Duration::from_secs(4), "the peer is suspect", is_lost).await?;
 
-        let is_used = |run: &Run| uses(run, NEAR.router);
-        keeps(&mut run, EXPIRE_AFTER - Duration::from_secs(1), "the peer's router is used", is_used).await?;
+        let is_used = |run: &Run| site_0_uses(run, NEAR.router);
+        holds_throughout(&mut run, EXPIRE_AFTER - Duration::from_secs(1), "the peer's router is used", is_used).await?;
 
-        let is_gone = |run: &Run| uses(run, FAR.router) && read(run, 0, |model| model.registrations().len()) == Ok(1);
+        let is_gone =
+            |run: &Run| site_0_uses(run, FAR.router) && read(run, 0, |model| model.registrations().len()) == Ok(1);
         until(&mut run, Duration::from_secs(20), "the imports expire", is_gone).await?;
 
         run.heal().await?;
@@ -237,8 +252,8 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
     with_log(seed, &run, outcome).await
 }
 
-/// Both clusters lose their quorums for longer than imports last. The gateway goes on with the peer's router, and leaves
-/// it when it dies.
+/// Both clusters lose their quorums for longer than imports last. The gateway goes on with the peer's router, and
+/// leaves it when it dies.
 ///
 /// # Errors
 /// The condition that did not hold.
@@ -248,9 +263,10 @@ pub async fn imports_outlast_the_quorum(seed: u64) -> Result<(), Failure> {
         for site in 0..run.nodes.len() {
             run.perform(Fault::ClosePort(site, true)).await?;
         }
-        keeps(&mut run, 2 * EXPIRE_AFTER, "the peer's router is used", |run| uses(run, NEAR.router)).await?;
+        holds_throughout(&mut run, 2 * EXPIRE_AFTER, "the peer's router is used", |run| site_0_uses(run, NEAR.router))
+            .await?;
         run.perform(Fault::RouterStop(NEAR.router, false)).await?;
-        until(&mut run, Duration::from_secs(5), "the own router is used", |run| uses(run, FAR.router)).await
+        until(&mut run, Duration::from_secs(5), "the own router is used", |run| site_0_uses(run, FAR.router)).await
     };
     let outcome = steps.await;
     with_log(seed, &run, outcome).await
@@ -266,8 +282,10 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
         let key = topology::router_key(NEAR.router);
         let holders = |run: &Run| switches_accepting(run, NEAR.router);
         run.perform(Fault::RouterMove(NEAR.router, 2)).await?;
-        keeps(&mut run, Duration::from_secs(6), "all switches have the router", |run| holders(run) == run.nodes.len())
-            .await?;
+        holds_throughout(&mut run, Duration::from_secs(6), "all switches have the router", |run| {
+            holders(run) == run.nodes.len()
+        })
+        .await?;
         let is_own = |site| read(&run, site, |model| model.own_registration(&key).is_some());
         let is_at_new_cluster = is_own(0)?;
         let is_at_old_cluster = is_own(NEAR.site)?;
@@ -281,7 +299,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
         let fingerprint = certs::router_keys(NEAR.router)[0];
         command(&run, NEAR.site, |at| Command::Revoke { at, fingerprint, note: String::new() }).await?;
         until(&mut run, REVOKED_WITHIN, "no switch has the router", |run| holders(run) == 0).await?;
-        keeps(&mut run, Duration::from_secs(15), "the router stays out", |run| holders(run) == 0).await
+        holds_throughout(&mut run, Duration::from_secs(15), "the router stays out", |run| holders(run) == 0).await
     };
     let outcome = steps.await;
     with_log(seed, &run, outcome).await
@@ -289,7 +307,8 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
 
 /// The number of switches that accept the answers of the `n`th router.
 fn switches_accepting(run: &Run, n: usize) -> usize {
-    let accepts =
-        |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).returns.contains(&topology::address(n));
+    let accepts = |site: &Site| {
+        PlanDestinations::of(run.world.switch(*site).entries()).answer_sources.contains(&topology::address(n))
+    };
     (0..run.nodes.len()).filter(accepts).count()
 }

@@ -1,10 +1,16 @@
-//! A scenario: a TCP connection through an anycast group survives each disturbance that a direct one would survive.
+//! A scenario: a TCP connection through an anycast group survives each disturbance that a direct one would survive. No
+//! disturbance here ends a server or lasts a minute, so all direct connections would survive.
 //!
-//! No disturbance here ends a server or lasts a minute, so all direct connections would survive. A connection through the
-//! group names an entry of the table `member` at each switch on its way. A switch that has the group and lacks that entry
-//! would give the connection to another member, which resets it. A switch without the group only loses packets.
+//! A switch spreads a group's new connections over the group's servers (*members*), and over the gateways of distant
+//! ones. Each later segment needs the entry for its next hop in the switch's table `member`. A switch that has the
+//! group and lacks that entry would give the connection to another member, which resets it. A switch without the group
+//! only loses packets.
 //!
-//! Registers are not simulated, so a switch never restarts together with its controller. dmux/tests/it/disturbances.rs does that.
+//! No connections are simulated. The scenario notes the entries that new connections would get, and checks through all
+//! disturbances that no switch with the group lacks one.
+//!
+//! The switches' registers are not simulated either, so a switch never restarts together with its controller.
+//! dmux/tests/it/disturbances.rs tests that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,10 +33,12 @@ const DISTURBANCES_IN_A_RUN: usize = 5;
 /// Longest disturbance, and longest rest after one, in ms.
 const MAX_DISTURBANCE_MS: u64 = 30_000;
 const MAX_REST_MS: u64 = 8_000;
-/// A member that has got SIGTERM keeps its connections for 10 s.
+/// Longest absence of a member after SIGTERM. Its connections are kept for 10 s.
 const MAX_RESTART: Duration = Duration::from_secs(6);
-/// Heavy loss makes checks fail at random, and the invariant about `dmux status` tolerates such churn for 25 s.
+/// Longest time of heavy loss. It makes the checks of members fail at random, and the invariant about `dmux status`
+/// tolerates such churn only for 25 s.
 const MAX_LOSS: Duration = Duration::from_secs(15);
+/// Number of cuts in [`Disturbance::Flaps`].
 const FLAPS: u32 = 4;
 
 /// What happens to a site for a while.
@@ -117,7 +125,8 @@ fn cut(site: Site, is_cut: bool) -> Fault {
 impl<'a> Connections<'a> {
     /// Creates the group and its members, and notes the entries that new connections get.
     async fn open(run: &'a mut Run) -> Result<Self, String> {
-        // A direct member serves the group's port.
+        // The group has the servers' own port, because a member that answers clients directly must serve the group's
+        // port.
         let text = format!("198.51.100.20:{}/tcp", address(0).port());
         let group: GroupAddress = text.parse().map_err(|error: NoGroupAddress| error.to_string())?;
         let policy = GroupPolicy { by: Policy::Weighted, margin_ms: 1000, ..GroupPolicy::default() };
@@ -131,7 +140,7 @@ impl<'a> Connections<'a> {
             let server = Server::start_with(&run.world, MAX_ROUTERS + site, site, group, options)?;
             members.push(Member { server, options });
         }
-        // A direct member is served by SNAT for a moment, and that entry goes when no flow has used it.
+        // A member that answers directly is at first reached by source NAT. This waits until that unused entry is gone.
         wait(run, 2 * CONVERGENCE).await?;
 
         let mut hops = BTreeSet::new();
@@ -149,27 +158,27 @@ impl<'a> Connections<'a> {
         match disturbance {
             Disturbance::Loss => {
                 let lossy = DatagramFaults { loss: 0.4, ..DatagramFaults::NORMAL };
-                self.between(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::NORMAL))
+                self.watch_during(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::NORMAL))
                     .await
             }
-            Disturbance::Cut => self.between(cut(site, true), duration, cut(site, false)).await,
+            Disturbance::Cut => self.watch_during(cut(site, true), duration, cut(site, false)).await,
             Disturbance::Flaps => {
                 for _ in 0..FLAPS {
-                    self.between(cut(site, true), duration / (2 * FLAPS), cut(site, false)).await?;
+                    self.watch_during(cut(site, true), duration / (2 * FLAPS), cut(site, false)).await?;
                     self.watch(duration / (2 * FLAPS)).await?;
                 }
                 Ok(())
             }
 
             Disturbance::PauseController => {
-                self.between(Fault::Hang(site, true), duration, Fault::Hang(site, false)).await
+                self.watch_during(Fault::Hang(site, true), duration, Fault::Hang(site, false)).await
             }
             Disturbance::RestartController => {
-                self.between(Fault::Crash(site), duration, Fault::Boot(site)).await?;
+                self.watch_during(Fault::Crash(site), duration, Fault::Boot(site)).await?;
                 self.watch(CONVERGENCE).await
             }
             Disturbance::RestartSwitch => {
-                self.between(Fault::SwitchOff(site), duration, Fault::SwitchOn(site)).await?;
+                self.watch_during(Fault::SwitchOff(site), duration, Fault::SwitchOn(site)).await?;
                 self.watch(CONVERGENCE).await
             }
 
@@ -194,7 +203,7 @@ impl<'a> Connections<'a> {
     }
 
     /// Applies a fault for some time, and watches the connections meanwhile.
-    async fn between(&mut self, begin: Fault, duration: Duration, end: Fault) -> Result<(), String> {
+    async fn watch_during(&mut self, begin: Fault, duration: Duration, end: Fault) -> Result<(), String> {
         self.run.perform(begin).await?;
         self.watch(duration).await?;
         self.run.perform(end).await
@@ -243,7 +252,7 @@ impl<'a> Connections<'a> {
             }
         }
 
-        if switch.boot() == 0 || !has_group {
+        if switch.is_off() || !has_group {
             return Ok(());
         }
         match self.hops.iter().find(|(at, key)| *at == site && !known.contains(key)) {

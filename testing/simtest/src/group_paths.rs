@@ -1,6 +1,11 @@
-//! The data plane of anycast groups, as far as controllers and checks depend on it. The checks ask to which *targets* a
-//! switch sends new flows: members of the group, or other gateways. The `World` asks whether a controller's frame is a
-//! probe that the network would answer. There are two kinds of probes:
+//! The data plane of anycast groups, as far as controllers and the simulation's invariants depend on it. It has two
+//! jobs.
+//!
+//! The invariants ask to which *targets* a switch sends a group's new flows: to the group's servers (*members*), or to
+//! other gateways. The answer is read from the switch's tables.
+//!
+//! The `World` asks whether a controller's frame is a *probe* that the real network would answer. If so, this module
+//! makes the answer. There are two kinds of probes:
 //!
 //! - a *check* is a TCP SYN or a UDP datagram to a member, directly or in a tunnel through the member's gateway;
 //! - a *query* is a tunnelled packet that the other gateway's switch itself returns.
@@ -21,8 +26,8 @@ use crate::world::World;
 /// The protocol number of IPv4 in IPv4.
 const TUNNEL: u8 = 4;
 /// The source port of probes.
-const CHECK_PORT: u16 = dmux_wire::DMUX_PORT + 1;
-/// Identifications of a query's tunnel, and of its answer's (p4src/arch/v1model/second_chance.p4).
+const PROBE_PORT: u16 = dmux_wire::DMUX_PORT + 1;
+/// The outer IPv4 header's field Identification marks a query, and its answer (p4src/arch/v1model/second_chance.p4).
 const QUERY: u16 = 0x8100;
 const ANSWER: u16 = 0x8200;
 /// The places of both ports in TCP and UDP, and of further fields of TCP.
@@ -39,7 +44,8 @@ const IPV6_ROUTES: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrival {
     FromClient,
-    /// From another gateway. Such flows may have buckets of their own.
+    /// From another gateway. For such flows, the group's entry may name a second range of buckets, from `first_proxied`
+    /// on.
     InTunnel,
 }
 
@@ -47,7 +53,7 @@ pub enum Arrival {
 pub fn targets(world: &World, site: Site, arrival: Arrival) -> BTreeSet<Ipv4Addr> {
     let switch = world.switch(site);
     let mut targets = BTreeSet::new();
-    if switch.boot() == 0 {
+    if switch.is_off() {
         return targets;
     }
     let Some(buckets) = switch.entries().find_map(|entry| buckets_of_group(entry, arrival)) else { return targets };
@@ -98,8 +104,8 @@ pub fn serves_ipv6(world: &World, site: Site, twin: Ipv4Addr, from: Site) -> boo
 }
 
 /// The site near a server. `None` unless the server answers.
-pub fn home_of(world: &World, server: Ipv4Addr) -> Option<Site> {
-    if !world.answering.lock().contains(&server) {
+pub fn site_of_live_server(world: &World, server: Ipv4Addr) -> Option<Site> {
+    if !world.answering_servers.lock().contains(&server) {
         return None;
     }
     // All servers have the same port.
@@ -135,7 +141,7 @@ impl World {
     /// `None` if the packet is no probe, or nothing would answer it.
     fn answer_to(&self, site: Site, outer: Ipv4Packet<'_>) -> Option<ProbeAnswer> {
         let inner = if outer.header.protocol == TUNNEL { Ipv4::parse(outer.payload).ok()? } else { outer };
-        if !inner.payload.starts_with(&CHECK_PORT.to_be_bytes()) {
+        if !inner.payload.starts_with(&PROBE_PORT.to_be_bytes()) {
             return None;
         }
 
@@ -153,7 +159,7 @@ impl World {
         let packet = if outer.header.identification == QUERY {
             Ipv4 { identification: ANSWER, ..reversed(outer.header) }.packet(outer.payload)
         } else {
-            path.push(home_of(self, server)?);
+            path.push(site_of_live_server(self, server)?);
             reversed(inner.header).packet(&reply(inner.header.protocol, inner.payload)?)
         };
         Some(ProbeAnswer { path, packet: packet.ok()? })

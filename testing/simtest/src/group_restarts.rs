@@ -1,5 +1,6 @@
-//! A scenario: restarts are invisible to the clients of anycast groups. From the kill of a controller until it is in
-//! sync again, no switch changes its decisions for old or new flows. Nor does a restart of `dmux member` end a flow.
+//! A scenario: restarts are invisible to the clients of an anycast group. From the kill of a controller until it is in
+//! sync again, no switch changes its decisions for old or new flows. Nor does a restart of `dmux member`, the daemon by
+//! which a server stays a *member* of the group, end a flow.
 //!
 //! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is
 //! none.
@@ -17,13 +18,14 @@ use crate::topology::{MAX_ROUTERS, Site, address};
 
 /// Time in which servers join, checks fail, and distances are measured.
 const CONVERGENCE: Duration = Duration::from_secs(8);
-/// Time in which a server that sends nothing becomes silent, and is not removed yet.
+/// After this long without a message, a controller regards a member as silent, but has not removed it yet.
 const SILENCE: Duration = Duration::from_secs(4);
 /// Longest absence of a controller or member, ms.
 const MAX_ABSENCE_MS: u64 = 6_000;
-/// Time after a restart in which all restored state has been confirmed or has expired.
+/// Time for which the switches are watched after a restart. By then, all state that the controller has restored is
+/// confirmed or has expired.
 const CONFIRMATION: Duration = Duration::from_secs(12);
-/// The same while a member is silent, which is rightly removed later.
+/// A shorter time for that, while a member is silent. Later that member is rightly removed, which changes the switch.
 const BEFORE_REMOVAL: Duration = Duration::from_secs(6);
 const MAX_SERVERS: u64 = 7;
 
@@ -59,7 +61,7 @@ fn one_in(run: &Run, cases: u64) -> bool {
 /// Creates a group with a random transport and policy.
 async fn create_group(run: &Run) -> Result<GroupAddress, String> {
     let is_udp = one_in(run, 2);
-    // A DSR member serves the group's port.
+    // The group has the servers' own port, because a member that answers clients directly must serve the group's port.
     let text = format!("198.51.100.20:{}/{}", address(0).port(), if is_udp { "udp" } else { "tcp" });
     let group: GroupAddress = text.parse().map_err(|e: NoGroupAddress| e.to_string())?;
 

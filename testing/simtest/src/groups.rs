@@ -7,6 +7,9 @@
 //! ```
 //!
 //! No clients are simulated. The scenario reads from a switch's tables to which members or gateways it sends new flows.
+//!
+//! A *site* is one gateway: a switch with its controller. The client is at site 0, and the members join at sites 1 and
+//! 2.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -39,8 +42,8 @@ pub struct FailoverTimes {
     pub join_proxy: Duration,
     /// Time from then until the members have joined at another gateway.
     pub rejoined: Duration,
-    /// Failure of a rendezvous proxy, which only counts members. New flows are not affected; this is the time until a
-    /// new member at another gateway gets flows.
+    /// Failure of a gateway that is not on the client's path, which stands for the paper's rendezvous proxy. New flows
+    /// are not affected, so this is the time until a new member at another gateway gets flows.
     pub rendezvous_proxy: Duration,
     /// Failure of the client's own gateway. Anycast routes the client to another gateway, which already has the
     /// members.
@@ -87,7 +90,7 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
     command(run, CLIENT, |at| Command::PutGroup { at, group: Group { address: group, name: "web".into(), policy } })
         .await?;
 
-    // Two members join at site 1. The prober must then measure the relevant gateways.
+    // Two members join at site 1. The pause afterwards lets the gateways measure their distances to it.
     let mut first = Server::start(&run.world, SERVERS[0], 1, group)?;
     let second = Server::start(&run.world, SERVERS[1], 1, group)?;
     until_flows_go_to(run, 1, &[server_address(0), server_address(1)]).await?;
@@ -114,7 +117,7 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
     let join_proxy = until_flows_go_to(run, CLIENT, &[unicast(remaining)]).await?;
 
     // Anycast routes its member to the remaining gateway.
-    its_member.route(remaining);
+    its_member.route_to(remaining);
     until_flows_go_to(run, remaining, &[server_address(0), server_address(1)]).await?;
     Ok(FailoverTimes { member, join_proxy, rejoined: run.world.now() - failed_at, rendezvous_proxy, ingress_proxy })
 }

@@ -1,5 +1,9 @@
-//! A scenario: slow is not dead. On slow or lossy paths, and through a pause of their controller, routers stay
-//! registered and servers stay members.
+//! A scenario: a machine that is only slow is not given up as dead. A *hardship* is a fault that stops no machine: a
+//! slow or lossy network, or a pause of one controller.
+//!
+//! Each of the three sites has a router, which is registered at its gateway, and a server, which is a member of an
+//! anycast group there. Both stay so only by regular keepalives. Through all hardships, each router must stay
+//! registered, and each server must stay in its site's switch. Router `n` is at site `n`.
 
 use std::time::Duration;
 
@@ -13,8 +17,9 @@ use crate::scenarios::{SITES, command, settled_cluster, switches_with_router, wa
 use crate::server::{Server, ServerOptions};
 use crate::topology::{self, MAX_ROUTERS, Site, address};
 
-/// Longer than the expiry of a router, and than the stay of a silent member of a UDP group.
-const HARDSHIP: Duration = Duration::from_secs(20);
+/// Longer than a gateway keeps a silent router, or a silent member of a UDP group.
+const HARDSHIP_DURATION: Duration = Duration::from_secs(20);
+/// Duration of a controller's pause.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Time after a hardship in which the full service is back.
 const RECOVERY: Duration = Duration::from_secs(2);
@@ -32,7 +37,11 @@ struct Hardship {
 
 impl Hardship {
     fn of_datagrams(datagram_faults: DatagramFaults) -> Self {
-        Self { begin: Fault::Weather(datagram_faults), duration: HARDSHIP, end: Fault::Weather(DatagramFaults::NORMAL) }
+        Self {
+            begin: Fault::Weather(datagram_faults),
+            duration: HARDSHIP_DURATION,
+            end: Fault::Weather(DatagramFaults::NORMAL),
+        }
     }
 
     fn round_trip(time: Duration) -> Self {

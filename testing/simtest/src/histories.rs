@@ -3,6 +3,17 @@
 //! Each node reports every state that it applies to [`AppliedStates::note`]. A violation is stored, and fails the run
 //! at its next check. To detect lost writes, a run keeps changing the configuration: each version gives one service
 //! another address, whose last byte is the version's *marker*.
+//!
+//! | invariant | what a violation would mean |
+//! | --- | --- |
+//! | all nodes have the same state at each log index | a command is not deterministic |
+//! | an acknowledged configuration is the one that is applied | a write was lost |
+//! | the sequence number of a router's registration never falls | a replayed message was accepted |
+//! | no registered router has a revoked key | a revocation has had no effect |
+//! | a node's Raft term never falls | it could vote twice in one term |
+//!
+//! A *provisional* registration is one that a gateway has accepted without a quorum. A crash may lose it, so such
+//! losses are recorded for the other checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -171,7 +182,8 @@ impl Seen {
     fn check_registrations(&mut self, index: u64, model: &Model) {
         for Registered { registration, .. } in model.registrations() {
             let router = registration.key.router;
-            // An import has the number of the router's last registration, which may be below that of an adoption.
+            // Routers that are imported from another cluster are left out. An import has the number of the router's
+            // last registration there, which may be below a number that this cluster has had for it.
             if !model.is_imported(registration) {
                 let before = self.sequences.insert(registration.key, registration.sequence);
                 if before.is_some_and(|before| before > registration.sequence) {

@@ -1,5 +1,13 @@
 //! Deterministic simulation of whole clusters on one thread, from one seed.
 //!
+//! In dmux, a *gateway* is a P4 switch with its controller. The controllers of a *cluster* replicate their state by
+//! Raft. Gateways offer three services, which appear throughout this crate:
+//!
+//! - *Routers* of a new protocol register at a gateway, and each switch tunnels that protocol's *clients* to a near
+//!   one.
+//! - *Servers* join an anycast *group* as its *members*, and each switch spreads the group's flows over them.
+//! - *Endpoints* on a gateway's LAN lease a *metalink*, which is a reserved share of that LAN.
+//!
 //! Real components: Raft and its log, the model, the controllers' actors with all their state, the routers' state
 //! machines, certificates. Simulated: the network between them, disks that lose unsynced data, clocks, and the switch,
 //! which is a table of entries. Time is tokio's paused clock, and randomness is the thread's seed ([`entropy`]), so a

@@ -1,6 +1,8 @@
-//! A scenario: a run with the faults of a seed, in a cluster that machines join by tokens and from which operators
-//! remove them. This file sets the cluster up and ends the run. [`Machines`] acts during it, and checks that no removed
-//! machine is served.
+//! A scenario: a run with the faults of a seed, in a cluster that machines join and from which operators remove them. A
+//! *machine* is a computer that joins with a secret *token*, and then gets its certificates from the controllers.
+//!
+//! This file sets the cluster up and ends the run. [`Machines`] acts during it, and checks that no removed machine is
+//! served.
 
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ use crate::world::World;
 /// Time in which a cluster without faults has a leader and its format version, and has applied all commands.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
-/// Machines join, renew and are removed during faults, and none of the removed ones is served again. Of three seeds, one
-/// begins with the previous release, and one loses the quorum.
+/// Machines join, renew and are removed during faults, and none of the removed ones is served again. Of three seeds,
+/// one begins with the previous release, and one loses the quorum.
 ///
 /// # Errors
 /// The condition that did not hold.
@@ -41,7 +43,7 @@ async fn with_machines(run: &mut Run, seed: u64) -> Result<(), String> {
     run.run_seeded_faults(seed).await?;
     let machines = run.machines.take().ok_or("the run has lost its machines")?;
 
-    // Each controller reads its disk again, and an upgrade is completed.
+    // Each controller restarts, so the removals must have survived on its disk. The restarts also complete an upgrade.
     for site in 0..SITES {
         run.perform(Fault::Crash(site)).await?;
         run.perform(Fault::Boot(site)).await?;

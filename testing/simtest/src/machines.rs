@@ -1,8 +1,13 @@
-//! Machines join, renew their certificates, and are revoked and removed, while the cluster has the faults of a seed.
+//! Machines join, renew their certificates, and are revoked and removed, while the cluster has the faults of a seed. A
+//! `Run` calls [`Machines::step`] regularly.
 //!
-//! The invariant: **a controller that has applied a removal never serves that machine again**, neither under its key nor
-//! under a new key with a token that the machine had. Removed machines keep trying both, and operators keep trying to
-//! undo their revocations. The answers are those of the listener's own decision; TLS and signatures are left out.
+//! A *machine* is a computer with a key. It joins with a secret *token*, for which the cluster stores an *invitation*,
+//! and gets that invitation's *grants*: it may be a client, a gateway or an operator. It then polls a controller for
+//! short-lived certificates. An operator can undo the *revocation* of a key, but not the *removal* of a machine.
+//!
+//! The invariant: **a controller that has applied a removal never serves that machine again**, neither under its key
+//! nor under a new key with a token that the machine had. Removed machines keep trying both, and operators keep trying
+//! to undo their revocations. The controllers' real code decides on each request; only TLS and signatures are left out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,10 +47,10 @@ type Secret = [u8; 32];
 /// A machine, as its owner and the operators know it.
 struct SimulatedMachine {
     applicant: Applicant,
-    /// The token with which it joins. It has a use to spare.
+    /// The token with which it joins. It is valid for two uses, so one is left for an attempt after the removal.
     token: Secret,
     /// The tokens that it has asked for as an operator.
-    made: Vec<Secret>,
+    made_tokens: Vec<Secret>,
     /// Its last certificates.
     held: Option<Issue>,
     /// The log index of its removal, once that is acknowledged.
@@ -100,7 +105,7 @@ struct Controller<'a> {
 }
 
 impl Controller<'_> {
-    fn at(&self) -> u64 {
+    fn unix_ms(&self) -> u64 {
         u64::try_from(self.now.as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -121,7 +126,7 @@ impl Controller<'_> {
     fn invite(&self, secret: &Secret, grant: Grant, maker: TokenMaker) {
         let id = Token::invitation_of(secret);
         let invitation = invitation(grant, 2);
-        let at = self.at();
+        let at = self.unix_ms();
         let store = self.store.clone();
         tokio::spawn(async move {
             // As in the service, the format version is that of an up-to-date replica.
@@ -145,7 +150,7 @@ impl Controller<'_> {
 
     /// Proposes a machine's removal, and records its log index if it is acknowledged.
     fn remove(&self, machine: &SimulatedMachine) {
-        let command = Command::RemoveMachine { at: self.at(), key: machine.applicant.key };
+        let command = Command::RemoveMachine { at: self.unix_ms(), key: machine.applicant.key };
         let store = self.store.clone();
         let removed_at = machine.removed_at.clone();
         tokio::spawn(async move {
@@ -169,7 +174,7 @@ impl Controller<'_> {
             return Err("keeps its tunnel");
         }
 
-        for &secret in machine.made.iter().chain([&machine.token]) {
+        for &secret in machine.made_tokens.iter().chain([&machine.token]) {
             if self.present_token(&applicant(NEW_KEY), secret).is_ok() {
                 return Err("accepts one of its tokens from a new key");
             }
@@ -209,7 +214,7 @@ impl Machines {
         let number = self.random.random_range(0..self.all.len());
         let machine = &mut self.all[number];
         let key = machine.applicant.key;
-        let at = controller.at();
+        let at = controller.unix_ms();
         match self.random.random_range(0..8) {
             0 => controller.remove(machine),
             1 => controller.propose(Command::Revoke { at, fingerprint: key, note: String::new() }),
@@ -219,7 +224,7 @@ impl Machines {
                 let answer = controller.ask(&machine.applicant, None);
                 if answer.is_ok_and(|decision| decision.network.own.grants.contains(&admin())) {
                     let secret = self.random.random();
-                    machine.made.push(secret);
+                    machine.made_tokens.push(secret);
                     controller.invite(&secret, admin(), TokenMaker::Operator { key, name: String::new() });
                 }
             }
@@ -239,7 +244,7 @@ impl Machines {
         self.all.push(SimulatedMachine {
             applicant: applicant(number),
             token,
-            made: Vec::new(),
+            made_tokens: Vec::new(),
             held: None,
             removed_at: Arc::default(),
         });

@@ -4,6 +4,17 @@
 //! [`Net`] carries nothing itself. It has the current faults, and tells a sender how long its message takes, or that it
 //! is lost. Datagrams may be lost or duplicated; streams, which stand for TCP, are only delayed. [`MemberTransport`]
 //! carries Raft's calls on such streams.
+//!
+//! A *site* is one controller with its switch. The faults differ in the traffic that they affect:
+//!
+//! | fault | datagrams | Raft's calls | streams to other clusters |
+//! | --- | --- | --- | --- |
+//! | `cut`, for one direction between two sites | lost | blocked | blocked |
+//! | `sever`, for one site | pass | blocked | blocked |
+//! | `close_port`, for one site | pass | none to it; its own pass | no new ones to it |
+//! | `isolate`, for one cluster | pass | pass | blocked |
+//! | `stall`, for one site | pass | delayed from it | delayed from it |
+//! | `hang`, for one site | pass | wait | wait |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +54,7 @@ impl DatagramFaults {
         Self { loss: 0.0, duplicates: 0.0, jitter: Duration::from_millis(1), delay: Duration::ZERO };
 }
 
-/// The network. It is the only source of a run's random numbers after the start.
+/// The network. It also has the random generator that most parts of a run share.
 pub struct Net(Mutex<State>);
 
 struct State {

@@ -5,6 +5,9 @@
 //!  other nodes ◀─ MemberTransport ─▶ Store ◀─▶ actor ◀─ Session, ToSwitch ─▶ the site's simulated switch
 //!                                      └─ each applied state ─▶ AppliedStates, crash points
 //! ```
+//!
+//! The *store* is the controller's member of Raft, with its replica of the cluster's state. A release of dmux is
+//! simulated by the newest format version (`Level`) of that state that its store supports.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -150,7 +153,8 @@ impl Node {
         self.history.wiped(self.id);
     }
 
-    /// Fills the disk, or frees it. A controller restarts its store then, if a write has failed.
+    /// Fills the disk, or frees it. If a write has failed meanwhile, freeing it restarts the controller, as a real one
+    /// would restart its store.
     pub async fn set_disk_full(&mut self, is_full: bool) -> Result<(), String> {
         self.is_disk_full = is_full;
         self.disk.set_full(is_full);
@@ -167,20 +171,21 @@ impl Node {
         self.running.as_ref().map(|running| running.controller.read_known_state(read))
     }
 
-    /// The routers with provisional registrations, which its gateway has accepted and its replica lacks.
+    /// The routers with *provisional* registrations, which this gateway has accepted without a quorum, and which its
+    /// replica therefore lacks.
     pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
         let in_replica = self.store().map(|store| store.read(|state| sequence_numbers(state))).unwrap_or_default();
         let known = self.read_known(sequence_numbers).unwrap_or_default();
         known.difference(&in_replica).map(|(key, _)| *key).collect()
     }
 
-    /// Selects the release for the next start.
-    pub fn take_release(&mut self, format_limit: Level) {
+    /// Lets the next start use the release that supports format versions up to this one.
+    pub fn select_release(&mut self, format_limit: Level) {
         self.format_limit = Some(format_limit);
     }
 
     /// Cuts its connections to the other controllers, while it continues to run.
-    pub fn partition(&self) {
+    pub fn cut_off_from_raft(&self) {
         self.world.net.unplug(&address(self.id).to_string());
     }
 
@@ -189,14 +194,15 @@ impl Node {
         self.running.as_ref().map(|r| &r.store)
     }
 
-    /// Connects the simulated metanet owner to this controller. It admits all endpoints.
+    /// Connects a simulated owner of the *metanet*, the network to which endpoints lease their links. It grants all
+    /// their requests.
     pub fn connect_metanet_owner(&self) {
         if let Some(running) = &self.running {
             running.controller.grant_all(access::metanet().id);
         }
     }
 
-    /// Whether the controller has got the switch's epoch.
+    /// Whether the cluster has granted the controller an *epoch*, the number with which it may write its switch.
     pub fn has_epoch(&self) -> bool {
         self.running.as_ref().is_some_and(|r| r.controller.epoch().borrow().is_some())
     }
@@ -233,7 +239,7 @@ impl Node {
         let (controller, session) = self.spawn_controller(&store)?;
         let mut tasks = vec![tokio::spawn(session.run()).abort_handle()];
         tokio::spawn(record_first_term(store.clone(), self.history.clone(), self.id));
-        let following = follow(self.world.clone(), store.clone(), self.history.clone(), self.site);
+        let following = record_applied_states(self.world.clone(), store.clone(), self.history.clone(), self.site);
         tasks.push(tokio::spawn(following).abort_handle());
 
         let has_peers = self.world.setup().clusters > 1;
@@ -333,7 +339,7 @@ impl Node {
     pub fn crash(&mut self) {
         self.history.lose_provisional(self.provisional(), self.world.now());
         let Some(running) = self.running.take() else { return };
-        self.partition();
+        self.cut_off_from_raft();
         // A term that a full disk has not stored has had no effect either.
         if !self.is_disk_full && running.store.failure().is_none() {
             self.history.in_term(self.id, running.store.status().term);
@@ -373,7 +379,7 @@ async fn record_first_term(store: Store<Replicated>, history: Arc<AppliedStates>
 }
 
 /// Records the states that a store applies.
-async fn follow(world: Arc<World>, store: Store<Replicated>, history: Arc<AppliedStates>, site: Site) {
+async fn record_applied_states(world: Arc<World>, store: Store<Replicated>, history: Arc<AppliedStates>, site: Site) {
     let mut changed = store.changed();
     loop {
         history.note(&world, site, &store);

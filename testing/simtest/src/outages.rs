@@ -17,7 +17,7 @@ use crate::topology;
 const OUTAGES: [Duration; 2] = [Duration::from_millis(1_500), Duration::from_secs(6)];
 /// Number of outages: this many flaps would suppress a router.
 const TIMES: usize = 3;
-/// Timeout for all controllers to use the newest format version.
+/// Timeout of [`wait_for_format_16`].
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The switch and controller of a site, the path to its routers, the quorum, and the whole site fail repeatedly: no
@@ -32,7 +32,7 @@ pub async fn outages_are_not_counted_as_flaps(seed: u64) -> Result<(), Failure> 
 }
 
 async fn fail_gateway_then_router(run: &mut Run) -> Result<(), String> {
-    wait_for_newest_format(run).await?;
+    wait_for_format_16(run).await?;
     // Two routers at the first site, because a gateway needs a second one to distinguish a failure of the path from
     // that of a router.
     run.perform(Fault::RouterStart(LATE_ROUTER)).await?;
@@ -93,8 +93,9 @@ async fn perform(run: &mut Run, faults: &[Fault]) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until all controllers use the newest format version: gateways have owners, and outages excuse routers.
-pub(crate) async fn wait_for_newest_format(run: &mut Run) -> Result<(), String> {
+/// Waits until the replicated state has at least format version (`Level`) 16. From that version on, a gateway has an
+/// owner, and its outage costs its routers no penalty.
+pub(crate) async fn wait_for_format_16(run: &mut Run) -> Result<(), String> {
     // Refused while the controllers raise the version by themselves, which has the same result.
     if let Err(why) = command(run, 0, |_| Command::RaiseLevel { level: Level::V16 }).await {
         run.world.log(|| format!("the level is not raised by a command: {why}"));

@@ -1,4 +1,8 @@
-//! The connections between simulated clusters: byte streams with the latencies and faults of [`Net`], without TLS.
+//! The connections between the controllers of different clusters, which *peer* to share their routers. Each simulated
+//! controller gets a [`PeerNetwork`] in place of TCP and TLS.
+//!
+//! A connection is a pair of byte streams in memory. A task copies between them, with the latencies and faults of
+//! [`Net`]. Each end is handed the other's certificates, as TLS would do.
 
 use std::sync::Arc;
 use std::time::Duration;

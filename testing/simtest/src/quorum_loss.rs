@@ -1,5 +1,6 @@
-//! The faults of a long loss of the quorum, in which controllers, switches and routers restart, and routers die and
-//! move. Runs and scenarios schedule them, and restore the quorum themselves afterwards.
+//! The faults of a long loss of Raft's quorum. Gateways must go on serving clients without a quorum, also while
+//! controllers, switches and routers restart, and routers die and move. [`draw`] generates the loss and these events.
+//! Runs and scenarios schedule them, and restore the quorum themselves afterwards.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::topology::Site;
 const RESTART_MS: Range<u64> = 300..5_000;
 
 /// Generates the loss at the start of `time`, and events until its end, at most `max_pause` apart. The seed's remainder
-/// by 5 selects the kind of loss, which has no end.
+/// by 5 selects the kind of loss. No event repairs it.
 pub(crate) fn draw(
     seed: u64,
     sites: usize,

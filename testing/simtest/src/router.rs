@@ -1,5 +1,8 @@
 //! A protocol router: the real state machine of `dmux router` on a simulated socket. It registers at the gateway to
 //! which anycast routes its datagrams. Faults start, stop and move a [`Router`], and the checks read its view.
+//!
+//! The gateways tunnel the clients of a protocol to its registered routers. No clients are simulated, so a router here
+//! only registers and sends keepalives. A router that *drains* asks to get no new clients.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -32,8 +35,8 @@ pub struct Router {
     /// Whether the router drains.
     drains: watch::Sender<bool>,
     /// Time of the router's last stop.
-    stopped: Duration,
-    /// Whether a fault may have caused a penalty for the router.
+    stopped_at: Duration,
+    /// Whether a fault may have made it come and go, for which the cluster rightly gives it a penalty.
     pub may_have_flapped: bool,
     /// Whether its clock was wrong, so that gateways may refuse its sequence numbers.
     pub may_be_refused: bool,
@@ -42,14 +45,14 @@ pub struct Router {
 impl Router {
     /// A machine that is off, near the site `home`.
     pub fn new(world: Arc<World>, n: usize, home: Site) -> Self {
-        world.set_uplink(address(n), Uplink { home, path: home, inbox: None });
+        world.set_uplink(address(n), Uplink { home, routed_to: home, inbox: None });
         Self {
             world,
             n,
             view: Arc::default(),
             running: None,
             drains: watch::channel(false).0,
-            stopped: Duration::ZERO,
+            stopped_at: Duration::ZERO,
             may_have_flapped: false,
             may_be_refused: false,
         }
@@ -61,8 +64,8 @@ impl Router {
     }
 
     /// Time of the router's last stop.
-    pub fn stopped(&self) -> Duration {
-        self.stopped
+    pub fn stopped_at(&self) -> Duration {
+        self.stopped_at
     }
 
     /// The router's own view.
@@ -99,7 +102,7 @@ impl Router {
                 ..RetryPolicy::default()
             },
         };
-        let credentials = certs::router(self.n, self.world.setup().home_of(self.n))?;
+        let credentials = certs::router(self.n, self.world.setup().cluster_of_router(self.n))?;
         let core = RouterCore::new(config, credentials, self.world.net.bytes());
         let (inbox, datagrams) = mpsc::unbounded_channel();
         if let Some(uplink) = self.world.uplink(address(self.n)) {
@@ -125,7 +128,7 @@ impl Router {
     /// Stops the router, with a deregistration or by cutting its power.
     pub fn stop(&mut self, deregisters: bool) {
         let Some(Running { task, stop }) = self.running.take() else { return };
-        self.stopped = self.world.now();
+        self.stopped_at = self.world.now();
         self.view.lock().accepted = None;
         if deregisters {
             stop.notify_one();
@@ -137,10 +140,10 @@ impl Router {
         }
     }
 
-    /// Anycast routes its datagrams to another gateway.
-    pub fn route(&self, path: Site) {
+    /// Lets anycast route its datagrams to the gateway of this site from now on.
+    pub fn route_to(&self, site: Site) {
         if let Some(uplink) = self.world.uplink(address(self.n)) {
-            self.world.set_uplink(address(self.n), Uplink { path, ..uplink });
+            self.world.set_uplink(address(self.n), Uplink { routed_to: site, ..uplink });
         }
     }
 }

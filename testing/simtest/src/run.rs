@@ -9,6 +9,10 @@
 //!
 //! A cluster is *settled* when its controllers agree, know exactly the running routers, and have their switches in
 //! sync.
+//!
+//! A *site* is one switch with its controller, whose machine is a [`Node`]. The *services* are an anycast group, which
+//! [`Server`]s join, and the *access links* and the *metanet*, which an [`Endpoint`] needs to lease a share of its
+//! site's LAN.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,9 +48,10 @@ const FAULTS_FROM: Duration = Duration::from_secs(4);
 const FAULTS_UNTIL: Duration = Duration::from_secs(20);
 /// End of a loss of the quorum.
 const QUORUM_LOST_UNTIL: Duration = Duration::from_secs(60);
-/// Longest pause between the events of that time. It exceeds the time in which clients must be answered.
+/// Longest pause between the events during a loss of the quorum, and between those of servers. It exceeds the time in
+/// which clients must be answered.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
-/// Timeout for the cluster to settle after that.
+/// Timeout for the cluster to settle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which an operator retries a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,9 +120,9 @@ pub struct Run {
     /// The running servers of the group.
     servers: BTreeMap<usize, Server>,
     /// The future events, by their times and their numbers.
-    due: BTreeMap<(Duration, u64), ScheduledEvent>,
+    events: BTreeMap<(Duration, u64), ScheduledEvent>,
     /// The number of the last scheduled event, which orders events that are due at the same time.
-    count: u64,
+    last_event_number: u64,
     /// The last byte of a service's address in the last proposed configuration. It tells configurations apart.
     marker: u8,
 }
@@ -151,8 +156,8 @@ impl Run {
             endpoints: Vec::new(),
             machines: None,
             servers: BTreeMap::new(),
-            due: BTreeMap::new(),
-            count: 0,
+            events: BTreeMap::new(),
+            last_event_number: 0,
             marker: 0,
         }
     }
@@ -225,7 +230,7 @@ impl Run {
             drawn.extend(faults::draw_server_events(seed, SERVICES_AT..end, MAX_PAUSE));
         }
 
-        // Only an audit finds the updates that a switch has forgotten.
+        // Only an audit, in which a controller reads its switch back, finds the updates that the switch has forgotten.
         if drawn.iter().any(|(_, fault)| matches!(fault, Fault::Forget(..))) {
             self.world.set_audit_interval(4);
         }
@@ -249,14 +254,14 @@ impl Run {
     }
 
     /// Schedules an event.
-    pub fn schedule(&mut self, at: Duration, due: ScheduledEvent) {
-        self.count += 1;
-        self.due.insert((at, self.count), due);
+    pub fn schedule(&mut self, at: Duration, event: ScheduledEvent) {
+        self.last_event_number += 1;
+        self.events.insert((at, self.last_event_number), event);
     }
 
     /// Advances the time, with all scheduled events.
     pub async fn advance_to(&mut self, end: Duration) -> Result<(), String> {
-        while let Some(entry) = self.due.first_entry() {
+        while let Some(entry) = self.events.first_entry() {
             let (at, _) = *entry.key();
             if at > end {
                 break;
@@ -330,12 +335,12 @@ impl Run {
                 world.notify_sessions(site);
             }
             Fault::SwitchOn(site) => self.switch_on(site),
-            Fault::Refuse(site, updates) => world.switch(site).refused_updates += updates,
-            Fault::Forget(site, updates) => world.switch(site).forgotten_updates += updates,
+            Fault::Refuse(site, updates) => world.switch(site).updates_to_refuse += updates,
+            Fault::Forget(site, updates) => world.switch(site).updates_to_forget += updates,
 
             Fault::RouterStop(n, deregisters) => self.routers[n].stop(deregisters),
             Fault::RouterStart(n) => self.routers[n].start()?,
-            Fault::RouterMove(n, site) => self.routers[n].route(site),
+            Fault::RouterMove(n, site) => self.routers[n].route_to(site),
             Fault::RouterDrain(n, drains) => self.routers[n].drain(drains),
             Fault::Drain(n, draining) => {
                 self.propose(|at| Command::Drain { at, key: topology::router_key(n), draining })
@@ -364,14 +369,14 @@ impl Run {
         }
         let successor = self.nodes[site].successor(self.nodes.len() as u64 + 1);
         let replaced = std::mem::replace(&mut self.nodes[site], successor);
-        replaced.partition();
+        replaced.cut_off_from_raft();
         self.replaced_nodes.push(replaced);
         self.nodes[site].start().await
     }
 
     /// The router's own operator revokes its key or its provider's, so that this holds in all clusters.
     fn revoke(&self, n: usize, is_providers_key: bool) {
-        let first_site = self.world.setup().home_of(n) * CLUSTER_SITES;
+        let first_site = self.world.setup().cluster_of_router(n) * CLUSTER_SITES;
         let chain = self.nodes[first_site].history().chain(&topology::router_key(n));
         let place_in_chain = if is_providers_key { 1 } else { 0 };
         // A router without any registration has no recorded key.
@@ -383,7 +388,7 @@ impl Run {
 
     fn start_or_move_server(&mut self, n: usize, site: Site) -> Result<(), String> {
         if let Some(server) = self.servers.get(&n) {
-            server.route(site);
+            server.route_to(site);
             return Ok(());
         }
         let group = self.world.setup().group.ok_or("the run has no group")?;
@@ -439,7 +444,7 @@ impl Run {
 
     fn switch_on(&self, site: Site) {
         let mut switch = self.world.switch(site);
-        if switch.boot() == 0 {
+        if switch.is_off() {
             switch.start();
             drop(switch);
             self.world.notify_sessions(site);
@@ -477,7 +482,7 @@ impl Run {
     /// Ends all faults.
     pub async fn heal(&mut self) -> Result<(), String> {
         self.world.log(|| "everything heals".into());
-        self.due.retain(|_, due| matches!(due, ScheduledEvent::Check | ScheduledEvent::Machines));
+        self.events.retain(|_, event| matches!(event, ScheduledEvent::Check | ScheduledEvent::Machines));
         self.world.net.heal();
         self.world.correct_clocks();
         // A replaced controller is finally turned off.
@@ -485,8 +490,8 @@ impl Run {
         for site in 0..self.nodes.len() {
             {
                 let mut switch = self.world.switch(site);
-                switch.refused_updates = 0;
-                switch.forgotten_updates = 0;
+                switch.updates_to_refuse = 0;
+                switch.updates_to_forget = 0;
             }
             self.switch_on(site);
             self.nodes[site].set_disk_full(false).await?;

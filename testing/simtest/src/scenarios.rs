@@ -3,6 +3,9 @@
 //! A *scenario* starts a cluster, waits until it is *settled* (all controllers agree, and all switches are in sync),
 //! causes one event, and checks the result. The seed varies latencies and timing. All invariants are checked while it
 //! waits.
+//!
+//! A *site* is one gateway: a switch with its controller. At the start, router `n` is registered at site `n`. Its
+//! certificate is signed by its *provider*, the organisation that runs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +40,7 @@ pub(crate) async fn settled_cluster(seed: u64) -> Result<Run, Failure> {
     settled_cluster_with(seed, Setup::PLAIN).await
 }
 
-/// The same with extensions of the paper's protocol.
+/// The same with other features than those of [`Setup::PLAIN`].
 pub(crate) async fn settled_cluster_with(seed: u64, setup: Setup) -> Result<Run, Failure> {
     settled_cluster_in(seed, World::new(seed, SITES, setup, false)).await
 }

@@ -26,15 +26,17 @@ const RENEWALS: u32 = 4;
 #[derive(Debug, Clone, Copy)]
 pub struct ServerOptions {
     pub weight: u16,
+    /// It gets flows only if no other member can take them.
     pub backup: bool,
     /// It answers clients directly, from the group's address (direct server return).
     pub direct: bool,
+    /// Whether its flows move to other members while its checks fail. With `None`, only those of UDP move.
     pub close_on_failure: Option<bool>,
     /// Its own health checks fail.
     pub is_failing: bool,
-    /// It asks for the gateway's checks, and answers none.
+    /// It asks the gateway to probe its service, and answers no probe.
     pub is_unreachable: bool,
-    /// It asks for them, and answers.
+    /// It asks for these probes, and answers them.
     pub is_checked: bool,
 }
 
@@ -51,7 +53,7 @@ impl ServerOptions {
     };
 }
 
-/// The machine of a server, at the address of the router with the same number.
+/// The machine of a server. Servers and routers take their addresses from one series, by their numbers.
 pub struct Server {
     world: Arc<World>,
     n: usize,
@@ -74,7 +76,7 @@ impl Server {
         options: ServerOptions,
     ) -> Result<Self, String> {
         let (inbox, datagrams) = mpsc::unbounded_channel();
-        world.set_uplink(address(n), Uplink { home, path: home, inbox: Some(inbox) });
+        world.set_uplink(address(n), Uplink { home, routed_to: home, inbox: Some(inbox) });
 
         let config = MemberConfig {
             group: group.address,
@@ -89,7 +91,7 @@ impl Server {
         let wants_checks = options.is_unreachable || options.is_checked;
         core.set_check(if wants_checks { Some(b"?".to_vec()) } else { None });
         if !options.is_unreachable {
-            world.answering.lock().insert(*address(n).ip());
+            world.answering_servers.lock().insert(*address(n).ip());
         }
 
         let is_stopping = Arc::new(AtomicBool::new(false));
@@ -115,14 +117,14 @@ impl Server {
     pub fn power_off(&mut self) {
         if let Some(running) = self.running.take() {
             running.abort();
-            self.world.answering.lock().remove(address(self.n).ip());
+            self.world.answering_servers.lock().remove(address(self.n).ip());
         }
     }
 
-    /// Anycast routes its datagrams to another gateway.
-    pub fn route(&self, path: Site) {
+    /// Lets anycast route its datagrams to the gateway of this site from now on.
+    pub fn route_to(&self, site: Site) {
         if let Some(uplink) = self.world.uplink(address(self.n)) {
-            self.world.set_uplink(address(self.n), Uplink { path, ..uplink });
+            self.world.set_uplink(address(self.n), Uplink { routed_to: site, ..uplink });
         }
     }
 }

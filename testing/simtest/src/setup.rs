@@ -10,7 +10,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::topology::group;
 
-/// Newest format version of the previous release.
+/// A `Level` is a version of the format of the replicated state. The one before the newest stands for the previous
+/// release.
 pub(crate) const PREVIOUS_FORMAT: Level = Level(Level::NEWEST.0 - 1);
 
 /// Maximum suppression of a router after its last flap, seconds.
@@ -19,17 +20,17 @@ const MAX_SUPPRESS_S: u32 = 8;
 /// Enabled features and parameters of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setup {
-    /// Flapping routers are suppressed (flap dampening).
+    /// Routers that come and go too often get no clients for a while (flap dampening).
     pub dampening: bool,
-    /// Routers and operators start and end draining.
+    /// Routers are drained, so that they get no new clients.
     pub draining: bool,
     /// Keys are revoked.
     pub revocation: bool,
     /// Distances are estimated from network coordinates.
     pub coordinates: bool,
-    /// Each site's access LAN has an endpoint with a metalink.
+    /// Each site's LAN has an endpoint, which leases a share of that LAN (a metalink).
     pub endpoints: bool,
-    /// Selection policies of protocols 41 and 42.
+    /// How a gateway selects among the routers of protocols 41 and 42, the two that are simulated.
     pub policies: [Policy; 2],
     /// Hash buckets per set of routers.
     pub buckets: u16,
@@ -45,7 +46,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// The protocol of the paper, without extensions.
+    /// One cluster without any optional feature.
     pub const PLAIN: Self = Self {
         dampening: false,
         draining: false,
@@ -86,7 +87,7 @@ impl Setup {
     }
 
     /// The cluster whose authority has certified the `n`th router.
-    pub fn home_of(&self, n: usize) -> usize {
+    pub fn cluster_of_router(&self, n: usize) -> usize {
         n % self.clusters
     }
 

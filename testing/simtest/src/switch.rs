@@ -1,8 +1,10 @@
 //! A simulated switch: tables that only the primary may write, and the parts of the data plane that the control plane
 //! depends on. A controller's session performs its actions here, and the `World` and the checks read the tables.
 //!
-//! The *primary* is the P4Runtime client with the highest election id. *Fixtures* are the static entities of a plan,
-//! such as multicast groups. To *punt* a packet is to send it to the controller.
+//! The *primary* is the P4Runtime client with the highest election id. The upper half of that id is the controller's
+//! *epoch*, a number that the cluster grants to one controller only. A *plan* is all that a controller wants in its
+//! switch, and *fixtures* are its static entities, such as multicast groups. To *punt* a packet is to send it to the
+//! controller. A *metalink* is a share of the switch's LAN that an *endpoint* there has leased.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -25,12 +27,12 @@ const RESOURCE_EXHAUSTED: i32 = 8;
 /// The switch of one site. By default it is off.
 #[derive(Debug, Default)]
 pub struct Switch {
-    /// Number of starts; 0 while it is off.
+    /// The number of the current start, from 1; 0 while it is off.
     boot: u64,
     /// Number of starts, also while it is off.
-    boots: u64,
+    total_starts: u64,
     /// Whether a controller has loaded the P4 program.
-    pipeline: bool,
+    has_pipeline: bool,
     entries: BTreeMap<Key, Entry>,
     meters: BTreeMap<Key, MeterRate>,
     /// Entries that no controller knows.
@@ -41,14 +43,15 @@ pub struct Switch {
     primary: Option<(ElectionId, ControllerProcess)>,
     /// Channel to the controller for packet-ins.
     cpu: Option<UnboundedSender<PacketIn>>,
-    /// Controllers that have written, by epoch.
+    /// The node ids of the controllers that have written, by epoch. This survives restarts, for the check that no epoch
+    /// has two.
     writers: BTreeMap<u64, BTreeSet<u64>>,
     /// Updates of the tables that decide on the flows of anycast groups.
     pub group_updates: Vec<Update>,
     /// Number of future updates to refuse.
-    pub refused_updates: u32,
+    pub updates_to_refuse: u32,
     /// Number of future updates to accept without storing them.
-    pub forgotten_updates: u32,
+    pub updates_to_forget: u32,
 }
 
 /// A process of a controller: node id and number of starts.
@@ -64,9 +67,9 @@ impl Switch {
 
     /// Turns the switch on, with empty tables.
     pub fn start(&mut self) {
-        let boots = self.boots + 1;
+        let total_starts = self.total_starts + 1;
         let writers = std::mem::take(&mut self.writers);
-        *self = Self { boot: boots, boots, writers, ..Self::default() };
+        *self = Self { boot: total_starts, total_starts, writers, ..Self::default() };
     }
 
     /// Cuts the power.
@@ -76,9 +79,14 @@ impl Switch {
         self.primary = None;
     }
 
-    /// Number of starts; 0 while it is off.
+    /// The number of the current start, by which callers notice a restart; 0 while it is off.
     pub fn boot(&self) -> u64 {
         self.boot
+    }
+
+    /// Whether it has no power.
+    pub fn is_off(&self) -> bool {
+        self.boot == 0
     }
 
     /// Arbitration (P4Runtime §5): the client with the highest election id is the primary. Returns the primary's id if
@@ -108,7 +116,7 @@ impl Switch {
 
     /// Whether this process is the primary.
     pub fn is_primary(&self, id: ElectionId, who: ControllerProcess) -> bool {
-        self.boot != 0 && self.cpu.is_some() && self.primary == Some((id, who))
+        !self.is_off() && self.cpu.is_some() && self.primary == Some((id, who))
     }
 
     /// Executes an action of a session. Returns the event for the controller, if the action has a result.
@@ -117,7 +125,7 @@ impl Switch {
         let refusal = || "permission denied: not the primary".to_owned();
         let event = match action {
             Action::Wait { .. } => return None,
-            Action::CheckPipeline => Event::Pipeline(Ok(self.pipeline)),
+            Action::CheckPipeline => Event::Pipeline(Ok(self.has_pipeline)),
             Action::ReadBack => Event::ReadBack(Ok(self.read_back())),
             Action::SetPipeline if !is_primary => Event::PipelineSet(Err(refusal())),
             Action::SetPipeline => {
@@ -137,7 +145,7 @@ impl Switch {
     }
 
     fn set_pipeline(&mut self) {
-        self.pipeline = true;
+        self.has_pipeline = true;
         self.entries.clear();
         self.meters.clear();
         self.rates.clear();
@@ -156,13 +164,13 @@ impl Switch {
     }
 
     fn write(&mut self, update: &Update) -> Result<(), UpdateError> {
-        if self.refused_updates > 0 {
-            self.refused_updates -= 1;
+        if self.updates_to_refuse > 0 {
+            self.updates_to_refuse -= 1;
             return refuse(RESOURCE_EXHAUSTED, "table is full");
         }
         // Each update counts, but only those of table entries are really forgotten.
-        let forgets = self.forgotten_updates > 0;
-        self.forgotten_updates = self.forgotten_updates.saturating_sub(1);
+        let forgets = self.updates_to_forget > 0;
+        self.updates_to_forget = self.updates_to_forget.saturating_sub(1);
 
         match update {
             Update::SetPuntRate(reason, rate) => {
@@ -215,7 +223,7 @@ impl Switch {
 
     /// Whether tables, meters and static entities equal a plan.
     pub fn holds(&self, plan: &Plan) -> bool {
-        self.boot != 0
+        !self.is_off()
             && self.entries == *plan.table_entries()
             && self.meters == *plan.meter_rates()
             && self.rates == *plan.punt_rates()
@@ -235,7 +243,7 @@ impl Switch {
 
     /// Whether it is on, and stores all updates.
     pub fn works(&self) -> bool {
-        self.boot != 0 && self.refused_updates == 0 && self.forgotten_updates == 0
+        !self.is_off() && self.updates_to_refuse == 0 && self.updates_to_forget == 0
     }
 
     /// An epoch in which two controllers wrote, if there is one.
@@ -251,9 +259,9 @@ impl Switch {
         })
     }
 
-    /// Whether a probe from this address is reflected.
+    /// Whether the switch returns the probes by which the gateway at this address measures its distance.
     pub fn reflects(&self, from: Ipv4Addr) -> bool {
-        self.boot != 0
+        !self.is_off()
             && self.entries.values().any(|entry| matches!(entry, AnyEntry::ProbePeer(key, _) if key.src == from))
     }
 
@@ -271,7 +279,7 @@ impl Switch {
 
     /// Whether a metalink identifier (MLI) is the one on which an endpoint talks to the controller.
     pub fn is_control(&self, port: u16, mac: MacAddr, mli: u32) -> bool {
-        if self.boot == 0 {
+        if self.is_off() {
             return false;
         }
         let endpoint = self.endpoint(port, mac);
@@ -306,7 +314,7 @@ impl Switch {
 
     /// Sends a packet-in to the connected controller, if there is one.
     pub fn punt(&self, packet: PacketIn) {
-        if self.boot != 0
+        if !self.is_off()
             && let Some(cpu) = &self.cpu
         {
             // A session that is ending drops it.

@@ -1,7 +1,14 @@
 //! The connection between a simulated controller and its switch, in place of P4Runtime. A `Node` creates both parts
-//! when it starts: a [`Session`] performs the actor's writes and reads and passes packet-ins to it, and [`ToSwitch`]
-//! takes its packet-outs. The *actor* is the task that has all of a controller's state. Both parts stop at a planned
-//! crash point.
+//! when it starts. The *actor* is the task that has all of a controller's state.
+//!
+//! ```text
+//!  actor ── reads and writes ─────▶ Session ──▶ switch
+//!        ◀─ results, packet-ins ───         ◀──
+//!        ── packet-outs ──────────▶ ToSwitch ─▶ the World's network
+//! ```
+//!
+//! A scenario may plan a crash at a *crash point*, which is one step of an endpoint's request for a *metalink* (a share
+//! of its LAN). Both parts report these steps, and have no more effect once the controller has crashed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +32,7 @@ use crate::world::World;
 pub struct ToSwitch {
     pub world: Arc<World>,
     pub site: Site,
+    /// Whether the [`Session`] is connected.
     pub connected: Arc<AtomicBool>,
 }
 
@@ -34,7 +42,7 @@ impl PacketOutSink for ToSwitch {
     }
 
     fn send(&self, packet: PacketOut) -> Result<(), String> {
-        if self.world.switch(self.site).boot() == 0 {
+        if self.world.switch(self.site).is_off() {
             return Err("the switch is off".into());
         }
 
@@ -77,6 +85,8 @@ pub struct Session {
     pub world: Arc<World>,
     pub site: Site,
     pub process: ControllerProcess,
+    /// The number with which the controller may write its switch, once the cluster has granted one. The election id
+    /// follows from it.
     pub epoch: watch::Receiver<Option<u64>>,
     pub actions: mpsc::Receiver<SwitchAction>,
     pub inputs: SwitchInputs,

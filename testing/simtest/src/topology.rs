@@ -2,8 +2,8 @@
 //! number.
 //!
 //! A *site* has one gateway: a switch with its controller. Three sites form a cluster. A *router* registers at a
-//! gateway for one protocol and one provider. The servers of an anycast group take their addresses from the same series
-//! as routers.
+//! gateway for one protocol, and belongs to one *provider*, the organisation that runs it. The servers of an anycast
+//! group take their addresses from the same series as routers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
@@ -17,9 +17,9 @@ pub type Site = usize;
 
 /// The anycast address at which routers register and servers join.
 pub const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), dmux_wire::DMUX_PORT);
-/// Switch port of each site's endpoint.
+/// The switch port of each site's own LAN, the *access link*, on which its endpoint is.
 pub const ACCESS_PORT: u16 = 2;
-/// The access LAN's name.
+/// The name of each access link.
 pub const ACCESS_LINK: &str = "a";
 
 /// Number of sites of each cluster.

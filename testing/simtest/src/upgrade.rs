@@ -32,7 +32,7 @@ const RISES_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 /// The condition that did not hold.
 pub async fn a_cluster_is_upgraded(seed: u64) -> Result<(), Failure> {
-    // Version 20 is the last that lacks a command.
+    // Half of the seeds begin with version 20, the last one that lacks the command of `answers_as`.
     let old = if seed.is_multiple_of(2) { PREVIOUS_FORMAT } else { Level::V20 };
     let world: Arc<World> = World::new(seed, SITES, Setup { upgrade: Some(old), ..Setup::PLAIN }, false);
     let mut run = Run::new(&world);
@@ -75,7 +75,7 @@ async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result
 /// Starts a controller with the old release, which must refuse to run, and then with the newest one again.
 async fn downgrade_is_refused(run: &mut Run, site: Site, old: Level) -> Result<(), String> {
     run.perform(Fault::Crash(site)).await?;
-    run.nodes[site].take_release(old);
+    run.nodes[site].select_release(old);
     let started = run.nodes[site].start().await;
     wait(run, RISES_WITHIN).await?;
 
@@ -97,7 +97,8 @@ fn has_level(run: &Run, level: Level) -> Result<(), String> {
     if levels.iter().all(|has| *has == Some(level)) { Ok(()) } else { Err(format!("levels {levels:?}, not {level}")) }
 }
 
-/// Checks the answer to a command that each of the last format versions refuses in its own way.
+/// Checks that the cluster behaves as this format version does. The test is a command about an unknown peer, which
+/// changes nothing: version 20 lacks the command, and 21 refuses it with another error than later versions.
 async fn answers_as(run: &Run, through: Site, level: Level) -> Result<(), String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
     let of_unknown_peer = PeeringChange::SetLost { peer: ClusterId(1), why: None }.at(0);

@@ -8,6 +8,15 @@
 //! ```
 //!
 //! Each copy of a frame is a task that sleeps for the latency that [`Net`] draws.
+//!
+//! A *site* is one gateway: a switch with its controller. The switches run no P4 program. Instead, `arrive` and
+//! `arrive_by_lan` do what that program would do with control traffic:
+//!
+//! - They *punt* control messages, which is to pass them to the controller as packet-ins.
+//! - They reflect the *probes* by which gateways measure their distances.
+//!
+//! Routers and servers send UDP datagrams. Endpoints are on a site's own LAN, and send *substrate* frames: Ethernet
+//! with a header that names a virtual link by its identifier, the *MLI*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -32,7 +41,7 @@ use crate::switch::Switch;
 use crate::topology::{ACCESS_PORT, REGISTRATION, Site, unicast};
 
 /// The wall clock at the start: 2027-01-15, inside the certificates' validity.
-const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+const UNIX_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
 /// Maximum number of log lines.
 const MAX_LOG_LINES: usize = 2_000;
 
@@ -42,7 +51,7 @@ pub struct Uplink {
     /// The nearest site.
     pub home: Site,
     /// The site that anycast routes its datagrams to.
-    pub path: Site,
+    pub routed_to: Site,
     /// The router's socket; `None` while it is off.
     pub inbox: Option<UnboundedSender<(SocketAddrV4, Vec<u8>)>>,
 }
@@ -53,7 +62,7 @@ pub struct World {
     /// Crash points.
     pub crash_points: Arc<CrashPoints>,
     /// The servers of groups that answer clients.
-    pub answering: Mutex<BTreeSet<Ipv4Addr>>,
+    pub answering_servers: Mutex<BTreeSet<Ipv4Addr>>,
     setup: Setup,
     start: Instant,
     switches: Vec<Mutex<Switch>>,
@@ -72,7 +81,7 @@ pub struct World {
 /// A station on a site's access LAN.
 type LanStation = (Site, MacAddr);
 
-/// The owner of a wall clock.
+/// The owner of a wall clock: a site's controller, or the router or server with this number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Clock {
     Site(Site),
@@ -85,7 +94,7 @@ impl World {
         Arc::new(Self {
             net: Net::new(seed, sites),
             crash_points: Arc::default(),
-            answering: Mutex::default(),
+            answering_servers: Mutex::default(),
             setup,
             start: Instant::now(),
             switches: (0..sites).map(|_| Mutex::new(Switch::started())).collect(),
@@ -123,7 +132,7 @@ impl World {
     pub fn wall(&self, whose: Clock) -> Duration {
         let error = self.clock_errors.lock().get(&whose).copied().unwrap_or(0);
         let ahead = Duration::from_secs(error.unsigned_abs());
-        let time = EPOCH + self.now();
+        let time = UNIX_TIME_AT_START + self.now();
         if error < 0 { time.saturating_sub(ahead) } else { time + ahead }
     }
 
@@ -148,8 +157,9 @@ impl World {
         self.clock_errors.lock().clear();
     }
 
-    /// Sets the interval, in seconds, at which controllers that start from now on audit their switch. It is long in
-    /// runs without forgetful switches, because an audit would hide errors of the controller.
+    /// Sets the interval, in seconds, at which controllers that start from now on *audit* their switch: they read it
+    /// back and repair it. It is long unless switches forget updates, because an audit would hide errors of the
+    /// controller.
     pub fn set_audit_interval(&self, seconds: u64) {
         self.audit_s.store(seconds, Ordering::Relaxed);
     }
@@ -214,7 +224,7 @@ impl World {
     /// The same with a source that may differ from the host's address.
     pub fn from_host(self: &Arc<Self>, host: SocketAddrV4, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
         let Some(uplink) = self.uplink(host) else { return };
-        let site = if to == REGISTRATION { Some(uplink.path) } else { self.site_of(*to.ip()) };
+        let site = if to == REGISTRATION { Some(uplink.routed_to) } else { self.site_of(*to.ip()) };
         let frame = udp_frame(MacAddr::ZERO, MacAddr::ZERO, from, to, payload);
         if let (Some(site), Ok(frame)) = (site, frame) {
             self.travel(uplink.home, site, &frame);

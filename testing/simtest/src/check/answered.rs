@@ -1,7 +1,12 @@
-//! The rule for all faults: a client whose gateway's switch can reach a live, known router is answered.
+//! An invariant for all faults: a client is answered if its gateway's switch can reach a live router that the gateway
+//! knows. `Checks::during` checks it for each *site*, which is one switch with its controller.
 //!
 //! No clients are simulated. The check reads from the switch's tables to which routers it would tunnel new clients, and
-//! compares them with the routers that really run and are reachable. Routers are numbered, and `n` is such a number.
+//! compares them with the routers that really run and are reachable. Routers are numbered, and `n` is such a number. A
+//! *destination* is what a client asks for: a protocol, and either one provider of routers or any.
+//!
+//! A violation is allowed for [`ANSWERED_WITHIN`], and is known by its text. The texts include the restarts of the
+//! gateways concerned, so that each restart begins that time anew.
 
 use std::fmt::Debug;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -13,7 +18,7 @@ use dmux_controller::model::{Destination, Model};
 use dmux_tables::internal::{RouterAction, RouterIndex, RouterKey};
 
 use super::TemporaryViolation;
-use super::plan_destinations::{PlanDestinations, new_clients};
+use super::plan_destinations::{PlanDestinations, routers_of_new_clients};
 use crate::certs;
 use crate::node::Node;
 use crate::router::Router;
@@ -62,14 +67,17 @@ impl SiteCheck<'_> {
         self.routers[n].is_running() && self.world.reaches(self.site, topology::address(n))
     }
 
-    /// Whether the site's controller is in charge, and has the router's registration or could accept it.
+    /// Whether the site's controller is in charge of its gateway, and either has the router's registration or could
+    /// accept it now.
     fn is_known(&self, n: usize) -> bool {
         let node = &self.nodes[self.site];
         let key = topology::router_key(n);
         let chain = node.history().chain(&key);
-        let is_routed_here = self.world.uplink(topology::address(n)).is_some_and(|uplink| uplink.path == self.site);
+        let is_routed_here =
+            self.world.uplink(topology::address(n)).is_some_and(|uplink| uplink.routed_to == self.site);
         let is_heard = is_routed_here && !self.routers[n].may_be_refused;
-        let is_guest = self.world.setup().home_of(n) != topology::cluster(self.site);
+        // A guest is a router of another cluster's operator.
+        let is_guest = self.world.setup().cluster_of_router(n) != topology::cluster(self.site);
 
         let is_known = node.read_known(|model| {
             let may_register = is_heard && model.revoked(&chain).is_none() && (!is_guest || admits_guest(model, n));
@@ -83,10 +91,13 @@ impl SiteCheck<'_> {
     fn unanswered(&self, usable: usize, destination: Destination) -> Option<TemporaryViolation> {
         let used = tunnels(self.world, self.site, destination);
         let router_at = |to| (0..self.routers.len()).find(|n| Some(topology::address(*n)) == to);
-        let failed = used.iter().map(|to| router_at(*to)).find(|router| !router.is_some_and(|n| self.answers(n)));
-        let target = match failed {
+        let first_failing =
+            used.iter().map(|to| router_at(*to)).find(|router| !router.is_some_and(|n| self.answers(n)));
+        let target = match first_failing {
             Some(Some(n)) => self.describe_router(n),
+            // All tunnels lead to routers that answer.
             None if !used.is_empty() => return None,
+            // There is no tunnel, or one leads to no router.
             _ => "no router".to_owned(),
         };
 
@@ -102,7 +113,7 @@ impl SiteCheck<'_> {
     fn describe_router(&self, n: usize) -> String {
         let gateway = self.nodes[self.site].read_known(|model| gateway_address(model, n)).flatten();
         let starts = gateway.and_then(|address| self.world.site_of(address)).map(|site| self.starts(site));
-        format!("router {n} (stopped at {:?}, starts of its gateway {starts:?})", self.routers[n].stopped())
+        format!("router {n} (stopped at {:?}, starts of its gateway {starts:?})", self.routers[n].stopped_at())
     }
 
     /// A value for the texts, which changes when a site's controller or switch restarts.
@@ -130,14 +141,15 @@ fn admits_guest(model: &Model, n: usize) -> bool {
     model.peers().all(|peer| model.hosts(peer, destination) && !is_revoked(peer))
 }
 
-/// The routers to which a switch tunnels new clients; `None` for one that it cannot reach, or whose answers it drops.
+/// The addresses to which a switch tunnels new clients of a destination. `None` stands for a router for which the
+/// switch lacks the tunnel's entry, or the entry that admits its answers.
 pub(super) fn tunnels(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
     let switch = world.switch(site);
     let sources = switch.entries().filter(|entry| matches!(entry, Entry::ReturnSource(..)));
-    let answering = PlanDestinations::of(sources).returns;
+    let answering = PlanDestinations::of(sources).answer_sources;
 
     let mut tunnels = Vec::new();
-    for index in new_clients(switch.tables(), destination) {
+    for index in routers_of_new_clients(switch.tables(), destination) {
         let router = match switch.tables().get(&Key::from(RouterKey { router: RouterIndex(index) })) {
             Some(Entry::Router(_, RouterAction::Tunnel { dst, dst_port })) => Some(SocketAddrV4::new(*dst, *dst_port)),
             _ => None,

@@ -1,13 +1,17 @@
 //! Invariants that must hold at every moment of a run, whatever the faults. A `Run` calls [`Checks::during`] regularly.
 //!
-//! - All nodes of a cluster apply the same states, and only one controller writes a switch in each epoch.
-//! - Each gateway's sessions and its *plan*, the entries that it wants in its switch, follow from the state that it
-//!   knows.
-//! - Clients are answered, groups are served, metalinks work, and `dmux status` says so.
-//! - Only routers that flap get penalties, and acknowledged registrations are not lost.
+//! - All controllers (*nodes*) of a cluster apply the same states, and only one writes a switch in each *epoch*. An
+//!   epoch is a term of control over one switch, which the cluster grants.
+//! - The routers that a gateway listens to, and its *plan* (the entries that it wants in its switch), follow from the
+//!   state that it knows.
+//! - Clients are answered, anycast groups are served, endpoints' metalinks work, and `dmux status` says so.
+//! - Only routers that *flap*, which is to come and go by their own fault, get penalties. A router with a high penalty
+//!   is *suppressed*: it gets no clients.
+//! - A router's acknowledged registration is not lost.
 //!
 //! A gateway *knows* its replica of the cluster's state, and *provisional* registrations, which it has accepted without
-//! a quorum.
+//! a quorum. The gateway at which a router has registered *owns* the registration, and must *expire* it when the
+//! router's keepalives end. The *actor* is the task that has all of a controller's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,7 +39,7 @@ use crate::world::{Clock, World};
 const MAX_REACTION: Duration = Duration::from_millis(400);
 /// Silence after which a gateway expires its router, and a margin for the interval of the checks.
 const EXPIRY_TIMEOUT: Duration = Duration::from_millis(2_900 + 500);
-/// Further silence for which a router keeps the clients that have no other.
+/// A silent router keeps its clients for this much longer if they have no other router.
 const SUSPECT_FOR: Duration = Duration::from_millis(2 * 2_900);
 /// The timeout for a router without an answer since an outage of the gateway's switch or controller. It is longer,
 /// because the router's pauses between retries have grown.
@@ -43,13 +47,15 @@ const EXPIRY_TIMEOUT_AFTER_OUTAGE: Duration = EXPIRY_TIMEOUT.saturating_add(MAX_
 /// Time in which a gateway finds that a router has stopped answering its checks.
 const CHECKS_FAIL_AFTER: Duration = Duration::from_secs(5);
 
-/// By then the cluster has chosen its format version: that of the newest controllers, or of an older release.
+/// By then the cluster has chosen the format version (`Level`) of its replicated state: the highest that all its
+/// controllers support.
 const FORMAT_CHOSEN_AT: Duration = Duration::from_secs(4);
 
 /// State that is kept between two checks of a running cluster.
 #[derive(Default)]
 pub struct Checks {
-    /// Some controller ran with a format version that cannot excuse routers after an outage.
+    /// Some controller ran with a format version before 16. Those versions give a router a penalty even if its gateway
+    /// has failed, so penalties are not checked then.
     has_old_format: bool,
     status: StatusCheck,
     /// Temporary violations, and when they began.
@@ -64,9 +70,9 @@ pub struct Checks {
 #[derive(Clone, Copy)]
 struct Reception {
     /// Time of the last received message, by the gateway's clock.
-    heard: Option<Duration>,
+    last_heard: Option<Duration>,
     /// Total time in which the gateway could not receive; `None` during an outage.
-    missed: Option<Duration>,
+    total_outage: Option<Duration>,
     /// Time of the last change of either value.
     since: Duration,
     /// Silence after which the router must be expired.
@@ -76,9 +82,9 @@ struct Reception {
 /// The state of one controller's actor.
 struct ActorSnapshot {
     /// Time of the last message from each router, by the gateway's clock.
-    heard: Vec<Option<Duration>>,
+    last_heard: Vec<Option<Duration>>,
     /// Total time in which it could not receive; `None` during an outage.
-    missed: Option<Duration>,
+    total_outage: Option<Duration>,
     planned: PlanDestinations,
     /// Its own observations of routers and gateways.
     local: LocalState,
@@ -96,8 +102,8 @@ impl GatewayView {
     /// `None` while the controller is off.
     async fn of(world: &World, node: &Node, routers: usize) -> Option<Self> {
         let actor = node.inspect(move |actor| ActorSnapshot {
-            heard: (0..routers).map(|n| actor.registrar.last_heard(&topology::router_key(n))).collect(),
-            missed: actor.registrar.total_outage(),
+            last_heard: (0..routers).map(|n| actor.registrar.last_heard(&topology::router_key(n))).collect(),
+            total_outage: actor.registrar.total_outage(),
             planned: PlanDestinations::of(actor.planner.plan().table_entries().values()),
             local: actor.planner.local().clone(),
         });
@@ -172,10 +178,10 @@ impl Checks {
         violations.extend(sites.unserved_groups());
         violations.extend(sites.dead_metalinks(endpoints));
         violations.extend(self.status.false_verdicts(&sites, routers).await);
-        self.none_for_long(world, violations)?;
+        self.check_durations(world, violations)?;
 
-        let can_excuse = |store: &Store<Replicated>| store.read(|state| state.level() >= Level::V16);
-        if world.now() > FORMAT_CHOSEN_AT && !nodes.iter().filter_map(Node::store).all(can_excuse) {
+        let has_format_16 = |store: &Store<Replicated>| store.read(|state| state.level() >= Level::V16);
+        if world.now() > FORMAT_CHOSEN_AT && !nodes.iter().filter_map(Node::store).all(has_format_16) {
             self.has_old_format = true;
         }
         if !self.has_old_format {
@@ -198,7 +204,7 @@ impl Checks {
     }
 
     /// Fails if a temporary violation has lasted longer than allowed.
-    fn none_for_long(&mut self, world: &World, violations: Vec<TemporaryViolation>) -> Result<(), String> {
+    fn check_durations(&mut self, world: &World, violations: Vec<TemporaryViolation>) -> Result<(), String> {
         let before = std::mem::take(&mut self.violated_since);
         for TemporaryViolation { text, allowed_for } in violations {
             let since = before.get(&text).copied().unwrap_or(world.now());
@@ -226,7 +232,7 @@ impl Checks {
 
             // This is allowed for a moment, because the registration may have just been committed.
             let owner = known.map(|known| known.registration.gateway);
-            if view.actor.heard[n].is_some() && owner != Some(me) {
+            if view.actor.last_heard[n].is_some() && owner != Some(me) {
                 violate(
                     format!("{me} believes that it owns {} of gateway {owner:?}", key.router),
                     APPLY_GRACE + MIN_REGISTRATION_LIFETIME,
@@ -241,43 +247,43 @@ impl Checks {
                 continue;
             };
 
-            let is_planned = view.actor.planned.to.contains(&known.index.0);
+            let is_planned = view.actor.planned.router_indices.contains(&known.index.0);
             if known.suppressed && is_planned && view.has_usable_routers_for(&known.registration) {
                 violate(format!("{me} sends clients to {}, which is suppressed", key.router), MAX_REACTION);
             }
 
             // The owner removes a silent router from its plan even without a quorum. A router that answers checks has
             // only moved.
-            let is_overdue = self.follow_silence(world.now(), view, n, &known.registration);
-            let may_answer = router.is_running() || world.now().saturating_sub(router.stopped()) < CHECKS_FAIL_AFTER;
+            let is_overdue = self.track_silence(world.now(), view, n, &known.registration);
+            let may_answer = router.is_running() || world.now().saturating_sub(router.stopped_at()) < CHECKS_FAIL_AFTER;
             if is_overdue && is_planned && !may_answer {
                 violate(format!("{me} sends clients to {}, which is silent", key.router), MAX_REACTION);
             }
         }
 
         let indices: BTreeSet<_> = view.known.values().map(|known| known.index.0).collect();
-        for stray in view.actor.planned.to.difference(&indices) {
+        for stray in view.actor.planned.router_indices.difference(&indices) {
             violate(format!("{me} sends clients to router {stray}, which does not exist"), MAX_REACTION);
         }
     }
 
     /// Notes whether a gateway has heard the `n`th router. Returns whether the gateway should have expired it by now.
-    fn follow_silence(&mut self, now: Duration, view: &GatewayView, n: usize, registration: &Registration) -> bool {
+    fn track_silence(&mut self, now: Duration, view: &GatewayView, n: usize, registration: &Registration) -> bool {
         let current = Reception {
-            heard: view.actor.heard[n],
-            missed: view.actor.missed,
+            last_heard: view.actor.last_heard[n],
+            total_outage: view.actor.total_outage,
             since: now,
             timeout: EXPIRY_TIMEOUT_AFTER_OUTAGE,
         };
         let last = self.receptions.entry((view.process, topology::router_key(n))).or_insert(current);
 
         // Silence counts only while the gateway owns the registration, and can receive.
-        let had_outage = current.missed.is_none() || current.missed != last.missed;
+        let had_outage = current.total_outage.is_none() || current.total_outage != last.total_outage;
         if registration.gateway != view.id || had_outage {
             *last = current;
             return false;
         }
-        if current.heard != last.heard {
+        if current.last_heard != last.last_heard {
             *last = Reception { timeout: EXPIRY_TIMEOUT, ..current };
             return false;
         }
@@ -286,8 +292,8 @@ impl Checks {
         now.saturating_sub(last.since) > last.timeout + suspect_for
     }
 
-    /// A registration that was acknowledged must be in a cluster's newest state, unless it may have expired or is
-    /// provisional.
+    /// A registration that was acknowledged to a running router must be in the cluster's newest state. The exceptions
+    /// are one that may have expired, one whose key is revoked, and one that was only provisional.
     fn acknowledged_registration_exists(
         &self,
         world: &World,

@@ -3,6 +3,15 @@
 //!
 //! Some conditions may be false for a while, because controllers need time to react. A check returns these as
 //! [`TemporaryViolation`]s, and the run fails when one lasts too long.
+//!
+//! | module | checks |
+//! | --- | --- |
+//! | `during` | all that must hold at each moment; it calls the next three |
+//! | `answered` | that switches send clients to live routers |
+//! | `services` | that anycast groups and the endpoints' metalinks work |
+//! | `status` | that `dmux status` reports failing clients, and only those |
+//! | `settled` | all that must hold some time after the last fault |
+//! | `plan_destinations` | nothing: it reads routers from table entries, for the others |
 
 mod answered;
 mod during;
@@ -14,7 +23,7 @@ mod status;
 use std::time::Duration;
 
 pub use during::Checks;
-pub use plan_destinations::{PlanDestinations, new_clients};
+pub use plan_destinations::{PlanDestinations, routers_of_new_clients};
 pub use settled::settled;
 
 /// A violation that is allowed for a limited time.
@@ -31,5 +40,5 @@ impl TemporaryViolation {
     }
 }
 
-/// Shorter than the lifetime of any registration without keepalives.
+/// A router's registration lasts at least this long, even if the router sends no more keepalives.
 const MIN_REGISTRATION_LIFETIME: Duration = Duration::from_secs(2);

@@ -1,10 +1,13 @@
-//! Reads from table entries where clients' packets go. The checks apply this to a controller's *plan*, which is the
-//! entries that it wants in its switch, and to the entries that a switch really has.
+//! Reads from table entries to which routers a switch sends clients' packets. The checks apply this to a controller's
+//! *plan*, which is the entries that it wants in its switch, and to the entries that a switch really has.
 //!
 //! ```text
-//!  demux (protocol, provider) ─┬─────────────────────▶ router's index ──▶ tunnel to its address
-//!                              └─ a set's buckets ──▶
+//!  Demux: protocol, provider ─┬─ one router ──────────────────────────────┬─▶ Router: its index ──▶ tunnel
+//!                             └─ a set ──▶ Bucket: set, client's hash ────┘
 //! ```
+//!
+//! A bucket of a *draining* router names two routers: the one that is leaving keeps its present clients, and the other
+//! one gets the new ones. A switch passes on a router's answers only if it has a `ReturnSource` entry for that router.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -16,12 +19,12 @@ use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, DemuxKey, Rout
 /// Routers and tunnels that a plan uses for clients' packets.
 #[derive(Debug, Default)]
 pub struct PlanDestinations {
-    /// The indices of the routers that may get clients' packets, now or after the next failure.
-    pub to: BTreeSet<u32>,
+    /// The indices of all routers that a demux entry or a bucket names.
+    pub router_indices: BTreeSet<u32>,
     /// Tunnel destinations.
     pub tunnels: BTreeSet<SocketAddrV4>,
-    /// Permitted sources of answers.
-    pub returns: BTreeSet<SocketAddrV4>,
+    /// The routers whose answers the switch passes on.
+    pub answer_sources: BTreeSet<SocketAddrV4>,
 }
 
 impl PlanDestinations {
@@ -32,16 +35,16 @@ impl PlanDestinations {
             match entry {
                 Entry::Demux(_, DemuxAction::ToRouter { router })
                 | Entry::Bucket(_, BucketAction::ToRouter { router }) => {
-                    found.to.insert(router.0);
+                    found.router_indices.insert(router.0);
                 }
                 Entry::Bucket(_, BucketAction::ToDraining { leaving, router, .. }) => {
-                    found.to.extend([leaving.0, router.0]);
+                    found.router_indices.extend([leaving.0, router.0]);
                 }
                 Entry::Router(_, RouterAction::Tunnel { dst, dst_port }) => {
                     found.tunnels.insert(SocketAddrV4::new(*dst, *dst_port));
                 }
                 Entry::ReturnSource(key, _) => {
-                    found.returns.insert(SocketAddrV4::new(key.src, key.src_port));
+                    found.answer_sources.insert(SocketAddrV4::new(key.src, key.src_port));
                 }
                 _ => {}
             }
@@ -49,16 +52,19 @@ impl PlanDestinations {
         found
     }
 
-    /// Whether a router may send or get packets, now or after the next failure.
+    /// Whether any entry names a router, by its address in `key` or by its index.
     pub fn has(&self, key: &RegistrationKey, index: Option<RouterIndex>) -> bool {
         self.tunnels.contains(&key.router)
-            || self.returns.contains(&key.router)
-            || index.is_some_and(|index| self.to.contains(&index.0))
+            || self.answer_sources.contains(&key.router)
+            || index.is_some_and(|index| self.router_indices.contains(&index.0))
     }
 }
 
 /// The indices of the routers that get new clients of a destination.
-pub fn new_clients(entries: &BTreeMap<Key, Entry>, Destination { protocol, provider }: Destination) -> BTreeSet<u32> {
+pub fn routers_of_new_clients(
+    entries: &BTreeMap<Key, Entry>,
+    Destination { protocol, provider }: Destination,
+) -> BTreeSet<u32> {
     match entries.get(&Key::from(DemuxKey { protocol, provider })) {
         Some(Entry::Demux(_, DemuxAction::ToRouter { router })) => BTreeSet::from([router.0]),
         Some(Entry::Demux(_, DemuxAction::ToSet { set, mask })) => {

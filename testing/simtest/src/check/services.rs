@@ -1,8 +1,11 @@
-//! The rules for anycast groups and metalinks, whatever the faults: a switch that could use a live member of the group
-//! sends new flows only to live members, and an endpoint that has got its metalink can use it.
+//! Two invariants for all faults, which `Checks::during` checks:
 //!
-//! A switch sends a new flow to a *target*: one of its own members, or another gateway, whose switch then selects a
-//! member.
+//! - A switch that could use a live member of the anycast group sends new flows only to live members.
+//! - An endpoint that has got its *metalink*, a leased share of its gateway's LAN, can use it.
+//!
+//! A *site* is one gateway: a switch with its controller. A switch sends a new flow to a *target*: one of the members
+//! that have joined at its site, or another gateway, whose switch then selects a member. A controller *checks* its own
+//! members by probes. A switch whose controller is off goes on forwarding, so its members are *unchecked*.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use dmux_controller::model::Transport;
 use super::TemporaryViolation;
 use super::answered::ANSWERED_WITHIN;
 use crate::endpoint::Endpoint;
-use crate::group_paths::{Arrival, home_of, serves_ipv6, targets};
+use crate::group_paths::{Arrival, serves_ipv6, site_of_live_server, targets};
 use crate::node::Node;
 use crate::topology::{self, ACCESS_PORT, SERVERS, Site};
 use crate::world::World;
@@ -64,7 +67,7 @@ impl<'a> Sites<'a> {
     pub fn starts(&self) -> String {
         let starts_of = |site: &Site| (self.nodes[*site].process(), self.world.switch(*site).boot());
         let starts: Vec<_> = self.operational.iter().map(starts_of).collect();
-        format!("starts {starts:?}, servers {:?}", self.world.answering.lock())
+        format!("starts {starts:?}, servers {:?}", self.world.answering_servers.lock())
     }
 
     /// The operational sites that have the group.
@@ -75,7 +78,7 @@ impl<'a> Sites<'a> {
 
     /// Whether a server answers, and is reachable from a site.
     fn answers(&self, site: Site, server: Ipv4Addr) -> bool {
-        home_of(self.world, server).is_some_and(|home| self.world.net.connects(site, home))
+        site_of_live_server(self.world, server).is_some_and(|home| self.world.net.connects(site, home))
     }
 
     fn answered_through(&self, from: Site, to: Site) -> Answered {
@@ -160,7 +163,7 @@ impl<'a> Sites<'a> {
     /// Whether a site can use a live server that joins at an operational gateway, which checks it.
     fn can_use_checked_member(&self, site: Site) -> bool {
         SERVERS.map(topology::address).any(|server| {
-            let Some(joins_at) = self.world.uplink(server).map(|uplink| uplink.path) else { return false };
+            let Some(joins_at) = self.world.uplink(server).map(|uplink| uplink.routed_to) else { return false };
             let is_checked = self.with_group().any(|other| other == joins_at);
             is_checked && self.can_tunnel(site, joins_at) && self.answers(joins_at, *server.ip())
         })
@@ -178,7 +181,7 @@ impl<'a> Sites<'a> {
         let mut violations = Vec::new();
         for &site in &self.operational {
             let Some(endpoint) = endpoints.get(site) else { continue };
-            if endpoint.is_running() && self.world.net.connects(site, site) && self.is_metalink_dead(site, endpoint) {
+            if endpoint.is_running() && self.world.net.connects(site, site) && self.is_metalink_broken(site, endpoint) {
                 let text = format!(
                     "the metalink at site {} carries nothing (starts {:?})",
                     site + 1,
@@ -190,7 +193,7 @@ impl<'a> Sites<'a> {
         violations
     }
 
-    fn is_metalink_dead(&self, site: Site, endpoint: &Endpoint) -> bool {
+    fn is_metalink_broken(&self, site: Site, endpoint: &Endpoint) -> bool {
         if endpoint.has_metalink() {
             return self.world.switch(site).metalinks_of(ACCESS_PORT, endpoint.mac()) != Some(1);
         }

@@ -1,7 +1,14 @@
 //! The invariants after all faults have ended. A `Run` calls [`settled`] again and again until they hold, or time out.
 //!
-//! All nodes of a cluster have the same state. That state has exactly the running routers and endpoints. Each gateway's
-//! *plan*, the entries that it wants in its switch, follows from the state, and the switch has these entries.
+//! - All controllers (*nodes*) of a cluster have the same replicated state, the `Model`.
+//! - That state has a registration for each running router, unless its key is revoked, and soon none for a stopped one.
+//!   The same holds for endpoints and their *metalinks*, which are leased shares of a gateway's LAN.
+//! - Each gateway's *plan*, the entries that it wants in its switch, follows from the state, and the switch has these
+//!   entries.
+//!
+//! A router that *drains* keeps its clients, and gets no new ones. One that has come and gone too often is
+//! *suppressed*, and gets none. A *destination* is what a client asks for: a protocol, and either one provider of
+//! routers or any.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -9,7 +16,7 @@ use std::time::Duration;
 use dmux_controller::model::{Destination, Metalink, Model, RegistrationKey};
 use dmux_controller::plan::{Plan, Planner, State, Status};
 
-use super::plan_destinations::new_clients;
+use super::plan_destinations::routers_of_new_clients;
 use crate::certs;
 use crate::endpoint::Endpoint;
 use crate::node::Node;
@@ -90,7 +97,7 @@ async fn cluster_is_settled(
             model.config().version
         ));
     }
-    // Only once the coordinates are stable, because each movement publishes them.
+    // With network coordinates, from which distances are estimated, each gateway must have published its own.
     if world.setup().coordinates && model.gateways().any(|gateway| model.coordinate(gateway.id).is_none()) {
         return Err("some gateway has no coordinate yet".into());
     }
@@ -105,14 +112,14 @@ async fn cluster_is_settled(
         } else if router.is_running() {
             running_router_is_registered(world, model, all, n, router)?;
             alive.push(n);
-        } else if is_registered && world.now().saturating_sub(router.stopped()) > MAX_STALE_REGISTRATION {
-            return Err(format!("router {n} stopped at {:?} and is still registered", router.stopped()));
+        } else if is_registered && world.now().saturating_sub(router.stopped_at()) > MAX_STALE_REGISTRATION {
+            return Err(format!("router {n} stopped at {:?} and is still registered", router.stopped_at()));
         }
     }
 
-    one_owner(model, nodes, &alive).await?;
+    only_owners_hear_routers(model, nodes, &alive).await?;
     for node in nodes {
-        gateway_follows(world, node, model, &alive).await?;
+        plan_and_switch_follow_state(world, node, model, &alive).await?;
     }
     Ok(())
 }
@@ -164,8 +171,8 @@ fn has_its_metalink(world: &World, model: &Model, site: Site, endpoint: &Endpoin
     }
 }
 
-/// Exactly one gateway has a session with each active router: the one in the replicated state.
-async fn one_owner(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(), String> {
+/// Only one gateway listens to the keepalives of each running router: the one that its registration names.
+async fn only_owners_hear_routers(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(), String> {
     for &n in alive {
         let key = topology::router_key(n);
         let mut heard = Vec::new();
@@ -184,7 +191,12 @@ async fn one_owner(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(),
 
 /// A gateway's plan follows from state and observations, serves every active router, and equals the content of its
 /// switch.
-async fn gateway_follows(world: &World, node: &Node, model: &Model, alive: &[usize]) -> Result<(), String> {
+async fn plan_and_switch_follow_state(
+    world: &World,
+    node: &Node,
+    model: &Model,
+    alive: &[usize],
+) -> Result<(), String> {
     let number = node.site() + 1;
     let model = model.clone();
     let alive: Vec<_> = alive.iter().copied().map(topology::router_key).collect();
@@ -249,7 +261,7 @@ fn why_unserved(model: &Model, planner: &Planner, key: &RegistrationKey) -> Opti
 
 /// New clients of a destination must go to its routers, and to none that drains unless all do.
 fn wrongly_sent(model: &Model, planner: &Planner, destination: Destination) -> Option<String> {
-    let used = new_clients(planner.plan().table_entries(), destination);
+    let used = routers_of_new_clients(planner.plan().table_entries(), destination);
     if used.is_empty() {
         return Some(format!("{destination:?} has no router"));
     }

@@ -1,5 +1,12 @@
-//! The rule that `dmux status` is critical exactly if clients fail. That command joins the findings of all gateways,
-//! and so does this check. It compares them with what the switches' tables would do to clients.
+//! The invariant that `dmux status` reports a critical problem exactly if clients fail. That command joins the findings
+//! of all gateways, and so does this check. It compares them with what the switches' tables would do to clients:
+//!
+//! - A protocol must be critical at a site if new clients there do not all reach live routers, and it has had routers
+//!   recently. It must not be critical if they all do.
+//! - The anycast group must be critical if a switch sends flows to a dead target that a controller can detect. It must
+//!   not be critical if no switch has a dead target.
+//!
+//! `Checks::during` calls it. A wrong status is allowed for a while, because controllers need time to notice a change.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -18,8 +25,8 @@ use crate::world::World;
 
 /// Interval of the comparisons, which are costly.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a protocol without routers must count as having clients.
-const MISSED_FOR: Duration = Duration::from_mins(55);
+/// For this long after a protocol has lost its last router, the status must assume that it still has clients.
+const REMEMBERED_FOR: Duration = Duration::from_mins(55);
 
 /// The state between two comparisons.
 #[derive(Default)]
@@ -83,7 +90,7 @@ impl StatusCheck {
         if node.read_known(|model| model.gateways_serving(Destination::any(protocol)).next().is_some()) == Some(true) {
             self.had_routers.insert(key, now);
         }
-        self.had_routers.get(&key).is_some_and(|at| now < *at + MISSED_FOR)
+        self.had_routers.get(&key).is_some_and(|at| now < *at + REMEMBERED_FOR)
     }
 }
 
