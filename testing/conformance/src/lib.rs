@@ -1,4 +1,5 @@
-//! Compares the embedded switch with BMv2.
+//! Tests of dmux's own P4 software switch, the *embedded switch*, against BMv2, the reference switch of the P4 project.
+//! Both run the JSON that the compiler p4c makes of a program, and both are controlled by P4Runtime.
 //!
 //! | module | content |
 //! | --- | --- |

@@ -1,4 +1,6 @@
-//! `dmux-conformance`: packet tests, the differential harness and the fuzzers. See docs/internals/conformance.md.
+//! `dmux-conformance` tests dmux's own P4 software switch, the *embedded switch*: by packet tests, by comparison with
+//! the reference switch BMv2, and by fuzzers. This file parses the command line, and each subcommand has a module in
+//! `commands`. See docs/internals/conformance.md.
 
 use std::path::PathBuf;
 
@@ -20,6 +22,8 @@ struct Options {
     flow_cache: FlowCache,
 }
 
+// The flow cache lets a packet repeat the result of an earlier one of its flow, and compiles the *hot* paths, which
+// many packets take. Each mode runs other code of the switch, and all must give the same results.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum FlowCache {
     Off,

@@ -1,4 +1,5 @@
-//! Pseudorandom numbers that a seed determines, in this and every later version.
+//! Pseudorandom numbers for the generators and fuzzers. A seed must mean the same numbers in every later version, so
+//! that a reported seed reproduces its failure. The crate `rand` does not promise that for its standard generators.
 
 use dmux_wire::splitmix;
 

@@ -1,6 +1,9 @@
-//! The subcommand `diff`: for each program and seed it generates a *case* (entries and frames), runs that on the
-//! embedded switch and on a *peer* (BMv2, or another version of the program), and prints whether the results are the
-//! same.
+//! The subcommand `diff`. For each P4 program and seed it generates a *case*, which is table entries and frames. It
+//! runs the case on dmux's own software switch (the *embedded switch*) and on a *peer*: the reference switch BMv2, or
+//! another version of the program. It prints whether the results are the same, and how much of each program the cases
+//! have reached.
+//!
+//! A case in which BMv2 *stops*, by a crash or a hang, is counted apart and is no failure.
 
 use std::path::PathBuf;
 

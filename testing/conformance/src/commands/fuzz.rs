@@ -1,4 +1,6 @@
-//! The subcommand `fuzz`: it runs one fuzzer for a given time, and saves the input of a finding.
+//! The subcommand `fuzz`: it runs one fuzzer of dmux's software switch for a given time. A fuzzer works in numbered
+//! *rounds*, and stops at its first *finding*: a panic, a slow round, or results that contradict each other. The
+//! command then saves that round's input, and prints the options that repeat the round.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! The subcommand `stf`: it runs packet tests in p4c's language (STF) on the embedded switch, and on BMv2 if that is
-//! asked for, and prints a table of the results.
+//! The subcommand `stf`: it runs packet tests in p4c's language (STF, the Simple Test Framework), and prints a table of
+//! the results. Each test runs on dmux's own software switch, which is *ours* or the *embedded switch* here, and on the
+//! reference switch BMv2 if that is asked for.
 
 use std::path::{Path, PathBuf};
 
@@ -58,7 +59,7 @@ impl Verdict {
         self.failure.is_none()
     }
 
-    fn cell(&self) -> &str {
+    fn table_text(&self) -> &str {
         if self.passed() { "pass" } else { "FAIL" }
     }
 
@@ -148,7 +149,7 @@ fn row(name: String, ours: &Verdict, bmv2: Option<&Verdict>) -> [String; 4] {
         "" => ours.why().to_owned(),
         theirs => format!("{} (BMv2: {theirs})", ours.why()),
     };
-    [name, bmv2.map_or("", Verdict::cell).to_owned(), ours.cell().to_owned(), why]
+    [name, bmv2.map_or("", Verdict::table_text).to_owned(), ours.table_text().to_owned(), why]
 }
 
 async fn run_test(kind: &Kind, program: &Program, test: &Path) -> Result<Outcome> {

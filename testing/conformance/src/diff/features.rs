@@ -1,5 +1,7 @@
-//! The features that a program uses, from its BMv2 JSON. The differential harness needs them to decide whether a case
-//! has multicast groups, and whether the order and the timing of frames can be compared.
+//! Finds the primitives and the fields of standard metadata that a P4 program uses, by a walk through its BMv2 JSON.
+//! The comparison of two switches (`diff`) needs them for three decisions: whether to generate multicast groups,
+//! whether frames may overtake each other, and whether frames must be sent singly because the program reads the depth
+//! of a queue.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,7 @@ pub(super) struct Features {
     /// The names of primitives and operators.
     operations: BTreeSet<String>,
     /// Standard metadata fields, including those of copies in functions and actions.
-    standard: BTreeSet<String>,
+    standard_fields: BTreeSet<String>,
 }
 
 impl Features {
@@ -34,7 +36,7 @@ impl Features {
                 if let Some([Value::String(header), Value::String(field)]) = field.map(Vec::as_slice)
                     && standard.contains(header.as_str())
                 {
-                    self.standard.insert(field.clone());
+                    self.standard_fields.insert(field.clone());
                 }
                 map.values().for_each(|v| self.collect(v, standard));
             }
@@ -44,13 +46,13 @@ impl Features {
     }
 
     /// Whether the program uses a primitive with this prefix.
-    pub(super) fn primitive(&self, prefix: &str) -> bool {
+    pub(super) fn uses_primitive(&self, prefix: &str) -> bool {
         self.operations.iter().any(|op| op.starts_with(prefix))
     }
 
     /// Whether the program reads or writes a standard metadata field.
-    pub(super) fn standard_metadata(&self, field: &str) -> bool {
-        self.standard.contains(field)
+    pub(super) fn uses_standard_field(&self, field: &str) -> bool {
+        self.standard_fields.contains(field)
     }
 }
 
@@ -70,9 +72,9 @@ mod tests {
     fn unused_definitions_do_not_count() {
         let [router, multicast, intrinsic, clone] =
             ["router", "multicast", "intrinsic", "clone"].map(|p| Features::of(&tree(p)));
-        assert!(multicast.standard_metadata("mcast_grp") && !router.standard_metadata("mcast_grp"));
-        assert!(intrinsic.standard_metadata("deq_qdepth") && !router.standard_metadata("deq_qdepth"));
-        assert!(clone.primitive("clone_") && !multicast.primitive("clone_"));
+        assert!(multicast.uses_standard_field("mcast_grp") && !router.uses_standard_field("mcast_grp"));
+        assert!(intrinsic.uses_standard_field("deq_qdepth") && !router.uses_standard_field("deq_qdepth"));
+        assert!(clone.uses_primitive("clone_") && !multicast.uses_primitive("clone_"));
     }
 
     #[test]
@@ -81,6 +83,6 @@ mod tests {
             "headers": [{"name": "s_1", "header_type": "standard_metadata"}],
             "actions": [{"primitives": [{"op": "assign", "parameters": [{"type": "field", "value": ["s_1", "mcast_grp"]}]}]}],
         }));
-        assert!(features.standard_metadata("mcast_grp"));
+        assert!(features.uses_standard_field("mcast_grp"));
     }
 }

@@ -1,6 +1,6 @@
-//! The differential harness: the same program, entries and frames on the embedded switch and on BMv2 must give the same
-//! results. It also compares two versions of a program on the embedded switch, for example before and after an
-//! optimisation.
+//! The differential harness: the same P4 program, entries and frames must give the same results on dmux's own software
+//! switch (the *embedded switch*) and on the reference switch BMv2. It also compares two versions of a program on the
+//! embedded switch, for example before and after an optimisation.
 //!
 //! A seed determines a *case*, which is entries and frames. *Ours* is the embedded switch, and *theirs* is its peer. An
 //! *exchange* sends a batch of frames to a switch, and collects all that leave it.
@@ -36,7 +36,8 @@ const FRAMES_PER_EXCHANGE: usize = 50;
 /// Maximum number of restarts after BMv2 has stopped during a case.
 const MAX_RESTARTS: usize = 3;
 
-/// Whether a frame is excluded for a test program, because BMv2 would crash, or might never finish.
+/// Whether a frame must be left out for one of the test programs with these names, because BMv2 would crash, or might
+/// never finish.
 fn is_undefined(program: &str, frame: &[u8]) -> bool {
     match program {
         // The number of rounds is in a header of 13 bytes, which the program does not check.
@@ -60,9 +61,9 @@ struct TestFrame {
 pub struct Case {
     entries: Entries,
     frames: Vec<TestFrame>,
-    /// Number of frames that were excluded because their result is unspecified.
+    /// Number of generated frames that were left out, because P4 leaves their result open.
     pub open: usize,
-    /// Unspecified digest members.
+    /// The members of digests whose values are unspecified, each as the digest's name and a position.
     unspecified_members: BTreeSet<(String, usize)>,
     /// Coverage on the embedded switch.
     pub coverage: Coverage,
@@ -76,7 +77,7 @@ impl Case {
     pub fn new(program: &Program, seed: u64, count: usize) -> Result<Self> {
         let tree = program.tree()?;
         let features = Features::of(&tree);
-        let replication = features.primitive("clone_") || features.standard_metadata("mcast_grp");
+        let replication = features.uses_primitive("clone_") || features.uses_standard_field("mcast_grp");
         let pool = ConstantPool::new(&tree);
 
         let mut generator = Frames::new(tree);
@@ -227,9 +228,9 @@ struct Rules {
 impl Rules {
     fn of(features: &Features) -> Self {
         // Queue depths depend on the other packets in flight.
-        let queues = ["enq_qdepth", "deq_qdepth", "deq_timedelta"].iter().any(|f| features.standard_metadata(f));
-        let copies = ["resubmit", "recirculate", "clone_"].iter().any(|op| features.primitive(op));
-        let any_order = copies || features.standard_metadata("mcast_grp");
+        let queues = ["enq_qdepth", "deq_qdepth", "deq_timedelta"].iter().any(|f| features.uses_standard_field(f));
+        let copies = ["resubmit", "recirculate", "clone_"].iter().any(|op| features.uses_primitive(op));
+        let any_order = copies || features.uses_standard_field("mcast_grp");
         Self { batch_len: if queues { 1 } else { FRAMES_PER_EXCHANGE }, any_order }
     }
 }
@@ -334,10 +335,15 @@ impl<'p> SwitchPair<'p> {
         let theirs = self.theirs.exchange(&frames, 0).await.map_err(|error| self.peer.abort(error))?;
         let ours = self.ours.exchange(&frames, theirs.len()).await.map_err(Abort::Ours)?;
 
-        if by_port(&theirs, sent, rules) == by_port(&ours, sent, rules) {
+        if comparable_by_port(&theirs, sent, rules) == comparable_by_port(&ours, sent, rules) {
             return Ok(Comparison::Same(ours.len()));
         }
-        Ok(Comparison::Different(format!("{} sends {}; dmux sends {}", self.peer.name(), shown(&theirs), shown(&ours))))
+        Ok(Comparison::Different(format!(
+            "{} sends {}; dmux sends {}",
+            self.peer.name(),
+            describe_frames(&theirs),
+            describe_frames(&ours)
+        )))
     }
 }
 
@@ -349,8 +355,9 @@ fn refusal(results: &[UpdateResult]) -> String {
     results.iter().find_map(|r| r.as_ref().err()).map_or_else(String::new, ToString::to_string)
 }
 
-/// Frames by egress port, with unspecified bytes masked.
-fn by_port(frames: &[Frame], sent: &[TestFrame], rules: Rules) -> BTreeMap<u16, Vec<Vec<u8>>> {
+/// The frames by their egress ports, in a form that two correct switches agree on: unspecified bytes are cleared, and
+/// the frames are sorted if their order is unspecified.
+fn comparable_by_port(frames: &[Frame], sent: &[TestFrame], rules: Rules) -> BTreeMap<u16, Vec<Vec<u8>>> {
     let mut ports: BTreeMap<u16, Vec<Vec<u8>>> = BTreeMap::new();
     for (port, frame) in frames {
         ports.entry(*port).or_default().push(frame.clone());
@@ -375,7 +382,7 @@ fn by_port(frames: &[Frame], sent: &[TestFrame], rules: Rules) -> BTreeMap<u16, 
     ports
 }
 
-fn shown(frames: &[Frame]) -> String {
+fn describe_frames(frames: &[Frame]) -> String {
     let all: Vec<String> = frames.iter().map(|(port, frame)| format!("{port}:{}", hex(frame))).collect();
     if all.is_empty() { "nothing".to_owned() } else { all.join(" ") }
 }

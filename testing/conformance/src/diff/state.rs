@@ -1,5 +1,6 @@
-//! The comparison of counters and digests at the end of a case of the differential harness. *Theirs* is the state of
-//! BMv2, or of the other version of a program, and *ours* is that of the embedded switch.
+//! Compares the counters and digests of two switches, after the differential harness has sent both the same frames. A
+//! *digest* is P4's message from a program to its controller, and its fields are *members*. *Ours* is the state of
+//! dmux's own switch. *Theirs* is that of the reference switch BMv2, or of another version of the program.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use crate::target::Target;
 
 /// Counters and digests of a switch at the end of a case.
 pub(super) struct State {
-    /// Packets and bytes, by a description of the cell.
+    /// Packets and bytes of each *cell*, by its description. A cell is one index of a counter, or the direct counter of
+    /// one table entry.
     counters: BTreeMap<String, (i64, i64)>,
     /// The name and the members of each digest.
     digests: Vec<(String, Vec<String>)>,

@@ -1,5 +1,6 @@
-//! The fuzzer of the embedded switch's loader. Each round takes the BMv2 JSON of a real program, and changes a few of
-//! its nodes. Such a *mutant* must either be refused or run. It must not cause a panic or excessive memory use.
+//! The fuzzer of the loader of dmux's software switch, which reads programs in BMv2's JSON format. Each round takes the
+//! JSON of a real program, and changes a few of its nodes. The switch must either refuse such a *mutant* or run it, and
+//! must decide the same with and without its optimizer. A mutant must not cause a panic or excessive memory use.
 
 use std::sync::Arc;
 

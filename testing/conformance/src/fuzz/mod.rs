@@ -1,6 +1,6 @@
-//! Fuzzers of the embedded switch's loader ([`json`]) and of its packet path ([`packets`]). No input may make them
-//! panic, hang, or contradict themselves. The subcommand `fuzz` and the tests run a fuzzer's `round` through
-//! [`rounds`].
+//! Fuzzers of dmux's software switch: of its loader ([`json`]) and of its packet path ([`packets`]). No input may make
+//! the switch panic, hang, or contradict itself. Each fuzzer has a function `round`, which tries one random input. The
+//! subcommand `fuzz` and the tests call it through [`rounds`].
 //!
 //! The seed and the round's number determine a round, so these two numbers reproduce a finding.
 

@@ -1,8 +1,13 @@
-//! The fuzzer of the embedded switch's packet path: no frame may cause a panic, and a program must give the same
-//! results with and without the optimizer, machine code and the flow cache.
+//! The fuzzer of the packet path of dmux's software switch. No frame may cause a panic, and none of the switch's ways
+//! to be faster may change a result:
 //!
-//! Each round loads one program in several *variants*, writes the same random entries to all, and sends the same
-//! frames.
+//! - the *optimizer* simplifies the program;
+//! - *machine code* replaces the interpreter;
+//! - the *flow cache* keeps a *record* of a packet's result for later packets of its flow, and compiles *hot paths*,
+//!   which many packets take.
+//!
+//! Each round loads one program in several *variants*, which differ in these. It writes the same random entries to all,
+//! sends the same frames, and compares the results.
 
 use std::sync::{Arc, OnceLock};
 
@@ -35,6 +40,7 @@ const PORT_BITS: u32 = 9;
 pub struct Subject {
     name: String,
     json: Vec<u8>,
+    /// The program's constants, from which entries take their values.
     pool: ConstantPool,
     frames: Frames,
     /// Compiled by the first round that needs it.
@@ -43,8 +49,9 @@ pub struct Subject {
 
 #[derive(Debug)]
 struct Compiled {
-    /// Without the optimizer, and with it and machine code.
+    /// Without the optimizer.
     plain: Arc<Program>,
+    /// With the optimizer, and with machine code.
     machine_code: Arc<Program>,
 }
 
@@ -81,7 +88,7 @@ struct Variant {
 /// All variants of a program, with empty tables. The error is that of the loader.
 fn variants(subject: &Subject) -> Result<[Variant; 5], String> {
     let Compiled { plain, machine_code } = subject.compiled().map_err(LoadError::to_string)?;
-    // Not shared by rounds, because their packets together would give it machine code.
+    // Such a program starts in the interpreter, and gets machine code after many packets. So rounds must not share it.
     let interpreted = Program::compile_tiered(&subject.json, Target::default()).map_err(|error| error.to_string())?;
 
     let settings = [

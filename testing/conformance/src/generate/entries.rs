@@ -1,6 +1,9 @@
-//! Generates P4Runtime entities from a program's P4Info, for the search in `explore`: table entries, and the groups and
-//! members that they may refer to. An entry is either [random](random_entry), or is [made for a key](entry_for) that a
-//! frame has looked up.
+//! Generates P4Runtime entities from a program's P4Info: table entries, and the groups and members that they may refer
+//! to. The search for test inputs in `explore` calls it. An entry is either [random](random_entry), or is [made for a
+//! key](entry_for) that a frame has looked up.
+//!
+//! Values come from two sources, so that entries and frames often agree: the [`ConstantPool`] has the program's
+//! constants, and [`Values`] has those that a frame or earlier entries contain.
 //!
 //! A field of 9 bits is taken for a port, and usually gets one that exists, so that frames leave the switch.
 
@@ -46,7 +49,7 @@ impl Entries {
     }
 }
 
-/// Values from entries, by width in bits.
+/// Values that occur in entries or in a frame, by their widths in bits.
 #[derive(Debug, Default)]
 pub(super) struct Values(BTreeMap<u32, Vec<u128>>);
 

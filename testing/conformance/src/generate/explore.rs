@@ -1,13 +1,18 @@
-//! Coverage-guided generation of entries and frames. Frames run on the embedded switch, whose traces show which tables
-//! missed with which key. The search then tries an entry that would match, with actions and arguments from the pool and
-//! the frame. It keeps the entry if the frame reaches something new and the earlier frames still reach what they did.
-//! Frames with new coverage are mutated to get further ones.
-//!
-//! Frames and entries that lead to an array index out of bounds are excluded, because BMv2 may crash
-//! (docs/reference/bmv2-differences.md).
+//! Coverage-guided generation of table entries and frames for a P4 program. The comparison of dmux's own switch (the
+//! *embedded switch*) with BMv2 takes its inputs from here. The search selects inputs only; it does not determine
+//! expected results.
 //!
 //! Coverage is a set of *points*: parser states, outcomes of conditions, and tables with their actions. A *sketch* is a
-//! frame with the positions of its fields. The search selects inputs only; it does not determine expected results.
+//! frame with the positions of its fields. Each step of the search does this:
+//!
+//! 1. It draws a frame: a new one, or a mutation of a kept one.
+//! 2. It runs the frame on the embedded switch, whose trace shows which tables missed with which key.
+//! 3. It tries entries that would match one of these keys. It keeps an entry if the frame then reaches new points, and
+//!    the earlier frames lose no more than that many.
+//! 4. It keeps the frame if that has reached a new point.
+//!
+//! The resulting frames are mostly kept ones and their mutations. Frames and entries that lead to an array index out of
+//! bounds are excluded, because BMv2 may crash (docs/reference/bmv2-differences.md).
 
 use std::collections::BTreeSet;
 
@@ -42,7 +47,8 @@ const SAMPLE: usize = 40;
 /// Maximum random entries per table, which may never be hit.
 const RANDOM_ENTRIES: usize = 6;
 
-/// Generates entries and `count` frames for a program.
+/// Generates entries and `count` frames for a program. `replication` says whether it needs multicast groups and clone
+/// sessions.
 ///
 /// # Errors
 /// The embedded switch refuses the program.
@@ -55,13 +61,13 @@ pub fn explore(
     rng: &SeededRng,
 ) -> Result<(Entries, Vec<Frame>)> {
     let mut search = Search::new(program, frames, pool, replication, rng)?;
-    search.tries(TRIES, rng);
+    search.run_steps(TRIES, rng);
     search.add_random_entries(&mut rng.derive(1));
 
     // Each part of the search has a generator of its own: 0 and 1 for entries, then one for each try and for each
     // frame.
     let from = 2 + TRIES as u64;
-    let chosen = (from..from + count as u64).map(|n| search.choose(&mut rng.derive(n))).collect();
+    let chosen = (from..from + count as u64).map(|n| search.final_frame(&mut rng.derive(n))).collect();
     Ok((search.entries, chosen))
 }
 
@@ -136,7 +142,7 @@ impl<'a> Search<'a> {
     }
 
     /// Tries so many frames.
-    fn tries(&mut self, count: usize, rng: &SeededRng) {
+    fn run_steps(&mut self, count: usize, rng: &SeededRng) {
         for n in 0..count as u64 {
             self.step(&mut rng.derive(2 + n));
         }
@@ -150,7 +156,7 @@ impl<'a> Search<'a> {
                     && self.try_entry(entry)
                     && self.loses_coverage(0)
                 {
-                    self.drop_last();
+                    self.delete_last_entry();
                 }
             }
         }
@@ -173,7 +179,7 @@ impl<'a> Search<'a> {
     }
 
     /// Deletes the entry that was inserted last.
-    fn drop_last(&mut self) {
+    fn delete_last_entry(&mut self) {
         if let Some(entry) = self.entries.tables.pop() {
             self.traced.write(delete(Entity::TableEntry(entry)));
         }
@@ -258,7 +264,7 @@ impl<'a> Search<'a> {
                 return Some(path);
             }
 
-            self.drop_last();
+            self.delete_last_entry();
             self.restore(replaced);
         }
         None
@@ -301,8 +307,8 @@ impl<'a> Search<'a> {
         Some(old)
     }
 
-    /// A kept frame: the one with more coverage out of two random ones.
-    fn kept(&self, rng: &mut SeededRng) -> Option<&Kept> {
+    /// A kept frame: of two random ones, that with more coverage. The latest frames are preferred.
+    fn pick_kept(&self, rng: &mut SeededRng) -> Option<&Kept> {
         let latest = &self.kept[self.kept.len().saturating_sub(8)..];
         let of = if rng.one_in(3) { latest } else { &self.kept[..] };
         let two = [rng.pick(of)?, rng.pick(of)?];
@@ -311,7 +317,7 @@ impl<'a> Search<'a> {
 
     /// A frame: a mutated kept one, or a new one, possibly with fields of a kept one.
     fn draw(&self, rng: &mut SeededRng) -> Sketch {
-        let kept = match self.kept(rng) {
+        let kept = match self.pick_kept(rng) {
             Some(kept) if !rng.one_in(8) => kept,
             _ => return self.frames.sketch(rng),
         };
@@ -327,9 +333,9 @@ impl<'a> Search<'a> {
     }
 
     /// A frame for the case: usually a kept one, as it is or mutated.
-    fn choose(&mut self, rng: &mut SeededRng) -> Frame {
+    fn final_frame(&mut self, rng: &mut SeededRng) -> Frame {
         for _ in 0..MAX_REDRAWN {
-            let sketch = match self.kept(rng) {
+            let sketch = match self.pick_kept(rng) {
                 Some(kept) if rng.one_in(3) => kept.sketch.clone(),
                 _ => self.draw(rng),
             };
@@ -409,8 +415,8 @@ mod tests {
         let (program, frames, pool) = gateway();
         let case = |seed| {
             let mut search = Search::new(&program, &frames, &pool, false, &SeededRng::new(seed)).unwrap();
-            search.tries(300, &SeededRng::new(seed));
-            let chosen = search.choose(&mut SeededRng::new(seed));
+            search.run_steps(300, &SeededRng::new(seed));
+            let chosen = search.final_frame(&mut SeededRng::new(seed));
             (search.entries.tables, chosen)
         };
         assert_eq!(case(7), case(7));

@@ -1,6 +1,12 @@
-//! Runs frames on the embedded switch, without ports or a server, and reads their path through the program from the
-//! switch's trace. The search for entries and frames takes its coverage from these paths. The search for unspecified
-//! behaviour compares them.
+//! Runs frames on dmux's own software switch (the *embedded switch*), without ports or a server. It reads each frame's
+//! path through the P4 program from the switch's textual trace. There are two callers:
+//!
+//! - The search for entries and frames calls [`TracedProgram::run`]. Its coverage is the paths' *points*: the parser
+//!   states, the outcomes of conditions, and the tables with their actions.
+//! - The search for unspecified behaviour calls [`TracedProgram::results`], and compares the results of several runs.
+//!
+//! A path also records the fields that index an array of counters, meters or registers, because BMv2 may crash on an
+//! index out of bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +44,7 @@ pub(super) struct TracedProgram {
     worker: Worker,
     clock: Arc<ManualClock>,
     /// For each field that is used as an array index, the size of the smallest such array.
-    indices: Indices,
+    index_bounds: Indices,
 }
 
 /// All results of a frame.
@@ -52,8 +58,9 @@ pub(super) struct FrameResults {
 }
 
 impl FrameResults {
-    /// Whether the results differ in bytes only, not in number, length, port, or the cells of arrays.
-    pub(super) fn alike(&self, other: &Self) -> bool {
+    /// Whether two runs of a frame differ at most in the bytes of their output. They have the same path and array
+    /// indices, the same ports and lengths of frames, and the same kinds of digests.
+    pub(super) fn differs_in_bytes_only(&self, other: &Self) -> bool {
         let has_same_path = self.points == other.points && self.indices == other.indices;
         has_same_path
             && self.ports_and_lengths() == other.ports_and_lengths()
@@ -107,7 +114,8 @@ pub(super) struct FramePath {
     pub points: BTreeSet<String>,
     /// Table lookups in order.
     pub lookups: Vec<Lookup>,
-    /// Whether an array index was out of bounds, which may crash BMv2, or a multicast group was one of its clone sessions.
+    /// Whether an array index was out of bounds, which may crash BMv2, or a multicast group was one of its clone
+    /// sessions.
     pub index_out_of_bounds: bool,
     /// The last value of each index, unless that is 0.
     indices: Indices,
@@ -132,9 +140,9 @@ impl TracedProgram {
         let mut worker = Worker::new(&pipeline.dataplane);
         worker.seed(seed);
 
-        let mut indices = indices(&program.tree()?);
-        indices.insert("intrinsic_metadata.mcast_grp".into(), BMV2_MULTICAST_GROUPS);
-        Ok(Self { pipeline, worker, clock, indices })
+        let mut index_bounds = indices(&program.tree()?);
+        index_bounds.insert("intrinsic_metadata.mcast_grp".into(), BMV2_MULTICAST_GROUPS);
+        Ok(Self { pipeline, worker, clock, index_bounds })
     }
 
     /// Writes an update. Returns whether it was accepted.
@@ -151,7 +159,7 @@ impl TracedProgram {
     /// Runs a frame.
     pub(super) fn run(&mut self, port: u16, frame: &[u8]) -> FramePath {
         let mut batch = self.worker.batch(&self.pipeline.dataplane);
-        FramePath::read(&batch.process_traced(port, frame, NOW_US, &mut |_, _: &[u8]| {}), &self.indices)
+        FramePath::read(&batch.process_traced(port, frame, NOW_US, &mut |_, _: &[u8]| {}), &self.index_bounds)
     }
 
     /// Whether a frame has looped until the embedded switch dropped it. BMv2 would never finish with it.
@@ -191,7 +199,7 @@ impl TracedProgram {
             }
         }
 
-        let FramePath { points, indices, .. } = FramePath::read(&trace, &self.indices);
+        let FramePath { points, indices, .. } = FramePath::read(&trace, &self.index_bounds);
         FrameResults { frames, digests: sent_digests, points, indices }
     }
 }

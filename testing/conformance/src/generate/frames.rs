@@ -1,4 +1,6 @@
-//! Generates frames that a program's parser accepts. The search for entries and the fuzzers call it.
+//! Generates frames that a P4 program's parser accepts, from the program's BMv2 JSON. The search for test inputs and
+//! the fuzzers call it. A frame is first built as a [`Sketch`], which knows the positions of its fields, so that they
+//! can be changed later. Values come from the [`ConstantPool`], which has the program's own constants.
 //!
 //! ```text
 //!  `sketch`: walk a random path through the parser ─▶ Sketch ─▶ `finish`: lengths, checksums, some damage ─▶ frame
@@ -58,7 +60,7 @@ pub struct Sketch {
     /// The ingress port.
     port: Option<u16>,
     /// Length of the headers in bits.
-    headers: usize,
+    header_bits: usize,
 }
 
 impl Sketch {
@@ -128,7 +130,7 @@ impl Frames {
     pub(super) fn sketch(&self, rng: &mut SeededRng) -> Sketch {
         let mut sketch = Sketch::default();
         self.walk(&mut sketch, rng);
-        sketch.headers = sketch.bits.len();
+        sketch.header_bits = sketch.bits.len();
 
         for _ in 0..rng.below(MAX_PAYLOAD) {
             sketch.bits.push(rng.next_u64().into(), 8);
@@ -152,7 +154,7 @@ impl Frames {
     pub(super) fn change(&self, sketch: &mut Sketch, values: &Values, pool: &ConstantPool, rng: &mut SeededRng) {
         let own = sketch.values();
         let places: Vec<_> = sketch.places.iter().map(|(name, place)| (name.clone(), *place)).collect();
-        let decisive: Vec<_> = places.iter().filter(|(name, _)| pool.decides(name)).cloned().collect();
+        let decisive: Vec<_> = places.iter().filter(|(name, _)| pool.is_compared(name)).cloned().collect();
 
         for _ in 0..1 + rng.below(3) {
             if rng.one_in(6) && sketch.port != Some(CPU_PORT) {
@@ -190,7 +192,7 @@ impl Frames {
             if rng.one_in(8) {
                 frame.truncate(rng.below(frame.len() + 1));
             } else if rng.one_in(6) && !frame.is_empty() {
-                let headers = sketch.headers.div_ceil(8);
+                let headers = sketch.header_bits.div_ceil(8);
                 let at = rng.below(headers.min(frame.len()).max(1));
                 frame[at] ^= 1 << rng.below(8);
             }
@@ -448,7 +450,8 @@ fn ones_complement(bytes: &[u8]) -> u16 {
 mod tests {
     use super::*;
 
-    /// The gateway's parser reaches TCP and UDP only with the right bytes at four positions, and generated frames have them.
+    /// The gateway's parser reaches TCP and UDP only with the right bytes at four positions, and generated frames have
+    /// them.
     #[test]
     fn generated_frames_reach_the_transport_parser_states() {
         let json = include_bytes!("../../../../bmv2-configs/gateway.json");

@@ -1,4 +1,5 @@
-//! Generates entries and frames from a program, so that they reach much of its code.
+//! Generates table entries and frames for a P4 program, from its BMv2 JSON and its P4Info, so that they reach much of
+//! its code. A *case* is the entries and frames of one seed.
 //!
 //! All values come from one [`ConstantPool`]: the program's constants and a few small numbers. Keys of entries and
 //! fields of frames use the same pool, so that frames hit entries.
@@ -108,7 +109,7 @@ impl ConstantPool {
     }
 
     /// Whether a condition compares the field with a constant.
-    fn decides(&self, field: &FieldName) -> bool {
+    fn is_compared(&self, field: &FieldName) -> bool {
         self.compared.contains_key(field)
     }
 

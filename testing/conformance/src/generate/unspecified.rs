@@ -1,8 +1,12 @@
 //! Finds behaviour that P4 leaves unspecified, where two switches may differ: results that depend on time or random
 //! numbers, or on fields of invalid headers (where BMv2 has values of an earlier packet).
 //!
-//! A case of the differential harness, which is entries and frames, runs several times on the embedded switch, with
-//! different times, seeds and contents of invalid headers. Results that differ between the runs are unspecified.
+//! The comparison of two switches calls [`exclude_unspecified`] for each *case*, which is entries and frames. The case
+//! runs several times on dmux's own switch (the *embedded switch*), with different times, seeds and contents of invalid
+//! headers. What differs between these runs is unspecified:
+//!
+//! - A frame whose path through the program differs is removed from the case.
+//! - If only bytes of the output or members of a digest differ, they are marked, and the comparison ignores them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -105,7 +109,7 @@ fn compare(programs: &[Program], entries: &Entries, frames: &[Frame]) -> Result<
     let mut has_same_path = vec![true; frames.len()];
     for (run, program) in (0..).zip(programs).skip(1) {
         for (n, results) in run_case(program, run, entries, frames)?.iter().enumerate() {
-            if results.alike(&first[n]) {
+            if results.differs_in_bytes_only(&first[n]) {
                 unspecified.add_differences(n, results, &first[n]);
             } else {
                 has_same_path[n] = false;
@@ -126,7 +130,7 @@ fn run_case(program: &Program, run: u64, entries: &Entries, frames: &[Frame]) ->
 
     let pause_us = PAUSES_US[run as usize % PAUSES_US.len()];
     let wait_us = WAITS_US[run as usize % WAITS_US.len()];
-    let mut now_us = begin(run);
+    let mut now_us = start_time_us(run);
     let mut results = Vec::new();
     for (port, frame) in frames {
         now_us += pause_us;
@@ -155,7 +159,7 @@ fn different_positions<T: PartialEq>(a: &[T], b: &[T]) -> impl Iterator<Item = u
 }
 
 /// Start time of a run. Every byte of a timestamp differs between any two runs.
-fn begin(run: u64) -> u64 {
+fn start_time_us(run: u64) -> u64 {
     (0..STAMP_BYTES).map(|byte| ((run * (2 * byte + 37) + byte + 1) & 0x7f) << (8 * byte)).sum()
 }
 
@@ -215,7 +219,7 @@ mod tests {
 
     #[test]
     fn no_byte_of_a_time_stamp_is_the_same_in_two_runs() {
-        for (a, b) in (0..RUNS).flat_map(|a| (0..a).map(move |b| (begin(a), begin(b)))) {
+        for (a, b) in (0..RUNS).flat_map(|a| (0..a).map(move |b| (start_time_us(a), start_time_us(b)))) {
             assert!((0..STAMP_BYTES).all(|byte| (a ^ b) >> (8 * byte) & 0xff != 0), "{a:#x} {b:#x}");
         }
     }

@@ -130,8 +130,10 @@ fn kind(field: &MatchField) -> MatchType {
     }
 }
 
-/// Whether `key` refers to this field, by p4c's rules: `h$1.f` is `h[1].f`; `valid` is `$valid$`; the last part of a
-/// name is enough if no field has it as its complete name.
+/// Whether the `key` of a test refers to this field, among `all` fields of its table. The rules are p4c's:
+///
+/// - `h$1.f` means `h[1].f`, and `valid` means `$valid$`, the validity of a header.
+/// - The last part of a name is enough, unless some field has the key as its complete name.
 fn is_named(field: &MatchField, key: &str, all: &[MatchField]) -> bool {
     let key = unescape(key);
     let forms = [key.clone(), format!("{key}$"), format!("{key}.$valid$"), valid(&key)];

@@ -1,4 +1,5 @@
-//! Parser of packet tests: one command per line.
+//! Parses a file of packet tests into [`Command`]s, one for each line. Names and wide numbers stay text, because only
+//! the runner knows the program that gives them their meaning.
 //!
 //! The language is p4c's (STF tests for BMv2) with a few more commands:
 //!
@@ -14,12 +15,17 @@
 //! | `value_set NAME VALUE…` | sets the members of a parser value set |
 //! | `register_write NAME INDEX VALUE`, `check_register NAME(INDEX) == VALUE` | writes, checks a register |
 //! | `check_counter NAME(INDEX) packets == N` | checks a counter; also `bytes`, and the other comparisons |
-//! | `meter_set_rates NAME INDEX RATE:BURST RATE:BURST` | committed and peak rate, in units per µs; for a direct meter, INDEX is the number of the entry that the test added to its table, from 0 |
+//! | `meter_set_rates NAME INDEX RATE:BURST RATE:BURST` | committed and peak rate, in units per µs |
 //! | `expect_digest NAME FIELD…` | a digest with these fields: numbers, names of errors, `invalid` for a header |
 //! | `wait` | waits until all sent frames are processed |
-//! | `test NAME` | begins another test on the same switch: entries and settings of the previous one are removed, and the counters that it checked are 0; registers keep their values |
+//! | `test NAME` | begins another test on the same switch |
 //!
 //! Values: `0x12**` and `0b1*0` contain wildcards; further forms are `VALUE/PREFIX`, `VALUE&&&MASK` and `LOW..HIGH`.
+//!
+//! For a direct meter, INDEX is the number of the entry that the test added to its table, from 0.
+//!
+//! `test` removes the entries and settings of the previous test, and sets the counters that it checked to 0. Registers
+//! keep their values.
 
 use anyhow::{Context, Result, bail, ensure};
 

@@ -1,4 +1,5 @@
-//! P4Runtime's entities of the packet replication engine, for packet tests and generated cases.
+//! Builds the P4Runtime entities with which a switch copies packets: multicast groups and clone sessions. Each has a
+//! list of *replicas*, one for each copy. Packet tests and the generator of entries use them.
 
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;

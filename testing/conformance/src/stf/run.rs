@@ -1,4 +1,5 @@
-//! Runs a file of packet tests on one switch, command by command.
+//! Runs a file of packet tests (p4c's STF) on one switch, command by command. Commands that configure the switch become
+//! P4Runtime writes.
 //!
 //! `packet` and the `expect` commands are only collected. The collected frames are sent together before the next
 //! command that writes or reads the switch. The expectations are checked at the end of each test: at a `test` command,
@@ -54,11 +55,11 @@ pub async fn run(kind: &Kind, program: &Program, commands: &[(usize, Command)]) 
         test: None,
         first_frame: 0,
         written: Vec::new(),
-        waiting: Vec::new(),
+        unsent: Vec::new(),
         expected: Expectations::default(),
         expected_digests: Vec::new(),
-        nodes: Vec::new(),
-        groups: BTreeMap::new(),
+        multicast_nodes: Vec::new(),
+        multicast_groups: BTreeMap::new(),
         outcome: Outcome::default(),
     };
 
@@ -95,14 +96,14 @@ struct Run<'a> {
     /// The writes of the test, which are reverted before the next one.
     written: Vec<v1::Update>,
     /// Frames that are sent together before the next command that depends on them.
-    waiting: Vec<Frame>,
+    unsent: Vec<Frame>,
     expected: Expectations,
     /// The name and the fields of each expected digest.
     expected_digests: Vec<(String, Vec<String>)>,
     /// The replicas of each multicast node, which BMv2's commands number in the order of their creation.
-    nodes: Vec<Vec<v1::Replica>>,
+    multicast_nodes: Vec<Vec<v1::Replica>>,
     /// The replicas of each multicast group.
-    groups: BTreeMap<u32, Vec<v1::Replica>>,
+    multicast_groups: BTreeMap<u32, Vec<v1::Replica>>,
     outcome: Outcome,
 }
 
@@ -144,8 +145,8 @@ impl Run<'_> {
 
     /// Sends the collected frames, and receives the results.
     async fn flush(&mut self) -> Result<()> {
-        if !self.waiting.is_empty() {
-            let frames = std::mem::take(&mut self.waiting);
+        if !self.unsent.is_empty() {
+            let frames = std::mem::take(&mut self.unsent);
             let missing = self.expected.count().saturating_sub(self.outcome.frames.len() - self.first_frame);
             self.outcome.frames.extend(self.target.exchange(&frames, missing).await?);
         }
@@ -154,7 +155,7 @@ impl Run<'_> {
 
     async fn command(&mut self, command: &Command) -> Result<()> {
         match command {
-            Command::Packet { port, frame } => self.waiting.push((*port, frame.clone())),
+            Command::Packet { port, frame } => self.unsent.push((*port, frame.clone())),
             Command::Expect { port, pattern } => self.expected.add(*port, pattern.clone()),
             Command::ExpectDigest { name, fields } => self.expect_digest(name, fields)?,
             Command::NoPacket | Command::Nothing => {}
@@ -199,7 +200,9 @@ impl Run<'_> {
                 }
             }
             Command::Test { name } => self.next_test(name).await?,
-            Command::McNode { rid, ports } => self.nodes.push(ports.iter().map(|port| replica(*rid, *port)).collect()),
+            Command::McNode { rid, ports } => {
+                self.multicast_nodes.push(ports.iter().map(|port| replica(*rid, *port)).collect())
+            }
             _ => self.write(command).await?,
         }
         Ok(())
@@ -230,17 +233,18 @@ impl Run<'_> {
 
             Command::Mirror { session, port } => vec![insert(clone_session(*session, vec![replica(0, *port)]))],
             Command::MirrorGroup { session, group } => {
-                let replicas = self.groups.get(group).cloned().unwrap_or_default();
+                let replicas = self.multicast_groups.get(group).cloned().unwrap_or_default();
                 vec![insert(clone_session(*session, replicas))]
             }
             Command::MirrorDelete { session } => vec![delete(clone_session(*session, Vec::new()))],
             Command::McGroup { group } => {
-                self.groups.insert(*group, Vec::new());
+                self.multicast_groups.insert(*group, Vec::new());
                 vec![insert(multicast(*group, Vec::new()))]
             }
             Command::McAssociate { group, node } => {
-                let of_node = self.nodes.get(*node).with_context(|| format!("no node {node} was made"))?;
-                let replicas = self.groups.get_mut(group).with_context(|| format!("no group {group} was made"))?;
+                let of_node = self.multicast_nodes.get(*node).with_context(|| format!("no node {node} was made"))?;
+                let replicas =
+                    self.multicast_groups.get_mut(group).with_context(|| format!("no group {group} was made"))?;
                 replicas.extend(of_node.iter().cloned());
                 vec![modify(multicast(*group, replicas.clone()))]
             }

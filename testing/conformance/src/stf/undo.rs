@@ -1,12 +1,15 @@
-//! Reverts the writes of a test, for the next test on the same switch.
+//! Reverts the writes of a packet test. A file may have several tests, which share one switch, so the runner passes
+//! each write of a test to [`undo`] before the next test begins. An insertion is deleted, and a modification is set
+//! back to the default.
 
 use dmux_p4rt::client::{delete, modify};
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::p4::v1::update::Type;
 
-/// The update that reverts `update`. `None` if another update does so, and for registers: packets write them as well,
-/// so a test that depends on their values sets them.
+/// The update that reverts `update`. `None` if reverting an earlier insertion does so, as for a multicast group or a
+/// direct meter. `None` also for registers: packets write them as well, so a test that depends on their values sets
+/// them.
 pub(super) fn undo(update: &v1::Update) -> Option<v1::Update> {
     let entity = update.entity.as_ref()?.entity.clone()?;
     if update.r#type() == Type::Insert {

@@ -74,7 +74,7 @@ impl Bmv2 {
             match super::connect(address).await {
                 Ok(session) => return Ok(session),
                 Err(error) => {
-                    self.check()?;
+                    self.ensure_running()?;
                     if Instant::now() >= deadline {
                         return Err(error);
                     }
@@ -85,7 +85,7 @@ impl Bmv2 {
     }
 
     /// Fails if BMv2 has ended.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(super) fn ensure_running(&mut self) -> Result<()> {
         if let Some(status) = self.process.try_wait()? {
             let output = std::fs::read_to_string(self.log.path()).unwrap_or_default();
             let last = output.lines().rev().find(|l| !l.trim().is_empty()).unwrap_or("").to_owned();
@@ -139,7 +139,7 @@ impl Bmv2 {
             Ok(Err(error)) => {
                 // If BMv2 has ended, report that rather than the broken connection.
                 tokio::time::sleep(POLL_INTERVAL).await;
-                self.check()?;
+                self.ensure_running()?;
                 Err(error)
             }
             Err(_) => bail!("BMv2 has not finished with {} frames after {EXCHANGE_TIMEOUT:?}", frames.len()),

@@ -1,5 +1,8 @@
 //! The client of BMv2's data plane over gRPC (`p4.bm.DataplaneInterface`), whose one message is written by hand. A
-//! stream carries frames to BMv2's ports, and the frames that leave them back. The handle of the BMv2 process calls it.
+//! stream carries frames to BMv2's ports, and the frames that leave them back. `Bmv2` calls it.
+//!
+//! Each call opens a new stream, because BMv2 shows the end of its work only by closing the stream: it does so after
+//! the client has closed its side, and all frames are processed.
 
 use anyhow::{Context, Result};
 use tokio_stream::Stream;

@@ -1,5 +1,6 @@
-//! The embedded switch, in this process, as one kind of `Target`. Its ports are queues in memory, and its P4Runtime
-//! server listens on a free port of the loopback interface.
+//! dmux's own software switch, run in this process as one kind of `Target`. Its ports are queues in memory, and its
+//! P4Runtime server listens on a free port of the loopback interface. `Target` sends it frames, and then polls it for
+//! the frames that it has sent.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ thread_local! {
     static CACHING: Cell<FlowCaching> = const { Cell::new(FlowCaching::On) };
 }
 
-/// Sets the use of the flow cache for the embedded switches that this thread starts from now on.
+/// Sets the mode of the flow cache, which lets a packet repeat the result of an earlier one of its flow. It applies to
+/// the switches that this thread starts from now on.
 pub fn set_flow_cache(caching: FlowCaching) {
     CACHING.set(caching);
 }

@@ -1,4 +1,6 @@
-//! One interface for the embedded switch in this process and for BMv2.
+//! One interface, [`Target`], for both switches under test: dmux's own (*ours*, or the *embedded switch*), which runs
+//! in this process, and the reference switch BMv2, which is a child process. Its main call is an *exchange*: it sends
+//! frames, and collects all that leave the switch.
 //!
 //! ```text
 //!   Target ── Session (P4Runtime) ──▶ entries, packet-outs;  ◀── packet-ins, digests
@@ -35,7 +37,8 @@ const ELECTION: ElectionId = ElectionId(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a load, which includes the compilation: slow in a build without optimisation, on a busy machine.
 const LOAD_TIMEOUT: Duration = Duration::from_mins(3);
-/// A switch without such a report has finished when it was silent for this long.
+/// The embedded switch does not report when it has processed all frames, and BMv2 does not for packet-outs. A switch
+/// then counts as finished when nothing has come from it for this long.
 const QUIET: Duration = Duration::from_millis(40);
 /// Timeout for expected frames.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -121,7 +124,7 @@ impl Target {
         for (number, batch) in batches.enumerate() {
             // Frames of one channel must not overtake those of the other.
             if number > 0 {
-                self.settle(&mut out, 0).await?;
+                self.collect_until_finished(&mut out, 0).await?;
             }
 
             let is_packet_out = batch.first().is_some_and(|(port, _)| *port == CPU_PORT);
@@ -136,17 +139,17 @@ impl Target {
             }
         }
 
-        self.settle(&mut out, at_least).await?;
+        self.collect_until_finished(&mut out, at_least).await?;
         // BMv2's stream also contains frames to ports that the switch does not have.
         out.retain(|(port, _)| *port == CPU_PORT || self.ports.contains(port));
         Ok(out)
     }
 
     /// Collects frames and digests until the switch has finished and `out` has `at_least` frames, or until the timeout.
-    async fn settle(&mut self, out: &mut Vec<Frame>, at_least: usize) -> Result<()> {
+    async fn collect_until_finished(&mut self, out: &mut Vec<Frame>, at_least: usize) -> Result<()> {
         // BMv2 has reported the end of its frames, so only packet-ins and digests may still be under way.
         let quiet = match &self.wire {
-            Wire::Bmv2(_) if !self.io.any() => Duration::ZERO,
+            Wire::Bmv2(_) if !self.io.uses_stream() => Duration::ZERO,
             _ => QUIET,
         };
 
@@ -176,7 +179,7 @@ impl Target {
     fn collect(&mut self, out: &mut Vec<Frame>) -> Result<()> {
         match &mut self.wire {
             Wire::Ours(ours) => ours.collect(out),
-            Wire::Bmv2(bmv2) => bmv2.check()?,
+            Wire::Bmv2(bmv2) => bmv2.ensure_running()?,
         }
         while let Some(event) = self.events.try_next() {
             match event {

@@ -11,7 +11,7 @@ use dmux_p4rt::p4::v1::{PacketIn, PacketMetadata, PacketOut};
 pub struct PacketIo {
     to_controller: Vec<(u32, u32)>,
     from_controller: Vec<(u32, u32)>,
-    digests: bool,
+    has_digests: bool,
 }
 
 impl PacketIo {
@@ -20,14 +20,14 @@ impl PacketIo {
         Self {
             to_controller: header_fields(info, "packet_in"),
             from_controller: header_fields(info, "packet_out"),
-            digests: !info.digests.is_empty(),
+            has_digests: !info.digests.is_empty(),
         }
     }
 
     /// Whether the program can send or receive anything on the P4Runtime stream: it has a controller header or a
     /// digest.
-    pub fn any(&self) -> bool {
-        self.digests || !self.to_controller.is_empty() || !self.from_controller.is_empty()
+    pub fn uses_stream(&self) -> bool {
+        self.has_digests || !self.to_controller.is_empty() || !self.from_controller.is_empty()
     }
 
     /// The packet-out for a frame that enters at the CPU port.
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn headers_that_do_not_fill_bytes_are_packed_in_order() {
         let io =
-            PacketIo { to_controller: vec![(1, 9), (2, 7)], from_controller: vec![(1, 9), (2, 7)], digests: false };
+            PacketIo { to_controller: vec![(1, 9), (2, 7)], from_controller: vec![(1, 9), (2, 7)], has_digests: false };
         let out = io.packet_out(b"\xff\x85xyz").unwrap();
         let field = |metadata_id, value: &[u8]| PacketMetadata { metadata_id, value: value.to_vec() };
         assert_eq!(out.metadata, [field(1, &[1, 0xff]), field(2, &[5])]);
