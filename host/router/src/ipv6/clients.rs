@@ -266,7 +266,8 @@ impl Clients {
     fn may_have_had(&self, identifier: u64, subnet: u64) -> bool {
         let slots = self.subnets - 1;
         let first_slot = hash(identifier) % slots;
-        let slot = subnet.wrapping_sub(1);
+        // A client may report any subnet, also the router's own, which is 0.
+        let Some(slot) = subnet.checked_sub(1) else { return false };
         let step = (slot + slots - first_slot) % slots;
 
         let is_unidentified = self.by_subnet.get(&subnet).is_some_and(|client| client.identifier.is_none());
@@ -334,5 +335,15 @@ impl Clients {
     pub(super) fn len(&self) -> usize {
         assert_eq!(self.by_subnet.len(), self.by_origin.len());
         self.by_subnet.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_client_has_had_the_routers_own_subnet() {
+        assert!(!Clients::new(256).may_have_had(7, 0));
     }
 }
