@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::{Answer, MemberCore};
+use crate::core::{Answer, MemberCore, RequestKind};
 
 /// Unanswered direct requests before the first standby request, which gateways of earlier releases take for a change to
 /// SNAT: at the start, and once direct requests have been answered.
@@ -78,10 +78,10 @@ impl DirectReturn {
     /// Notes which request an answer belongs to, before [`on_answer`](Self::on_answer). On a slow line it is an earlier one.
     pub fn note_answered(&mut self, core: &MemberCore) {
         match core.answered.map(|request| request.what) {
-            Some(super::Request::Direct) => self.next = Request::Direct,
-            Some(super::Request::Standby) => self.next = Request::Standby,
-            Some(super::Request::Join) => self.next = Request::Translated,
-            Some(super::Request::Leave) | None => {}
+            Some(RequestKind::Direct) => self.next = Request::Direct,
+            Some(RequestKind::Standby) => self.next = Request::Standby,
+            Some(RequestKind::Join) => self.next = Request::Translated,
+            Some(RequestKind::Leave) | None => {}
         }
     }
 

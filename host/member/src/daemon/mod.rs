@@ -33,7 +33,7 @@ use self::membership::FirstRefusal;
 use self::memberships::Memberships;
 pub use self::nearest::{Addressing, Nearest, NearestGateways};
 pub use self::status::{MembershipStatus, Status as MemberStatus, memberships};
-use super::MemberConfig;
+use super::core::MemberConfig;
 use super::health::HealthPolicy;
 use super::probe::Probe;
 

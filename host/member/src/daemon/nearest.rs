@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 
 use super::requests::{GroupSource, Line, MemberRequest};
 use super::{Gateway, IDLE_RENEWALS, JoinError, Lease, MemberError, RENEWALS, RETRY, Server, Share};
+use crate::core::{MemberConfig, MemberCore};
 use crate::dsr::{DsrInterface, Joins};
 use crate::mss_clamp::MssClamp;
-use crate::{MemberConfig, MemberCore};
 
 /// Time in which this machine's own kernel refuses a connection.
 const REFUSAL_WITHIN: Duration = Duration::from_millis(100);

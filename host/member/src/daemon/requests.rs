@@ -11,8 +11,8 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 use super::JoinError;
+use crate::core::{Answer, MemberCore};
 use crate::direct_return::DirectReturn;
-use crate::{Answer, MemberCore};
 
 /// Time after which an unanswered request is sent again. Even the longest leaves several tries in a lease.
 const REPEAT_AFTER: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(1) };
