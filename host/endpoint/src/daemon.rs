@@ -1,4 +1,13 @@
-//! An endpoint that exchanges metaframes with local users.
+//! The event loop of `dmux endpoint`, which carries metaframes between local programs and their metanets.
+//!
+//! A metaframe is a packet of a metanet's protocol. The endpoint has a *connection* for each metanet, which is known by
+//! its position in the configuration. A connection's *user* is the program that exchanges its metaframes by a local
+//! socket. [`Lan`] attaches to the gateway, and holds a metalink for each connection.
+//!
+//! ```text
+//!  user ◀──▶ EndpointDaemon ◀─┬─▶ Lan ◀──▶ metalink on the access LAN
+//!                             └─▶ Tunnel ◀──▶ service address, while the metalink is missing or silent
+//! ```
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -15,13 +24,15 @@ use dmux_wire::metalink::MetanetId;
 use dmux_wire::{MacAddr, ProviderId, Shim, ShimKind};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 /// Queue length for metaframes from users. When it is full, the users' socket buffers fill.
 const INBOX: usize = 256;
 /// Minimum interval between the reports about a connection's metaframes that are too long.
 const TOO_LONG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a running endpoint reports besides its events.
+/// What a running endpoint reports besides its events. A metalink is *silent* while the gateway does not answer its
+/// checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LanReport {
     /// A metalink has fallen silent, or answers again. The end of the metalink ends its silence without a report.
@@ -83,6 +94,12 @@ pub struct MetaframeCounters {
     pub dropped: u64,
 }
 
+/// A metaframe that a user has sent.
+struct FromUser {
+    connection: usize,
+    metaframe: Vec<u8>,
+}
+
 /// A running endpoint.
 #[derive(Debug)]
 pub struct EndpointDaemon {
@@ -90,7 +107,8 @@ pub struct EndpointDaemon {
     tunnel: Option<Tunnel>,
     /// Links to the users of the metaframes, by connection.
     users: Vec<Option<Arc<FrameLink>>>,
-    carried: Vec<MetaframeCounters>,
+    /// The counters of each connection.
+    counters: Vec<MetaframeCounters>,
     /// The earliest time of the next [`LanReport::TooLong`], by connection.
     next_too_long: Vec<Duration>,
 }
@@ -101,13 +119,13 @@ impl EndpointDaemon {
         let connections = core.metanets().len();
         let mut users: Vec<_> = users.into_iter().map(|user| user.map(Arc::new)).collect();
         users.resize_with(connections, || None);
+
         let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::WithoutTunnel };
-        let carried = vec![MetaframeCounters::default(); connections];
         Self {
             lan: Lan::new(core, port, checks),
             tunnel,
             users,
-            carried,
+            counters: vec![MetaframeCounters::default(); connections],
             next_too_long: vec![Duration::ZERO; connections],
         }
     }
@@ -163,75 +181,105 @@ impl EndpointDaemon {
         mut tell: impl FnMut(Duration, &Event),
         mut report: impl FnMut(LanReport),
     ) -> io::Result<Vec<MetaframeCounters>> {
-        // MLI of each connection's metalink, while it is silent.
-        let mut silent = vec![None; self.users.len()];
+        let mut silent_mlis = vec![None; self.users.len()];
         let mut stop = pin!(stop);
-        let mut stopping = false;
+        let mut is_stopping = false;
         let (outbox, mut inbox) = mpsc::channel(INBOX);
-        let mut readers = tokio::task::JoinSet::new();
-        for (n, user) in self.users.iter().enumerate() {
-            if let Some(user) = user.clone() {
-                readers.spawn(read(n, user, outbox.clone()));
-            }
-        }
-        let mut tunnelled = vec![0; MAX_FRAME];
+        let _readers = self.spawn_readers(&outbox);
+        let mut tunnel_buffer = vec![0; MAX_FRAME];
+
         self.lan.start(&mut tell).await?;
         while !self.lan.is_stopped() {
             let mut woken = WakeReason::Due;
             tokio::select! {
                 on_lan = self.lan.wait() => {
                     woken = on_lan?;
-                    if let Some((n, metaframe)) = self.lan.delivered(&woken) {
-                        self.carried[n].received += 1;
-                        self.pass_to_user(n, metaframe).await;
+                    if let Some((connection, metaframe)) = self.lan.delivered(&woken) {
+                        self.counters[connection].received += 1;
+                        self.pass_to_user(connection, metaframe).await;
                     }
                 }
-                Some((n, metaframe)) = inbox.recv() => self.outgoing(n, &metaframe, &mut report).await,
-                (metanet, metaframe) = from_tunnel(self.tunnel.as_ref(), &mut tunnelled) => {
-                    let same = |m: MetanetId| m.protocol == metanet.protocol
-                        && (m.provider == metanet.provider || m.provider == ProviderId::ANY);
-                    let n = self.lan.metanets().position(same);
-                    if let Some(n) = n {
-                        self.pass_to_user(n, &metaframe).await;
+                Some(FromUser { connection, metaframe }) = inbox.recv() => {
+                    self.send(connection, &metaframe, &mut report).await;
+                }
+                (metanet, metaframe) = from_tunnel(self.tunnel.as_ref(), &mut tunnel_buffer) => {
+                    if let Some(connection) = self.connection_to(metanet) {
+                        self.pass_to_user(connection, &metaframe).await;
                     }
                 }
-                () = &mut stop, if !stopping => {
-                    stopping = true;
+                () = &mut stop, if !is_stopping => {
+                    is_stopping = true;
                     self.lan.stop(&mut tell).await?;
                 }
             }
+
             self.lan.proceed(woken, &mut tell).await?;
             self.lan.send_queued(Some).await?;
+
             if let Some((index, mac)) = self.lan.take_new_interface() {
                 report(LanReport::NewInterface { index, mac });
             }
-            for (n, metanet) in self.lan.metanets().enumerate() {
-                let mli = self.lan.held(n).map(|held| held.mli);
-                let is_silent = self.lan.is_silent(n);
-                if mli.is_some() && is_silent != (silent[n] == mli) {
-                    report(LanReport::Silence { metanet, is_silent });
-                }
-                silent[n] = mli.filter(|_| is_silent);
-            }
-            for (n, metaframe) in self.lan.take_undelivered() {
-                self.outgoing(n, &metaframe, &mut report).await;
+            self.report_silences(&mut silent_mlis, &mut report);
+
+            // What was queued for a metalink that has ended is sent again, through the tunnel if there is one.
+            for (connection, metaframe) in self.lan.take_undelivered() {
+                self.send(connection, &metaframe, &mut report).await;
             }
         }
-        for (n, carried) in self.carried.iter_mut().enumerate() {
-            carried.sent = self.lan.sent(n);
-            carried.dropped += self.lan.dropped(n);
+
+        for (connection, counters) in self.counters.iter_mut().enumerate() {
+            counters.sent = self.lan.sent(connection);
+            counters.dropped += self.lan.dropped(connection);
         }
-        Ok(self.carried)
+        Ok(self.counters)
     }
 
-    /// Sends a metaframe from a user.
-    async fn outgoing(&mut self, n: usize, metaframe: &[u8], report: &mut impl FnMut(LanReport)) {
-        let Some(metanet) = self.lan.metanets().nth(n) else { return };
-        let needs_tunnel = self.lan.held(n).is_none() || self.lan.is_silent(n);
+    /// Starts a task for each user, which passes the user's metaframes to `outbox`. Dropping the result ends the tasks.
+    fn spawn_readers(&self, outbox: &mpsc::Sender<FromUser>) -> JoinSet<()> {
+        let mut readers = JoinSet::new();
+        for (connection, user) in self.users.iter().enumerate() {
+            if let Some(user) = user.clone() {
+                readers.spawn(read_user(connection, user, outbox.clone()));
+            }
+        }
+        readers
+    }
+
+    /// The first connection that takes metaframes of this metanet: one to the same provider, or to any provider.
+    fn connection_to(&self, metanet: MetanetId) -> Option<usize> {
+        self.lan.metanets().position(|own| {
+            let provider_matches = own.provider == metanet.provider || own.provider == ProviderId::ANY;
+            own.protocol == metanet.protocol && provider_matches
+        })
+    }
+
+    /// Reports the metalinks that have fallen silent, or answer again, since the last call. For each connection,
+    /// `silent_mlis` remembers the number (MLI) of the metalink that was silent then.
+    fn report_silences(&self, silent_mlis: &mut [Option<u32>], report: &mut impl FnMut(LanReport)) {
+        for (connection, metanet) in self.lan.metanets().enumerate() {
+            let Some(metalink) = self.lan.held(connection) else {
+                silent_mlis[connection] = None;
+                continue;
+            };
+
+            let was_silent = silent_mlis[connection] == Some(metalink.mli);
+            let is_silent = self.lan.is_silent(connection);
+            if is_silent != was_silent {
+                report(LanReport::Silence { metanet, is_silent });
+            }
+            silent_mlis[connection] = if is_silent { Some(metalink.mli) } else { None };
+        }
+    }
+
+    /// Queues a user's metaframe for the metalink, or sends it through the tunnel.
+    async fn send(&mut self, connection: usize, metaframe: &[u8], report: &mut impl FnMut(LanReport)) {
+        let Some(metanet) = self.lan.metanets().nth(connection) else { return };
+
+        let needs_tunnel = self.lan.held(connection).is_none() || self.lan.is_silent(connection);
         if needs_tunnel && let Some(tunnel) = &self.tunnel {
             match tunnel.send(metanet, metaframe).await {
                 Ok(()) => {
-                    self.carried[n].tunnelled += 1;
+                    self.counters[connection].tunnelled += 1;
                     return;
                 }
                 // A silent metalink is still worth a try, because only its controller may be away.
@@ -239,21 +287,20 @@ impl EndpointDaemon {
             }
         }
 
-        let queued = self.lan.enqueue(n, metaframe, Lane::of_data(metanet.protocol, metaframe, 0), 0);
-        if queued.is_err() {
-            self.carried[n].dropped += 1;
-        }
-        if let Err(NotSent::TooLong { mtu }) = queued
-            && self.next_too_long[n] <= self.lan.elapsed()
+        let lane = Lane::of_data(metanet.protocol, metaframe, 0);
+        let Err(reason) = self.lan.enqueue(connection, metaframe, lane, 0) else { return };
+        self.counters[connection].dropped += 1;
+        if let NotSent::TooLong { mtu } = reason
+            && self.next_too_long[connection] <= self.lan.elapsed()
         {
-            self.next_too_long[n] = self.lan.elapsed() + TOO_LONG_INTERVAL;
+            self.next_too_long[connection] = self.lan.elapsed() + TOO_LONG_INTERVAL;
             report(LanReport::TooLong { metanet, length: metaframe.len(), mtu });
         }
     }
 
     /// Passes a metaframe to its user. It is lost if the user does not listen.
-    async fn pass_to_user(&self, n: usize, metaframe: &[u8]) {
-        if let Some(user) = self.users.get(n).and_then(Option::as_ref)
+    async fn pass_to_user(&self, connection: usize, metaframe: &[u8]) {
+        if let Some(Some(user)) = self.users.get(connection)
             && let Err(error) = user.send(metaframe).await
         {
             tracing::debug!(%error, "a metaframe could not be passed to its user");
@@ -261,16 +308,18 @@ impl EndpointDaemon {
     }
 }
 
-/// Reads the metaframes of one user.
-async fn read(n: usize, user: Arc<FrameLink>, outbox: mpsc::Sender<(usize, Vec<u8>)>) {
+/// Passes the metaframes of one user to the event loop, until the user's link fails or the loop ends.
+async fn read_user(connection: usize, user: Arc<FrameLink>, outbox: mpsc::Sender<FromUser>) {
     let mut buffer = vec![0; MAX_FRAME];
     while let Ok(length) = user.receive(&mut buffer).await {
-        if outbox.send((n, buffer[..length].to_vec())).await.is_err() {
+        let metaframe = buffer[..length].to_vec();
+        if outbox.send(FromUser { connection, metaframe }).await.is_err() {
             return;
         }
     }
 }
 
+/// The next metaframe from the tunnel. Never returns if there is no tunnel.
 async fn from_tunnel(tunnel: Option<&Tunnel>, buffer: &mut [u8]) -> (MetanetId, Vec<u8>) {
     match tunnel {
         Some(tunnel) => tunnel.receive(buffer).await,

@@ -6,6 +6,11 @@
 //!  a socket of a metanet ───▶ the kernel, as `sockets` sets it up ──▶ metalink
 //! ```
 //!
+//! | module | content |
+//! | --- | --- |
+//! | `daemon` | the event loop of `dmux endpoint`: the access LAN, the tunnel, and the programs' UDP sockets |
+//! | [`sockets`] | the service that gives programs sockets of a metanet's protocol |
+//!
 //! This crate is not for direct use: depend on `dmux-host`.
 
 mod daemon;

@@ -1,4 +1,17 @@
-//! The sockets of one protocol: takes requests of programs, asks the control daemon, and updates the kernel.
+//! The task that serves the sockets of one protocol. The server starts it for each registration, and passes it the
+//! requests of programs.
+//!
+//! The protocol's control daemon decides each request. The actor checks the daemon's *grant* (an address, a queue, or
+//! both), and applies it to its table of sockets and to the kernel:
+//!
+//! ```text
+//!  program ── request ──▶ on_request ── call ──▶ control daemon
+//!  program ◀── answer ─── on_reply ◀── grant or refusal ──┘
+//!                            └──▶ open, bind, connect ──▶ SocketTable, Datapath
+//! ```
+//!
+//! A program sends its socket's descriptor with a bind or a connect. The actor knows the socket by its *cookie*, the
+//! kernel's unique number for it, and keeps no descriptor.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -7,8 +20,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use dmux_host_base::retry_policy::printable;
-use dmux_metanet::messages::{Addresses, Answer, CallKind, Reply};
-use dmux_metanet::{Grant, Refusal, RefusalCode, SocketId};
+use dmux_metanet::messages::{Addresses, Answer, Call, CallKind, Reply};
+use dmux_metanet::{Address, Grant, Refusal, RefusalCode, SocketId};
 use dmux_wire::metalink::MetanetId;
 use socket2::Socket;
 use tokio::io::unix::AsyncFd;
@@ -21,7 +34,7 @@ use super::close_monitor::Closed;
 use super::datapath::{Datapath, PacketCounters};
 use super::metalinks::Metalink;
 use super::private_namespace::cookie;
-use super::protocol::Protocol;
+use super::protocol::{GrantError, Protocol};
 use super::table::{Entry, SocketTable};
 
 /// Maximum length of an address as a program writes it.
@@ -36,6 +49,7 @@ pub(super) struct SocketRequest {
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
+/// What a program asks for. Addresses are text, which only the control daemon understands.
 #[derive(Debug)]
 pub(super) enum Operation {
     Open,
@@ -47,26 +61,37 @@ pub(super) enum Operation {
 #[derive(Debug)]
 struct Waiting {
     request: SocketRequest,
+    /// The socket's number in the calls to the control daemon.
     id: SocketId,
-    /// The call is a bind: for that request, or before the connect of an unbound socket.
+    /// Whether the call is a bind. The connect of an unbound socket also begins with one.
     is_bind: bool,
 }
 
+/// The state of one protocol.
 pub(super) struct Actor {
     protocol: Protocol,
     datapath: Datapath,
     table: SocketTable,
     calls: Calls<Waiting>,
+    /// The number of the socket that was requested last.
     last_id: u64,
+    /// The zero of the times in `calls`.
     started: Instant,
-    /// The last call has timed out, which was logged.
-    is_silent: bool,
+    /// Whether a timeout was logged since the control daemon's last reply.
+    has_logged_timeout: bool,
 }
 
 impl Actor {
     pub(super) fn new(protocol: Protocol, datapath: Datapath) -> Self {
-        let (table, calls) = (SocketTable::default(), Calls::default());
-        Self { protocol, datapath, table, calls, last_id: 0, started: Instant::now(), is_silent: false }
+        Self {
+            protocol,
+            datapath,
+            table: SocketTable::default(),
+            calls: Calls::default(),
+            last_id: 0,
+            started: Instant::now(),
+            has_logged_timeout: false,
+        }
     }
 
     /// Serves requests until the control daemon or the service ends.
@@ -77,10 +102,14 @@ impl Actor {
         metalinks: &mut watch::Receiver<BTreeMap<MetanetId, Metalink>>,
     ) {
         let error = loop {
-            let timeout = self.calls.deadline().map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
+            let timeout = match self.calls.deadline() {
+                Some(deadline) => deadline.saturating_sub(self.started.elapsed()),
+                None => Duration::MAX,
+            };
             let unsent = self.calls.next_unsent().cloned();
+
             tokio::select! {
-                // A reply that is there has not timed out, even if this process was stalled.
+                // Replies are read before timeouts, so that a stall of this process does not fail an answered call.
                 biased;
                 changed = metalinks.changed() => match changed {
                     Ok(()) => self.on_metalinks(metalinks),
@@ -90,7 +119,7 @@ impl Actor {
                     Ok((reply, _)) => self.on_reply(reply),
                     Err(error) => break error,
                 },
-                sent = async { match &unsent { Some(call) => client::send(daemon, call).await, None => pending().await } } => match sent {
+                sent = send_call(daemon, unsent.as_ref()) => match sent {
                     Ok(()) => self.calls.on_sent(),
                     Err(error) => break error,
                 },
@@ -102,6 +131,8 @@ impl Actor {
                 },
             }
         };
+
+        // Any other error is the ordinary end of the connection.
         if error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!(%error, protocol = self.protocol.name, "the control daemon has sent an invalid reply: correct it");
         }
@@ -112,9 +143,13 @@ impl Actor {
         while let Some((waiting, _)) = self.calls.expired(Duration::MAX) {
             waiting.request.client.refuse(ended());
         }
-        (self.table.ports().len(), self.datapath.end(self.table.ports()))
+
+        let sockets = self.table.ports().len();
+        let counters = self.datapath.end(self.table.ports());
+        (sockets, counters)
     }
 
+    /// Moves the packets to the protocol's current metalink, or to the tunnel if it has none.
     pub(super) fn on_metalinks(&mut self, metalinks: &mut watch::Receiver<BTreeMap<MetanetId, Metalink>>) {
         let metalink = metalinks.borrow_and_update().get(&self.protocol.metanet).copied();
         if let Err(error) = self.datapath.set_metalink(metalink) {
@@ -122,6 +157,7 @@ impl Actor {
         }
     }
 
+    /// Asks the control daemon about a request, unless the request can be refused at once.
     fn on_request(&mut self, request: SocketRequest) {
         match self.next_call(&request) {
             Ok((id, call)) => {
@@ -132,6 +168,7 @@ impl Actor {
         }
     }
 
+    /// The call that a request needs next, and the socket that it is about.
     fn next_call(&mut self, request: &SocketRequest) -> Result<(SocketId, CallKind), Refusal> {
         match &request.operation {
             Operation::Open => {
@@ -139,26 +176,26 @@ impl Actor {
                 self.last_id += 1;
                 Ok((SocketId(self.last_id), CallKind::Open { user: request.client.user }))
             }
-            Operation::Bind { address, .. } | Operation::Connect { address, .. }
-                if address.len() > MAX_REQUESTED_ADDRESS =>
-            {
-                Err(Refusal::new(
-                    RefusalCode::Invalid,
-                    format!("write an address in {MAX_REQUESTED_ADDRESS} bytes or less"),
-                ))
-            }
             Operation::Bind { socket, address } => {
-                Ok((self.unbound(socket)?.id, CallKind::Bind { address: address.clone() }))
+                check_length(address)?;
+                let entry = self.unbound_entry(socket)?;
+                Ok((entry.id, CallKind::Bind { address: address.clone() }))
             }
-            Operation::Connect { socket, address } => Ok(match self.entry(socket)? {
-                Entry { id, local: None, .. } => (id, CallKind::Bind { address: String::new() }),
-                Entry { id, .. } => (id, CallKind::Connect { address: address.clone() }),
-            }),
+            Operation::Connect { socket, address } => {
+                check_length(address)?;
+                let entry = self.entry(socket)?;
+                if entry.local.is_none() {
+                    // The empty address lets the control daemon choose one.
+                    return Ok((entry.id, CallKind::Bind { address: String::new() }));
+                }
+                Ok((entry.id, CallKind::Connect { address: address.clone() }))
+            }
         }
     }
 
+    /// Completes the request that has waited for this reply of the control daemon.
     fn on_reply(&mut self, reply: Reply) {
-        self.is_silent = false;
+        self.has_logged_timeout = false;
         let Some(Waiting { request, id, is_bind }) = self.calls.on_reply(reply.id) else { return };
         let grant = match reply.answer {
             Answer::Granted(grant) => grant,
@@ -166,16 +203,19 @@ impl Actor {
                 return request.client.refuse(Refusal::new(refusal.code, printable(&refusal.message)));
             }
         };
+
         match &request.operation {
             Operation::Open => match self.open(id, &request.client, &grant) {
                 Ok(socket) => request.client.answer(Ok(Addresses::default()), Some(socket.as_fd())),
                 Err(refusal) => {
+                    // The control daemon believes that the socket exists.
                     self.calls.close(id);
                     request.client.refuse(refusal);
                 }
             },
             Operation::Bind { socket, .. } => request.client.answer(self.bind(socket, grant), None),
             Operation::Connect { socket, .. } if is_bind => match self.bind(socket, grant) {
+                // The socket is bound now, so the same request leads to the connect.
                 Ok(_) => self.on_request(request),
                 Err(refusal) => request.client.refuse(refusal),
             },
@@ -183,9 +223,12 @@ impl Actor {
         }
     }
 
+    /// Creates a socket for a program.
     fn open(&mut self, id: SocketId, client: &Client, grant: &Grant) -> Result<Socket, Refusal> {
+        // Other sockets may have been opened while the control daemon was deciding.
         self.table.admit(client.user.uid)?;
-        let queue = self.protocol.queue(grant.queue.as_deref()).map_err(|why| self.faulty_daemon(&why))?.unwrap_or(0);
+        let queue = self.granted_queue(grant)?.unwrap_or(0);
+
         let port = self.table.next_port();
         let socket = self.datapath.namespace.program_socket(port).map_err(failed)?;
         let cookie = cookie(socket.as_fd()).map_err(failed)?;
@@ -193,31 +236,43 @@ impl Actor {
         Ok(socket)
     }
 
+    /// Gives a socket the granted local address.
     fn bind(&mut self, socket: &OwnedFd, grant: Grant) -> Result<Addresses, Refusal> {
-        let old = self.unbound(socket)?;
-        let (local, queue) = self.granted(grant, &old)?;
+        let old = self.unbound_entry(socket)?;
+        let queue = self.granted_queue(&grant)?.unwrap_or(old.queue);
+        let local = self.granted_address(grant)?;
+
         // The kernel reports a close with a delay, and the address of a closed socket must be free at once.
-        self.close_if_free(self.table.at_address(&local).map(|holder| holder.port).into_iter().collect());
+        if let Some(holder) = self.table.at_address(&local) {
+            self.forget_closed(vec![holder.port]);
+        }
         if self.table.at_address(&local).is_some() {
             let why = format!("{} is in use: close its socket, or choose another address", printable(&local.text));
             return Err(Refusal::new(RefusalCode::InUse, why));
         }
+
         Datapath::lock_filter(&self.protocol, socket.as_fd(), &local).map_err(failed)?;
         self.update(&old, Entry { local: Some(local), queue, ..old.clone() })
     }
 
+    /// Gives a socket the granted remote address.
     fn connect(&mut self, socket: &OwnedFd, grant: Grant) -> Result<Addresses, Refusal> {
         let old = self.entry(socket)?;
-        let (remote, queue) = self.granted(grant, &old)?;
+        let queue = self.granted_queue(&grant)?.unwrap_or(old.queue);
+        let remote = self.granted_address(grant)?;
         self.update(&old, Entry { remote: Some(remote), queue, ..old.clone() })
     }
 
-    /// The address of a grant, and the socket's queue after it.
-    fn granted(&self, grant: Grant, old: &Entry) -> Result<(dmux_metanet::Address, usize), Refusal> {
-        let queue = self.protocol.queue(grant.queue.as_deref()).map_err(|why| self.faulty_daemon(&why))?;
-        Ok((self.protocol.address(grant.address).map_err(|why| self.faulty_daemon(&why))?, queue.unwrap_or(old.queue)))
+    /// The position of the grant's queue, if the grant names one.
+    fn granted_queue(&self, grant: &Grant) -> Result<Option<usize>, Refusal> {
+        self.protocol.queue(grant.queue.as_deref()).map_err(|error| self.faulty_daemon(error))
     }
 
+    fn granted_address(&self, grant: Grant) -> Result<Address, Refusal> {
+        self.protocol.address(grant.address).map_err(|error| self.faulty_daemon(error))
+    }
+
+    /// Replaces a socket's entry, first in the kernel. Returns the addresses for the answer to the program.
     fn update(&mut self, old: &Entry, new: Entry) -> Result<Addresses, Refusal> {
         self.datapath.update(old, &new).map_err(failed)?;
         let addresses = Addresses { local: new.local.clone(), remote: new.remote.clone() };
@@ -225,14 +280,18 @@ impl Actor {
         Ok(addresses)
     }
 
+    /// Refuses the requests whose calls have timed out.
     fn on_timeout(&mut self) {
         let name = &self.protocol.name;
         while let Some((waiting, was_sent)) = self.calls.expired(self.started.elapsed()) {
+            // The control daemon may still grant the socket, and must learn that it does not exist.
             if was_sent && matches!(waiting.request.operation, Operation::Open) {
                 self.calls.close(waiting.id);
             }
+
             let why = format!("the control daemon of {name} has not answered within {REPLY_TIMEOUT:?}: restart it");
-            if !std::mem::replace(&mut self.is_silent, true) {
+            if !self.has_logged_timeout {
+                self.has_logged_timeout = true;
                 tracing::warn!("{why}");
             }
             waiting.request.client.refuse(Refusal::new(RefusalCode::Timeout, why));
@@ -241,51 +300,74 @@ impl Actor {
 
     fn on_closed(&mut self, closed: Closed) {
         match closed {
-            Closed::Socket(cookie) => self.close(cookie),
-            Closed::Unknown => self.close_if_free(self.table.ports().collect()),
+            Closed::Socket(cookie) => self.forget(cookie),
+            Closed::Unknown => self.forget_closed(self.table.ports().collect()),
         }
     }
 
-    /// Closes the sockets with these ports that the kernel has no more.
-    fn close_if_free(&mut self, ports: Vec<u16>) {
+    /// Forgets those of the sockets with these ports that their programs have closed. A port is free once its socket
+    /// is.
+    fn forget_closed(&mut self, ports: Vec<u16>) {
         if ports.is_empty() {
             return;
         }
         for port in self.datapath.namespace.free_ports(ports).unwrap_or_default() {
             if let Some(entry) = self.table.at_port(port) {
-                self.close(entry.cookie);
+                self.forget(entry.cookie);
             }
         }
     }
 
-    fn close(&mut self, cookie: u64) {
+    /// Removes a closed socket from the table and the kernel, and tells the control daemon.
+    fn forget(&mut self, cookie: u64) {
         if let Some(entry) = self.table.remove(cookie) {
             self.datapath.remove(&entry);
             self.calls.close(entry.id);
         }
     }
 
+    /// A copy of the entry of the socket that a program has sent.
     fn entry(&self, socket: &OwnedFd) -> Result<Entry, Refusal> {
-        cookie(socket.as_fd()).ok().and_then(|cookie| self.table.get(cookie)).cloned().ok_or_else(ended)
+        let Ok(cookie) = cookie(socket.as_fd()) else { return Err(ended()) };
+        self.table.get(cookie).cloned().ok_or_else(ended)
     }
 
-    fn unbound(&self, socket: &OwnedFd) -> Result<Entry, Refusal> {
+    /// As [`entry`](Self::entry), but refuses a socket that is bound.
+    fn unbound_entry(&self, socket: &OwnedFd) -> Result<Entry, Refusal> {
         let entry = self.entry(socket)?;
         let Some(local) = &entry.local else { return Ok(entry) };
         let why = format!("the socket is bound to {} already: open another one", printable(&local.text));
         Err(Refusal::new(RefusalCode::Invalid, why))
     }
 
-    fn faulty_daemon(&self, why: &str) -> Refusal {
+    fn faulty_daemon(&self, why: GrantError) -> Refusal {
         Refusal::new(RefusalCode::Failed, format!("the control daemon of {} is faulty: {why}", self.protocol.name))
     }
 }
 
+/// Sends a call to the control daemon. Never returns if there is no call. Cancel safe.
+async fn send_call(daemon: &AsyncFd<Socket>, call: Option<&Call>) -> io::Result<()> {
+    match call {
+        Some(call) => client::send(daemon, call).await,
+        None => pending().await,
+    }
+}
+
+fn check_length(address: &str) -> Result<(), Refusal> {
+    if address.len() > MAX_REQUESTED_ADDRESS {
+        let why = format!("write an address in {MAX_REQUESTED_ADDRESS} bytes or less");
+        return Err(Refusal::new(RefusalCode::Invalid, why));
+    }
+    Ok(())
+}
+
+/// The refusal for a socket that no running protocol has.
 pub(super) fn ended() -> Refusal {
     let why = "the descriptor is no socket of this endpoint, or has ended with its control daemon: open a new one";
     Refusal::new(RefusalCode::Ended, why)
 }
 
+/// The refusal for an error of the endpoint itself.
 pub(super) fn failed(error: io::Error) -> Refusal {
     Refusal::new(RefusalCode::Failed, format!("the endpoint has failed ({error}): try again, or restart it"))
 }

@@ -1,4 +1,7 @@
-//! Calls to a control daemon: those to send, those that wait for a reply, and their timeout. Pure.
+//! The calls of a protocol's actor to the control daemon. No IO, no clock.
+//!
+//! A call is queued until the connection can take it. Calls to open, bind and connect then wait for the reply with
+//! their id, or for [`REPLY_TIMEOUT`]. The report of a closed socket gets no reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,13 +12,21 @@ use dmux_metanet::messages::{Call, CallKind};
 /// Time for a control daemon's reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `T` is what waits for a reply.
+/// The calls that are unsent or unanswered. `T` is what the caller wants back with a reply or a timeout.
 #[derive(Debug)]
 pub(super) struct Calls<T> {
+    /// The id of the newest call.
     last_id: u64,
+    /// In the order of their ids.
     unsent: VecDeque<Call>,
-    /// By id, which is also the order of their deadlines.
-    pending: BTreeMap<u64, (Duration, T)>,
+    /// The calls that need a reply, sent or not. The order of their ids is also that of their deadlines.
+    pending: BTreeMap<u64, Pending<T>>,
+}
+
+#[derive(Debug)]
+struct Pending<T> {
+    deadline: Duration,
+    waiting: T,
 }
 
 impl<T> Default for Calls<T> {
@@ -25,9 +36,10 @@ impl<T> Default for Calls<T> {
 }
 
 impl<T> Calls<T> {
+    /// Queues a call that needs a reply.
     pub(super) fn ask(&mut self, now: Duration, socket: SocketId, kind: CallKind, waiting: T) {
-        self.push(socket, kind);
-        self.pending.insert(self.last_id, (now + REPLY_TIMEOUT, waiting));
+        let id = self.push(socket, kind);
+        self.pending.insert(id, Pending { deadline: now + REPLY_TIMEOUT, waiting });
     }
 
     /// Reports a closed socket.
@@ -35,6 +47,7 @@ impl<T> Calls<T> {
         self.push(socket, CallKind::Close);
     }
 
+    /// The call to send next. It stays queued until [`on_sent`](Self::on_sent).
     pub(super) fn next_unsent(&self) -> Option<&Call> {
         self.unsent.front()
     }
@@ -46,25 +59,35 @@ impl<T> Calls<T> {
 
     /// What waits for this reply; `None` if it is late or repeated.
     pub(super) fn on_reply(&mut self, id: u64) -> Option<T> {
-        self.pending.remove(&id).map(|(_, waiting)| waiting)
+        self.pending.remove(&id).map(|pending| pending.waiting)
     }
 
+    /// The time of the next timeout.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.pending.first_key_value().map(|(_, (deadline, _))| *deadline)
+        self.pending.first_key_value().map(|(_, oldest)| oldest.deadline)
     }
 
     /// The next call that has timed out, and whether it was sent. An unsent one is withdrawn, so that the calls to a daemon
     /// that hangs do not pile up.
     pub(super) fn expired(&mut self, now: Duration) -> Option<(T, bool)> {
-        self.deadline().filter(|deadline| *deadline <= now)?;
-        let (id, (_, waiting)) = self.pending.pop_first()?;
-        let unsent = self.unsent.binary_search_by_key(&id, |call| call.id).ok().and_then(|at| self.unsent.remove(at));
-        Some((waiting, unsent.is_none()))
+        if now < self.deadline()? {
+            return None;
+        }
+        let (id, expired) = self.pending.pop_first()?;
+
+        let position_in_queue = self.unsent.binary_search_by_key(&id, |call| call.id);
+        if let Ok(position) = position_in_queue {
+            self.unsent.remove(position);
+        }
+        let was_sent = position_in_queue.is_err();
+        Some((expired.waiting, was_sent))
     }
 
-    fn push(&mut self, socket: SocketId, kind: CallKind) {
+    /// Queues a call, and returns its id.
+    fn push(&mut self, socket: SocketId, kind: CallKind) -> u64 {
         self.last_id += 1;
         self.unsent.push_back(Call { id: self.last_id, socket, kind });
+        self.last_id
     }
 }
 

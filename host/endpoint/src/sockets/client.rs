@@ -1,4 +1,8 @@
-//! A connection of a program or a control daemon to the endpoint, and its user's permissions.
+//! A connection of a program or a control daemon to the endpoint's Unix socket: its messages, and its user's
+//! permissions.
+//!
+//! The server accepts the connection, and the server or a protocol's actor answers it. The kernel tells who has
+//! connected (unix(7)), so a client cannot claim to be another user.
 
 use std::ffi::CString;
 use std::io;
@@ -13,20 +17,23 @@ use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// The socket option that reads the peer's supplementary groups (asm-generic/socket.h).
 const SO_PEERGROUPS: libc::c_int = 59;
 /// The kernel's maximum number of supplementary groups.
 const MAX_GROUPS: usize = 65_536;
-/// Buffer for a group's entry with all its members.
+/// Size of the buffer for a group's entry with all its members, bytes.
 const MAX_GROUP_ENTRY: usize = 1 << 20;
 
 /// A non-blocking connection.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) connection: Socket,
+    /// The process that has connected.
     pub(super) user: User,
 }
 
 impl Client {
+    /// Takes an accepted connection, and reads its peer's credentials.
     pub(super) fn new(connection: Socket) -> io::Result<Self> {
         connection.set_nonblocking(true)?;
         let mut peer = [libc::ucred { pid: 0, uid: 0, gid: 0 }];
@@ -35,13 +42,15 @@ impl Client {
         Ok(Self { connection, user: User { uid, gid, pid } })
     }
 
-    /// Sends the only answer of a connection, for which its buffer has room. The client may have gone.
+    /// Answers the request. A connection gets only this one answer, so its buffer has room. A failure is only logged,
+    /// because the client may have gone.
     pub(super) fn answer(&self, answer: Result<Addresses, Refusal>, descriptor: Option<BorrowedFd<'_>>) {
         if let Err(error) = channel::send(self.connection.as_fd(), &Answer::from(answer), descriptor) {
             tracing::debug!(%error, "cannot answer a request");
         }
     }
 
+    /// Answers the request with a refusal.
     pub(super) fn refuse(&self, refusal: Refusal) {
         self.answer(Err(refusal), None);
     }
@@ -53,11 +62,13 @@ impl Client {
         if uid == 0 || uid == rustix::process::geteuid().as_raw() {
             return Ok(());
         }
-        let remedy = match group_id(group) {
-            Some(gid) if gid == self.user.gid || self.groups().contains(&gid) => return Ok(()),
-            Some(_) => String::new(),
-            None => format!("`groupadd --system {group}` and "),
-        };
+
+        let gid = group_id(group);
+        if gid.is_some_and(|gid| self.is_in_group(gid)) {
+            return Ok(());
+        }
+
+        let remedy = if gid.is_some() { String::new() } else { format!("`groupadd --system {group}` and ") };
         let why = format!(
             "user {uid} may not {purpose}, because it is not in the group {group}: run {remedy}`usermod -aG {group} USER` \
              as root, and log in again"
@@ -65,7 +76,12 @@ impl Client {
         Err(Refusal::new(RefusalCode::Denied, why))
     }
 
-    fn groups(&self) -> Vec<libc::gid_t> {
+    fn is_in_group(&self, gid: libc::gid_t) -> bool {
+        gid == self.user.gid || self.supplementary_groups().contains(&gid)
+    }
+
+    /// Empty if the kernel does not tell them.
+    fn supplementary_groups(&self) -> Vec<libc::gid_t> {
         let mut groups = vec![0; MAX_GROUPS];
         let count = get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups);
         groups.truncate(count.unwrap_or(0));
@@ -73,7 +89,7 @@ impl Client {
     }
 }
 
-/// The next message of a connection. Cancel safe.
+/// The next message of a connection, and the descriptor that came with it. Cancel safe.
 pub(super) async fn receive<T: DeserializeOwned>(
     from: &AsyncFd<impl AsRawFd + AsFd>,
 ) -> io::Result<(T, Option<OwnedFd>)> {
@@ -85,15 +101,19 @@ pub(super) async fn send(to: &AsyncFd<Socket>, message: &impl Serialize) -> io::
     to.async_io(Interest::WRITABLE, |to| channel::send(to.as_fd(), message, None)).await
 }
 
+/// The ID of a group that is given by name or number; `None` if there is no group of this name.
 fn group_id(group: &str) -> Option<libc::gid_t> {
     if let Ok(number) = group.parse() {
         return Some(number);
     }
-    let (name, mut buffer) = (CString::new(group).ok()?, vec![0; MAX_GROUP_ENTRY]);
-    // SAFETY: zero is valid for the entry. All pointers are live, and the buffer's size is given.
-    unsafe {
-        let (mut entry, mut found) = (std::mem::zeroed::<libc::group>(), std::ptr::null_mut());
-        libc::getgrnam_r(name.as_ptr(), &raw mut entry, buffer.as_mut_ptr(), buffer.len(), &raw mut found);
-        (!found.is_null()).then_some(entry.gr_gid)
-    }
+
+    let name = CString::new(group).ok()?;
+    let mut buffer = vec![0; MAX_GROUP_ENTRY];
+    // SAFETY: the entry has only integers and pointers, for which zero is valid.
+    let mut entry = unsafe { std::mem::zeroed::<libc::group>() };
+    let mut found = std::ptr::null_mut();
+    // SAFETY: all pointers are live, and the buffer's size is given.
+    unsafe { libc::getgrnam_r(name.as_ptr(), &raw mut entry, buffer.as_mut_ptr(), buffer.len(), &raw mut found) };
+
+    if found.is_null() { None } else { Some(entry.gr_gid) }
 }

@@ -1,5 +1,7 @@
-//! The kernel's reports of closed UDP sockets (sock_diag(7)). With them the endpoint keeps no descriptor of a program's
-//! socket, so `close` and the end of a process work as for any other.
+//! Tells a protocol's actor which of its sockets were closed, from the kernel's reports (sock_diag(7)).
+//!
+//! With these reports the endpoint need not keep a descriptor of a program's socket, so `close` and the exit of a
+//! process work as for any other socket. A report names a socket by its *cookie*, the kernel's unique number for it.
 
 use std::io::{self, Read};
 
@@ -25,7 +27,7 @@ const BUFFER: i32 = 64 << 20;
 pub(super) enum Closed {
     /// The socket with this cookie was closed, and its packets have left the queues.
     Socket(u64),
-    /// Reports were lost.
+    /// Reports were lost, so any socket may have been closed.
     Unknown,
 }
 
@@ -43,14 +45,17 @@ impl CloseMonitor {
 
     /// The next report. Cancel safe.
     pub(super) async fn next(&self) -> Closed {
-        let mut report = [0; COOKIE + 8];
-        match self.0.async_io(Interest::READABLE, |mut socket| socket.read(&mut report)).await {
-            Ok(length) if length == report.len() => {
-                let (halves, _) = report[COOKIE..].as_chunks();
-                let half = |n: usize| u64::from(u32::from_ne_bytes(halves[n]));
-                Closed::Socket(half(1) << 32 | half(0))
-            }
-            _ => Closed::Unknown,
+        // The rest of a report is not needed, and the kernel discards it.
+        let mut report = [0; COOKIE + size_of::<u64>()];
+        let received = self.0.async_io(Interest::READABLE, |mut socket| socket.read(&mut report)).await;
+        if received.ok() != Some(report.len()) {
+            return Closed::Unknown;
         }
+
+        // The cookie is an array of two 32-bit numbers, with the lower half first.
+        let (halves, _) = report[COOKIE..].as_chunks();
+        let low = u64::from(u32::from_ne_bytes(halves[0]));
+        let high = u64::from(u32::from_ne_bytes(halves[1]));
+        Closed::Socket(high << 32 | low)
     }
 }

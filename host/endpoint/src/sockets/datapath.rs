@@ -1,7 +1,20 @@
-//! The kernel's state for one protocol: namespace, devices, programs, maps and classes.
+//! Owns the kernel's state for one protocol, so that the packets of its sockets move without the endpoint. The
+//! protocol's actor calls it when a socket or the metalink changes.
+//!
+//! The sockets are in a private network namespace, behind a veth pair with the devices `inner` and `outer`. The eBPF
+//! programs, in brackets, learn from two maps which socket has which address. Each sending process has a *class* in the
+//! queues of the interface.
+//!
+//! ```text
+//!  socket ─▶ inner [send] ──▶ outer [to_metalink] ─▶ queues ─▶ interface
+//!  socket ◀─ inner ◀───────── outer [deliver] ◀─── [from_metalink] interface
+//!                               ▲▼
+//!                              relay ◀──▶ tunnel, while there is no metalink
+//! ```
 
 use std::io;
 use std::net::SocketAddrV4;
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
@@ -18,9 +31,10 @@ use super::close_monitor::CloseMonitor;
 use super::metalinks::Metalink;
 use super::private_namespace::{self, PrivateNamespace, VethPair};
 use super::programs::{self, COUNTER_BYTES, Counter, ENTRY, INNER_MAC, LOCAL, Maps, PEER};
-use super::protocol::{Protocol, key};
-use super::queues::{MetalinkClasses, Queues};
+use super::protocol::{AddressKey, Protocol, key};
+use super::queues::{MetalinkClasses, ProgramKey, Queues};
 use super::relay::Relay;
+use super::socket_filter::socket_filter;
 use super::table::{Entry, MAX_SOCKETS};
 
 /// Counters of a protocol, in packets.
@@ -63,7 +77,22 @@ pub(super) struct LanPort {
 struct AttachedMetalink {
     metalink: Metalink,
     port: Arc<LanPort>,
-    links: [Link; 2],
+    links: MetalinkLinks,
+}
+
+impl AttachedMetalink {
+    /// Whether its programs also serve this metalink. They contain all of a metalink but its rate.
+    fn has_programs_for(&self, metalink: &Metalink, port: &Arc<LanPort>) -> bool {
+        let with_new_rate = Metalink { rate: metalink.rate, ..self.metalink };
+        Arc::ptr_eq(&self.port, port) && with_new_rate == *metalink
+    }
+}
+
+/// The programs of a metalink. Dropping a link detaches its program.
+#[derive(Debug)]
+struct MetalinkLinks {
+    _from_metalink: Link,
+    _to_metalink: Link,
 }
 
 /// Moves the packets of one protocol.
@@ -74,12 +103,15 @@ pub(super) struct Datapath {
     uplinks: Arc<Uplinks>,
     classes: MetalinkClasses,
     metalink: Option<AttachedMetalink>,
+    /// `None` once the protocol ends.
     deliver: Option<Link>,
     relay: Relay,
-    /// Before `_send`, so that no packet leaves unchecked while this is dropped.
+    /// Declared, and so dropped, before `_send`, so that no packet leaves unchecked.
     devices: VethPair,
     _send: Link,
+    /// For each bound socket's cookie, its source address and its class.
     senders: Map<8, ENTRY>,
+    /// For each bound address, its socket's port and peer.
     receivers: Map<MAX_ADDRESS, ENTRY>,
     counters: Map<4, COUNTER_BYTES>,
 }
@@ -90,24 +122,28 @@ impl Datapath {
         let namespace = PrivateNamespace::new().map_err(failed("create a network namespace"))?;
         let devices = VethPair::new(&namespace, name).map_err(failed("create a veth pair"))?;
         let closes = namespace.run(CloseMonitor::open).map_err(failed("watch for closed sockets"))?;
-        let capacity = MAX_SOCKETS as u32;
-        let (senders, receivers, counters) = (Map::hash(capacity)?, Map::hash(capacity)?, Map::single()?);
+
+        let senders = Map::hash(MAX_SOCKETS as u32)?;
+        let receivers = Map::hash(MAX_SOCKETS as u32)?;
+        let counters = Map::single()?;
         let maps =
             Maps { senders: senders.descriptor(), receivers: receivers.descriptor(), counters: counters.descriptor() };
-        let send = namespace.run(|| Link::attach(&programs::send(protocol, maps), devices.inner, Hook::Egress));
-        let send = send.map_err(failed("load the filter, which may have too many branches for the kernel"))?;
-        let deliver = Link::attach(&programs::deliver(protocol, maps), devices.outer, Hook::Egress);
-        let deliver = Some(deliver.map_err(failed("load the classifier"))?);
+
+        let send = namespace
+            .run(|| Link::attach(&programs::send(protocol, maps), devices.inner, Hook::Egress))
+            .map_err(failed("load the filter, which may have too many branches for the kernel"))?;
+        let deliver = Link::attach(&programs::deliver(protocol, maps), devices.outer, Hook::Egress)
+            .map_err(failed("load the classifier"))?;
+
         let relay = Relay::start(protocol.metanet, devices.outer, uplinks.tunnel).map_err(failed("open the relay"))?;
         let classes = uplinks.queues.lock().add_metalink(&protocol.queues).map_err(failed("add the queues"))?;
-        let metalink = None;
         Ok(Self {
             namespace,
             closes,
             uplinks,
             classes,
-            metalink,
-            deliver,
+            metalink: None,
+            deliver: Some(deliver),
             relay,
             devices,
             _send: send,
@@ -121,10 +157,11 @@ impl Datapath {
     pub(super) fn preflight_check() -> io::Result<()> {
         const LOOPBACK: i32 = 1;
         let namespace = PrivateNamespace::new().map_err(failed("create a network namespace"))?;
-        let link = namespace.run(|| Link::attach(&programs::nothing(), LOOPBACK, Hook::Egress));
+        let link = namespace.run(|| Link::attach(&programs::no_op(), LOOPBACK, Hook::Egress));
         link.map(drop).map_err(failed("attach a BPF program"))
     }
 
+    /// The kernel's number of the private namespace, by which the server recognises the protocol's sockets.
     pub(super) fn namespace_cookie(&self) -> io::Result<u64> {
         private_namespace::namespace_cookie(self.namespace.socket()?.as_fd())
     }
@@ -137,85 +174,113 @@ impl Datapath {
         let Some(port) = self.uplinks.port.lock().clone() else { return Ok(()) };
         self.uplinks.queues.lock().set_rate(&self.classes, new.rate)?;
 
-        let reusable =
-            old.filter(|old| Arc::ptr_eq(&old.port, &port) && Metalink { rate: new.rate, ..old.metalink } == new);
+        // Old programs that do not fit are detached here, before the new ones are attached.
+        let reusable = old.filter(|old| old.has_programs_for(&new, &port));
         let links = match reusable {
             Some(old) => old.links,
-            None => {
-                let LanPort { index, mac } = *port;
-                let outer = self.devices.outer;
-                let from = Link::attach(&programs::from_metalink(&new, mac, outer, self.maps()), index, Hook::Ingress)?;
-                [from, Link::attach(&programs::to_metalink(&new, mac, index, self.maps()), outer, Hook::Ingress)?]
-            }
+            None => self.attach_programs(&new, &port)?,
         };
         self.metalink = Some(AttachedMetalink { metalink: new, port, links });
         self.relay.set_has_metalink(true);
         Ok(())
     }
 
+    fn attach_programs(&self, metalink: &Metalink, port: &LanPort) -> io::Result<MetalinkLinks> {
+        let outer = self.devices.outer;
+        let from_metalink = programs::from_metalink(metalink, port.mac, outer, self.maps());
+        let to_metalink = programs::to_metalink(metalink, port.mac, port.index, self.maps());
+        Ok(MetalinkLinks {
+            _from_metalink: Link::attach(&from_metalink, port.index, Hook::Ingress)?,
+            _to_metalink: Link::attach(&to_metalink, outer, Hook::Ingress)?,
+        })
+    }
+
     /// Restricts a socket to the packets for its address, for good.
     pub(super) fn lock_filter(protocol: &Protocol, socket: BorrowedFd<'_>, local: &Address) -> io::Result<()> {
         let socket = SockRef::from(&socket);
-        socket.attach_filter(&programs::socket_filter(&protocol.destination, &local.bytes))?;
+        socket.attach_filter(&socket_filter(&protocol.destination, &local.bytes))?;
         set_option(&*socket, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, &1)
     }
 
     /// Makes the kernel treat a socket as `new` instead of `old`. Unbound sockets have no state there.
     pub(super) fn update(&self, old: &Entry, new: &Entry) -> io::Result<()> {
         let Some(local) = new.local.as_ref().map(key) else { return Ok(()) };
+        let was_bound = old.local.is_some();
+
+        // The socket joins its new class before it leaves the old one, so that its packets always have a class.
         let mut queues = self.uplinks.queues.lock();
-        let program = |entry: &Entry| self.classes.program(entry.queue, entry.user.pid);
-        let class = queues.join(program(new))?;
-        let receiver = programs::receiver(new.port, new.remote.as_ref().map(key).as_ref());
-        let written = self.receivers.insert(&local, &receiver);
-        let written =
-            written.and_then(|()| self.senders.insert(&new.cookie.to_ne_bytes(), &programs::sender(&local, class)));
-        match (&written, &old.local) {
-            (Ok(()), None) => {}
-            (Ok(()), Some(_)) => queues.leave(program(old)),
-            (Err(_), Some(_)) => queues.leave(program(new)),
-            (Err(_), None) => {
-                queues.leave(program(new));
+        let class = queues.join(self.program_of(new))?;
+
+        if let Err(error) = self.write_maps(new, &local, class) {
+            queues.leave(self.program_of(new));
+            if !was_bound {
                 self.receivers.remove(&local);
             }
+            return Err(error);
         }
-        written
+
+        if was_bound {
+            queues.leave(self.program_of(old));
+        }
+        Ok(())
     }
 
+    fn write_maps(&self, entry: &Entry, local: &AddressKey, class: u32) -> io::Result<()> {
+        let remote = entry.remote.as_ref().map(key);
+        self.receivers.insert(local, &programs::receiver(entry.port, remote.as_ref()))?;
+        self.senders.insert(&entry.cookie.to_ne_bytes(), &programs::sender(local, class))
+    }
+
+    /// Removes the kernel's state of a closed socket.
     pub(super) fn remove(&self, entry: &Entry) {
         let Some(local) = &entry.local else { return };
         self.receivers.remove(&key(local));
         self.senders.remove(&entry.cookie.to_ne_bytes());
-        self.uplinks.queues.lock().leave(self.classes.program(entry.queue, entry.user.pid));
+        self.uplinks.queues.lock().leave(self.program_of(entry));
     }
 
     /// Ends the sockets with these ports. Their programs wake up with an error, and all later sends fail.
     pub(super) fn end(mut self, ports: impl Iterator<Item = u16>) -> PacketCounters {
-        (self.metalink, self.deliver) = (None, None);
-        for frame in ports.flat_map(end_notices).flatten() {
-            self.relay.inject(&frame);
+        self.metalink = None;
+        // `deliver` would drop the notices, which are IPv4.
+        self.deliver = None;
+        for port in ports {
+            let Ok(notices) = end_notices(port) else { continue };
+            for frame in notices {
+                self.relay.inject(&frame);
+            }
         }
+
         let bytes = self.counters.get(&[0; 4]).unwrap_or_default();
-        let counter = |counter: Counter| u64::from_ne_bytes(bytes.as_chunks().0[counter as usize]);
-        let (tunnelled, dropped) = self.relay.counters();
+        let (words, _) = bytes.as_chunks();
+        let counted = |counter: Counter| u64::from_ne_bytes(words[counter as usize]);
+        let relayed = self.relay.counters();
         PacketCounters {
-            sent: counter(Counter::Sent),
-            received: counter(Counter::Received),
-            tunnelled,
-            rejected: counter(Counter::Rejected),
-            dropped: counter(Counter::Dropped) + dropped,
+            sent: counted(Counter::Sent),
+            received: counted(Counter::Received),
+            tunnelled: relayed.tunnelled,
+            rejected: counted(Counter::Rejected),
+            dropped: counted(Counter::Dropped) + relayed.dropped,
         }
     }
 
+    /// The key of the class that a socket shares with the others of its process and queue.
+    fn program_of(&self, entry: &Entry) -> ProgramKey {
+        self.classes.program(entry.queue, entry.user.pid)
+    }
+
     fn maps(&self) -> Maps {
-        let (senders, receivers) = (self.senders.descriptor(), self.receivers.descriptor());
-        Maps { senders, receivers, counters: self.counters.descriptor() }
+        Maps {
+            senders: self.senders.descriptor(),
+            receivers: self.receivers.descriptor(),
+            counters: self.counters.descriptor(),
+        }
     }
 }
 
 impl Drop for Datapath {
     fn drop(&mut self) {
-        // First, because packets without their class would go unshaped.
+        // The metalink is detached first, because packets without their class would go unshaped.
         self.metalink = None;
         self.uplinks.queues.lock().remove_metalink(&self.classes);
     }
@@ -224,16 +289,26 @@ impl Drop for Datapath {
 /// The frames that signal a socket's end: "port unreachable", which also reaches a socket with a full buffer, and an empty
 /// datagram, which also wakes programs that poll only for input.
 fn end_notices(port: u16) -> Result<[Vec<u8>; 2], WireError> {
+    /// The ICMP header with type 3 and code 3 (RFC 792), and the place of its checksum.
     const PORT_UNREACHABLE: [u8; 8] = [3, 3, 0, 0, 0, 0, 0, 0];
-    let (local, ethernet) = (SocketAddrV4::new(LOCAL, port), programs::inner_ethernet(ethernet::IPV4));
+    const ICMP_CHECKSUM: Range<usize> = 2..4;
+
+    let local = SocketAddrV4::new(LOCAL, port);
+    let ethernet = programs::inner_ethernet(ethernet::IPV4);
+
+    // The kernel finds the socket by the datagram that the error quotes.
     let quoted = udp_frame(INNER_MAC, INNER_MAC, local, PEER, &[])?;
-    let mut error = [&PORT_UNREACHABLE, &quoted[ethernet.len()..]].concat();
-    let checksum = Sum::default().bytes(&error).finish();
-    error[2..4].copy_from_slice(&checksum.to_be_bytes());
-    let error = [ethernet, Ipv4::new(*PEER.ip(), LOCAL, ipv4::ICMP).packet(&error)?].concat();
-    Ok([error, udp_frame(INNER_MAC, INNER_MAC, PEER, local, &[])?])
+    let mut icmp = [&PORT_UNREACHABLE, &quoted[ethernet.len()..]].concat();
+    let checksum = Sum::default().bytes(&icmp).finish();
+    icmp[ICMP_CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+    let packet = Ipv4::new(*PEER.ip(), LOCAL, ipv4::ICMP).packet(&icmp)?;
+    let port_unreachable = [ethernet, packet].concat();
+
+    let empty_datagram = udp_frame(INNER_MAC, INNER_MAC, PEER, local, &[])?;
+    Ok([port_unreachable, empty_datagram])
 }
 
+/// Adds the step that has failed to the text of an error.
 fn failed(step: &'static str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("cannot {step}: {error}"))
 }

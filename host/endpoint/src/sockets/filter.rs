@@ -1,6 +1,12 @@
-//! A control daemon's filter in classic BPF: its check, and its translation into a part of an eBPF program. Pure.
+//! Checks a control daemon's filter, and translates it from classic BPF into a part of an eBPF program. No IO.
 //!
-//! A checked filter ends, because it only jumps forwards, and reads nothing but the packet and its own scratch memory.
+//! The filter decides which packets the protocol's sockets may send. `protocol` checks it at the registration, and
+//! `programs` embeds it in the program that all outgoing packets pass.
+//!
+//! Classic BPF (the kernel's Documentation/networking/filter.rst) has an accumulator A, an index register X, and 16
+//! words of scratch memory. An instruction has a code, two distances for a conditional jump, and a constant `k`. A
+//! filter returns 0 to reject a packet. A checked filter always ends, because it only jumps forwards, and it reads
+//! nothing but the packet and its scratch memory.
 
 use dmux_kernel::bpf::assembler::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, R10};
 use dmux_kernel::bpf::assembler::{Assembler, Label, Operand, Size};
@@ -41,25 +47,53 @@ pub(super) enum FilterError {
 #[derive(Debug, Clone, Copy)]
 enum Operation {
     Move(Register, Operand),
-    Load {
-        bytes: u8,
-        offset: u32,
-        indexed: bool,
-    },
-    /// X = 4 × the lower half of a byte: the length of an IPv4 header.
+    /// A = a number in the packet.
+    Load(PacketField),
+    /// X = 4 × the lower half of the byte at this offset: the length of an IPv4 header.
     LoadHeaderLength(u32),
+    /// Reads the word of the scratch memory with this index.
     LoadMemory(Register, u32),
     StoreMemory(Register, u32),
+    /// A = A combined with the operand, by an operator such as `BPF_ADD`.
     Arithmetic(u8, Operand),
     Jump(usize),
+    /// Compares A with the operand, by a condition such as `BPF_JEQ`.
     Branch {
         condition: u8,
         operand: Operand,
         yes: usize,
         no: usize,
     },
+    /// Accepts the packet, or rejects it.
     Return(bool),
+    /// Accepts the packet unless A is 0.
     ReturnA,
+}
+
+/// The place of a big-endian number in the packet.
+#[derive(Debug, Clone, Copy)]
+struct PacketField {
+    /// 1, 2 or 4.
+    bytes: u8,
+    offset: u32,
+    /// Whether X is added to the offset.
+    is_indexed: bool,
+}
+
+impl Operation {
+    /// The positions of the instructions that can run after this one, which is at `at`.
+    fn successors(self, at: usize) -> Vec<usize> {
+        match self {
+            Self::Return(_) | Self::ReturnA => vec![],
+            Self::Jump(to) => vec![to],
+            Self::Branch { yes, no, .. } => vec![yes, no],
+            _ => vec![at + 1],
+        }
+    }
+
+    fn can_accept(&self) -> bool {
+        matches!(self, Self::Return(true) | Self::ReturnA)
+    }
 }
 
 /// A checked filter. Unreachable instructions are `None`, because the kernel refuses programs that have any.
@@ -67,6 +101,7 @@ enum Operation {
 pub(super) struct Filter(Vec<Option<Operation>>);
 
 impl Filter {
+    /// Decodes and checks a filter. An empty filter accepts all packets.
     pub(super) fn check(instructions: &[Instruction]) -> Result<Self, FilterError> {
         if instructions.is_empty() {
             return Ok(Self(vec![Some(Operation::Return(true))]));
@@ -74,25 +109,27 @@ impl Filter {
         if instructions.len() > MAX_FILTER {
             return Err(FilterError::TooLong(instructions.len()));
         }
+
+        // Jumps go forwards, so one pass finds all reachable instructions.
         let mut reachable = vec![false; instructions.len()];
         reachable[0] = true;
         let mut operations = Vec::new();
         for (at, &instruction) in instructions.iter().enumerate() {
             let operation = decode(at, instruction)?;
-            let successors = match operation {
-                Operation::Return(_) | Operation::ReturnA => vec![],
-                Operation::Jump(to) => vec![to],
-                Operation::Branch { yes, no, .. } => vec![yes, no],
-                _ => vec![at + 1],
-            };
             let is_reachable = reachable[at];
-            for next in successors {
-                *reachable.get_mut(next).ok_or(FilterError::Endless(at))? |= is_reachable;
+            for next in operation.successors(at) {
+                if next >= instructions.len() {
+                    return Err(FilterError::Endless(at));
+                }
+                reachable[next] |= is_reachable;
             }
-            operations.push(is_reachable.then_some(operation));
+            operations.push(if is_reachable { Some(operation) } else { None });
         }
-        let accepts = operations.iter().flatten().any(|o| matches!(o, Operation::Return(true) | Operation::ReturnA));
-        if accepts { Ok(Self(operations)) } else { Err(FilterError::AcceptsNothing) }
+
+        if !operations.iter().flatten().any(Operation::can_accept) {
+            return Err(FilterError::AcceptsNothing);
+        }
+        Ok(Self(operations))
     }
 
     /// Appends the filter. It continues after its end for a valid packet, and jumps to `invalid` for any other. R6 must
@@ -100,28 +137,31 @@ impl Filter {
     pub(super) fn emit(&self, code: &mut Assembler, start: u32, invalid: Label) {
         let valid = code.label();
         let labels: Vec<_> = self.0.iter().map(|_| code.label()).collect();
-        let memory = |word: u32| (R10, -4 * (word as i16 + 1));
+
+        // The registers and the scratch memory start at 0.
         code.alu32(BPF_MOV, A, 0);
         code.alu32(BPF_MOV, X, 0);
         for word in 0..BPF_MEMWORDS {
-            if self.0.iter().flatten().any(|o| matches!(o, Operation::LoadMemory(_, read) if *read == word)) {
+            if self.reads_memory(word) {
                 code.store(Size::U32, memory(word), 0);
             }
         }
+
         for (operation, &label) in self.0.iter().zip(&labels) {
             let Some(operation) = *operation else { continue };
             code.place(label);
             match operation {
                 Operation::Move(to, from) => code.alu32(BPF_MOV, to, from),
-                Operation::Load { bytes, offset, indexed } => load(code, A, bytes, start + offset, indexed, invalid),
+                Operation::Load(field) => emit_load(code, A, field, start, invalid),
                 Operation::LoadHeaderLength(offset) => {
-                    load(code, X, 1, start + offset, false, invalid);
+                    emit_load(code, X, PacketField { bytes: 1, offset, is_indexed: false }, start, invalid);
                     code.alu32(BPF_AND, X, 0xf);
                     code.alu32(BPF_LSH, X, 2);
                 }
                 Operation::LoadMemory(to, word) => code.load(Size::U32, to, memory(word)),
                 Operation::StoreMemory(from, word) => code.store(Size::U32, memory(word), from),
                 Operation::Arithmetic(operation, operand) => {
+                    // In classic BPF, a division by zero rejects the packet.
                     if matches!((operation, operand), (BPF_DIV | BPF_MOD, Operand::Register(_))) {
                         code.jump32(BPF_JEQ, X, 0, invalid);
                     }
@@ -141,27 +181,43 @@ impl Filter {
         }
         code.place(valid);
     }
+
+    fn reads_memory(&self, word: u32) -> bool {
+        self.0.iter().flatten().any(|operation| matches!(operation, Operation::LoadMemory(_, read) if *read == word))
+    }
 }
 
+/// The place of a word of the scratch memory, at the top of the stack.
+fn memory(word: u32) -> (Register, i16) {
+    (R10, -4 * (word as i16 + 1))
+}
+
+/// Decodes the instruction at position `at`.
 fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Operation, FilterError> {
     let code = u8::try_from(code).map_err(|_| FilterError::Unknown(at))?;
-    let immediate = Operand::Immediate(k.cast_signed());
     let class = bpf_class(code);
-    let operation = bpf_op(code);
+    let operator = bpf_op(code);
+    let reads_packet = matches!(bpf_mode(code), BPF_ABS | BPF_IND);
+    let is_comparison = matches!(operator, BPF_JEQ | BPF_JGT | BPF_JGE | BPF_JSET);
+    let is_binary_arithmetic = operator <= BPF_XOR && operator != BPF_NEG;
+
+    // The meanings that `k` can have. A meaning's error only counts if the instruction uses that meaning.
+    let immediate = Operand::Immediate(k.cast_signed());
+    let offset = if k <= MAX_OFFSET { Ok(k) } else { Err(FilterError::Outside(at)) };
+    let word = if k < BPF_MEMWORDS { Ok(k) } else { Err(FilterError::Outside(at)) };
+
     let is_immediate = bpf_src(code) == BPF_K;
     let operand = if is_immediate { immediate } else { X.into() };
-    let offset = || if k <= MAX_OFFSET { Ok(k) } else { Err(FilterError::Outside(at)) };
-    let word = || if k < BPF_MEMWORDS { Ok(k) } else { Err(FilterError::Outside(at)) };
     let target = |distance: u32| (at + 1).saturating_add(distance as usize);
-    let reads_packet = matches!(bpf_mode(code), BPF_ABS | BPF_IND);
-    let is_arithmetic = operation <= BPF_XOR && operation != BPF_NEG;
-    Ok(match (class, code & !class) {
+
+    let operation = match (class, code & !class) {
         (BPF_LD, BPF_IMM) => Operation::Move(A, immediate),
         (BPF_LDX, BPF_IMM) => Operation::Move(X, immediate),
         (BPF_LD, BPF_LEN) => Operation::Move(A, LENGTH.into()),
         (BPF_LDX, BPF_LEN) => Operation::Move(X, LENGTH.into()),
         (BPF_MISC, BPF_TAX) => Operation::Move(X, A.into()),
         (BPF_MISC, BPF_TXA) => Operation::Move(A, X.into()),
+
         (BPF_LD, _) if reads_packet => {
             let bytes = match bpf_size(code) {
                 BPF_B => 1,
@@ -169,43 +225,55 @@ fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Opera
                 BPF_W => 4,
                 _ => return Err(FilterError::Unknown(at)),
             };
-            Operation::Load { bytes, offset: offset()?, indexed: bpf_mode(code) == BPF_IND }
+            Operation::Load(PacketField { bytes, offset: offset?, is_indexed: bpf_mode(code) == BPF_IND })
         }
-        (BPF_LDX, rest) if rest == BPF_MSH | BPF_B => Operation::LoadHeaderLength(offset()?),
-        (BPF_LD, BPF_MEM) => Operation::LoadMemory(A, word()?),
-        (BPF_LDX, BPF_MEM) => Operation::LoadMemory(X, word()?),
-        (BPF_ST, 0) => Operation::StoreMemory(A, word()?),
-        (BPF_STX, 0) => Operation::StoreMemory(X, word()?),
+        (BPF_LDX, rest) if rest == BPF_MSH | BPF_B => Operation::LoadHeaderLength(offset?),
+
+        (BPF_LD, BPF_MEM) => Operation::LoadMemory(A, word?),
+        (BPF_LDX, BPF_MEM) => Operation::LoadMemory(X, word?),
+        (BPF_ST, 0) => Operation::StoreMemory(A, word?),
+        (BPF_STX, 0) => Operation::StoreMemory(X, word?),
+
         (BPF_JMP, BPF_JA) => Operation::Jump(target(k)),
-        (BPF_JMP, _) if matches!(operation, BPF_JEQ | BPF_JGT | BPF_JGE | BPF_JSET) => {
-            Operation::Branch { condition: operation, operand, yes: target(yes.into()), no: target(no.into()) }
+        (BPF_JMP, _) if is_comparison => {
+            Operation::Branch { condition: operator, operand, yes: target(yes.into()), no: target(no.into()) }
         }
         (BPF_RET, BPF_K) => Operation::Return(k != 0),
         (BPF_RET, BPF_A) => Operation::ReturnA,
+
         (BPF_ALU, BPF_NEG) => Operation::Arithmetic(BPF_NEG, 0.into()),
-        (BPF_ALU, _) if is_arithmetic => match (operation, k) {
-            (BPF_DIV | BPF_MOD, 0) | (BPF_LSH | BPF_RSH, 32..) if is_immediate => {
+        (BPF_ALU, _) if is_binary_arithmetic => {
+            let divides_by_zero = matches!(operator, BPF_DIV | BPF_MOD) && k == 0;
+            let shifts_too_far = matches!(operator, BPF_LSH | BPF_RSH) && k >= u32::BITS;
+            if is_immediate && (divides_by_zero || shifts_too_far) {
                 return Err(FilterError::Undefined(at));
             }
-            _ => Operation::Arithmetic(operation, operand),
-        },
+            Operation::Arithmetic(operator, operand)
+        }
         _ => return Err(FilterError::Unknown(at)),
-    })
+    };
+    Ok(operation)
 }
 
-/// Loads a number from the frame. A load beyond its end makes the packet invalid.
-fn load(code: &mut Assembler, to: Register, bytes: u8, offset: u32, indexed: bool, invalid: Label) {
-    code.alu32(BPF_MOV, R2, offset.cast_signed());
-    if indexed {
-        // Otherwise the sum could wrap around, and reach the headers before the packet.
+/// Appends the load of a field of the packet that begins at `start`. A field beyond its end makes the packet invalid.
+fn emit_load(code: &mut Assembler, to: Register, field: PacketField, start: u32, invalid: Label) {
+    let PacketField { bytes, offset, is_indexed } = field;
+
+    // R2 = the offset in the frame.
+    code.alu32(BPF_MOV, R2, (start + offset).cast_signed());
+    if is_indexed {
+        // With a larger X, the sum could wrap around, and reach the headers before the packet.
         code.jump32(BPF_JGT, X, MAX_OFFSET.cast_signed(), invalid);
         code.alu32(BPF_ADD, R2, X);
     }
+
+    // bpf_skb_load_bytes(context, offset, destination, length) copies the field to the stack.
     code.alu64(BPF_MOV, R1, R6);
     code.stack_address(R3, -STACK);
     code.alu32(BPF_MOV, R4, i32::from(bytes));
     code.call(Helper::SkbLoadBytes);
     code.jump64(BPF_JNE, R0, 0, invalid);
+
     let size = match bytes {
         1 => Size::U8,
         2 => Size::U16,

@@ -1,4 +1,7 @@
-//! The active metalinks of an endpoint, derived from its events. Pure.
+//! The active metalinks of an endpoint, derived from its events. No IO, no clock.
+//!
+//! A metalink is the endpoint's link to one metanet across the access LAN. `dmux endpoint` passes each event to a
+//! [`MetalinkTracker`], and the result to `SocketService::set_metalinks`.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +13,11 @@ use dmux_wire::{MacAddr, Vlan};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metalink {
     pub gateway_mac: MacAddr,
+    /// The VLAN tag of its frames.
     pub vlan: Vlan,
     /// Maximum length of a packet.
     pub mtu: u16,
+    /// The metalink's number in the substrate header.
     pub mli: u32,
     /// Rate of whole frames, bit/s.
     pub rate: u64,
@@ -21,6 +26,7 @@ pub struct Metalink {
 /// Follows the events of an endpoint.
 #[derive(Debug, Default)]
 pub struct MetalinkTracker {
+    /// The offer of the gateway that was found last. It has what all metalinks share.
     gateway: Option<Offer>,
     active: BTreeMap<MetanetId, ActiveMetalink>,
 }
@@ -33,14 +39,25 @@ impl MetalinkTracker {
             Event::Connected(active) | Event::Adjusted(active) | Event::Renewed(active) => {
                 self.active.insert(active.metanet, *active);
             }
-            Event::Gone { held, .. } => drop(self.active.remove(&held.metanet)),
+            Event::Gone { held, .. } => {
+                self.active.remove(&held.metanet);
+            }
             _ => {}
         }
-        let Some(gateway) = &self.gateway else { return BTreeMap::new() };
-        let (gateway_mac, mtu) = (gateway.gateway_mac, gateway.mtu);
+
+        let mut metalinks = BTreeMap::new();
+        let Some(gateway) = &self.gateway else { return metalinks };
         let vlan = Vlan { pcp: gateway.provisioned_pcp, dei: false, vid: gateway.provisioned_vid };
-        let metalink =
-            |active: &ActiveMetalink| Metalink { gateway_mac, vlan, mtu, mli: active.mli, rate: active.rate };
-        self.active.iter().map(|(metanet, active)| (*metanet, metalink(active))).collect()
+        for (&metanet, active) in &self.active {
+            let metalink = Metalink {
+                gateway_mac: gateway.gateway_mac,
+                vlan,
+                mtu: gateway.mtu,
+                mli: active.mli,
+                rate: active.rate,
+            };
+            metalinks.insert(metanet, metalink);
+        }
+        metalinks
     }
 }

@@ -1,15 +1,26 @@
 //! Sockets of metanets' protocols for the programs of this host ("Network Access in a Diversified Internet", §4).
 //! `docs/guide/sockets.md` is the manual, and the crate `dmux-metanet` the library of programs and control daemons.
 //!
+//! A protocol is defined by its *control daemon*: a process that registers the protocol's header format, and then
+//! decides which addresses sockets get. A *program* asks this service for a socket, and sends and receives on it
+//! without the service: eBPF programs move its packets to and from the metalink.
+//!
+//! ```text
+//!  program ── open, bind, connect ──▶ server ──▶ actor (one for each protocol) ◀── calls ──▶ control daemon
+//!     │                                            │ datapath
+//!     └── packets ──▶ eBPF programs in the kernel ◀┘ ──▶ queues ──▶ metalink, or relay ──▶ tunnel
+//! ```
+//!
 //! | module | content |
 //! | --- | --- |
 //! | `server`, `client` | the Unix socket, permissions, and the registry of protocols |
 //! | `actor` | one protocol's requests; `protocol`, `table` and `calls` are its pure parts |
 //! | `datapath` | one protocol's state in the kernel: `private_namespace`, `close_monitor`, `queues` |
 //! | `programs`, `filter` | the eBPF programs that move packets, with a control daemon's filter in them (pure) |
+//! | `socket_filter` | the classic BPF filter on each bound socket (pure) |
 //! | `relay` | the way through the tunnel |
 //! | `metalinks` | the endpoint's metalinks (pure) |
-//! | `system` | socket options and other calls that several modules use |
+//! | `system` | the registration of sockets with the async runtime |
 
 mod actor;
 mod calls;
@@ -24,6 +35,7 @@ mod protocol;
 mod queues;
 mod relay;
 mod server;
+mod socket_filter;
 mod system;
 mod table;
 
@@ -69,6 +81,7 @@ const BACKLOG: i32 = 1024;
 pub struct SocketsConfig {
     /// Path of the Unix socket.
     pub path: PathBuf,
+    /// `None`: all packets take the tunnel.
     pub access_lan: Option<AccessLan>,
     /// Service address to which packets are tunnelled while their metanet has no metalink.
     pub tunnel: Option<SocketAddrV4>,
@@ -83,12 +96,11 @@ pub struct SocketsConfig {
 impl SocketsConfig {
     /// A configuration without a way to any metanet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        let daemon_group = DEFAULT_DAEMON_GROUP.to_owned();
         Self {
             path: path.into(),
             access_lan: None,
             tunnel: None,
-            daemon_group,
+            daemon_group: DEFAULT_DAEMON_GROUP.to_owned(),
             socket_group: None,
             waits_for_interface: false,
         }
@@ -98,8 +110,9 @@ impl SocketsConfig {
 /// The endpoint's port on an access LAN.
 #[derive(Debug, Clone)]
 pub struct AccessLan {
+    /// Name of the interface.
     pub interface: String,
-    /// The endpoint's Ethernet address.
+    /// The endpoint's MAC address.
     pub mac: MacAddr,
     /// The metanets to which the endpoint requests metalinks.
     pub metanets: Vec<MetanetId>,
@@ -139,7 +152,9 @@ pub enum SocketsError {
 /// configuration is as before.
 #[derive(Debug)]
 pub struct SocketService {
+    /// Tells all protocols the active metalinks. They end when this sender is dropped.
     metalinks: watch::Sender<BTreeMap<MetanetId, Metalink>>,
+    /// Path of the Unix socket.
     path: PathBuf,
     /// Weak, because the server removes the queues before it releases its lock.
     uplinks: Weak<Uplinks>,
@@ -153,6 +168,8 @@ impl SocketService {
     pub fn start(config: SocketsConfig) -> Result<(Self, mpsc::UnboundedReceiver<SocketsEvent>), SocketsError> {
         Datapath::preflight_check().map_err(SocketsError::Kernel)?;
         dmux_kernel::file_limit::raise_file_limit();
+
+        // Only one endpoint may use a path.
         let unusable = |reason| SocketsError::Path { path: config.path.clone(), reason };
         let path = std::path::absolute(&config.path).map_err(unusable)?;
         let lock = lock_file(&path).map_err(unusable)?;
@@ -160,15 +177,22 @@ impl SocketService {
             TryLockError::WouldBlock => SocketsError::InUse(path.clone()),
             TryLockError::Error(error) => unusable(error),
         })?;
-        // The path is in the name, so that the lock also covers the devices.
-        let device_prefix = format!("dmux{:04x}m", crc32c(path.as_os_str().as_bytes()) & 0xffff);
+
+        // Removes the devices that a killed endpoint has left. Their names have a hash of the path, so that the lock
+        // also covers them.
+        let path_hash = crc32c(path.as_os_str().as_bytes()) & 0xffff;
+        let device_prefix = format!("dmux{path_hash:04x}m");
         VethPair::remove_all(&device_prefix);
-        let uplinks = Arc::new(uplinks(&config)?);
+
+        let uplinks = Arc::new(set_up_uplinks(&config)?);
         let listener = listen(&path).map_err(unusable)?;
-        let ((metalinks, current), (events, receiver)) = (watch::channel(BTreeMap::new()), mpsc::unbounded_channel());
+
+        let (metalinks, current_metalinks) = watch::channel(BTreeMap::new());
+        let (events, receiver) = mpsc::unbounded_channel();
         let interface = config.access_lan.as_ref().map(|lan| lan.interface.clone());
         let service = Self { metalinks, path, uplinks: Arc::downgrade(&uplinks), interface };
-        tokio::spawn(Server::new(config, uplinks, lock, device_prefix, current, events).run(listener));
+        let server = Server::new(config, uplinks, lock, device_prefix, current_metalinks, events);
+        tokio::spawn(server.run(listener));
         Ok((service, receiver))
     }
 
@@ -176,17 +200,22 @@ impl SocketService {
     /// `mac` is the endpoint's address from now on. Sockets stay open. After an error their packets take the tunnel.
     #[doc(hidden)]
     pub fn set_interface(&self, index: i32, mac: MacAddr) -> Result<(), SocketsError> {
-        let (Some(uplinks), Some(name)) = (self.uplinks.upgrade(), &self.interface) else { return Ok(()) };
-        let plugged = plug(&uplinks, name, LanPort { index, mac });
+        let Some(uplinks) = self.uplinks.upgrade() else { return Ok(()) };
+        let Some(name) = &self.interface else { return Ok(()) };
+        let result = use_port(&uplinks, name, LanPort { index, mac });
 
         // The protocols attach their programs anew.
         self.metalinks.send_modify(|_| {});
-        plugged
+        result
     }
 
     /// Sets the active metalinks. Protocols of other metanets use the tunnel.
     pub fn set_metalinks(&self, metalinks: BTreeMap<MetanetId, Metalink>) {
-        self.metalinks.send_if_modified(|old| std::mem::replace(old, metalinks) != *old);
+        self.metalinks.send_if_modified(|current| {
+            let has_changed = *current != metalinks;
+            *current = metalinks;
+            has_changed
+        });
     }
 }
 
@@ -196,13 +225,14 @@ impl Drop for SocketService {
     }
 }
 
-fn uplinks(config: &SocketsConfig) -> Result<Uplinks, SocketsError> {
+/// The ways to the metanets that the configuration names. Installs the queues if the interface exists.
+fn set_up_uplinks(config: &SocketsConfig) -> Result<Uplinks, SocketsError> {
     let queues = Queues::new(config.access_lan.as_ref().and_then(|lan| lan.link_rate));
     let uplinks = Uplinks { port: Mutex::default(), queues: Mutex::new(queues), tunnel: config.tunnel };
     let Some(AccessLan { interface, mac, .. }) = &config.access_lan else { return Ok(uplinks) };
 
     match index_of(interface) {
-        Some(index) => plug(&uplinks, interface, LanPort { index, mac: *mac })?,
+        Some(index) => use_port(&uplinks, interface, LanPort { index, mac: *mac })?,
         None if config.waits_for_interface => {}
         None => return Err(SocketsError::NoInterface(interface.clone())),
     }
@@ -210,7 +240,7 @@ fn uplinks(config: &SocketsConfig) -> Result<Uplinks, SocketsError> {
 }
 
 /// Installs the queues on the interface with this name, and lets metalinks use it.
-fn plug(uplinks: &Uplinks, name: &str, port: LanPort) -> Result<(), SocketsError> {
+fn use_port(uplinks: &Uplinks, name: &str, port: LanPort) -> Result<(), SocketsError> {
     let mut current = uplinks.port.lock();
     *current = None;
 
@@ -224,17 +254,21 @@ fn plug(uplinks: &Uplinks, name: &str, port: LanPort) -> Result<(), SocketsError
 
 /// The file beside the Unix socket whose lock shows that an endpoint runs. Other users cannot open it.
 fn lock_file(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-        fs::create_dir_all(folder)?;
-        fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+    if let Some(directory) = path.parent()
+        && !directory.exists()
+    {
+        fs::create_dir_all(directory)?;
+        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
     }
+
+    // `listen` will remove what is at the path, which must not be somebody's file.
     if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
         return Err(io::Error::other("it exists, and is no socket"));
     }
     File::options().create(true).append(true).mode(0o600).open(path.with_added_extension("lock"))
 }
 
-/// All users may connect, so that a refusal can name the missing group.
+/// Opens the Unix socket. All users may connect, so that a refusal can name the missing group.
 fn listen(path: &Path) -> io::Result<AsyncFd<Socket>> {
     let _ = fs::remove_file(path);
     let listener = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;

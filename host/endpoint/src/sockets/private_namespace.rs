@@ -1,7 +1,13 @@
-//! The private network namespace of a protocol, its veth pair to the host's, and its UDP sockets.
+//! The private network namespace of a protocol, its veth pair to the host's namespace, and its UDP sockets. The
+//! protocol's `Datapath` owns them.
 //!
 //! A program's descriptor is a UDP socket of this namespace. So it has the kernel's buffers, back-pressure and hash table
-//! of ports, and reaches nothing but the programs on the veth pair, whatever options its holder sets.
+//! of ports. Whatever options its holder sets, it reaches nothing but the eBPF programs on the veth pair.
+//!
+//! ```text
+//!            private namespace         │   the host's namespace
+//!  sockets at LOCAL ──▶ inner device ══╪══ outer device
+//! ```
 
 use std::ffi::{CStr, c_int};
 use std::fs::File;
@@ -20,26 +26,32 @@ use socket2::{Domain, Socket, Type};
 
 use super::programs::{INNER_MAC, LOCAL, PEER};
 
+/// Name of the device in the private namespace.
 const INNER: &str = "inner";
-/// MTU of the veth pair. It is above all packets, so that the programs refuse long ones, and not IPv4.
+/// MTU of the veth pair. It is above the longest packet, so that IPv4 does not fragment a packet that is too long, and
+/// the eBPF programs can refuse it.
 const MTU: u32 = 9216;
 /// Timeout and interval of the wait for the veth pair's carrier.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
+/// The socket option that reads the number of a socket's namespace (asm-generic/socket.h).
 const SO_NETNS_COOKIE: c_int = 71;
 
-/// A network namespace without processes.
+/// A network namespace without processes. It exists while its descriptor or one of its sockets is open.
 #[derive(Debug)]
 pub(super) struct PrivateNamespace {
     own: File,
+    /// The namespace to which the thread returns.
     host: File,
 }
 
 impl PrivateNamespace {
-    /// Requires CAP_SYS_ADMIN.
+    /// Creates a namespace. Requires CAP_SYS_ADMIN.
     pub(super) fn new() -> io::Result<Self> {
         let current = || File::open("/proc/thread-self/ns/net");
         let host = current()?;
+
+        // A namespace can only be created by entering it, so the thread returns even if `current` fails.
         // SAFETY: the table of descriptors stays shared.
         unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
         let own = current();
@@ -64,19 +76,22 @@ impl PrivateNamespace {
         let socket = self.socket()?;
         socket.bind(&SocketAddrV4::new(LOCAL, port).into())?;
         socket.connect(&PEER.into())?;
+
+        // The eBPF program `send` rejects datagrams with a UDP checksum.
         set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, &1)?;
-        // Only with this option does `send` report that a program has dropped the packet.
+        // Only with this option does `send` report that an eBPF program has dropped the packet.
         set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, &1)?;
         Ok(socket)
     }
 
-    /// The ports among these that no socket has.
+    /// The ports among these that no socket has. Tries to bind each.
     pub(super) fn free_ports(&self, ports: impl IntoIterator<Item = u16>) -> io::Result<Vec<u16>> {
         let mut free = Vec::new();
         let mut probe = self.socket()?;
         for port in ports {
             if probe.bind(&SocketAddrV4::new(LOCAL, port).into()).is_ok() {
                 free.push(port);
+                // A socket can be bound only once.
                 probe = self.socket()?;
             }
         }
@@ -87,18 +102,21 @@ impl PrivateNamespace {
 /// The veth pair between a private namespace and the host's. Dropping it removes both devices.
 #[derive(Debug)]
 pub(super) struct VethPair {
+    /// Index of the device in the private namespace.
     pub(super) inner: i32,
+    /// Index of the device in the host's namespace.
     pub(super) outer: i32,
 }
 
 impl VethPair {
-    /// `name` is that of the outer device.
+    /// Creates the pair, and waits until it carries frames. `name` is that of the outer device.
     pub(super) fn new(namespace: &PrivateNamespace, name: &str) -> io::Result<Self> {
         let peer_namespace = namespace.own.as_fd();
         let veth = link::VethPair { name, mtu: MTU, peer_name: INNER, peer_address: INNER_MAC.0, peer_namespace };
         veth.add(&Netlink::for_routing()?)?;
 
         let index = |name| index_of(name).ok_or_else(|| io::Error::other(format!("{name} has disappeared")));
+        // The value exists as early as possible, so that it removes the devices if a later step fails.
         let mut pair = Self { inner: 0, outer: index(name)? };
         pair.inner = namespace.run(|| index(INNER))?;
 
@@ -116,29 +134,47 @@ impl VethPair {
     /// Removes the pairs whose outer device has a name with this prefix. Those of a killed endpoint stay as long as
     /// programs keep their sockets.
     pub(super) fn remove_all(prefix: &str) {
-        // SAFETY: the list ends with index 0, its other entries have terminated names, and it is freed once.
-        unsafe {
-            let list = libc::if_nameindex();
-            if list.is_null() {
-                return;
-            }
-            for device in (0..).map(|n| &*list.add(n)).take_while(|device| device.if_index != 0) {
-                if CStr::from_ptr(device.if_name).to_bytes().starts_with(prefix.as_bytes()) {
-                    drop(Self { inner: 0, outer: device.if_index.cast_signed() });
-                }
-            }
-            libc::if_freenameindex(list);
+        for outer in devices_with_prefix(prefix) {
+            remove_pair(outer);
         }
     }
 }
 
 impl Drop for VethPair {
     fn drop(&mut self) {
-        let removed = Netlink::for_routing().and_then(|socket| link::remove(&socket, self.outer.cast_unsigned()));
-        if let Err(error) = removed {
-            tracing::debug!(%error, "cannot remove a veth pair");
-        }
+        remove_pair(self.outer);
     }
+}
+
+/// Removes the outer device with this index. The kernel removes its peer with it.
+fn remove_pair(outer: i32) {
+    let removed = Netlink::for_routing().and_then(|socket| link::remove(&socket, outer.cast_unsigned()));
+    if let Err(error) = removed {
+        tracing::debug!(%error, "cannot remove a veth pair");
+    }
+}
+
+/// The indices of the devices whose names have this prefix. Empty if the devices cannot be listed.
+fn devices_with_prefix(prefix: &str) -> Vec<i32> {
+    let mut indices = Vec::new();
+    // SAFETY: the list ends with index 0, its other entries have terminated names, and it is freed once.
+    unsafe {
+        let list = libc::if_nameindex();
+        if list.is_null() {
+            return indices;
+        }
+
+        let mut device = list;
+        while (*device).if_index != 0 {
+            let name = CStr::from_ptr((*device).if_name);
+            if name.to_bytes().starts_with(prefix.as_bytes()) {
+                indices.push((*device).if_index.cast_signed());
+            }
+            device = device.add(1);
+        }
+        libc::if_freenameindex(list);
+    }
+    indices
 }
 
 /// The kernel's number of a socket, which it never reuses.
@@ -149,9 +185,11 @@ pub(super) fn cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
 /// The kernel's number of a socket's network namespace.
 pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
     let mut cookie = [0];
-    get_option(socket, libc::SOL_SOCKET, SO_NETNS_COOKIE, &mut cookie).map(|_| cookie[0])
+    get_option(socket, libc::SOL_SOCKET, SO_NETNS_COOKIE, &mut cookie)?;
+    Ok(cookie[0])
 }
 
+/// Brings a device up, without ARP and IPv6.
 fn set_up(name: &str, index: i32) -> io::Result<()> {
     // Without IPv6 the device has no address and sends nothing itself. A kernel without IPv6 lacks the file.
     let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
@@ -171,6 +209,7 @@ fn wait_for_carrier(name: &str, index: i32) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} has no carrier")))
 }
 
+/// Moves this thread into a network namespace.
 fn switch_to(namespace: &File) -> io::Result<()> {
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }

@@ -1,4 +1,9 @@
-//! The kernel's programs that move a protocol's packets, and the entries of their maps. Pure.
+//! Assembles the eBPF programs that move a protocol's packets, and encodes the entries of their maps. `datapath` loads
+//! them. No IO.
+//!
+//! A socket of the protocol is a UDP socket in a private network namespace. A veth pair, with the devices `inner` and
+//! `outer`, leads from there to the host's namespace. The four programs are in brackets. A packet's *class* selects its
+//! queue at the interface.
 //!
 //! ```text
 //!           private namespace      │           the host's namespace
@@ -22,37 +27,43 @@ use dmux_wire::checksum::Sum;
 use dmux_wire::ipv4::IPV4_LEN;
 use dmux_wire::udp::UDP_LEN;
 use dmux_wire::{Ethernet, MacAddr, Substrate, ethernet, ipv4};
-use socket2::SockFilter;
 
 use super::filter;
 use super::metalinks::Metalink;
 use super::protocol::{AddressKey, Protocol};
 
-/// Addresses within a private namespace: that of all its sockets, and their peer's.
+/// The address of all sockets of a private namespace.
 pub(super) const LOCAL: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
+/// The address to which these sockets are connected. Nobody has it: the programs take the datagrams.
 pub(super) const PEER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 0, 1), 1);
+/// The MAC address of the inner device.
 pub(super) const INNER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
 /// Length of the headers before a packet between the inner and the outer device, and on a metalink without its VLAN tag.
 pub(super) const FRAME_HEADERS: usize = 18;
-/// Offset of the class there, or of the substrate header.
+/// Offset of the class in those headers. On a metalink, the substrate header is in its place.
 pub(super) const CLASS: usize = 14;
 /// Length of the headers before a packet at a socket.
 const SOCKET_HEADERS: i32 = 42;
-const DIFFERENCE: i32 = SOCKET_HEADERS - FRAME_HEADERS as i32;
+/// The number of bytes by which a frame shrinks on its way from a socket, and grows on its way to one.
+const HEADER_GROWTH: i32 = SOCKET_HEADERS - FRAME_HEADERS as i32;
 /// Shorter packets are padded, because the kernel does not shrink a frame below the length of an IPv4 header.
 const MIN_PACKET: i32 = 16;
 
 /// Size of a [`sender`] and a [`receiver`].
 pub(super) const ENTRY: usize = MAX_ADDRESS + 8;
-const AFTER_ADDRESS: i16 = MAX_ADDRESS as i16;
-/// Offsets of the fields after their address.
-const SENDER_CLASS: i16 = AFTER_ADDRESS;
-const RECEIVER_PORT: i16 = AFTER_ADDRESS;
-const RECEIVER_IS_CONNECTED: i16 = AFTER_ADDRESS + 2;
+/// Size of the padded address with which both kinds of entries begin.
+const ADDRESS_LEN: i16 = MAX_ADDRESS as i16;
+/// Offsets of the fields that follow the address.
+const SENDER_CLASS: i16 = ADDRESS_LEN;
+const RECEIVER_PORT: i16 = ADDRESS_LEN;
+const RECEIVER_IS_CONNECTED: i16 = ADDRESS_LEN + 2;
 
-/// Places on the stack. `HEADERS` is such that the fields after the Ethernet header are aligned.
-const KEY: i16 = -filter::STACK - AFTER_ADDRESS;
+/// The place on the stack for the key of a lookup: a socket's cookie or an address. The filter uses the stack above it.
+const KEY: i16 = -filter::STACK - ADDRESS_LEN;
+/// The place on the stack for the packet's class.
 const SAVED_CLASS: i16 = KEY - 8;
+/// The place on the stack where headers are read and built. It has 4 bytes more than [`SOCKET_HEADERS`], so that the
+/// fields after the Ethernet header are aligned.
 const HEADERS: i16 = SAVED_CLASS - 46;
 
 /// Places of the fields of `struct iphdr` and `struct udphdr` in [`HEADERS`].
@@ -85,6 +96,8 @@ pub(super) enum Counter {
     Rejected,
     Dropped,
 }
+
+/// Size of the only entry of that map: 64 bits for each [`Counter`].
 pub(super) const COUNTER_BYTES: usize = 4 * 8;
 
 /// The maps of a protocol.
@@ -97,7 +110,7 @@ pub(super) struct Maps {
     pub(super) counters: RawFd,
 }
 
-/// The only source address that a socket may use, and its class in the queues.
+/// The entry for the packets from a socket: the only source address that it may use, and its class.
 pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
     let mut entry = [0; ENTRY];
     entry[..MAX_ADDRESS].copy_from_slice(local);
@@ -105,7 +118,8 @@ pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
     entry
 }
 
-/// A socket's port in the private namespace, and the only source address that it accepts.
+/// The entry for the packets to a socket: its UDP port, and if it is connected, the only source address that it
+/// accepts.
 pub(super) fn receiver(port: u16, remote: Option<&AddressKey>) -> [u8; ENTRY] {
     let mut entry = [0; ENTRY];
     entry[..MAX_ADDRESS].copy_from_slice(remote.unwrap_or(&[0; MAX_ADDRESS]));
@@ -128,186 +142,200 @@ pub(super) fn inner_ethernet(ether_type: u16) -> Vec<u8> {
     header
 }
 
-/// Lets only valid packets with their socket's own source leave. Dropping here fails the sender's system call.
+/// The program at the inner device's egress. It lets only valid packets with their socket's own source address leave. A
+/// drop here fails the sender's system call.
 pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
-    let mut p = Program::new(maps);
-    let rejected = p.code.label();
-    let ignored = p.code.label();
-    let long_enough = p.code.label();
-    // The namespace's own ICMP errors are not counted.
-    p.expect_ether_type(ethernet::IPV4, ignored);
-    p.load_bytes(0, HEADERS, SOCKET_HEADERS, rejected);
-    p.code.load(Size::U8, R0, (R10, IPHDR_PROTOCOL));
-    p.code.jump32(BPF_JNE, R0, i32::from(ipv4::UDP), ignored);
+    let mut program = Program::new(maps);
+    let rejected = program.code.label();
+    let ignored = program.code.label();
+    let long_enough = program.code.label();
+
+    // Only UDP comes from sockets. The namespace's own ICMP errors are dropped without being counted.
+    program.expect_ether_type(ethernet::IPV4, ignored);
+    program.load_bytes(0, HEADERS, SOCKET_HEADERS, rejected);
+    program.code.load(Size::U8, R0, (R10, IPHDR_PROTOCOL));
+    program.code.jump32(BPF_JNE, R0, i32::from(ipv4::UDP), ignored);
+
     // A program can enable IP options, fragments, segmentation and checksum offload on its socket. Each would let
     // unchecked bytes out. The last two require a UDP checksum.
-    p.code.load(Size::U8, R0, (R10, IPHDR_VERSION_IHL));
-    p.code.jump32(BPF_JNE, R0, i32::from(IPV4_WITHOUT_OPTIONS), rejected);
-    p.code.load(Size::U16, R0, (R10, IPHDR_FRAG_OFF));
-    p.code.jump32(BPF_JSET, R0, network(IP_MF | IP_OFFMASK), rejected);
-    p.code.load(Size::U16, R0, (R10, UDPHDR_CHECK));
-    p.code.jump32(BPF_JNE, R0, 0, rejected);
-    p.packet_length(SOCKET_HEADERS);
-    p.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, rejected);
+    program.code.load(Size::U8, R0, (R10, IPHDR_VERSION_IHL));
+    program.code.jump32(BPF_JNE, R0, i32::from(IPV4_WITHOUT_OPTIONS), rejected);
+    program.code.load(Size::U16, R0, (R10, IPHDR_FRAG_OFF));
+    program.code.jump32(BPF_JSET, R0, network(IP_MF | IP_OFFMASK), rejected);
+    program.code.load(Size::U16, R0, (R10, UDPHDR_CHECK));
+    program.code.jump32(BPF_JNE, R0, 0, rejected);
+    program.load_packet_length(SOCKET_HEADERS);
+    program.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, rejected);
 
-    p.call(Helper::GetSocketCookie, &[]);
-    p.code.store(Size::U64, (R10, KEY), R0);
-    p.look_up(maps.senders, rejected);
-    p.load_address(&protocol.source, SOCKET_HEADERS, rejected);
-    p.expect_address(rejected);
-    p.code.load(Size::U32, R0, (R7, SENDER_CLASS));
-    p.code.store(Size::U32, (R10, SAVED_CLASS), R0);
-    protocol.filter.emit(&mut p.code, SOCKET_HEADERS.cast_unsigned(), rejected);
+    // The source must be the socket's address, and the control daemon's filter must accept the packet.
+    program.call(Helper::GetSocketCookie, &[]);
+    program.code.store(Size::U64, (R10, KEY), R0);
+    program.look_up(maps.senders, rejected);
+    program.load_address(&protocol.source, SOCKET_HEADERS, rejected);
+    program.expect_address(rejected);
+    program.code.load(Size::U32, R0, (R7, SENDER_CLASS));
+    program.code.store(Size::U32, (R10, SAVED_CLASS), R0);
+    protocol.filter.emit(&mut program.code, SOCKET_HEADERS.cast_unsigned(), rejected);
 
-    p.code.jump32(BPF_JGE, R9, MIN_PACKET, long_enough);
-    p.try_call(Helper::SkbChangeTail, &[SOCKET_HEADERS + MIN_PACKET, 0], rejected);
-    p.code.place(long_enough);
-    p.try_call(Helper::SkbAdjustRoom, &[-DIFFERENCE, BPF_ADJ_ROOM_MAC, 0], rejected);
-    p.set_headers(&frame_headers());
-    p.code.load(Size::U32, R0, (R10, SAVED_CLASS));
-    p.code.store(Size::U32, (R10, HEADERS + CLASS as i16), R0);
-    p.store_headers(FRAME_HEADERS as i32, rejected);
-    p.exit(TCX_PASS);
+    // The class replaces the IPv4 and UDP headers.
+    program.code.jump32(BPF_JGE, R9, MIN_PACKET, long_enough);
+    program.try_call(Helper::SkbChangeTail, &[SOCKET_HEADERS + MIN_PACKET, 0], rejected);
+    program.code.place(long_enough);
+    program.try_call(Helper::SkbAdjustRoom, &[-HEADER_GROWTH, BPF_ADJ_ROOM_MAC, 0], rejected);
+    program.set_headers(&frame_headers());
+    program.code.load(Size::U32, R0, (R10, SAVED_CLASS));
+    program.code.store(Size::U32, (R10, HEADERS + CLASS as i16), R0);
+    program.store_headers(FRAME_HEADERS as i32, rejected);
+    program.exit(TCX_PASS);
 
-    p.code.place(rejected);
-    p.count(Counter::Rejected);
-    p.code.place(ignored);
-    p.exit(TCX_DROP);
-    p.code.finish()
+    program.code.place(rejected);
+    program.count(Counter::Rejected);
+    program.code.place(ignored);
+    program.exit(TCX_DROP);
+    program.code.finish()
 }
 
-/// Puts a checked packet on the metalink, through the queues of the interface.
+/// The program at the outer device's ingress. It puts a checked packet on the metalink, through the queues of the
+/// interface with this index. `own` is the endpoint's address.
 pub(super) fn to_metalink(metalink: &Metalink, own: MacAddr, interface: i32, maps: Maps) -> Vec<Instruction> {
-    let mut p = Program::new(maps);
-    let dropped = p.code.label();
-    p.expect_ether_type(ethernet::SUBSTRATE, dropped);
-    p.packet_length(FRAME_HEADERS as i32);
-    p.code.jump32(BPF_JGT, R9, i32::from(metalink.mtu), dropped);
-    p.load_bytes(CLASS as i32, SAVED_CLASS, 4, dropped);
-    p.code.load(Size::U32, R0, (R10, SAVED_CLASS));
-    p.code.network_order(R0, 32);
-    p.code.store(Size::U32, (R6, sk_buff::PRIORITY), R0);
-    p.set_headers(&metalink_headers(metalink, metalink.gateway_mac, own));
-    p.store_headers(FRAME_HEADERS as i32, dropped);
+    let mut program = Program::new(maps);
+    let dropped = program.code.label();
+
+    program.expect_ether_type(ethernet::SUBSTRATE, dropped);
+    program.load_packet_length(FRAME_HEADERS as i32);
+    program.code.jump32(BPF_JGT, R9, i32::from(metalink.mtu), dropped);
+
+    // The class becomes the frame's priority, by which the queues classify.
+    program.load_bytes(CLASS as i32, SAVED_CLASS, 4, dropped);
+    program.code.load(Size::U32, R0, (R10, SAVED_CLASS));
+    program.code.network_order(R0, 32);
+    program.code.store(Size::U32, (R6, sk_buff::PRIORITY), R0);
+
+    // The metalink's headers replace the class.
+    program.set_headers(&metalink_headers(metalink, metalink.gateway_mac, own));
+    program.store_headers(FRAME_HEADERS as i32, dropped);
     let tag = i32::from(metalink.vlan.pcp) << VLAN_PRIO_SHIFT | i32::from(metalink.vlan.vid);
-    p.try_call(Helper::SkbVlanPush, &[network(ethernet::VLAN), tag], dropped);
-    p.count(Counter::Sent);
-    p.redirect(interface);
+    program.try_call(Helper::SkbVlanPush, &[network(ethernet::VLAN), tag], dropped);
 
-    p.code.place(dropped);
-    p.count(Counter::Dropped);
-    p.exit(TCX_DROP);
-    p.code.finish()
+    program.count(Counter::Sent);
+    program.redirect(interface);
+
+    program.code.place(dropped);
+    program.count(Counter::Dropped);
+    program.exit(TCX_DROP);
+    program.code.finish()
 }
 
-/// Takes the metalink's frames from the interface, and leaves all others.
+/// The program at the interface's ingress. It passes the metalink's frames to the outer device, and leaves all others.
 pub(super) fn from_metalink(metalink: &Metalink, own: MacAddr, outer: i32, maps: Maps) -> Vec<Instruction> {
-    let mut p = Program::new(maps);
-    let other = p.code.label();
-    p.expect_ether_type(ethernet::SUBSTRATE, other);
-    p.code.load(Size::U32, R0, (R6, sk_buff::VLAN_PRESENT));
-    p.code.jump32(BPF_JEQ, R0, 0, other);
-    p.code.load(Size::U32, R0, (R6, sk_buff::VLAN_TCI));
-    p.code.alu32(BPF_AND, R0, VLAN_VID_MASK);
-    p.code.jump32(BPF_JNE, R0, i32::from(metalink.vlan.vid), other);
-    p.load_bytes(0, HEADERS, FRAME_HEADERS as i32, other);
-    for (at, word) in words(&metalink_headers(metalink, own, metalink.gateway_mac)) {
-        p.code.load(Size::U16, R0, (R10, HEADERS + at));
-        if at == CLASS as i16 {
-            p.code.alu32(BPF_AND, R0, network(!RESERVED_FLAGS));
-        }
-        p.code.jump32(BPF_JNE, R0, word, other);
-    }
-    p.try_call(Helper::SkbVlanPop, &[], other);
-    p.count(Counter::Received);
-    p.redirect(outer);
+    let mut program = Program::new(maps);
+    let other = program.code.label();
 
-    p.code.place(other);
-    p.exit(TCX_NEXT);
-    p.code.finish()
+    // The frame must be in the metalink's VLAN. The kernel has moved its tag into the context.
+    program.expect_ether_type(ethernet::SUBSTRATE, other);
+    program.code.load(Size::U32, R0, (R6, sk_buff::VLAN_PRESENT));
+    program.code.jump32(BPF_JEQ, R0, 0, other);
+    program.code.load(Size::U32, R0, (R6, sk_buff::VLAN_TCI));
+    program.code.alu32(BPF_AND, R0, VLAN_VID_MASK);
+    program.code.jump32(BPF_JNE, R0, i32::from(metalink.vlan.vid), other);
+
+    // Its headers must be those of the metalink, except for the reserved flags.
+    program.load_bytes(0, HEADERS, FRAME_HEADERS as i32, other);
+    for (at, word) in words(&metalink_headers(metalink, own, metalink.gateway_mac)) {
+        program.code.load(Size::U16, R0, (R10, HEADERS + at));
+        if at == CLASS as i16 {
+            program.code.alu32(BPF_AND, R0, network(!RESERVED_FLAGS));
+        }
+        program.code.jump32(BPF_JNE, R0, word, other);
+    }
+
+    program.try_call(Helper::SkbVlanPop, &[], other);
+    program.count(Counter::Received);
+    program.redirect(outer);
+
+    program.code.place(other);
+    program.exit(TCX_NEXT);
+    program.code.finish()
 }
 
-/// Finds a packet's socket by one lookup of its destination, and makes it a UDP datagram to that socket.
+/// The program at the outer device's egress. It finds a packet's socket by its destination, and makes the packet a UDP
+/// datagram to that socket.
 pub(super) fn deliver(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
-    let mut p = Program::new(maps);
-    let dropped = p.code.label();
-    let ignored = p.code.label();
-    let accepted = p.code.label();
-    p.expect_ether_type(ethernet::SUBSTRATE, ignored);
-    p.packet_length(FRAME_HEADERS as i32);
-    p.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, dropped);
-    p.load_address(&protocol.destination, FRAME_HEADERS as i32, dropped);
-    p.look_up(maps.receivers, dropped);
-    p.code.load(Size::U8, R0, (R7, RECEIVER_IS_CONNECTED));
-    p.code.jump32(BPF_JEQ, R0, 0, accepted);
-    p.load_address(&protocol.source, FRAME_HEADERS as i32, dropped);
-    p.expect_address(dropped);
-    p.code.place(accepted);
+    let mut program = Program::new(maps);
+    let dropped = program.code.label();
+    let ignored = program.code.label();
+    let accepted = program.code.label();
 
-    // Lengths, the IPv4 checksum and the destination port follow. The UDP checksum stays 0, which means "none".
-    let ip =
-        [&[IPV4_WITHOUT_OPTIONS, 0, 0, 0, 0, 0, 0, 0, 1, ipv4::UDP, 0, 0][..], &PEER.ip().octets(), &LOCAL.octets()]
-            .concat();
-    p.set_headers(&[&inner_ethernet(ethernet::IPV4)[..], &ip, &PEER.port().to_be_bytes(), &[0; 6]].concat());
-    let ip_headers = (IPV4_LEN + UDP_LEN) as i32;
-    p.length_plus(ip_headers);
-    p.store_field(IPHDR_TOT_LEN);
-    // The addresses are such that adding the length to the header's sum causes no carry.
-    let sum = i32::from(!Sum::default().bytes(&ip).finish());
-    p.length_plus(sum + ip_headers);
-    p.code.alu32(BPF_XOR, R0, i32::from(u16::MAX));
-    p.store_field(IPHDR_CHECK);
-    p.length_plus(UDP_LEN as i32);
-    p.store_field(UDPHDR_LEN);
-    p.code.load(Size::U16, R0, (R7, RECEIVER_PORT));
-    p.code.store(Size::U16, (R10, UDPHDR_DEST), R0);
-    p.try_call(Helper::SkbChangeHead, &[DIFFERENCE, 0], dropped);
-    p.store_headers(SOCKET_HEADERS, dropped);
-    p.exit(TCX_PASS);
+    program.expect_ether_type(ethernet::SUBSTRATE, ignored);
+    program.load_packet_length(FRAME_HEADERS as i32);
+    program.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, dropped);
 
-    p.code.place(dropped);
-    p.count(Counter::Dropped);
-    p.code.place(ignored);
-    p.exit(TCX_DROP);
-    p.code.finish()
+    // A socket must have the destination address. If it is connected, the source must be its peer.
+    program.load_address(&protocol.destination, FRAME_HEADERS as i32, dropped);
+    program.look_up(maps.receivers, dropped);
+    program.code.load(Size::U8, R0, (R7, RECEIVER_IS_CONNECTED));
+    program.code.jump32(BPF_JEQ, R0, 0, accepted);
+    program.load_address(&protocol.source, FRAME_HEADERS as i32, dropped);
+    program.expect_address(dropped);
+    program.code.place(accepted);
+
+    // The constant parts of the Ethernet, IPv4 and UDP headers. The UDP checksum stays 0, which means "none".
+    let ip_header = ip_header_template();
+    let mut headers = inner_ethernet(ethernet::IPV4);
+    headers.extend(&ip_header);
+    headers.extend(PEER.port().to_be_bytes());
+    headers.resize(SOCKET_HEADERS as usize, 0);
+    program.set_headers(&headers);
+
+    // The length and the checksum of IPv4. The addresses are such that adding the length to the sum causes no carry.
+    let ip_and_udp_len = (IPV4_LEN + UDP_LEN) as i32;
+    program.length_plus(ip_and_udp_len);
+    program.store_field(IPHDR_TOT_LEN);
+    let sum_without_length = i32::from(!Sum::default().bytes(&ip_header).finish());
+    program.length_plus(sum_without_length + ip_and_udp_len);
+    program.code.alu32(BPF_XOR, R0, i32::from(u16::MAX));
+    program.store_field(IPHDR_CHECK);
+
+    // The length and the destination port of UDP.
+    program.length_plus(UDP_LEN as i32);
+    program.store_field(UDPHDR_LEN);
+    program.code.load(Size::U16, R0, (R7, RECEIVER_PORT));
+    program.code.store(Size::U16, (R10, UDPHDR_DEST), R0);
+
+    program.try_call(Helper::SkbChangeHead, &[HEADER_GROWTH, 0], dropped);
+    program.store_headers(SOCKET_HEADERS, dropped);
+    program.exit(TCX_PASS);
+
+    program.code.place(dropped);
+    program.count(Counter::Dropped);
+    program.code.place(ignored);
+    program.exit(TCX_DROP);
+    program.code.finish()
 }
 
 /// A program that changes nothing, to test the kernel.
-pub(super) fn nothing() -> Vec<Instruction> {
+pub(super) fn no_op() -> Vec<Instruction> {
     let mut code = Assembler::default();
     code.alu64(BPF_MOV, R0, TCX_NEXT);
     code.exit();
     code.finish()
 }
 
-/// The classic filter on a socket: packets to its address, and the empty datagram that signals its end. So a packet that
-/// was classified for an earlier socket with the same port cannot reach it.
-pub(super) fn socket_filter(destination: &[Field], local: &[u8]) -> Vec<SockFilter> {
-    const UDP_HEADER: u32 = UDP_LEN as u32;
-    let mut rest = local;
-    let mut comparisons = Vec::new();
-    for field in destination {
-        let mut offset = u32::from(field.offset);
-        let end = offset + u32::from(field.length);
-        while offset < end {
-            let (width, size) =
-                [(4, BPF_W), (2, BPF_H)].into_iter().find(|(width, _)| offset + width <= end).unwrap_or((1, BPF_B));
-            let bytes = rest.split_off(..width as usize).unwrap_or_default();
-            comparisons.push((size, UDP_HEADER + offset, bytes.iter().fold(0, |n, &byte| n << 8 | u32::from(byte))));
-            offset += width;
-        }
-    }
-    let statement = |code: u8, k| SockFilter::new(code.into(), 0, 0, k);
-    let equals = |k, yes: usize, no: usize| SockFilter::new((BPF_JMP | BPF_JEQ).into(), yes as u8, no as u8, k);
-    let mut filter = vec![statement(BPF_LD | BPF_LEN, 0), equals(UDP_HEADER, 2 * comparisons.len(), 0)];
-    for (n, &(size, offset, value)) in comparisons.iter().enumerate() {
-        filter.push(statement(BPF_LD | BPF_ABS | size, offset));
-        filter.push(equals(value, 0, 2 * (comparisons.len() - n) - 1));
-    }
-    filter.extend([statement(BPF_RET, u32::MAX), statement(BPF_RET, 0)]);
-    filter
+/// The IPv4 header of the datagrams to a socket, with 0 for its length and its checksum.
+fn ip_header_template() -> Vec<u8> {
+    const TTL: u8 = 1;
+    let mut header = vec![IPV4_WITHOUT_OPTIONS, 0];
+    // Total length, identification, and flags with the fragment offset.
+    header.extend([0; 6]);
+    header.extend([TTL, ipv4::UDP]);
+    // The checksum.
+    header.extend([0; 2]);
+    header.extend(PEER.ip().octets());
+    header.extend(LOCAL.octets());
+    header
 }
 
+/// The Ethernet header, without its VLAN tag, and the substrate header of a metalink's frames.
 fn metalink_headers(metalink: &Metalink, dst: MacAddr, src: MacAddr) -> Vec<u8> {
     let mut headers = Vec::new();
     Ethernet { dst, src, vlan: None, ether_type: ethernet::SUBSTRATE }.emit(&mut headers);
@@ -325,7 +353,9 @@ fn words(headers: &[u8]) -> impl Iterator<Item = (i16, i32)> {
     (0..).step_by(2).zip(headers.as_chunks().0).map(|(at, word)| (at, u16::from_ne_bytes(*word).into()))
 }
 
-/// Steps that the programs share. R6 holds the context, R7 the entry that was looked up, R9 the packet's length.
+/// A program under construction, with the steps that the programs share. R6 holds the context (`struct __sk_buff`), R7
+/// the entry that was looked up, and R9 the packet's length. R0 is for temporary values, and R10 points to the top of
+/// the stack.
 struct Program {
     code: Assembler,
     maps: Maps,
@@ -343,8 +373,8 @@ impl Program {
         self.code.jump32(BPF_JNE, R0, network(ether_type), otherwise);
     }
 
-    /// A frame that is shorter than its headers gives a huge length.
-    fn packet_length(&mut self, headers: i32) {
+    /// Sets R9 to the length of the packet after this many bytes of headers. A shorter frame gives a huge length.
+    fn load_packet_length(&mut self, headers: i32) {
         self.code.load(Size::U32, R9, (R6, sk_buff::LEN));
         self.code.alu32(BPF_SUB, R9, headers);
     }
@@ -370,11 +400,13 @@ impl Program {
         self.code.call(helper);
     }
 
+    /// As [`call`](Self::call), and jumps to `failed` unless the helper returns 0.
     fn try_call(&mut self, helper: Helper, arguments: &[i32], failed: Label) {
         self.call(helper, arguments);
         self.code.jump64(BPF_JNE, R0, 0, failed);
     }
 
+    /// Copies bytes from an offset in the frame to a place on the stack.
     fn load_bytes(&mut self, from: i32, to: i16, length: i32, failed: Label) {
         self.code.stack_address(R3, to);
         self.code.alu64(BPF_MOV, R4, length);
@@ -383,7 +415,7 @@ impl Program {
 
     /// Loads an address of the packet that begins at `start` to [`KEY`].
     fn load_address(&mut self, fields: &[Field], start: i32, failed: Label) {
-        for at in (0..AFTER_ADDRESS).step_by(8) {
+        for at in (0..ADDRESS_LEN).step_by(8) {
             self.code.store(Size::U64, (R10, KEY + at), 0);
         }
         let mut to = KEY;
@@ -395,13 +427,14 @@ impl Program {
 
     /// Compares [`KEY`] with the address of the entry.
     fn expect_address(&mut self, otherwise: Label) {
-        for at in (0..AFTER_ADDRESS).step_by(8) {
+        for at in (0..ADDRESS_LEN).step_by(8) {
             self.code.load(Size::U64, R0, (R10, KEY + at));
             self.code.load(Size::U64, R1, (R7, at));
             self.code.jump64(BPF_JNE, R0, R1, otherwise);
         }
     }
 
+    /// Looks up [`KEY`] in a map, and points R7 to the entry.
     fn look_up(&mut self, map: RawFd, missing: Label) {
         self.code.map(R1, map);
         self.code.stack_address(R2, KEY);
@@ -425,6 +458,7 @@ impl Program {
         self.try_call(Helper::SkbStoreBytes, &[0], failed);
     }
 
+    /// Adds 1 to a counter.
     fn count(&mut self, counter: Counter) {
         self.code.map_value(R1, self.maps.counters, counter as i32 * 8);
         self.code.alu64(BPF_MOV, R2, 1);

@@ -1,4 +1,9 @@
-//! The queues of the interface: a hierarchical token bucket (tc-htb(8)).
+//! The queues of the interface on the access LAN: a hierarchical token bucket (tc-htb(8)), which keeps each metalink to
+//! its rate and is fair to the programs that share it. The `Datapath` of each protocol adds and removes its classes.
+//!
+//! Each node of this tree is a *class*, and is known by its minor number. A class is guaranteed its *rate*, and may
+//! borrow up to its *ceiling*. *Legacy traffic* is all that does not belong to a metalink, such as the host's IP
+//! packets.
 //!
 //! ```text
 //!  link ─┬─ metalink (its rate) ─── queue (its share, and what other queues leave) ─── program (in turn)
@@ -7,7 +12,7 @@
 //! ```
 //!
 //! A class without a rate of its own borrows from its nearest ancestor that has some left, and the kernel serves lower
-//! lenders first. So programs go before legacy traffic, also where the network card is the bottleneck.
+//! lenders first. So programs go before legacy traffic, also where the NIC is the bottleneck.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -27,7 +32,7 @@ pub const CONTROL_PRIORITY: u32 = htb::class_id(MAJOR, CONTROL);
 /// A rate that is no limit, bit/s.
 const UNLIMITED: u64 = 1_000_000_000_000;
 /// The rate of a class that has none, bit/s.
-const NONE: u64 = htb::MIN_RATE;
+const NO_RATE: u64 = htb::MIN_RATE;
 /// Rate that legacy traffic keeps on a link that metalinks fill, for ARP and the like; bit/s.
 const MIN_LEGACY_RATE: u64 = 128_000;
 /// Maximum lead over a rate, which makes up for late timers. A queue's and its metalink's together stay within the burst
@@ -39,17 +44,41 @@ const VLAN_TAG: u16 = 4;
 /// The classes of a metalink.
 #[derive(Debug, Clone)]
 pub(super) struct MetalinkClasses {
+    /// The class of the whole metalink.
     own: u16,
-    /// Class and share of each queue.
-    queues: Vec<(u16, u16)>,
+    /// In the order of the protocol's registration.
+    queues: Vec<QueueClass>,
 }
 
-/// Identifies the sockets that share a class: a queue's class, and the process that has opened them.
-pub(super) type ProgramKey = (u16, i32);
+#[derive(Debug, Clone, Copy)]
+struct QueueClass {
+    class: u16,
+    /// The queue's weight in the division of the metalink's rate.
+    share: u16,
+}
+
+/// Identifies the sockets that share a class: those that one process has in one queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct ProgramKey {
+    queue_class: u16,
+    pid: i32,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ProgramClass {
+    class: u16,
+    /// The number of sockets that use the class, at least 1.
+    sockets: usize,
+}
 
 impl MetalinkClasses {
+    /// The key for a process's sockets in the queue at this position.
     pub(super) fn program(&self, queue: usize, pid: i32) -> ProgramKey {
-        (self.queues[queue].0, pid)
+        ProgramKey { queue_class: self.queues[queue].class, pid }
+    }
+
+    fn contains(&self, program: &ProgramKey) -> bool {
+        self.queues.iter().any(|queue| queue.class == program.queue_class)
     }
 }
 
@@ -62,9 +91,9 @@ pub(super) struct Queues {
     link_rate: Option<u64>,
     /// The parent of each class of a metalink, a queue or a program.
     parents: BTreeMap<u16, u16>,
+    /// The class that was added last. Numbers are used in turn.
     last: u16,
-    /// Class and number of sockets.
-    programs: HashMap<ProgramKey, (u16, usize)>,
+    programs: HashMap<ProgramKey, ProgramClass>,
 }
 
 impl Queues {
@@ -86,13 +115,13 @@ impl Queues {
         // Without this kernel module, the class keeps its FIFO.
         let _ = device.set_queue(LEGACY, "fq_codel");
 
-        // Each class needs its parent.
+        // The existing classes are added level by level, because each needs its parent.
         let metalinks = self.children_of(&[LINK]);
         let queues = self.children_of(&metalinks);
         let programs = self.children_of(&queues);
-        for (classes, ceiling) in [(metalinks, NONE), (queues, NONE), (programs, UNLIMITED)] {
+        for (classes, ceiling) in [(metalinks, NO_RATE), (queues, NO_RATE), (programs, UNLIMITED)] {
             for class in classes {
-                device.set_class(class, self.parents[&class], limits(NONE, ceiling))?;
+                device.set_class(class, self.parents[&class], limits(NO_RATE, ceiling))?;
             }
         }
         self.device = Some(device);
@@ -110,67 +139,87 @@ impl Queues {
 
     /// Adds the classes of a metalink, which has no rate yet.
     pub(super) fn add_metalink(&mut self, queues: &[Queue]) -> io::Result<MetalinkClasses> {
-        let mut classes = MetalinkClasses { own: self.add(LINK, NONE)?, queues: Vec::new() };
+        let mut classes = MetalinkClasses { own: self.add(LINK, NO_RATE)?, queues: Vec::new() };
         for queue in queues {
-            let class = self.add(classes.own, NONE).inspect_err(|_| self.remove_metalink(&classes))?;
-            classes.queues.push((class, queue.share));
+            let class = self.add(classes.own, NO_RATE).inspect_err(|_| self.remove_metalink(&classes))?;
+            classes.queues.push(QueueClass { class, share: queue.share });
         }
         Ok(classes)
     }
 
+    /// Sets the rate of a metalink, bit/s. Each queue is guaranteed its share, and may borrow the rest.
     pub(super) fn set_rate(&self, classes: &MetalinkClasses, rate: u64) -> io::Result<()> {
         let Some(device) = &self.device else { return Ok(()) };
         let whole = Limits { overhead: VLAN_TAG, ..limits(rate, rate) };
         device.set_class(classes.own, LINK, whole)?;
 
-        let total: u64 = classes.queues.iter().map(|&(_, share)| u64::from(share)).sum();
-        for &(class, share) in &classes.queues {
-            device.set_class(class, classes.own, Limits { rate: rate / total * u64::from(share), ..whole })?;
+        let total_shares: u64 = classes.queues.iter().map(|queue| u64::from(queue.share)).sum();
+        for queue in &classes.queues {
+            let guaranteed = rate / total_shares * u64::from(queue.share);
+            device.set_class(queue.class, classes.own, Limits { rate: guaranteed, ..whole })?;
         }
         Ok(())
     }
 
-    /// Removes the classes of a metalink and of its programs.
+    /// Removes the classes of a metalink and of its programs, children before their parents.
     pub(super) fn remove_metalink(&mut self, classes: &MetalinkClasses) {
-        let is_own = |key: &ProgramKey| classes.queues.iter().any(|&(queue, _)| queue == key.0);
-        let programs: Vec<_> = self.programs.extract_if(|key, _| is_own(key)).map(|(_, (class, _))| class).collect();
-        for class in programs.into_iter().chain(classes.queues.iter().map(|&(class, _)| class)).chain([classes.own]) {
-            self.remove(class);
+        let programs: Vec<_> = self.programs.extract_if(|key, _| classes.contains(key)).collect();
+        for (_, program) in programs {
+            self.remove(program.class);
         }
+        for queue in &classes.queues {
+            self.remove(queue.class);
+        }
+        self.remove(classes.own);
     }
 
     /// Adds a socket to its program's class. Returns the value of a packet's priority that selects the class.
     pub(super) fn join(&mut self, key: ProgramKey) -> io::Result<u32> {
-        let (class, sockets) = match self.programs.get(&key) {
-            Some(&known) => known,
-            None => (self.add(key.0, UNLIMITED)?, 0),
-        };
-        self.programs.insert(key, (class, sockets + 1));
+        if let Some(program) = self.programs.get_mut(&key) {
+            program.sockets += 1;
+            return Ok(htb::class_id(MAJOR, program.class));
+        }
+
+        let class = self.add(key.queue_class, UNLIMITED)?;
+        self.programs.insert(key, ProgramClass { class, sockets: 1 });
         Ok(htb::class_id(MAJOR, class))
     }
 
+    /// Takes a socket out of its program's class. The class is removed with its last socket.
     pub(super) fn leave(&mut self, key: ProgramKey) {
-        match self.programs.remove(&key) {
-            Some((class, 1)) => self.remove(class),
-            Some((class, sockets)) => drop(self.programs.insert(key, (class, sockets - 1))),
-            None => {}
+        let Some(program) = self.programs.get_mut(&key) else { return };
+        program.sockets -= 1;
+        if program.sockets == 0 {
+            let class = program.class;
+            self.programs.remove(&key);
+            self.remove(class);
         }
     }
 
+    /// Adds a class without a rate of its own, and returns its number.
     fn add(&mut self, parent: u16, ceiling: u64) -> io::Result<u16> {
-        let mut candidates = (self.last..u16::MAX).map(|class| class + 1).chain(0..=self.last);
-        let free = candidates.find(|class| *class > CONTROL && !self.parents.contains_key(class));
-        let class = free.ok_or_else(|| io::Error::other("all classes of the interface are in use"))?;
-        self.device.as_ref().map_or(Ok(()), |device| device.set_class(class, parent, limits(NONE, ceiling)))?;
+        let class =
+            self.next_free_class().ok_or_else(|| io::Error::other("all classes of the interface are in use"))?;
+        if let Some(device) = &self.device {
+            device.set_class(class, parent, limits(NO_RATE, ceiling))?;
+        }
+
         self.parents.insert(class, parent);
         self.last = class;
         Ok(class)
     }
 
+    /// The first number after `last`, wrapping around, that neither a fixed class nor an added one has.
+    fn next_free_class(&self) -> Option<u16> {
+        let after_last = (self.last..u16::MAX).map(|class| class + 1);
+        let mut candidates = after_last.chain(0..=self.last);
+        candidates.find(|class| *class > CONTROL && !self.parents.contains_key(class))
+    }
+
     fn remove(&mut self, class: u16) {
-        if let (Some(parent), Some(device)) = (self.parents.remove(&class), &self.device)
-            && let Err(error) = device.remove_class(class, parent)
-        {
+        let Some(parent) = self.parents.remove(&class) else { return };
+        let Some(device) = &self.device else { return };
+        if let Err(error) = device.remove_class(class, parent) {
             tracing::debug!(%error, class, "cannot remove a class");
         }
     }
@@ -204,9 +253,10 @@ mod tests {
     #[test]
     fn classes_are_reused_and_run_out() {
         let mut queues = Queues::default();
-        let joined = (0..).take_while(|&pid| queues.join((LINK, pid)).is_ok()).count();
+        let program = |pid| ProgramKey { queue_class: LINK, pid };
+        let joined = (0..).take_while(|&pid| queues.join(program(pid)).is_ok()).count();
         assert_eq!(joined, usize::from(u16::MAX - CONTROL));
-        queues.leave((LINK, 0));
-        assert_eq!(queues.join((LINK, -1)).unwrap(), htb::class_id(MAJOR, CONTROL + 1));
+        queues.leave(program(0));
+        assert_eq!(queues.join(program(-1)).unwrap(), htb::class_id(MAJOR, CONTROL + 1));
     }
 }

@@ -1,5 +1,19 @@
-//! The way through the tunnel, while a protocol has no metalink. The endpoint relays each packet, so that it takes the
-//! host's routes and firewall like any UDP datagram.
+//! Carries a protocol's packets through the tunnel, while the protocol has no metalink. Its `Datapath` starts the
+//! relay.
+//!
+//! The endpoint copies each packet, so that it takes the host's routes and firewall like any UDP datagram. The sockets
+//! are behind a veth pair, whose end in the host's namespace is the *outer* device. A frame there has a *class*, which
+//! stands for the sending program and its queue.
+//!
+//! ```text
+//!  outer device ──▶ one of BUFFERS packet sockets ──▶ relay_outgoing ──▶ UDP ──▶ service address
+//!  outer device ◀── inject ◀───────────────────────── relay_incoming ◀── UDP ◀──
+//!
+//!  at the outer device:  Ethernet │ class │ packet
+//!  in the tunnel:               │ shim    │ packet
+//! ```
+//!
+//! The packet stays in its place in the buffer, and only the headers before it are overwritten.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -21,7 +35,8 @@ use tokio::task::JoinSet;
 use super::programs::{CLASS, FRAME_HEADERS, frame_headers};
 use super::system::polled;
 
-/// Buffers for outgoing packets, which are served in turn. A program's class selects one, so a flood fills only that.
+/// The number of packet sockets for outgoing packets, a power of two. They are served in turn, and a frame's class
+/// selects one, so a program that floods fills only that socket's buffer.
 const BUFFERS: u32 = 8;
 /// Requested size of the tunnel's receive buffer, bytes.
 const TUNNEL_BUFFER: usize = 4 << 20;
@@ -34,42 +49,71 @@ const SHIM: usize = FRAME_HEADERS - SHIM_LEN;
 #[derive(Debug)]
 pub(super) struct Relay {
     shared: Arc<Shared>,
+    /// The packet sockets that receive the outgoing frames.
     buffers: Vec<Arc<AsyncFd<Socket>>>,
     _tasks: JoinSet<()>,
 }
 
+/// Counters of outgoing packets.
+pub(super) struct RelayCounters {
+    pub(super) tunnelled: u64,
+    pub(super) dropped: u64,
+}
+
+/// What the relay's tasks share.
 #[derive(Debug)]
 struct Shared {
     /// Sends frames by the outer device, and receives none.
     outer: Socket,
-    /// Not connected, so that its source address follows the host's.
-    tunnel: Option<(UdpSocket, SocketAddr)>,
+    tunnel: Option<Tunnel>,
+    /// The shim header of the protocol's outgoing datagrams.
     shim: Vec<u8>,
     has_metalink: AtomicBool,
     tunnelled: AtomicU64,
     dropped: AtomicU64,
 }
 
+#[derive(Debug)]
+struct Tunnel {
+    /// Not connected, so that its source address follows the host's.
+    socket: UdpSocket,
+    service: SocketAddr,
+}
+
+impl Tunnel {
+    fn open(service: SocketAddrV4) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        socket.set_nonblocking(true)?;
+        SockRef::from(&socket).set_recv_buffer_size(TUNNEL_BUFFER)?;
+        Ok(Self { socket: UdpSocket::from_std(socket)?, service: service.into() })
+    }
+}
+
 impl Relay {
-    /// Without a `service` address, outgoing packets are only counted. Must be called within a tokio runtime.
+    /// `outer` is the index of the outer device. Without a `service` address, outgoing packets are only counted. Must
+    /// be called within a tokio runtime.
     pub(super) fn start(metanet: MetanetId, outer: i32, service: Option<SocketAddrV4>) -> io::Result<Self> {
         let mut shim = Vec::new();
         Shim::new(ShimKind::Data, metanet.protocol, metanet.provider).emit(&mut shim);
+        let drop_all = [statement(libc::BPF_RET, 0)];
         let shared = Arc::new(Shared {
-            outer: frame_socket(outer, &[SockFilter::new(libc::BPF_RET as u16, 0, 0, 0)])?,
-            tunnel: service.map(|service| open_tunnel().map(|socket| (socket, service.into()))).transpose()?,
+            outer: packet_socket(outer, &drop_all)?,
+            tunnel: service.map(Tunnel::open).transpose()?,
             shim,
             has_metalink: AtomicBool::new(false),
             tunnelled: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
         });
-        let (mut tasks, mut buffers) = (JoinSet::new(), Vec::new());
+
+        let mut tasks = JoinSet::new();
+        let mut buffers = Vec::new();
         for buffer in 0..BUFFERS {
-            let frames = Arc::new(polled(frame_socket(outer, &classes_of(buffer))?)?);
-            tasks.spawn(outgoing(shared.clone(), frames.clone()));
+            let socket = packet_socket(outer, &filter_for_buffer(buffer))?;
+            let frames = Arc::new(polled(socket)?);
+            tasks.spawn(relay_outgoing(shared.clone(), frames.clone()));
             buffers.push(frames);
         }
-        tasks.spawn(incoming(shared.clone(), metanet));
+        tasks.spawn(relay_incoming(shared.clone(), metanet));
         tasks.spawn(keep_alive(shared.clone()));
         Ok(Self { shared, buffers, _tasks: tasks })
     }
@@ -84,12 +128,12 @@ impl Relay {
         self.shared.inject(frame);
     }
 
-    /// Numbers of outgoing packets that were tunnelled, and dropped.
-    pub(super) fn counters(&self) -> (u64, u64) {
+    /// The counters, with the frames that the kernel has dropped at full buffers.
+    pub(super) fn counters(&self) -> RelayCounters {
         for buffer in &self.buffers {
             self.shared.dropped.fetch_add(take_drops(buffer).unwrap_or(0), Relaxed);
         }
-        (self.shared.tunnelled.load(Relaxed), self.shared.dropped.load(Relaxed))
+        RelayCounters { tunnelled: self.shared.tunnelled.load(Relaxed), dropped: self.shared.dropped.load(Relaxed) }
     }
 }
 
@@ -100,68 +144,79 @@ impl Shared {
     }
 }
 
-async fn outgoing(shared: Arc<Shared>, frames: Arc<AsyncFd<Socket>>) {
+/// Sends the frames of one packet socket through the tunnel.
+async fn relay_outgoing(shared: Arc<Shared>, frames: Arc<AsyncFd<Socket>>) {
     let mut buffer = [0; FRAME_HEADERS + MAX_PACKET];
     loop {
         let received = frames.async_io(Interest::READABLE, |mut frames| frames.read(&mut buffer)).await;
-        let Ok(length @ FRAME_HEADERS..) = received else { continue };
+        let Ok(length) = received else { continue };
+        if length < FRAME_HEADERS {
+            continue;
+        }
+
         buffer[SHIM..FRAME_HEADERS].copy_from_slice(&shared.shim);
         let is_sent = match &shared.tunnel {
-            Some((tunnel, service)) => tunnel.send_to(&buffer[SHIM..length], service).await.is_ok(),
+            Some(tunnel) => tunnel.socket.send_to(&buffer[SHIM..length], tunnel.service).await.is_ok(),
             None => false,
         };
-        if is_sent { &shared.tunnelled } else { &shared.dropped }.fetch_add(1, Relaxed);
+        let counter = if is_sent { &shared.tunnelled } else { &shared.dropped };
+        counter.fetch_add(1, Relaxed);
     }
 }
 
-async fn incoming(shared: Arc<Shared>, metanet: MetanetId) {
-    let Some((tunnel, service)) = &shared.tunnel else { return };
+/// Passes the protocol's packets from the tunnel to the outer device, where an eBPF program finds their sockets.
+async fn relay_incoming(shared: Arc<Shared>, metanet: MetanetId) {
+    let Some(tunnel) = &shared.tunnel else { return };
+    let headers = frame_headers();
     // One byte more, so that a longer packet is dropped and not truncated.
-    let (mut buffer, headers) = ([0; FRAME_HEADERS + MAX_PACKET + 1], frame_headers());
+    let mut buffer = [0; FRAME_HEADERS + MAX_PACKET + 1];
+
     loop {
-        let Ok((length, from)) = tunnel.recv_from(&mut buffer[SHIM..]).await else { continue };
-        if from == *service
-            && let Ok(Datagram { shim, origin: None, .. }) = Datagram::parse(&buffer[SHIM..][..length])
-            && (shim.kind, shim.protocol) == (ShimKind::Deliver, metanet.protocol)
-        {
+        let Ok((length, from)) = tunnel.socket.recv_from(&mut buffer[SHIM..]).await else { continue };
+        let end = SHIM + length;
+        if from == tunnel.service && is_delivery(&buffer[SHIM..end], metanet) {
             buffer[..FRAME_HEADERS].copy_from_slice(&headers);
-            shared.inject(&buffer[..SHIM + length]);
+            shared.inject(&buffer[..end]);
         }
     }
 }
 
+/// Whether a datagram brings a client a packet of the metanet's protocol.
+fn is_delivery(datagram: &[u8], metanet: MetanetId) -> bool {
+    let Ok(Datagram { shim, origin: None, .. }) = Datagram::parse(datagram) else { return false };
+    shim.kind == ShimKind::Deliver && shim.protocol == metanet.protocol
+}
+
+/// Sends a shim without a packet at intervals, while the tunnel is in use.
 async fn keep_alive(shared: Arc<Shared>) {
-    let Some((tunnel, service)) = &shared.tunnel else { return };
+    let Some(tunnel) = &shared.tunnel else { return };
     loop {
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
         if !shared.has_metalink.load(Relaxed) {
-            let _ = tunnel.send_to(&shared.shim, service).await;
+            let _ = tunnel.socket.send_to(&shared.shim, tunnel.service).await;
         }
     }
 }
 
-fn open_tunnel() -> io::Result<UdpSocket> {
-    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.set_nonblocking(true)?;
-    SockRef::from(&socket).set_recv_buffer_size(TUNNEL_BUFFER)?;
-    UdpSocket::from_std(socket)
-}
-
-fn frame_socket(device: i32, filter: &[SockFilter]) -> io::Result<Socket> {
+/// A socket for the substrate frames of a device. It receives those that the classic BPF filter accepts.
+fn packet_socket(device: i32, filter: &[SockFilter]) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
     socket.attach_filter(filter)?;
     bind_to_interface(&socket, device, ethernet::SUBSTRATE)?;
     Ok(socket)
 }
 
-/// A filter for the frames whose class selects this buffer.
-fn classes_of(buffer: u32) -> [SockFilter; 5] {
-    let instruction = |code: u32, no, k| SockFilter::new(code as u16, 0, no, k);
-    [
-        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, CLASS as u32),
-        instruction(libc::BPF_ALU | libc::BPF_AND, 0, BUFFERS - 1),
-        instruction(libc::BPF_JMP | libc::BPF_JEQ, 1, buffer),
-        instruction(libc::BPF_RET, 0, u32::MAX),
-        instruction(libc::BPF_RET, 0, 0),
-    ]
+/// A filter that accepts the frames with `class % BUFFERS == buffer`.
+fn filter_for_buffer(buffer: u32) -> [SockFilter; 5] {
+    let load_class = statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, CLASS as u32);
+    let take_remainder = statement(libc::BPF_ALU | libc::BPF_AND, BUFFERS - 1);
+    let skip_one_unless_equal = SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, buffer);
+    let accept = statement(libc::BPF_RET, u32::MAX);
+    let reject = statement(libc::BPF_RET, 0);
+    [load_class, take_remainder, skip_one_unless_equal, accept, reject]
+}
+
+/// An instruction of classic BPF that does not jump.
+fn statement(code: u32, operand: u32) -> SockFilter {
+    SockFilter::new(code as u16, 0, 0, operand)
 }
