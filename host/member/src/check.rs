@@ -1,8 +1,16 @@
-//! Health checks of an operator's choice, and their syntax on the command line.
+//! The health checks that an operator can choose, and their syntax. `dmux member` parses its options `--check`,
+//! `--send` and `--expect` into a [`Check`], which the `probe` module runs. No IO.
+//!
+//! ```text
+//!  tcp[:PORT]   udp[:PORT]   dns:NAME   script:FILE
+//!  http[:/PATH]   http://[HOST][:PORT][/PATH]   and the same with https
+//! ```
+//!
+//! A check always goes to the server's address. A missing port is the server's.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::str::FromStr;
+use std::str::{Bytes, FromStr};
 
 use thiserror::Error;
 
@@ -43,6 +51,7 @@ pub struct Exchange {
 /// A GET request to the server, and the statuses that pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpRequest {
+    /// Whether the request uses HTTPS.
     pub tls: bool,
     /// Name in the `Host` header and, by TLS, in the SNI. `None`: the server's address.
     pub host: Option<String>,
@@ -88,29 +97,28 @@ pub enum CheckError {
 impl Check {
     /// Parses a check and its options: `send` is a question, `expect` a part of its answer or, for HTTP, statuses.
     pub fn parse(check: &str, send: Option<&str>, expect: Option<&str>) -> Result<Self, CheckError> {
-        let (kind, rest) = check.split_once(':').map_or((check, None), |(kind, rest)| (kind, Some(rest)));
-        let exchange = || -> Result<Exchange, CheckError> {
-            let text = |option, text: Option<&str>| text.map_or(Ok(Vec::new()), |text| unescape(option, text));
-            Ok(Exchange { send: text("--send", send)?, expect: text("--expect", expect)? })
+        let (kind, argument) = match check.split_once(':') {
+            Some((kind, argument)) => (kind, Some(argument)),
+            None => (check, None),
         };
-        let port = || rest.map(port).transpose();
+
         if send.is_some() && !matches!(kind, "tcp" | "udp") {
             return Err(CheckError::NoQuestion);
         }
         if expect.is_some() && matches!(kind, "dns" | "script") {
             return Err(CheckError::NoAnswer);
         }
-        match (kind, rest) {
-            ("tcp", _) => Ok(Self::Tcp { port: port()?, exchange: exchange()? }),
-            ("udp", _) if expect.is_some() && send.is_none() => Err(CheckError::UnaskedAnswer),
-            ("udp", _) => Ok(Self::Udp { port: port()?, exchange: exchange()? }),
-            ("http", _) => HttpRequest::parse(false, rest.unwrap_or("/"), expect).map(Self::Http),
-            ("https", _) => HttpRequest::parse(true, rest.unwrap_or("/"), expect).map(Self::Http),
-            ("dns", Some(name)) => {
-                let name = name.to_owned();
-                dns::question(0, &name).ok_or_else(|| CheckError::Name(name.clone()))?;
-                Ok(Self::Dns { name })
-            }
+        if kind == "udp" && expect.is_some() && send.is_none() {
+            return Err(CheckError::UnaskedAnswer);
+        }
+
+        match (kind, argument) {
+            ("tcp", port) => Ok(Self::Tcp { port: parse_port(port)?, exchange: Exchange::parse(send, expect)? }),
+            ("udp", port) => Ok(Self::Udp { port: parse_port(port)?, exchange: Exchange::parse(send, expect)? }),
+            ("http", url) => HttpRequest::parse(false, url.unwrap_or("/"), expect).map(Self::Http),
+            ("https", url) => HttpRequest::parse(true, url.unwrap_or("/"), expect).map(Self::Http),
+            ("dns", Some(name)) if dns::question(0, name).is_none() => Err(CheckError::Name(name.to_owned())),
+            ("dns", Some(name)) => Ok(Self::Dns { name: name.to_owned() }),
             ("script", None | Some("")) => Err(CheckError::NoScript),
             ("script", Some(file)) => Ok(Self::Script(file.into())),
             _ => Err(CheckError::Kind(check.to_owned())),
@@ -120,10 +128,18 @@ impl Check {
     /// The question by UDP that the server answers at its own port, if the check has one.
     pub fn udp_question(&self) -> Option<Vec<u8>> {
         match self {
-            Self::Udp { port: None, exchange } => Some(exchange.send.clone()).filter(|question| !question.is_empty()),
+            Self::Udp { port: None, exchange } if !exchange.send.is_empty() => Some(exchange.send.clone()),
             Self::Dns { name } => dns::question(0, name),
             _ => None,
         }
+    }
+}
+
+impl Exchange {
+    fn parse(send: Option<&str>, expect: Option<&str>) -> Result<Self, CheckError> {
+        let send = unescape("--send", send.unwrap_or_default())?;
+        let expect = unescape("--expect", expect.unwrap_or_default())?;
+        Ok(Self { send, expect })
     }
 }
 
@@ -134,71 +150,112 @@ impl HttpRequest {
         if url.len() > MAX_URL || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(CheckError::Url(url.chars().take(MAX_URL).collect()));
         }
-        let (host, port, path) = match url.strip_prefix("//") {
-            None => (None, None, url),
-            Some(rest) => {
-                let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-                let (host, port) = match authority.rsplit_once(':') {
-                    Some((host, number)) => (host, Some(port(number)?)),
-                    None => (authority, None),
-                };
-                let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-                if !is_name {
-                    return Err(CheckError::Url(url.to_owned()));
-                }
-                (Some(host).filter(|host| !host.is_empty()), port, if path.is_empty() { "/" } else { path })
-            }
-        };
+
+        let UrlParts { host, port, path } = UrlParts::split(url)?;
         if !path.starts_with('/') {
-            return Err(CheckError::Path(path.to_owned(), if tls { "https" } else { "http" }));
+            let scheme = if tls { "https" } else { "http" };
+            return Err(CheckError::Path(path.to_owned(), scheme));
         }
-        let expect = expect.map_or(Ok(vec![HTTP_SUCCESS]), statuses)?;
+
+        let expect = match expect {
+            Some(text) => parse_statuses(text)?,
+            None => vec![HTTP_SUCCESS],
+        };
         Ok(Self { tls, host: host.map(str::to_owned), port, path: path.to_owned(), expect })
     }
 }
 
-fn port(text: &str) -> Result<u16, CheckError> {
-    u16::from_str(text).ok().filter(|&port| port > 0).ok_or_else(|| CheckError::Port(text.to_owned()))
+struct UrlParts<'a> {
+    host: Option<&'a str>,
+    port: Option<u16>,
+    path: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    /// Splits `//[HOST][:PORT][/PATH]`. Any other text is taken for a path.
+    fn split(url: &'a str) -> Result<Self, CheckError> {
+        let Some(rest) = url.strip_prefix("//") else { return Ok(Self { host: None, port: None, path: url }) };
+        let (authority, path) = match rest.find('/') {
+            Some(slash) => rest.split_at(slash),
+            None => (rest, "/"),
+        };
+        let (host, port) = match authority.rsplit_once(':') {
+            Some((host, port)) => (host, Some(port)),
+            None => (authority, None),
+        };
+
+        let port = parse_port(port)?;
+        let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        if !is_name {
+            return Err(CheckError::Url(url.to_owned()));
+        }
+        let host = if host.is_empty() { None } else { Some(host) };
+        Ok(Self { host, port, path })
+    }
+}
+
+/// Parses a port, if one is given.
+fn parse_port(text: Option<&str>) -> Result<Option<u16>, CheckError> {
+    let Some(text) = text else { return Ok(None) };
+    match u16::from_str(text) {
+        Ok(0) | Err(_) => Err(CheckError::Port(text.to_owned())),
+        Ok(port) => Ok(Some(port)),
+    }
 }
 
 /// Parses statuses and ranges of them, separated by commas.
-fn statuses(text: &str) -> Result<Vec<RangeInclusive<u16>>, CheckError> {
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-        let is_valid = first <= last && HTTP_STATUSES.contains(&first) && HTTP_STATUSES.contains(&last);
-        is_valid.then_some(first..=last)
-    };
-    text.split(',').map(range).collect::<Option<_>>().ok_or_else(|| CheckError::Status(text.to_owned()))
+fn parse_statuses(text: &str) -> Result<Vec<RangeInclusive<u16>>, CheckError> {
+    let mut ranges = Vec::new();
+    for part in text.split(',') {
+        let range = parse_status_range(part).ok_or_else(|| CheckError::Status(text.to_owned()))?;
+        ranges.push(range);
+    }
+    Ok(ranges)
 }
 
-/// Decodes the escape sequences of a question or an answer, which may be binary.
+/// Parses `200` or `200-299`.
+fn parse_status_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first = first.trim().parse().ok()?;
+    let last = last.trim().parse().ok()?;
+
+    let are_statuses = HTTP_STATUSES.contains(&first) && HTTP_STATUSES.contains(&last);
+    if are_statuses && first <= last { Some(first..=last) } else { None }
+}
+
+/// Decodes the escape sequences of a question or an answer, which may be binary. Errors name the `option`.
 pub(super) fn unescape(option: &'static str, text: &str) -> Result<Vec<u8>, CheckError> {
     let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, after @ ..] = rest {
-        rest = after;
-        if *first != b'\\' {
-            decoded.push(*first);
-            continue;
+    let mut bytes = text.bytes();
+    while let Some(byte) = bytes.next() {
+        if byte == b'\\' {
+            decoded.push(read_escape(&mut bytes).ok_or(CheckError::Escape(option))?);
+        } else {
+            decoded.push(byte);
         }
-        let (byte, length) = match rest {
-            [b'n', ..] => (b'\n', 1),
-            [b'r', ..] => (b'\r', 1),
-            [b't', ..] => (b'\t', 1),
-            [b'0', ..] => (0, 1),
-            [b'\\', ..] => (b'\\', 1),
-            [b'x', high, low, ..] => match [high, low].map(|digit| char::from(*digit).to_digit(16)) {
-                // Two digits are at most 255.
-                [Some(high), Some(low)] => ((high << 4 | low) as u8, 3),
-                _ => return Err(CheckError::Escape(option)),
-            },
-            _ => return Err(CheckError::Escape(option)),
-        };
-        decoded.push(byte);
-        rest = &rest[length..];
     }
-    if decoded.len() > MAX_TEXT { Err(CheckError::TooLong(option)) } else { Ok(decoded) }
+
+    if decoded.len() > MAX_TEXT {
+        return Err(CheckError::TooLong(option));
+    }
+    Ok(decoded)
+}
+
+/// Reads the rest of an escape sequence after its backslash, and returns the byte that it stands for.
+fn read_escape(bytes: &mut Bytes<'_>) -> Option<u8> {
+    match bytes.next()? {
+        b'n' => Some(b'\n'),
+        b'r' => Some(b'\r'),
+        b't' => Some(b'\t'),
+        b'0' => Some(0),
+        b'\\' => Some(b'\\'),
+        b'x' => {
+            let high = char::from(bytes.next()?).to_digit(16)?;
+            let low = char::from(bytes.next()?).to_digit(16)?;
+            u8::try_from(high << 4 | low).ok()
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,18 @@
-//! The server's state machine.
+//! The state machine of a server that joins an anycast group: builds its requests, and reads the gateway's answers. No
+//! IO, no clock. The `daemon` module sends and repeats the datagrams.
+//!
+//! ```text
+//!  server                                   gateway
+//!    ── Join, unsigned ────────────────────▶
+//!    ◀───────────────── Challenge: a cookie       confirms the server's address
+//!    ── Join: cookie, chain, signature ────▶
+//!    ◀──── Joined: a lease, the next cookie
+//!    ── Join: cookie, signature ───────────▶      a renewal; leaving is a Join with a flag
+//! ```
+//!
+//! Each request has a random *nonce*, which its answer repeats, and a rising *sequence* number against replays. An
+//! *idle lease* is a long one, which needs few renewals. The gateway can shorten it at any time, by answering the last
+//! request a second time with a usual lease.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
@@ -6,7 +20,7 @@ use std::time::Duration;
 use dmux_host_base::credentials::Credentials;
 use dmux_host_base::retry_policy::{next_sequence, refusal_text};
 use dmux_mechanisms::{Attempt, Attempts};
-use dmux_wire::control::{self, Domain, Join, JoinBody, Joined, Kind, MemberBody, RefusalCode};
+use dmux_wire::control::{self, Domain, Join, JoinBody, Joined, Kind, MemberBody, RefusalCode, Refused};
 use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::frame::Datagram;
 use dmux_wire::internal::twin;
@@ -16,6 +30,7 @@ use ed25519_dalek::Signer;
 /// Configuration of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberConfig {
+    /// The group's address and port.
     pub group: SocketAddrV4,
     /// IP protocol number of TCP or UDP.
     pub transport: u8,
@@ -45,8 +60,11 @@ pub enum Answer {
 /// A kind of request to the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestKind {
+    /// To join or renew, with the gateway translating the addresses of the clients' packets.
     Join,
+    /// The same with direct server return. It is sent from the group's address.
     Direct,
+    /// To stay a member, or to join as a backup, while direct requests get no answer.
     Standby,
     Leave,
 }
@@ -56,33 +74,41 @@ pub(crate) enum RequestKind {
 pub struct MemberCore {
     config: MemberConfig,
     credentials: Credentials,
+
     /// The requests that may still be answered, with the wall clock's time.
     attempts: Attempts<RequestKind>,
     /// The request that was answered last.
     pub(crate) answered: Option<Attempt<RequestKind>>,
     /// The repetitions of that request. The gateway remembers the last one that has reached it.
     repetitions: Attempts<RequestKind>,
-    /// Its lease is an idle one, which the gateway may shorten.
-    pub(crate) is_idle: bool,
-    /// The server asks for idle leases, and joins at this many other gateways.
-    pub(crate) idle_beside: Option<u32>,
-    /// The gateway has the certificates, so requests leave them out.
-    is_chain_known: bool,
+    /// Whether the last request ends the membership.
+    is_leaving: bool,
     /// Last signed sequence number.
     sequence: u64,
+
+    // What the gateway has answered.
+    /// Empty until the first challenge.
     cookie: Vec<u8>,
-    draining: bool,
-    stopping: bool,
-    /// The last request ends the membership.
-    is_leaving: bool,
-    has_moved: bool,
-    is_at_several_gateways: bool,
+    /// Whether the lease is an idle one, and no request was sent since.
+    pub(crate) is_idle: bool,
+    /// Whether the gateway has the certificates, so that requests leave them out.
+    is_chain_known: bool,
     /// Unicast address of the gateway that has answered last, if it names one.
     gateway: Option<Ipv4Addr>,
+    /// The group's IPv6 address.
     ipv6: Option<Ipv6Addr>,
+    failed_checks: Option<FailedChecks>,
+
+    // What each request tells the gateway. The setters explain these.
+    draining: bool,
+    stopping: bool,
+    is_at_several_gateways: bool,
     close_on_failure: Option<bool>,
     check: Option<Vec<u8>>,
-    failed_checks: Option<FailedChecks>,
+    /// Whether this is the membership at a former gateway.
+    has_moved: bool,
+    /// If the server asks for idle leases, the number of other gateways at which it joins.
+    pub(crate) idle_beside: Option<u32>,
 }
 
 impl MemberCore {
@@ -128,8 +154,8 @@ impl MemberCore {
         self.request(unix, nonce, RequestKind::Standby)
     }
 
-    /// Announces the end of the renewals, from the next request on. The server gets no new flows, and keeps its flows for
-    /// long enough to join again.
+    /// Announces the end of the renewals, from the next request on. The server gets no new flows, and keeps its flows
+    /// for long enough to join again.
     pub fn set_stopping(&mut self) {
         self.stopping = true;
         self.attempts.clear();
@@ -141,8 +167,8 @@ impl MemberCore {
     }
 
     /// Says that the server is a member at other gateways with the same addresses, too.
-    pub(crate) fn set_at_several_gateways(&mut self, is_so: bool) {
-        self.is_at_several_gateways = is_so;
+    pub(crate) fn set_at_several_gateways(&mut self, is_at_several: bool) {
+        self.is_at_several_gateways = is_at_several;
     }
 
     /// Uses renewed credentials from the next request on.
@@ -192,24 +218,45 @@ impl MemberCore {
         self.failed_checks
     }
 
-    fn request(&mut self, unix: Duration, nonce: u64, request: RequestKind) -> Vec<u8> {
-        let MemberConfig { group, transport, member, weight, backup } = self.config;
-        let [leaves, direct, standby] =
-            [RequestKind::Leave, RequestKind::Direct, RequestKind::Standby].map(|kind| kind == request);
-        // Other members get the clients until direct return works.
-        let backup = backup || standby;
-
+    /// Records a request, and returns its datagram.
+    fn request(&mut self, unix: Duration, nonce: u64, kind: RequestKind) -> Vec<u8> {
         // An answer to a join must not pass for one to a leave, or the other way round.
+        let leaves = kind == RequestKind::Leave;
         if self.is_leaving != leaves {
             self.attempts.clear();
         }
         self.is_leaving = leaves;
-        self.attempts.add(unix, nonce, request);
+        self.attempts.add(unix, nonce, kind);
         self.is_idle = false;
 
-        self.sequence = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX).max(self.sequence + 1);
-        let (sequence, cookie) = (self.sequence, self.cookie.clone());
-        let join = JoinBody { group, transport, member, weight, backup, leaves, sequence, cookie, direct };
+        // The sequence number follows the clock, so that it also rises across restarts.
+        let micros = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
+        self.sequence = micros.max(self.sequence + 1);
+
+        let join = self.sign(self.encode_body(kind));
+        // Never fails: credentials that are too long are refused at loading.
+        let message = control::encode(nonce, Kind::Join(join)).unwrap_or_default();
+        let shim = Shim::of_no_protocol(ShimKind::Control);
+        Datagram { shim, origin: None, payload: &message }.to_vec()
+    }
+
+    /// The part of a request that is signed.
+    fn encode_body(&self, kind: RequestKind) -> Vec<u8> {
+        let MemberConfig { group, transport, member, weight, backup } = self.config;
+        let standby = kind == RequestKind::Standby;
+        let join = JoinBody {
+            group,
+            transport,
+            member,
+            weight,
+            // Other members get the clients until direct return works.
+            backup: backup || standby,
+            leaves: kind == RequestKind::Leave,
+            sequence: self.sequence,
+            cookie: self.cookie.clone(),
+            direct: kind == RequestKind::Direct,
+        };
+
         let mut body = MemberBody::new(join);
         body.draining = self.draining;
         body.stopping = self.stopping;
@@ -219,24 +266,22 @@ impl MemberCore {
         body.idle_beside = self.idle_beside;
         body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
-        let body = body.encode();
-
-        // The first request is unsigned, because the source address is not confirmed yet.
-        let join = if self.cookie.is_empty() {
-            Join { body, ..Join::default() }
-        } else {
-            let signature = self.credentials.key.sign(&Domain::Join.signed_bytes(&body)).to_bytes().to_vec();
-            let chain = if self.is_chain_known { Vec::new() } else { self.credentials.chain.clone() };
-            Join { body, chain, signature }
-        };
-        // Never fails: credentials that are too long are refused at loading.
-        let message = control::encode(nonce, Kind::Join(join)).unwrap_or_default();
-        let shim = Shim::of_no_protocol(ShimKind::Control);
-        Datagram { shim, origin: None, payload: &message }.to_vec()
+        body.encode()
     }
 
-    /// Handles the payload of a datagram from the registration address. `None` unless it answers one of the requests since
-    /// the last answer, or shortens an idle lease.
+    fn sign(&self, body: Vec<u8>) -> Join {
+        // The first request is unsigned, because the source address is not confirmed yet.
+        if self.cookie.is_empty() {
+            return Join { body, ..Join::default() };
+        }
+
+        let signature = self.credentials.key.sign(&Domain::Join.signed_bytes(&body)).to_bytes().to_vec();
+        let chain = if self.is_chain_known { Vec::new() } else { self.credentials.chain.clone() };
+        Join { body, chain, signature }
+    }
+
+    /// Handles the payload of a datagram from the registration address. `None` unless it answers one of the requests
+    /// since the last answer, or shortens an idle lease.
     pub fn answer(&mut self, payload: &[u8]) -> Option<Answer> {
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return None };
         let (nonce, kind) = control::decode(message).ok()?;
@@ -259,19 +304,7 @@ impl MemberCore {
                 self.on_joined(&joined);
                 Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into())))
             }
-            Kind::Refused(refused) => {
-                self.is_chain_known = false;
-                // The clock was set back. Each request ends with its cookie, so no number makes one replayable.
-                if let Some(next) = next_sequence(&refused) {
-                    self.sequence = self.sequence.max(next - 1);
-                    return Some(Answer::Again);
-                }
-                let passes = matches!(
-                    refused.code(),
-                    RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::Replayed
-                );
-                Some(Answer::Refused { why: refusal_text(&refused), passes })
-            }
+            Kind::Refused(refused) => Some(self.on_refused(&refused)),
             _ => None,
         }
     }
@@ -280,9 +313,33 @@ impl MemberCore {
         self.answered.is_some_and(|request| request.nonce == nonce) || self.repetitions.contains(nonce)
     }
 
+    fn on_refused(&mut self, refused: &Refused) -> Answer {
+        self.is_chain_known = false;
+
+        // The gateway has seen a higher sequence number, because this host's clock was set back. Continuing at its
+        // number is safe, because a request can only be replayed while its cookie is valid.
+        if let Some(next) = next_sequence(refused) {
+            self.sequence = self.sequence.max(next - 1);
+            return Answer::Again;
+        }
+
+        let is_temporary = matches!(
+            refused.code(),
+            RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::Replayed
+        );
+        Answer::Refused { why: refusal_text(refused), passes: is_temporary }
+    }
+
     fn on_joined(&mut self, joined: &Joined) {
-        self.ipv6 = (joined.ipv6_high != 0).then(|| twin::from_halves([joined.ipv6_high, joined.ipv6_low]));
-        self.gateway = (joined.gateway_address != 0).then(|| joined.gateway_address.into());
+        // A field that the gateway has left out is 0.
+        self.ipv6 = match joined.ipv6_high {
+            0 => None,
+            high => Some(twin::from_halves([high, joined.ipv6_low])),
+        };
+        self.gateway = match joined.gateway_address {
+            0 => None,
+            address => Some(address.into()),
+        };
         self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
         self.is_idle = joined.is_idle;
 

@@ -1,5 +1,8 @@
 //! Finds out whether the network forwards a server's packets with the group's address as their source, as direct server
-//! return (DSR) needs. Pure.
+//! return (DSR) needs. The daemon asks this module which request to send next. No IO, no clock.
+//!
+//! The test is the request to join itself, which is sent from the group's address. If those get no answer while
+//! requests from the server's own address do, the server falls back to SNAT: the gateway translates the addresses.
 //!
 //! ```text
 //!            unanswered                 answered several times,
@@ -16,13 +19,15 @@ use std::time::Duration;
 
 use crate::core::{Answer, MemberCore, RequestKind};
 
-/// Unanswered direct requests before the first standby request, which gateways of earlier releases take for a change to
-/// SNAT: at the start, and once direct requests have been answered.
-const MISSES_AT_START: u32 = 2;
+/// Unanswered direct requests before the first standby request. Gateways of earlier releases take that for a change to
+/// SNAT, so it is not sent at once.
 const MISSES: u32 = 4;
+/// The same while no direct request has ever been answered.
+const MISSES_AT_START: u32 = 2;
 /// Answered standby requests without an answered direct one, after which the network counts as dropping.
-const ROUNDS_AT_START: u32 = 4;
 const ROUNDS: u32 = 10;
+/// The same while no direct request has ever been answered.
+const ROUNDS_AT_START: u32 = 4;
 /// Renewals with SNAT between two direct requests: half a minute.
 const RENEWALS_BETWEEN_TRIES: u32 = 40;
 
@@ -43,12 +48,15 @@ enum Request {
 #[derive(Debug, Default)]
 pub struct DirectReturn {
     next: Request,
+    /// Whether a direct request has ever been answered.
     has_passed: bool,
+    /// Whether the network counts as dropping direct requests.
     is_dropped: bool,
     /// Consecutive unanswered direct requests.
     misses: u32,
     /// Answered standby requests among them.
     rounds: u32,
+    /// Renewals with SNAT since the last direct request.
     renewals: u32,
 }
 
@@ -75,7 +83,8 @@ impl DirectReturn {
         }
     }
 
-    /// Notes which request an answer belongs to, before [`on_answer`](Self::on_answer). On a slow line it is an earlier one.
+    /// Notes which request an answer belongs to, before [`on_answer`](Self::on_answer). On a slow link it is not
+    /// the last one.
     pub fn note_answered(&mut self, core: &MemberCore) {
         match core.answered.map(|request| request.what) {
             Some(RequestKind::Direct) => self.next = Request::Direct,
@@ -94,23 +103,17 @@ impl DirectReturn {
     pub fn on_answer(&mut self, answer: Option<Answer>) -> Option<Answer> {
         match (self.next, &answer) {
             (Request::Direct, Some(_)) => *self = Self { has_passed: true, ..Self::default() },
-            (Request::Direct, None) => {
-                let (misses, rounds) =
-                    if self.has_passed { (MISSES, ROUNDS) } else { (MISSES_AT_START, ROUNDS_AT_START) };
-                self.misses = self.misses.saturating_add(1);
-                self.is_dropped |= self.rounds >= rounds;
-                if self.is_dropped {
-                    self.next = Request::Translated;
-                } else if self.misses >= misses {
-                    self.next = Request::Standby;
-                }
-            }
+            (Request::Direct, None) => self.on_direct_timeout(),
+
+            // The gateway is alive, so another direct request follows at once.
             (Request::Standby, Some(Answer::Joined(_))) => {
                 self.rounds += 1;
                 self.next = Request::Direct;
                 return Some(Answer::Again);
             }
+            // The gateway is away, so the missing answers have proved nothing.
             (Request::Standby, None) => *self = Self { has_passed: self.has_passed, ..Self::default() },
+
             (Request::Translated, Some(Answer::Joined(_))) => {
                 self.renewals = (self.renewals + 1) % RENEWALS_BETWEEN_TRIES;
                 if self.renewals == 0 {
@@ -120,6 +123,22 @@ impl DirectReturn {
             (Request::Standby | Request::Translated, _) => {}
         }
         answer
+    }
+
+    fn on_direct_timeout(&mut self) {
+        let max_misses = if self.has_passed { MISSES } else { MISSES_AT_START };
+        let max_rounds = if self.has_passed { ROUNDS } else { ROUNDS_AT_START };
+
+        self.misses = self.misses.saturating_add(1);
+        if self.rounds >= max_rounds {
+            self.is_dropped = true;
+        }
+
+        if self.is_dropped {
+            self.next = Request::Translated;
+        } else if self.misses >= max_misses {
+            self.next = Request::Standby;
+        }
     }
 }
 

@@ -1,4 +1,9 @@
-//! The DNS question of a health check, and its answer (RFC 1035, section 4).
+//! Builds the query of a health check by DNS, and reads the code of its response (RFC 1035, section 4). `probe` sends
+//! it.
+//!
+//! ```text
+//!  header: id │ flags │ four counts of records        question: labels, each after its length │ 0 │ type │ class
+//! ```
 
 /// Length of a message's header.
 const HEADER: usize = 12;
@@ -7,36 +12,50 @@ const MAX_LABEL: usize = 63;
 const MAX_NAME: usize = 255;
 /// Flag of a question: recursion desired.
 const RECURSION: [u8; 2] = [0x01, 0x00];
+/// The counts of a query's records: one question, and no others.
+const ONE_QUESTION: [u8; 8] = [0, 1, 0, 0, 0, 0, 0, 0];
 /// First bit of an answer's flags.
 const IS_ANSWER: u8 = 0x80;
 /// The response code is in these bits of the second byte of the flags.
 const RCODE: u8 = 0x0f;
+/// The response code of a success.
+pub(super) const NO_ERROR: u8 = 0;
 /// Type A, class IN.
 const ADDRESS_RECORD: [u8; 4] = [0, 1, 0, 1];
 
 /// Question for the IPv4 addresses of a name. `None` if it is no name.
 pub(super) fn question(id: u16, name: &str) -> Option<Vec<u8>> {
-    let mut message = [&id.to_be_bytes()[..], &RECURSION, &[0, 1, 0, 0, 0, 0, 0, 0]].concat();
-    for label in name.strip_suffix('.').unwrap_or(name).split('.').filter(|_| name != ".") {
-        let length = u8::try_from(label.len()).ok().filter(|length| (1..=MAX_LABEL).contains(&usize::from(*length)))?;
-        if !label.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return None;
+    let mut message = [&id.to_be_bytes()[..], &RECURSION, &ONE_QUESTION].concat();
+
+    // The root has no labels. Other names may end with its dot.
+    if name != "." {
+        for label in name.strip_suffix('.').unwrap_or(name).split('.') {
+            if !is_label(label) {
+                return None;
+            }
+            message.push(label.len() as u8);
+            message.extend(label.as_bytes());
         }
-        message.push(length);
-        message.extend(label.as_bytes());
     }
     message.push(0);
     if message.len() - HEADER > MAX_NAME {
         return None;
     }
+
     message.extend(ADDRESS_RECORD);
     Some(message)
 }
 
+fn is_label(label: &str) -> bool {
+    (1..=MAX_LABEL).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
 /// Response code of the answer to the question with this id: 0 is success. `None` if it is another message.
 pub(super) fn response_code(id: u16, message: &[u8]) -> Option<u8> {
-    let [high, low, flags, code, ..] = *message else { return None };
-    (u16::from_be_bytes([high, low]) == id && flags & IS_ANSWER != 0 && message.len() >= HEADER).then_some(code & RCODE)
+    let &[id_high, id_low, first_flags, second_flags, ..] = message.first_chunk::<HEADER>()?;
+    let has_id = u16::from_be_bytes([id_high, id_low]) == id;
+    let is_answer = first_flags & IS_ANSWER != 0;
+    if has_id && is_answer { Some(second_flags & RCODE) } else { None }
 }
 
 /// Text of a response code (RFC 1035 and RFC 2136).

@@ -1,5 +1,11 @@
 //! Direct server return (DSR): a server that has the address of its anycast group itself. The gateway tunnels clients'
-//! packets to it unchanged (IPv4 in IPv4), and its kernel answers them from the group's address.
+//! packets to it unchanged (IPv4 in IPv4), and its kernel answers them from the group's address. The daemon uses
+//! this for `dmux member --direct`.
+//!
+//! ```text
+//!  gateway ── tunnel ──▶ raw socket ──▶ DsrInterface ──▶ TUN device with the group's address ──▶ server
+//!  client ◀───────────────────────── the host's usual routes ◀───────────────────────────────────────┘
+//! ```
 
 mod ipv6;
 
@@ -27,8 +33,11 @@ const MTU: u16 = 1500;
 #[derive(Debug)]
 pub struct DsrInterface {
     group: SocketAddrV4,
+    /// The end of the group's range of ports.
     last_port: u16,
+    /// IP protocol number of TCP or UDP.
     transport: u8,
+    /// Receives the tunnels' packets, with their outer headers.
     tunnels: AsyncFd<Socket>,
     device: Device,
 }
@@ -60,14 +69,9 @@ impl DsrInterface {
         member: Ipv4Addr,
         joins: tokio::sync::watch::Receiver<Joins>,
     ) -> impl Future<Output = ()> + use<> {
-        ipv6::Ipv6Interface {
-            name,
-            member,
-            transport: self.transport,
-            ports: self.group.port()..=self.last_port,
-            joins,
-        }
-        .run()
+        let ports = self.group.port()..=self.last_port;
+        let interface = ipv6::Ipv6Interface { name, member, transport: self.transport, ports, joins };
+        interface.run()
     }
 
     /// Runs until the machine's network fails.
@@ -76,13 +80,12 @@ impl DsrInterface {
         let mut has_warned = false;
         loop {
             let length = self.tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)).await?;
-            let Some(inner) = inner(&buffer[..length], self.group, self.last_port, self.transport).map(<[u8]>::len)
-            else {
-                continue;
-            };
-            let packet = &mut buffer[length - inner..length];
+            let Some(inner) = inner(&buffer[..length], self.group, self.last_port, self.transport) else { continue };
+            let start = length - inner.len();
+            let packet = &mut buffer[start..length];
 
-            // Gateways send complete checksums, so the kernel has verified and coalesced (GRO) a packet with another.
+            // Gateways send complete checksums. A partial one means that this host's kernel has verified several
+            // packets and merged them (GRO). That is harmless for TCP, but loses the boundaries of datagrams.
             if let Some(checksum) = PartialChecksum::detect(packet) {
                 if self.transport == UDP {
                     if !has_warned {
@@ -97,12 +100,14 @@ impl DsrInterface {
                 // The field has been read, so it is within the packet.
                 let _ = checksum.complete(packet);
             }
+
             self.device.send(packet);
             self.device.flush();
         }
     }
 }
 
+/// A raw socket for the IPv4 packets to `member` that have this protocol number.
 fn tunnel_socket(protocol: i32, member: Ipv4Addr) -> io::Result<AsyncFd<Socket>> {
     let socket = Socket::new_raw(Domain::IPV4, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(protocol)))?;
     socket.set_recv_buffer_size(SOCKET_BUFFER)?;
@@ -122,7 +127,7 @@ fn inner(tunnel: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> O
     let is_for_group = match packet.flow.protocol {
         ICMP => true,
         protocol if protocol != transport => false,
-        // It has no port. The kernel drops it without the first fragment.
+        // A later fragment has no port. The kernel drops it unless the first fragment passes.
         _ if packet.content == Content::LaterFragment => true,
         _ => packet.flow_with_ports().is_some_and(|flow| (group.port()..=last_port).contains(&flow.destination.port())),
     };

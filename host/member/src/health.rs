@@ -1,11 +1,18 @@
-//! Health of a server, from the results of its checks. Pure.
+//! Decides a server's condition from the results of its checks. `monitor` feeds it. No IO, no clock.
+//!
+//! ```text
+//!  Unchecked ── a failure ──▶ Waiting
+//!      └────── a success ──────┴──▶ Healthy ── `fall` failures in a row ──▶ Draining
+//!                                    ▲  │                                      │
+//!                                    │  └──────▶ Gone ◀── its flows cannot continue
+//!                                    └── `rise` successes in a row, from Draining or Gone
+//! ```
 
 use std::time::Duration;
 
 /// Time without any answer from another host, not even a refusal, after which its server's connections count as lost.
 const HOST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Inverse of the largest part of the interval by which a check is earlier or later, so that the checks of many servers
-/// spread out.
+/// A check is earlier or later by up to `interval / JITTER`, so that the checks of many servers spread out.
 const JITTER: u32 = 10;
 
 /// When checks take place, and how many change a server's condition.
@@ -57,6 +64,7 @@ pub struct Health {
     condition: Condition,
     /// Number of the last checks with the same result.
     streak: u32,
+    /// Whether that result is a success.
     has_succeeded: bool,
     /// Time of the last check that the host answered in any way.
     last_answer: Duration,
@@ -77,16 +85,21 @@ impl Health {
     pub fn record(&mut self, now: Duration, result: Result<(), FailureKind>) -> Option<Condition> {
         self.streak = if result.is_ok() == self.has_succeeded { self.streak.saturating_add(1) } else { 1 };
         self.has_succeeded = result.is_ok();
-        if result != Err(FailureKind::Silent) || self.policy.is_local {
+
+        let is_host_alive = result != Err(FailureKind::Silent) || self.policy.is_local;
+        if is_host_alive {
             self.last_answer = now;
         }
+
         let condition = match result {
             Ok(()) => self.after_success(),
             Err(kind) => self.after_failure(now, kind),
         };
-        let has_changed = condition != self.condition;
+        if condition == self.condition {
+            return None;
+        }
         self.condition = condition;
-        has_changed.then_some(condition)
+        Some(condition)
     }
 
     fn after_success(&self) -> Condition {
@@ -99,8 +112,10 @@ impl Health {
     }
 
     fn after_failure(&self, now: Duration, kind: FailureKind) -> Condition {
-        let is_gone = (kind == FailureKind::Refused && self.policy.refusal_ends_flows)
-            || now.saturating_sub(self.last_answer) >= HOST_TIMEOUT;
+        let has_lost_socket = kind == FailureKind::Refused && self.policy.refusal_ends_flows;
+        let has_lost_host = now.saturating_sub(self.last_answer) >= HOST_TIMEOUT;
+        let is_gone = has_lost_socket || has_lost_host;
+
         match self.condition {
             Condition::Unchecked => Condition::Waiting,
             Condition::Healthy if self.streak < self.policy.fall => Condition::Healthy,
@@ -112,9 +127,10 @@ impl Health {
 
     /// Time from the start of the last check to the next one. `random` is any number.
     pub fn next_check(&self, random: u32) -> Duration {
-        let Self { policy: HealthPolicy { interval, .. }, .. } = *self;
-        let earliest = interval.saturating_sub(interval / JITTER);
-        earliest + (interval / JITTER * 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
+        let jitter = self.policy.interval / JITTER;
+        let earliest = self.policy.interval.saturating_sub(jitter);
+        let fraction = f64::from(random) / f64::from(u32::MAX);
+        earliest + (jitter * 2).mul_f64(fraction)
     }
 }
 

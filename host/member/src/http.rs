@@ -1,4 +1,8 @@
-//! Health checks by HTTP and HTTPS.
+//! Runs a health check by HTTP or HTTPS: one GET request on a connection that `probe` has opened. The caller limits its
+//! time.
+//!
+//! The check passes if the status is an expected one and the body has the expected text, if there is one. Health pages
+//! often come from tiny servers that keep HTTP only roughly, so a status line alone is enough for a verdict.
 
 mod tolerant;
 
@@ -41,33 +45,26 @@ pub(super) async fn get(
     if !request.tls {
         return exchange(stream, to, request, body).await;
     }
+
     let name = match &request.host {
         Some(host) => ServerName::try_from(host.clone()).map_err(|error| Failure::unhealthy(error.to_string()))?,
         None => ServerName::from(std::net::IpAddr::from(*to.ip())),
     };
-    let shaken = tls.0.connect(name, stream).await;
-    let stream = shaken.map_err(|error| Failure::unhealthy(format!("its TLS handshake fails ({error})")))?;
+    let handshake = tls.0.connect(name, stream).await;
+    let stream = handshake.map_err(|error| Failure::unhealthy(format!("its TLS handshake fails ({error})")))?;
     exchange(stream, to, request, body).await
 }
 
+/// Sends the request on an open connection, and judges the response.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     to: SocketAddrV4,
     request: &HttpRequest,
-    expected: &[u8],
+    expected_text: &[u8],
 ) -> Result<(), Failure> {
     let path = &request.path;
-    let failure = |error: hyper::Error| match error.is_parse() {
-        true => Failure::unhealthy(format!("it does not answer GET {path} by HTTP")),
-        false => Failure::unhealthy(format!("it ends the connection of GET {path} ({error})")),
-    };
-    let message = Request::get(path)
-        .header(HOST, request.host.clone().unwrap_or_else(|| to.to_string()))
-        .header(USER_AGENT, "dmux-member")
-        .header(ACCEPT, "*/*")
-        .header(CONNECTION, "close")
-        .body(String::new())
-        .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))?;
+    let failure = |error| connection_failure(path, &error);
+    let message = request_message(to, request)?;
 
     // Small servers of health pages are often careless with headers.
     let mut options = http1::Builder::new();
@@ -80,25 +77,46 @@ async fn exchange(
 
     let response = match sender.send_request(message).await {
         Ok(response) => response,
+        // The headers are broken or incomplete. The status line suffices, unless the body matters.
         Err(error) => {
             return match start.status() {
-                Some(status) if expected.is_empty() => check_status(request, status),
+                Some(status) if expected_text.is_empty() => check_status(request, status),
                 _ => Err(failure(error)),
             };
         }
     };
 
-    let status = check_status(request, response.status().as_u16());
+    let mut verdict = check_status(request, response.status().as_u16());
     let mut body = response.into_body();
-    let verdict = if status.is_err() {
-        status
-    } else if read_until(&mut body, |read| contains(read, expected)).await.map_err(failure)? {
-        Ok(())
-    } else {
-        Err(Failure::unhealthy(format!("its answer to GET {path} lacks the expected text")))
-    };
+    if verdict.is_ok() {
+        let has_text = read_until(&mut body, |read| contains(read, expected_text)).await.map_err(failure)?;
+        if !has_text {
+            verdict = Err(Failure::unhealthy(format!("its answer to GET {path} lacks the expected text")));
+        }
+    }
+
+    // The rest of the body is read in the background.
     tokio::spawn(timeout(LINGER, async move { read_until(&mut body, |_| false).await }));
     verdict
+}
+
+fn request_message(to: SocketAddrV4, request: &HttpRequest) -> Result<Request<String>, Failure> {
+    let path = &request.path;
+    Request::get(path)
+        .header(HOST, request.host.clone().unwrap_or_else(|| to.to_string()))
+        .header(USER_AGENT, "dmux-member")
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))
+}
+
+fn connection_failure(path: &str, error: &hyper::Error) -> Failure {
+    if error.is_parse() {
+        Failure::unhealthy(format!("it does not answer GET {path} by HTTP"))
+    } else {
+        Failure::unhealthy(format!("it ends the connection of GET {path} ({error})"))
+    }
 }
 
 fn check_status(request: &HttpRequest, status: u16) -> Result<(), Failure> {
@@ -108,12 +126,16 @@ fn check_status(request: &HttpRequest, status: u16) -> Result<(), Failure> {
     Err(Failure::unhealthy(format!("it answers GET {} with status {status}", request.path)))
 }
 
-/// Reads a body until a condition holds. Returns whether it did.
+/// Reads a body until `is_done` holds for the bytes so far. Returns false if the body ends, or exceeds [`MAX_BODY`],
+/// first.
 async fn read_until(body: &mut Incoming, is_done: impl Fn(&[u8]) -> bool) -> hyper::Result<bool> {
     let mut read = Vec::new();
     while !is_done(&read) {
-        let frame = if read.len() < MAX_BODY { body.frame().await } else { None };
-        let Some(frame) = frame else { return Ok(false) };
+        if read.len() >= MAX_BODY {
+            return Ok(false);
+        }
+        let Some(frame) = body.frame().await else { return Ok(false) };
+        // A frame without data has trailers.
         read.extend(frame?.into_data().unwrap_or_default());
     }
     Ok(true)
@@ -131,11 +153,10 @@ impl std::fmt::Debug for TlsClient {
 }
 
 impl TlsClient {
-    pub(super) fn new() -> Result<Self, String> {
+    pub(super) fn new() -> Result<Self, rustls::Error> {
         let provider = Arc::new(ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| format!("TLS cannot be used: {error}"))?
+            .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Verifier(AnyCertificate)))
             .with_no_client_auth();
@@ -143,6 +164,7 @@ impl TlsClient {
     }
 }
 
+/// Accepts every certificate and signature.
 struct AnyCertificate;
 
 impl Trust for AnyCertificate {

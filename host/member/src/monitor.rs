@@ -1,4 +1,7 @@
-//! Checks a server's health periodically.
+//! The task that checks a server's health at intervals, for the daemon.
+//!
+//! It runs the [`Probe`], lets [`Health`] decide the server's condition, and publishes each change with its reason on a
+//! watch channel.
 
 use std::time::Duration;
 
@@ -29,6 +32,7 @@ impl HealthReport {
 #[derive(Debug, Default)]
 struct Reason {
     reported: String,
+    /// The reason of the last failed check, which may replace the reported one.
     next: String,
     /// Number of the last checks that failed for the next reason.
     count: u32,
@@ -62,17 +66,22 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
             result = probe.run() => result,
             () = reports.closed() => return,
         };
+        // The kernel completes a handshake even for a server that hangs, so its queue of connections is checked too.
         if result.is_ok() && stall.on_reading(began.elapsed(), probe.unaccepted().await) {
             let why = format!("its program has accepted none of its waiting clients for {STALLED_AFTER:?}");
             result = Err(Failure::unhealthy(why));
         }
 
-        let change = health.record(began.elapsed(), result.as_ref().map(drop).map_err(|failure| failure.kind));
-        let why = result.err().map(|failure| failure.why).unwrap_or_default();
+        let (outcome, why) = match result {
+            Ok(()) => (Ok(()), String::new()),
+            Err(failure) => (Err(failure.kind), failure.why),
+        };
+        let change = health.record(began.elapsed(), outcome);
+        let is_still_failing = !why.is_empty() && health.condition() != Condition::Healthy;
         if let Some(condition) = change {
             reason = Reason { reported: why.clone(), ..Reason::default() };
             reports.send_replace(HealthReport { condition, why });
-        } else if health.condition() != Condition::Healthy && !why.is_empty() && reason.is_new(&why, policy.fall) {
+        } else if is_still_failing && reason.is_new(&why, policy.fall) {
             reports.send_modify(|report| report.why = why);
         }
 

@@ -1,4 +1,7 @@
-//! Runs health checks: sockets and scripts.
+//! Runs one health check of a server: by TCP, UDP, DNS, HTTP or a script. `monitor` repeats it.
+//!
+//! A failure has a kind, from which the server's condition is decided, and a reason for the operator. The reason
+//! continues a sentence about the server, as in "…, because it answers GET / with status 503".
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -52,9 +55,10 @@ impl Probe {
     /// A check that cannot work, such as a script that is not executable, with the reason and the remedy.
     pub fn new(check: Check, server: SocketAddrV4, timeout: Duration) -> Result<Self, String> {
         if let Check::Script(file) = &check {
-            script::check_executable(file)?;
+            script::check_executable(file).map_err(|error| error.to_string())?;
         }
-        Ok(Self { check, server, timeout, body: Vec::new(), tls: http::TlsClient::new()? })
+        let tls = http::TlsClient::new().map_err(|error| format!("TLS cannot be used: {error}"))?;
+        Ok(Self { check, server, timeout, body: Vec::new(), tls })
     }
 
     /// Makes an HTTP check expect a text in the first 64 KiB of the body. The text may have escape sequences.
@@ -70,29 +74,31 @@ impl Probe {
 
     /// Checks the server once, within the timeout.
     pub async fn run(&self) -> Result<(), Failure> {
-        let at = |port: Option<u16>| SocketAddrV4::new(*self.server.ip(), port.unwrap_or(self.server.port()));
         let deadline = Instant::now() + self.timeout;
         match &self.check {
-            Check::Tcp { port, exchange } if *exchange == Exchange::default() => self.accepts(at(*port)).await,
-            Check::Tcp { port, exchange } => {
-                let mut stream = self.connect(at(*port)).await?;
-                let answered = timeout_at(deadline, answers(&mut stream, exchange)).await;
-                answered.unwrap_or_else(|_| Err(self.late("accepts connections, but does not answer as expected")))
+            Check::Tcp { port, exchange } if *exchange == Exchange::default() => {
+                self.check_handshake(self.address(*port)).await
             }
-            Check::Udp { port, exchange } => self.udp(at(*port), exchange).await,
-            Check::Dns { name } => self.resolves(name).await,
+            Check::Tcp { port, exchange } => {
+                let mut stream = self.connect(self.address(*port)).await?;
+                let answered = timeout_at(deadline, exchange_by_tcp(&mut stream, exchange)).await;
+                answered.unwrap_or_else(|_| Err(self.timed_out("accepts connections, but does not answer as expected")))
+            }
+            Check::Udp { port, exchange } => self.check_udp(self.address(*port), exchange).await,
+            Check::Dns { name } => self.check_dns(name).await,
             Check::Http(request) => {
-                let to = at(request.port);
+                let to = self.address(request.port);
                 let stream = self.connect(to).await?;
                 let answered = timeout_at(deadline, http::get(stream, to, request, &self.body, &self.tls)).await;
-                answered.unwrap_or_else(|_| Err(self.late("accepts connections, but does not answer the request")))
+                answered.unwrap_or_else(|_| Err(self.timed_out("accepts connections, but does not answer the request")))
             }
             Check::Script(file) => script::run(file, self.server, self.timeout).await,
         }
     }
 
-    /// The connections that the server's program has not accepted, if the check asks that program nothing. There are none if
-    /// it runs in another network namespace, or the kernel does not tell.
+    /// The connections in the server's accept queue. Only the default check needs them, because it sends the server no
+    /// request. The set is empty for other checks, for a server in another network namespace, and if the kernel does
+    /// not tell.
     pub(super) async fn unaccepted(&self) -> BTreeSet<SocketCookie> {
         let server = self.server;
         let is_default = self.check == Check::Tcp { port: None, exchange: Exchange::default() };
@@ -100,22 +106,28 @@ impl Probe {
             return BTreeSet::new();
         }
 
-        // The kernel visits all connections for it, which must not delay renewals.
+        // The kernel walks through all of the host's connections for this, which must not delay the renewals.
         let read = tokio::task::spawn_blocking(move || sock_diag::unaccepted(server)).await;
         read.ok().and_then(Result::ok).unwrap_or_default()
     }
 
-    fn late(&self, what: &str) -> Failure {
+    /// The server's address, with the check's port if the check has one.
+    fn address(&self, port: Option<u16>) -> SocketAddrV4 {
+        SocketAddrV4::new(*self.server.ip(), port.unwrap_or(self.server.port()))
+    }
+
+    fn timed_out(&self, what: &str) -> Failure {
         Failure::unhealthy(format!("it {what} within {:?}", self.timeout))
     }
 
-    /// Checks that the kernel accepts connections for the server, which gets none: otherwise servers such as sshd log
-    /// each check. Linux delays the last segment of the handshake in this mode, and the reset overtakes it.
-    async fn accepts(&self, to: SocketAddrV4) -> Result<(), Failure> {
+    /// Checks that the kernel accepts connections for the server, without the server getting one: servers such as sshd
+    /// would log each check. Without quick ACKs, Linux delays the last segment of the handshake, and with a linger time
+    /// of zero, the close sends a reset that overtakes it.
+    async fn check_handshake(&self, to: SocketAddrV4) -> Result<(), Failure> {
         let socket = TcpSocket::new_v4().map_err(|error| local_failure(&error))?;
         let options = SockRef::from(&socket);
-        let set = options.set_tcp_quickack(false).and_then(|()| options.set_linger(Some(Duration::ZERO)));
-        set.map_err(|error| local_failure(&error))?;
+        options.set_tcp_quickack(false).map_err(|error| local_failure(&error))?;
+        options.set_linger(Some(Duration::ZERO)).map_err(|error| local_failure(&error))?;
         self.connect_by(socket, to).await.map(drop)
     }
 
@@ -137,39 +149,48 @@ impl Probe {
         }
     }
 
-    async fn udp(&self, to: SocketAddrV4, exchange: &Exchange) -> Result<(), Failure> {
+    async fn check_udp(&self, to: SocketAddrV4, exchange: &Exchange) -> Result<(), Failure> {
         if exchange.send.is_empty() {
-            // Even an empty datagram upsets some servers, such as socat. A server on this host needs none.
-            if udp_listeners::has(to) {
-                return Ok(());
-            }
-            // An empty datagram, which no protocol takes for a request.
-            let answer = ask(to, &[], UDP_REFUSAL_TIMEOUT.min(self.timeout), |_| true).await;
-            // This host may have no route to the server, and the gateway one.
-            return answer.map(drop).or_else(|f| if f.kind == FailureKind::Refused { Err(f) } else { Ok(()) });
+            return self.check_udp_port(to).await;
         }
+
         let is_expected = |answer: &[u8]| contains(answer, &exchange.expect);
         match ask(to, &exchange.send, self.timeout, is_expected).await? {
-            Asked::Expected(_) => Ok(()),
-            Asked::Other => Err(Failure::unhealthy(format!("{to} answers by UDP, but not as expected"))),
-            Asked::Nothing => Err(self.unanswered(to)),
+            UdpOutcome::Expected(_) => Ok(()),
+            UdpOutcome::Other => Err(Failure::unhealthy(format!("{to} answers by UDP, but not as expected"))),
+            UdpOutcome::Nothing => Err(self.unanswered(to)),
         }
     }
 
-    async fn resolves(&self, name: &str) -> Result<(), Failure> {
+    /// Checks that something listens on a UDP port, without a question that the server would answer.
+    async fn check_udp_port(&self, to: SocketAddrV4) -> Result<(), Failure> {
+        // Even an empty datagram upsets some servers, such as socat. A server on this host needs none.
+        if udp_listeners::has(to) {
+            return Ok(());
+        }
+
+        // No protocol takes an empty datagram for a request. Only a refusal counts as a failure, because the gateway
+        // may have a route to the server although this host has none.
+        match ask(to, &[], UDP_REFUSAL_TIMEOUT.min(self.timeout), |_| true).await {
+            Err(failure) if failure.kind == FailureKind::Refused => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    async fn check_dns(&self, name: &str) -> Result<(), Failure> {
         let id = rand::random();
         let question = dns::question(id, name).unwrap_or_default();
         let is_answer = |answer: &[u8]| dns::response_code(id, answer).is_some();
-        match ask(self.server, &question, self.timeout, is_answer).await? {
-            Asked::Expected(answer) => match dns::response_code(id, &answer) {
-                Some(0) => Ok(()),
-                code => Err(Failure::unhealthy(format!(
-                    "it answers {} to the DNS question for {name}",
-                    dns::code_name(code.unwrap_or_default())
-                ))),
-            },
-            Asked::Other | Asked::Nothing => Err(self.unanswered(self.server)),
+        let UdpOutcome::Expected(answer) = ask(self.server, &question, self.timeout, is_answer).await? else {
+            return Err(self.unanswered(self.server));
+        };
+
+        // `is_answer` has seen that there is a code.
+        let code = dns::response_code(id, &answer).unwrap_or_default();
+        if code == dns::NO_ERROR {
+            return Ok(());
         }
+        Err(Failure::unhealthy(format!("it answers {} to the DNS question for {name}", dns::code_name(code))))
     }
 
     fn unanswered(&self, to: SocketAddrV4) -> Failure {
@@ -179,7 +200,7 @@ impl Probe {
 }
 
 /// Sends a question by TCP, and reads until the expected part of the answer.
-async fn answers(stream: &mut TcpStream, Exchange { send, expect }: &Exchange) -> Result<(), Failure> {
+async fn exchange_by_tcp(stream: &mut TcpStream, Exchange { send, expect }: &Exchange) -> Result<(), Failure> {
     let lost = |error: io::Error| Failure::unhealthy(format!("it ends the connection of the check ({error})"));
     stream.write_all(send).await.map_err(lost)?;
     let mut answer = Vec::new();
@@ -195,7 +216,7 @@ async fn answers(stream: &mut TcpStream, Exchange { send, expect }: &Exchange) -
 }
 
 /// Outcome of a UDP question.
-enum Asked {
+enum UdpOutcome {
     Expected(Vec<u8>),
     /// Only datagrams that are not as expected.
     Other,
@@ -207,11 +228,13 @@ enum Asked {
 /// The kernel would choose the checked address, and the agent routes all packets from there into its tunnels, also those that
 /// are translated for a container.
 fn source_for_containers(to: SocketAddrV4) -> Option<Ipv4Addr> {
-    let has_joined = || dmux_kernel::link::index_of(AGENT_DEVICE).is_some();
-    if to.ip().is_loopback() || !has_joined() || !may_have_containers() || !kernel::has(*to.ip()) {
+    if to.ip().is_loopback() {
         return None;
     }
-    kernel::default_source()
+
+    let has_joined = dmux_kernel::link::index_of(AGENT_DEVICE).is_some();
+    let may_be_own_container = has_joined && may_have_containers() && kernel::has(*to.ip());
+    if may_be_own_container { kernel::default_source() } else { None }
 }
 
 /// Sends a datagram and waits for the answer.
@@ -220,27 +243,29 @@ async fn ask(
     question: &[u8],
     within: Duration,
     is_expected: impl Fn(&[u8]) -> bool,
-) -> Result<Asked, Failure> {
+) -> Result<UdpOutcome, Failure> {
     let usual = ask_from(Ipv4Addr::UNSPECIFIED, to, question, within, &is_expected);
     let Some(source) = source_for_containers(to) else { return usual.await };
 
     // Both sources are needed, because a plain server on all addresses answers the second one from the wrong address.
     tokio::select! {
         outcome = usual => outcome,
-        outcome @ Ok(Asked::Expected(_)) = ask_from(source, to, question, within, &is_expected) => outcome,
+        outcome @ Ok(UdpOutcome::Expected(_)) = ask_from(source, to, question, within, &is_expected) => outcome,
     }
 }
 
-/// A connected socket receives ICMP errors.
+/// Sends a datagram from one source address, and waits for an expected answer. The socket is connected, so that it
+/// receives ICMP errors.
 async fn ask_from(
     source: Ipv4Addr,
     to: SocketAddrV4,
     question: &[u8],
     within: Duration,
     is_expected: &impl Fn(&[u8]) -> bool,
-) -> Result<Asked, Failure> {
+) -> Result<UdpOutcome, Failure> {
     let socket = UdpSocket::bind((source, 0)).await.map_err(|error| local_failure(&error))?;
-    let mut outcome = Asked::Nothing;
+
+    let mut outcome = UdpOutcome::Nothing;
     let asking = async {
         socket.connect(to).await?;
         socket.send(question).await?;
@@ -250,16 +275,18 @@ async fn ask_from(
             if is_expected(&answer[..length]) {
                 return Ok::<_, io::Error>(answer[..length].to_vec());
             }
-            outcome = Asked::Other;
+            outcome = UdpOutcome::Other;
         }
     };
+
     match timeout(within, asking).await {
-        Ok(Ok(answer)) => Ok(Asked::Expected(answer)),
+        Ok(Ok(answer)) => Ok(UdpOutcome::Expected(answer)),
         Ok(Err(error)) => Err(network_failure(to, "udp", &error)),
         Err(_) => Ok(outcome),
     }
 }
 
+/// Whether `part` occurs in `text`. An empty part always does.
 pub(super) fn contains(text: &[u8], part: &[u8]) -> bool {
     part.is_empty() || text.windows(part.len()).any(|window| window == part)
 }

@@ -1,5 +1,7 @@
-//! Health checks by a program of the operator's.
+//! Runs a health check of the kind `script:FILE` for `probe`: an executable of the operator's, whose exit status
+//! decides.
 
+use std::io;
 use std::net::SocketAddrV4;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -15,15 +17,30 @@ use super::probe::Failure;
 /// Execute permissions in a file's mode.
 const EXECUTABLE: u32 = 0o111;
 
-/// Checks that a file can be run. The error states what to do.
-pub(super) fn check_executable(file: &Path) -> Result<(), String> {
-    let name = file.display();
-    let metadata = file.metadata().map_err(|error| format!("the script {name} cannot be read: {error}"))?;
+/// Reason why a script cannot be run.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScriptError {
+    #[error("the script {name} cannot be read: {error}")]
+    Unreadable { name: String, error: io::Error },
+    #[error("{name} is no file; give an executable program")]
+    NoFile { name: String },
+    #[error("the script {name} is not executable; run chmod +x {name}")]
+    NotExecutable { name: String },
+}
+
+/// Checks that a file can be run.
+pub(super) fn check_executable(file: &Path) -> Result<(), ScriptError> {
+    let name = file.display().to_string();
+    let metadata = match file.metadata() {
+        Ok(metadata) => metadata,
+        Err(error) => return Err(ScriptError::Unreadable { name, error }),
+    };
+
     if !metadata.is_file() {
-        return Err(format!("{name} is no file; give an executable program"));
+        return Err(ScriptError::NoFile { name });
     }
     if metadata.permissions().mode() & EXECUTABLE == 0 {
-        return Err(format!("the script {name} is not executable; run chmod +x {name}"));
+        return Err(ScriptError::NotExecutable { name });
     }
     Ok(())
 }
@@ -31,17 +48,19 @@ pub(super) fn check_executable(file: &Path) -> Result<(), String> {
 /// Runs a program with the server's address and port as arguments. Status 0 is success.
 pub(super) async fn run(file: &Path, server: SocketAddrV4, within: Duration) -> Result<(), Failure> {
     let name = file.display();
+
     // A bare name would be searched in PATH. An absolute path replaces the dot.
     let mut command = Command::new(Path::new(".").join(file));
     command.arg(server.ip().to_string()).arg(server.port().to_string());
-    // Its own process group, so that the programs that it has started end with it.
+    // The script gets its own process group, so that the processes that it starts can be killed with it.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     let mut script = command.spawn().map(RunningScript).map_err(|error| {
         Failure::unhealthy(format!("the script {name} cannot be run ({error}); does its first line name a shell?"))
     })?;
+
     match timeout(within, script.0.wait()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(Failure::unhealthy(format!("the script {name} {}", ended(status)))),
+        Ok(Ok(status)) => Err(Failure::unhealthy(format!("the script {name} {}", describe_exit(status)))),
         Ok(Err(error)) => Err(Failure::unhealthy(format!("the script {name} cannot be waited for ({error})"))),
         Err(_) => Err(Failure::unhealthy(format!("the script {name} does not end within {within:?}"))),
     }
@@ -59,6 +78,6 @@ impl Drop for RunningScript {
     }
 }
 
-fn ended(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     status.code().map_or_else(|| format!("ends with {status}"), |code| format!("exits with status {code}"))
 }

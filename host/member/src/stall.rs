@@ -1,8 +1,9 @@
-//! Whether the program of a TCP server has stopped accepting its clients. Pure.
+//! Detects a TCP server that has stopped accepting its clients. `monitor` passes it the server's accept queue after
+//! each check. No IO, no clock.
 //!
-//! The kernel passes the default check for a program that hangs, and queues its clients' connections. The length of that queue
-//! says nothing, because it can stay the same at a busy server. But only a program that accepts nothing leaves the very same
-//! connections in it.
+//! The default check only opens a connection, which the kernel does even for a server that hangs. The length of the
+//! accept queue says nothing either, because it can stay the same at a busy server. But only a server that accepts
+//! nothing leaves the very same connections in the queue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use dmux_kernel::sock_diag::SocketCookie;
 /// Time for which the same connections have to wait.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(6);
 
+/// The history of one server's accept queue. A connection is known by its cookie, the kernel's number for its socket.
 #[derive(Debug, Default)]
 pub(super) struct Stall {
     /// The connections that waited at `since`, and have waited in each reading after it.
@@ -22,8 +24,8 @@ pub(super) struct Stall {
 impl Stall {
     /// Takes the connections that wait now. Returns whether the program is stalled.
     pub fn on_reading(&mut self, now: Duration, waiting: BTreeSet<SocketCookie>) -> bool {
-        let has_moved = self.waiting.is_empty() || !self.waiting.is_subset(&waiting);
-        if has_moved {
+        let has_made_progress = self.waiting.is_empty() || !self.waiting.is_subset(&waiting);
+        if has_made_progress {
             self.waiting = waiting;
             self.since = now;
         }

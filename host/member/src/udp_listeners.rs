@@ -1,12 +1,16 @@
-//! The IPv4 sockets of this host that take datagrams from anybody.
+//! Finds out from /proc/net/udp whether a UDP server of this host listens at an address, so that `probe` need not send
+//! it a datagram. A listener is an IPv4 socket that is not connected.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_netdev::kernel;
 
-/// Whether such a socket gets the datagrams to this address. False says nothing: the server may be a container, or have an
-/// IPv6 socket.
+/// The remote address and port of a socket that is not connected.
+const NO_PEER: &str = "00000000:0000";
+
+/// Whether a listener gets the datagrams to this address. False proves nothing: the server may be in a container, or
+/// have an IPv6 socket.
 pub(super) fn has(address: SocketAddrV4) -> bool {
     if !address.ip().is_loopback() && !kernel::has(*address.ip()) {
         return false;
@@ -16,13 +20,15 @@ pub(super) fn has(address: SocketAddrV4) -> bool {
     on_port.any(|bound| bound.ip().is_unspecified() || bound.ip() == address.ip())
 }
 
-/// The local address in a line of /proc/net/udp, unless the socket is connected.
+/// The local address in a line such as `7: 0100007F:0035 00000000:0000 …`, unless the socket is connected.
 fn listener(line: &str) -> Option<SocketAddrV4> {
     let mut columns = line.split_whitespace().skip(1);
     let (address, port) = columns.next()?.split_once(':')?;
-    if columns.next()? != "00000000:0000" {
+    let peer = columns.next()?;
+    if peer != NO_PEER {
         return None;
     }
+
     // The kernel prints the address as a number in its own byte order.
     let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
     Some(SocketAddrV4::new(address, u16::from_str_radix(port, 16).ok()?))

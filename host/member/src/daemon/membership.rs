@@ -1,4 +1,7 @@
 //! A server's membership at one gateway: joins, renews and leaves, as the server's health requires.
+//!
+//! `Memberships` runs each as a task. In each round the task acts on the server's current health, reports its status,
+//! and waits for the next renewal, a change of health, or the daemon's stop.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,11 +17,13 @@ use crate::monitor::HealthReport;
 /// What happens if a gateway refuses the first attempt to join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirstRefusal {
-    /// The operator who has just started the command has to mend something.
+    /// The daemon fails, because the operator who has just started it has to mend something.
     Fails,
+    /// The attempt is repeated.
     IsRepeated,
 }
 
+/// The state of one membership.
 pub(super) struct Membership<G> {
     server: Arc<Server>,
     gateway: G,
@@ -50,6 +55,7 @@ impl<G: Gateway> Membership<G> {
         Self { server, gateway, first_refusal, lease_end: None, status }
     }
 
+    /// Follows the membership's status.
     pub(super) fn status(&self) -> watch::Receiver<MembershipStatus> {
         self.status.subscribe()
     }
@@ -89,6 +95,7 @@ impl<G: Gateway> Membership<G> {
         }
     }
 
+    /// Publishes a status, and tells the operator if it is new.
     fn report(&self, log: &mut StatusLog, status: Status) {
         self.status.send_modify(|own| own.status = Some(status.clone()));
 
@@ -114,6 +121,7 @@ impl<G: Gateway> Membership<G> {
         self.server.config.backup || self.server.full_while.as_ref().is_some_and(|file| file.exists())
     }
 
+    /// Does what the server's condition requires.
     async fn update(&mut self, HealthReport { condition, why }: HealthReport) -> Update {
         match condition {
             Condition::Unchecked => Update { status: None, next: Next::Nothing },
@@ -139,7 +147,8 @@ impl<G: Gateway> Membership<G> {
         };
         self.lease_end = Some(Instant::now() + lease.duration);
 
-        let failure = failure.or(lease.ipv6_failure).or(lease.failed_checks.map(|failed| failed.to_string()));
+        let gateway_failure = lease.failed_checks.map(|failed| failed.to_string());
+        let failure = failure.or(lease.ipv6_failure).or(gateway_failure);
         let status = failure.map_or(Status::Member, Status::Draining);
         Update { status: Some(status), next: Next::Renewal(lease.duration) }
     }

@@ -1,5 +1,7 @@
-//! All memberships of one server. Each is a task, because a gateway that does not answer must not delay the renewals at
-//! the others.
+//! All memberships of one server, one for each gateway. The daemon's main loop adds and ends them.
+//!
+//! Each is a task, because a gateway that does not answer must not delay the renewals at the others. A gateway is known
+//! by its *registration* address, to which the server sends its requests.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -13,6 +15,7 @@ use super::membership::{FirstRefusal, Membership};
 use super::status::{MembershipStatus, StatusLog};
 use super::{Gateway, JoinError, MemberError, Server, Stop};
 
+/// The handles of one membership's task.
 struct Running {
     task: AbortHandle,
     status: watch::Receiver<MembershipStatus>,
@@ -24,9 +27,11 @@ impl Running {
     }
 }
 
+/// The tasks of a server's memberships.
 pub(super) struct Memberships {
     server: Arc<Server>,
     health: HealthMonitor,
+    /// Any send ends all tasks. The initial value has no meaning.
     stop: watch::Sender<Stop>,
     tasks: JoinSet<Result<(), JoinError>>,
     running: Vec<Running>,
@@ -53,11 +58,12 @@ impl Memberships {
         self.running.push(Running { task, status });
     }
 
+    /// Whether there is a membership at this gateway.
     pub fn has(&self, registration: SocketAddrV4) -> bool {
         self.running.iter().any(|running| running.registration() == Some(registration))
     }
 
-    /// Ends the memberships at all other gateways. Those have left the network, so they are not told.
+    /// Ends the memberships at all gateways but these. The others have left the network, so they are not told.
     pub fn keep_only(&mut self, registrations: &BTreeSet<SocketAddrV4>) {
         let is_gone = |running: &mut Running| running.registration().is_none_or(|at| !registrations.contains(&at));
         for gone in self.running.extract_if(.., is_gone) {
@@ -65,6 +71,7 @@ impl Memberships {
         }
     }
 
+    /// The current status of each membership.
     pub fn statuses(&self) -> Vec<MembershipStatus> {
         self.running.iter().map(|running| running.status.borrow().clone()).collect()
     }

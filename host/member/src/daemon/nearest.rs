@@ -1,5 +1,11 @@
 //! Membership by datagrams to a registration address: the anycast address, which leads to the nearest gateway, or the
-//! unicast address of a gateway.
+//! unicast address of a gateway. [`NearestGateways`] opens a [`Nearest`] for each such address, and the daemon's
+//! memberships use it as their [`Gateway`].
+//!
+//! Anycast can lead a renewal to another gateway than the last one. The *former* gateway still carries the server's
+//! flows, so a task keeps renewing there, by its unicast address, until it grants a lease of zero.
+//!
+//! With `--direct` (direct server return), this host has the group's address itself, on the device of a `GroupHost`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
@@ -14,7 +20,7 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::requests::{GroupSource, Line, MemberRequest};
+use super::requests::{GatewaySocket, GroupSource, MemberRequest};
 use super::{Gateway, IDLE_RENEWALS, JoinError, Lease, MemberError, RENEWALS, RETRY, Server, Share};
 use crate::core::{MemberConfig, MemberCore};
 use crate::dsr::{DsrInterface, Joins};
@@ -35,13 +41,20 @@ pub struct Nearest {
     core: MemberCore,
     /// Renewed credentials.
     renewed: watch::Receiver<Credentials>,
-    line: Line,
+    socket: GatewaySocket,
     registration: SocketAddrV4,
     direct: Option<GroupSocket>,
-    /// With `--direct` at gateways that share their addresses: what the carrier of IPv6 packets is told.
+    /// Tells the task that carries IPv6 packets which gateways respond. Only with `--direct` and
+    /// [`Addressing::Anycast`].
     joins: Option<watch::Sender<Joins>>,
-    /// Gateways that the registration address has led to before, each with the task that renews the lease there.
-    former: VecDeque<(Ipv4Addr, JoinSet<()>)>,
+    /// Gateways that the registration address has led to before, the latest first.
+    former: VecDeque<FormerGateway>,
+}
+
+struct FormerGateway {
+    address: Ipv4Addr,
+    /// The task that renews the lease there. Dropping it ends the task.
+    _renewing: JoinSet<()>,
 }
 
 /// What a membership has for `--direct`.
@@ -129,17 +142,8 @@ impl Gateway for Nearest {
 
         let earlier_gateway = self.core.gateway();
         let was_translated = self.is_translated();
-        let joined = self.request(MemberRequest::Joins).await;
-
-        match (was_translated, self.is_translated()) {
-            (false, true) => self.server.warn(
-                "the network drops this host's packets from the group's address, so the gateway translates addresses, and the server sees the gateway as its client",
-            ),
-            (true, false) => {
-                self.server.warn("the network passes packets from the group's address now, so new flows use direct return");
-            }
-            _ => {}
-        }
+        let joined = self.request(MemberRequest::Join).await;
+        self.warn_of_new_return_path(was_translated);
 
         if let Some(direct) = &self.direct
             && joined.is_ok()
@@ -153,7 +157,7 @@ impl Gateway for Nearest {
         self.note_responsiveness(self.core.gateway(), &joined);
 
         // Anycast may have led this request to another gateway than the last one.
-        self.former.retain(|(former, _)| Some(*former) != self.core.gateway());
+        self.former.retain(|former| Some(former.address) != self.core.gateway());
         if let Some(former) = earlier_gateway
             && earlier_gateway != self.core.gateway()
         {
@@ -165,12 +169,12 @@ impl Gateway for Nearest {
 
     async fn leave(&mut self) -> Result<(), JoinError> {
         self.former.clear();
-        self.request(MemberRequest::Leaves).await.map(drop)
+        self.request(MemberRequest::Leave).await.map(drop)
     }
 
     async fn renewal_due(&mut self, lease: Duration) {
         if self.core.is_idle {
-            self.line.idle(&mut self.core, lease / IDLE_RENEWALS).await;
+            self.socket.idle(&mut self.core, lease / IDLE_RENEWALS).await;
         } else {
             tokio::time::sleep(lease / RENEWALS).await;
         }
@@ -202,7 +206,9 @@ impl NearestGateways {
 
     /// With `--direct`, gives the group's address to this host, unless it has it.
     pub(super) fn open_host(&mut self) -> Result<(), MemberError> {
-        if let (Some(device), None) = (&self.server.direct_device, &self.host) {
+        if self.host.is_none()
+            && let Some(device) = &self.server.direct_device
+        {
             self.host = Some(GroupHost::open(&self.server, device)?);
         }
         Ok(())
@@ -230,14 +236,17 @@ impl NearestGateways {
 
         let mut core = MemberCore::new(server.config, self.credentials.borrow().clone());
         core.set_close_on_failure(server.close_on_failure);
+
         let is_anycast = self.addressing == Addressing::Anycast;
-        core.set_at_several_gateways(is_anycast && registrations.len() > 1);
+        let are_several = registrations.len() > 1;
+        core.set_at_several_gateways(is_anycast && are_several);
         if !is_anycast {
             core.idle_beside = u32::try_from(registrations.len().saturating_sub(1)).ok();
         }
         if let Some(host) = &self.host {
-            host.joins.send_modify(|joins| joins.has_distinct_gateways = !is_anycast && registrations.len() > 1);
+            host.joins.send_modify(|joins| joins.has_distinct_gateways = !is_anycast && are_several);
         }
+
         let joins = if is_anycast { self.host.as_ref().map(|host| host.joins.clone()) } else { None };
         Ok(Nearest {
             joins,
@@ -245,7 +254,7 @@ impl NearestGateways {
             registrations: registrations.clone(),
             core,
             renewed: self.credentials.clone(),
-            line: Line::new(socket, registration),
+            socket: GatewaySocket::new(socket, registration),
             registration,
             direct,
             former: VecDeque::new(),
@@ -254,6 +263,20 @@ impl NearestGateways {
 }
 
 impl Nearest {
+    /// Tells the operator if the server has fallen back from direct return to translation, or has returned to it.
+    fn warn_of_new_return_path(&self, was_translated: bool) {
+        match (was_translated, self.is_translated()) {
+            (false, true) => self.server.warn(
+                "the network drops this host's packets from the group's address, so the gateway translates addresses, and the server sees the gateway as its client",
+            ),
+            (true, false) => {
+                self.server.warn("the network passes packets from the group's address now, so new flows use direct return");
+            }
+            _ => {}
+        }
+    }
+
+    /// Tells the task that carries IPv6 packets whether a gateway has granted a lease.
     fn note_responsiveness(&self, gateway: Option<Ipv4Addr>, outcome: &Result<Duration, JoinError>) {
         let (Some(joins), Some(gateway)) = (&self.joins, gateway) else { return };
         joins.send_if_modified(|joins| match outcome {
@@ -289,6 +312,7 @@ impl Nearest {
         self.direct.as_ref().is_some_and(|direct| direct.source.is_dropped())
     }
 
+    /// Starts to renew the lease at a former gateway, unless another membership of the server does so.
     async fn keep_flows_at(&mut self, gateway: Ipv4Addr) {
         let registration = SocketAddrV4::new(gateway, DMUX_PORT);
         if self.registrations.contains(&registration) {
@@ -307,7 +331,7 @@ impl Nearest {
             registrations: self.registrations.clone(),
             core: self.core.for_former_gateway(),
             renewed: self.renewed.clone(),
-            line: Line::new(socket, registration),
+            socket: GatewaySocket::new(socket, registration),
             registration,
             direct: None,
             joins: self.joins.clone(),
@@ -315,14 +339,15 @@ impl Nearest {
         };
         let mut renewing = JoinSet::new();
         renewing.spawn(former.renew_while_needed());
-        self.former.push_front((gateway, renewing));
+        self.former.push_front(FormerGateway { address: gateway, _renewing: renewing });
         self.former.truncate(MAX_FORMER);
     }
 
+    /// Renews at a former gateway, until that ends the membership or has been silent for too long.
     async fn renew_while_needed(mut self) {
         let mut answered = Instant::now();
         while answered.elapsed() < MAX_FORMER_SILENCE {
-            let joined = self.request(MemberRequest::Joins).await;
+            let joined = self.request(MemberRequest::Join).await;
             self.note_responsiveness(Some(*self.registration.ip()), &joined);
             match joined {
                 Ok(Duration::ZERO) | Err(JoinError::Refused(_)) => return,
@@ -340,7 +365,12 @@ impl Nearest {
         if self.renewed.has_changed().unwrap_or(false) {
             self.core.renew(self.renewed.borrow_and_update().clone());
         }
-        let direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
-        self.line.request(&mut self.core, request, direct.map(|direct| &mut direct.source)).await
+
+        // A server leaves from its own address.
+        let source = match (request, &mut self.direct) {
+            (MemberRequest::Join, Some(direct)) => Some(&mut direct.source),
+            _ => None,
+        };
+        self.socket.request(&mut self.core, request, source).await
     }
 }

@@ -1,4 +1,7 @@
 //! The datagrams between a server and one gateway: each request is repeated until any of its copies is answered.
+//!
+//! `Nearest` calls this for each join, renewal and leave. [`MemberCore`] builds the requests and reads the answers.
+//! With direct server return, [`DirectReturn`] also chooses the kind of each request, and with it the source address.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -21,24 +24,28 @@ const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 /// More than the longest control message.
 const MAX_ANSWER: usize = 2048;
 
+/// What the server asks of the gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberRequest {
-    Joins,
-    Leaves,
+    /// To join, or to renew the lease.
+    Join,
+    Leave,
 }
 
 /// The source of requests for direct return.
 pub(super) struct GroupSource {
-    /// Bound to the group's address and the port of the [`Line`], which receives the answers.
+    /// Bound to the group's address and the port of the [`GatewaySocket`], which receives the answers.
     socket: UdpSocket,
     path: DirectReturn,
-    /// The group has only an IPv6 address, so all answers take the tunnel.
+    /// Whether the group's IPv4 address is only a placeholder for its IPv6 address. The network need not pass packets
+    /// from it then, so requests use the server's own address.
     is_hidden: bool,
 }
 
 impl GroupSource {
-    pub async fn bind(group: Ipv4Addr, line: &UdpSocket) -> io::Result<Self> {
-        let socket = UdpSocket::bind((group, line.local_addr()?.port())).await?;
+    /// Binds to the group's address, with the port of the socket that receives the answers.
+    pub async fn bind(group: Ipv4Addr, gateway_socket: &UdpSocket) -> io::Result<Self> {
+        let socket = UdpSocket::bind((group, gateway_socket.local_addr()?.port())).await?;
         Ok(Self { socket, path: DirectReturn::default(), is_hidden: twin::HIDDEN.contains(group) })
     }
 
@@ -49,11 +56,13 @@ impl GroupSource {
 }
 
 /// A server's socket for one gateway, and what it knows of that gateway's answers.
-pub(super) struct Line {
+pub(super) struct GatewaySocket {
     /// Connected to `registration`.
     socket: UdpSocket,
     registration: SocketAddrV4,
+    /// The gateway's response times, and the verdict on its silence.
     gateway: Liveness,
+    /// The zero of the times in `gateway`.
     started: Instant,
 }
 
@@ -61,7 +70,7 @@ fn unix_now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-impl Line {
+impl GatewaySocket {
     pub fn new(socket: UdpSocket, registration: SocketAddrV4) -> Self {
         Self { socket, registration, gateway: Liveness::new(PATIENCE), started: Instant::now() }
     }
@@ -101,7 +110,7 @@ impl Line {
 
     /// Waits for the next renewal of an idle lease, or until the gateway shortens it. Cancel safe.
     ///
-    /// Renewals follow the wall clock, so that those of all groups of a machine go together and wake its line once.
+    /// Renewals follow the wall clock, so that those of all groups of a machine go together and wake its link once.
     pub async fn idle(&self, core: &mut MemberCore, interval: Duration) {
         let into_interval = Duration::from_nanos((unix_now().as_nanos() % interval.as_nanos().max(1)) as u64);
         // Both outcomes mean the same: renew now.
@@ -112,7 +121,7 @@ impl Line {
         let nonce = rand::random();
         let message = match direct {
             Some(direct) => direct.path.ask(core, unix_now(), nonce),
-            None => core.ask(unix_now(), nonce, request == MemberRequest::Leaves),
+            None => core.ask(unix_now(), nonce, request == MemberRequest::Leave),
         };
         self.gateway.asked(self.started.elapsed());
 
@@ -125,8 +134,8 @@ impl Line {
         };
     }
 
-    /// `None` if it is time to repeat the request. The timeout of a standby request starts the search for a direct return
-    /// again, so that one is awaited for the whole margin.
+    /// Waits for an answer; `None` if it is time to repeat the request. The wait follows the gateway's response times.
+    /// It has no upper limit for a standby request, whose timeout would start the search for a direct return again.
     async fn await_answer(&mut self, core: &mut MemberCore, is_standby: bool) -> Option<Answer> {
         let asked = self.started.elapsed();
         let margin = self.gateway.response_time().margin(asked).max(REPEAT_AFTER.min);
@@ -134,13 +143,15 @@ impl Line {
         let answer = timeout(wait, self.receive(core)).await.ok();
 
         let now = self.started.elapsed();
-        match core.answered.filter(|_| answer.is_some()) {
+        let answered_request = if answer.is_some() { core.answered } else { None };
+        match answered_request {
             Some(request) => self.gateway.answered(now, unix_now().saturating_sub(request.sent_at)),
             None => self.gateway.woke(now, asked + wait),
         }
         answer
     }
 
+    /// The next datagram that the core takes for an answer.
     async fn receive(&self, core: &mut MemberCore) -> Answer {
         let mut buffer = [0; MAX_ANSWER];
         loop {

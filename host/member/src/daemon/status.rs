@@ -1,7 +1,6 @@
 //! The state of a server's memberships: a line in the log for each change, and a socket at which the agent asks for it.
 
 use std::io;
-use std::mem::discriminant;
 use std::net::SocketAddrV4;
 
 use dmux_host_base::status::{Json, StatusRequests, listen_as, query_as};
@@ -31,6 +30,7 @@ pub enum Status {
 /// One of a server's memberships.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipStatus {
+    /// The address at which the server joins; `None` if it joins by a controller's API.
     pub registration: Option<SocketAddrV4>,
     /// `None` before the first health check or answer.
     pub status: Option<Status>,
@@ -50,20 +50,20 @@ pub async fn memberships(group: &str, server: SocketAddrV4) -> io::Result<Vec<Me
     query_as(KIND, &socket_name(group, server)).await
 }
 
-/// Selects and words the lines. Pure.
+/// Words the log's lines about one membership, and leaves out repetitions. No IO.
 #[derive(Debug)]
 pub(super) struct StatusLog {
     server: SocketAddrV4,
     /// The group, with the gateway if the server joins at several.
     group: String,
     /// Its flows move to other members while checks fail.
-    closes: bool,
+    closes_flows: bool,
     last: Option<Status>,
 }
 
 impl StatusLog {
-    pub(super) fn new(server: SocketAddrV4, group: String, closes: bool) -> Self {
-        Self { server, group, closes, last: None }
+    pub(super) fn new(server: SocketAddrV4, group: String, closes_flows: bool) -> Self {
+        Self { server, group, closes_flows, last: None }
     }
 
     /// Whether there was no line yet.
@@ -71,20 +71,20 @@ impl StatusLog {
         self.last.is_none()
     }
 
-    /// The line for a status, if it is new. Reasons of the network vary without a change of state.
+    /// The line for a status, if it is new. A new reason why the gateway is unreachable does not count, because such
+    /// reasons vary.
     pub(super) fn line(&mut self, status: Status) -> Option<String> {
-        let is_same = match (&self.last, &status) {
-            (Some(last), Status::Unreachable(_)) => discriminant(last) == discriminant(&status),
-            (last, status) => last.as_ref() == Some(status),
-        };
-        if is_same {
+        let stays_unreachable = matches!((&self.last, &status), (Some(Status::Unreachable(_)), Status::Unreachable(_)));
+        if stays_unreachable || self.last.as_ref() == Some(&status) {
             return None;
         }
+
         let Self { server, group, .. } = self;
         let line = match &status {
             Status::Member => format!("{server} is a member of {group}"),
             Status::Draining(why) => {
-                let flows = if self.closes { "loses its flows to healthy members" } else { "keeps its connections" };
+                let flows =
+                    if self.closes_flows { "loses its flows to healthy members" } else { "keeps its connections" };
                 format!("{server} gets no new flows of {group} and {flows}, because {why}")
             }
             Status::Waiting(why) => format!(

@@ -1,4 +1,5 @@
-//! A connection for hyper to the small servers of health pages, such as netcat, which keep HTTP only roughly.
+//! Wraps the connection of an HTTP check, so that hyper can talk to tiny servers such as netcat. These may answer
+//! before they have read the request, and may send a status line without valid headers.
 
 use std::io;
 use std::pin::Pin;
@@ -11,11 +12,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Length of a status line up to the character after its code (RFC 9112 §4).
 const STATUS_LEN: usize = "HTTP/1.1 200 ".len();
 
-/// The first bytes of a response.
+/// The first bytes of a response, at most [`STATUS_LEN`]. Clones share them, because hyper takes the stream.
 #[derive(Clone, Default)]
 pub(super) struct ResponseStart(Arc<Mutex<Vec<u8>>>);
 
 impl ResponseStart {
+    /// The status code, if these bytes begin a status line of HTTP/1.
     pub(super) fn status(&self) -> Option<u16> {
         let start = self.0.lock();
         let (version, code) = str::from_utf8(start.trim_ascii_end()).ok()?.split_once(' ')?;
@@ -29,10 +31,12 @@ pub(super) struct TolerantStream<S> {
     stream: S,
     start: ResponseStart,
     has_written: bool,
+    /// The task that has tried to read before the first write.
     reader: Option<Waker>,
 }
 
 impl<S> TolerantStream<S> {
+    /// Wraps a connection, and records the start of its response in `start`.
     pub(super) fn new(stream: S, start: ResponseStart) -> Self {
         Self { stream, start, has_written: false, reader: None }
     }
