@@ -9,12 +9,13 @@ use std::time::Duration;
 use dmux_kernel::netlink::{self, Netlink};
 use netlink_packet_core::{
     DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_MULTIPART, NLMSG_DONE, NLMSG_ERROR,
-    NlasIterator,
 };
 
+use super::attributes::{Attributes, until_terminator};
+use super::message::{batch, command, text};
 use super::nf_tables::*;
 use super::selector::{self, Selector};
-use super::{Rule, batch, command, text};
+use super::table::Rule;
 
 /// Further constants of linux/netfilter/nf_tables.h.
 const NFTA_GEN_ID: u16 = 1;
@@ -75,40 +76,6 @@ pub struct ForeignRule {
     pub is_specific: bool,
     pub selector: Selector,
     pub effect: Effect,
-}
-
-/// The attributes of a message, or those inside another attribute.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Attributes<'a>(pub &'a [u8]);
-
-impl<'a> Attributes<'a> {
-    pub fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
-        NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
-            let kind = attribute.kind();
-            let length = usize::from(attribute.length());
-            (kind, &attribute.into_inner()[netlink_packet_core::NLA_HEADER_SIZE..length])
-        })
-    }
-
-    pub fn bytes(self, kind: u16) -> &'a [u8] {
-        self.all().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
-    }
-
-    pub fn nested(self, kind: u16) -> Self {
-        Self(self.bytes(kind))
-    }
-
-    pub fn number(self, kind: u16) -> Option<c_int> {
-        Some(c_int::from_be_bytes(*self.bytes(kind).first_chunk()?))
-    }
-
-    pub fn text(self, kind: u16) -> String {
-        until_terminator(self.bytes(kind))
-    }
-}
-
-fn until_terminator(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
 }
 
 /// Sends a query, and passes the address family and the attributes of each answer to `each`.

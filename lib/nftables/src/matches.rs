@@ -5,7 +5,7 @@ use std::ffi::c_int;
 use dmux_wire::Ipv4Prefix;
 use netlink_packet_core::DefaultNla;
 
-use super::Expression;
+use super::expression::Expression;
 
 /// The places of `saddr` and `daddr` in `struct iphdr`, and of the ports in a TCP or UDP header.
 const SOURCE_AT: c_int = 12;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use dmux_wire::ipv4::{TCP, UDP};
 
-use super::foreign::Attributes;
+use super::attributes::Attributes;
 use super::nf_tables::*;
 
 /// Further constants of linux/netfilter/nf_tables.h.

@@ -1,0 +1,39 @@
+//! Reads attributes.
+
+use std::ffi::c_int;
+
+use netlink_packet_core::NlasIterator;
+
+/// The attributes of a message, or those inside another attribute.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Attributes<'a>(pub &'a [u8]);
+
+impl<'a> Attributes<'a> {
+    pub fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
+        NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
+            let kind = attribute.kind();
+            let length = usize::from(attribute.length());
+            (kind, &attribute.into_inner()[netlink_packet_core::NLA_HEADER_SIZE..length])
+        })
+    }
+
+    pub fn bytes(self, kind: u16) -> &'a [u8] {
+        self.all().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
+    }
+
+    pub fn nested(self, kind: u16) -> Self {
+        Self(self.bytes(kind))
+    }
+
+    pub fn number(self, kind: u16) -> Option<c_int> {
+        Some(c_int::from_be_bytes(*self.bytes(kind).first_chunk()?))
+    }
+
+    pub fn text(self, kind: u16) -> String {
+        until_terminator(self.bytes(kind))
+    }
+}
+
+pub(super) fn until_terminator(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
+}
