@@ -1,4 +1,5 @@
-//! A TUN device's address and MTU, as the kernel has them. Requires no privileges.
+//! Reads the IPv6 state of a device from the kernel: its address, its MTU, and whether its packets are routed. Clients
+//! and protocol routers report this about their TUN devices. Requires no privileges.
 
 use std::fs;
 use std::net::Ipv6Addr;
@@ -8,9 +9,10 @@ use dmux_kernel::netlink::Netlink;
 
 /// Scope of addresses beyond the link, as in /proc/net/if_inet6.
 const GLOBAL: &str = "00";
-/// Flags of addresses that programs should not use for new connections, or only for a while: `IFA_F_TEMPORARY` and
-/// `IFA_F_DEPRECATED`.
-const IMPERMANENT: u8 = 0x01 | 0x20;
+/// The flag of an address that is replaced after a while, for privacy (linux/if_addr.h).
+const IFA_F_TEMPORARY: u8 = 0x01;
+/// The flag of an address that new connections should not use.
+const IFA_F_DEPRECATED: u8 = 0x20;
 
 /// The global IPv6 address of a device.
 pub fn address(device: &str) -> Option<Ipv6Addr> {
@@ -36,14 +38,16 @@ pub fn is_ipv6_disabled(device: &str) -> bool {
 /// The reason why the kernel does not route the IPv6 packets of a device, with its remedy.
 pub fn routing_warning(device: &str) -> Option<String> {
     if !is_up(device)? {
-        Some(format!("the device is down until `ip link set {device} up`"))
-    } else if is_ipv6_disabled(device) {
-        Some(format!("IPv6 is disabled on the device; `sysctl -w net/ipv6/conf/{device}/disable_ipv6=0` enables it"))
-    } else if setting("all", "forwarding")? == "0" {
-        Some("clients reach only this machine; set net.ipv6.conf.all.forwarding=1 in /etc/sysctl.d".to_owned())
-    } else {
-        None
+        return Some(format!("the device is down until `ip link set {device} up`"));
     }
+    if is_ipv6_disabled(device) {
+        let remedy = format!("sysctl -w net/ipv6/conf/{device}/disable_ipv6=0");
+        return Some(format!("IPv6 is disabled on the device; `{remedy}` enables it"));
+    }
+    if setting("all", "forwarding")? == "0" {
+        return Some("clients reach only this machine; set net.ipv6.conf.all.forwarding=1 in /etc/sysctl.d".to_owned());
+    }
+    None
 }
 
 /// An IPv6 setting in /proc/sys, which shows the process's own network namespace.
@@ -52,16 +56,30 @@ fn setting(device: &str, name: &str) -> Option<String> {
     Some(setting.trim().to_owned())
 }
 
-/// Parses /proc/net/if_inet6: address, interface index, prefix length, scope, flags, device. Prefers an address that
-/// lasts.
+/// An address of a device.
+struct Candidate {
+    address: Ipv6Addr,
+    flags: u8,
+}
+
+/// The best global address of a device in /proc/net/if_inet6, whose columns are address, interface index, prefix
+/// length, scope, flags and device.
 fn parse_addresses(addresses: &str, device: &str) -> Option<Ipv6Addr> {
-    let of_device = addresses.lines().filter_map(|line| {
+    let mut candidates = Vec::new();
+    for line in addresses.lines() {
         let columns: Vec<_> = line.split_whitespace().collect();
-        let [address, _, _, GLOBAL, flags, name] = columns[..] else { return None };
-        let address = u128::from_str_radix(address, 16).ok().filter(|_| name == device)?;
-        Some((u8::from_str_radix(flags, 16).ok()? & IMPERMANENT, Ipv6Addr::from_bits(address)))
-    });
-    of_device.min_by_key(|(flags, _)| *flags).map(|(_, address)| address)
+        let [address, _, _, scope, flags, name] = columns[..] else { continue };
+        if name != device || scope != GLOBAL {
+            continue;
+        }
+        let Ok(bits) = u128::from_str_radix(address, 16) else { continue };
+        let Ok(flags) = u8::from_str_radix(flags, 16) else { continue };
+        candidates.push(Candidate { address: Ipv6Addr::from_bits(bits), flags });
+    }
+
+    // A lasting address is better than a temporary one, and that is better than a deprecated one.
+    let best = candidates.iter().min_by_key(|candidate| candidate.flags & (IFA_F_TEMPORARY | IFA_F_DEPRECATED))?;
+    Some(best.address)
 }
 
 #[cfg(test)]

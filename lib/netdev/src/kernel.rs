@@ -1,5 +1,9 @@
-//! Addresses, neighbours, routes and forwarding of this machine's kernel, for gateways whose switch shares one of its
-//! interfaces. Requires no privileges.
+//! Asks this machine's kernel about its interfaces, addresses, neighbours, routes and forwarding. Gateways whose switch
+//! shares an interface with the kernel use this, and so do the daemons of hosts. It changes nothing, and requires no
+//! privileges.
+//!
+//! Some answers come from connecting a UDP socket, which makes the kernel choose a route and a source address, and
+//! sends no packet.
 
 use std::fs;
 use std::io;
@@ -8,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use dmux_kernel::link::index_of;
+use dmux_kernel::link::{Uplink, index_of};
 use dmux_kernel::netlink::Netlink;
 use dmux_kernel::route::{Arrival, Delivery, Lookup};
 use dmux_wire::MacAddr;
@@ -23,8 +27,17 @@ pub fn ethernet_interfaces() -> io::Result<Vec<(String, MacAddr)>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // Not from /sys, which may show another network namespace.
     let list = fs::read_to_string("/proc/net/dev")?;
-    let names = list.lines().skip(2).filter_map(|line| Some(line.split_once(':')?.0.trim()));
-    Ok(names.filter_map(|name| Some((name.to_owned(), hardware_address(&socket, name)?))).collect())
+
+    let mut interfaces = Vec::new();
+    // After two lines of headings, each line begins with a name and a colon.
+    for line in list.lines().skip(2) {
+        let Some((name, _)) = line.split_once(':') else { continue };
+        let name = name.trim();
+        if let Some(mac) = hardware_address(&socket, name) {
+            interfaces.push((name.to_owned(), mac));
+        }
+    }
+    Ok(interfaces)
 }
 
 /// An ioctl's argument that names an interface (netdevice(7)).
@@ -41,7 +54,9 @@ fn request_for(interface: &str) -> libc::ifreq {
 /// The interface of the default route, if that has no carrier.
 #[doc(hidden)]
 pub fn uplink_without_carrier() -> Option<String> {
-    let interface = dmux_kernel::link::Uplink::to(&Netlink::for_routing().ok()?, NOWHERE)?.link.name;
+    let netlink = Netlink::for_routing().ok()?;
+    let interface = Uplink::to(&netlink, NOWHERE)?.link.name;
+
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     let mut request = request_for(&interface);
     // SAFETY: the request is live and has a terminated name; the kernel fills in the flags, which are read after.
@@ -54,6 +69,7 @@ pub fn uplink_without_carrier() -> Option<String> {
     if i32::from(flags) & libc::IFF_RUNNING == 0 { Some(interface) } else { None }
 }
 
+/// The MAC address of an interface; `None` unless it is one of Ethernet. Any socket serves for the ioctl.
 fn hardware_address(socket: &UdpSocket, interface: &str) -> Option<MacAddr> {
     let mut request = request_for(interface);
     // SAFETY: the request is live and has a terminated name; the kernel fills in the address, which is read after.
@@ -63,9 +79,11 @@ fn hardware_address(socket: &UdpSocket, interface: &str) -> Option<MacAddr> {
         }
         request.ifr_ifru.ifru_hwaddr
     };
-    let mut bytes = address.sa_data.iter().map(|byte| *byte as u8);
-    let mac = MacAddr(std::array::from_fn(|_| bytes.next().unwrap_or_default()));
-    (address.sa_family == libc::ARPHRD_ETHER).then_some(mac)
+
+    if address.sa_family != libc::ARPHRD_ETHER {
+        return None;
+    }
+    Some(MacAddr(std::array::from_fn(|n| address.sa_data[n] as u8)))
 }
 
 /// The source address that this machine uses for packets to `address`. `None` without a route.
@@ -89,7 +107,9 @@ pub fn default_source() -> Option<Ipv4Addr> {
 #[non_exhaustive]
 pub struct Ipv6Uplink {
     pub interface: String,
+    /// The machine's address on that way, unless it has only a link-local one.
     pub source: Option<Ipv6Addr>,
+    /// The next hop.
     pub router: Option<Ipv6Addr>,
 }
 
@@ -97,18 +117,20 @@ impl Ipv6Uplink {
     /// `None` without a default route.
     pub fn find() -> Option<Self> {
         let anywhere = Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1);
-        let uplink = dmux_kernel::link::Uplink::to(&Netlink::for_routing().ok()?, anywhere)?;
-        let [source, router] = [uplink.source, uplink.next_hop]
-            .map(|address| if let Some(IpAddr::V6(address)) = address { Some(address) } else { None });
-        Some(Self {
-            interface: uplink.link.name,
-            source: source.filter(|source| !source.is_unicast_link_local()),
-            router,
-        })
+        let uplink = Uplink::to(&Netlink::for_routing().ok()?, anywhere)?;
+        let source = only_ipv6(uplink.source).filter(|source| !source.is_unicast_link_local());
+        Some(Self { interface: uplink.link.name, source, router: only_ipv6(uplink.next_hop) })
     }
 }
 
-/// The local address of a socket that sends to this one.
+fn only_ipv6(address: Option<IpAddr>) -> Option<Ipv6Addr> {
+    match address? {
+        IpAddr::V6(address) => Some(address),
+        IpAddr::V4(_) => None,
+    }
+}
+
+/// The address to bind a socket to that sends to `to`: any address and port of the same family.
 pub fn any_for(to: SocketAddr) -> SocketAddr {
     if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() }
 }
@@ -154,29 +176,40 @@ pub fn default_router(interface: &str) -> Option<Ipv4Addr> {
     parse_default_route(&fs::read_to_string("/proc/net/route").ok()?, interface)
 }
 
-/// The Ethernet address of a neighbour in the kernel's ARP table.
+/// The MAC address of a neighbour in the kernel's ARP table.
 pub fn neighbour(address: Ipv4Addr, interface: &str) -> Option<MacAddr> {
     parse_arp_table(&fs::read_to_string("/proc/net/arp").ok()?, address, interface)
 }
 
 /// Parses /proc/net/route: interface, then destination and gateway in hexadecimal and native byte order.
 fn parse_default_route(routes: &str, interface: &str) -> Option<Ipv4Addr> {
-    routes.lines().skip(1).find_map(|line| {
-        let mut columns = line.split_whitespace();
-        let is_it = columns.next()? == interface && columns.next()? == "00000000";
-        let gateway = u32::from_str_radix(columns.next()?, 16).ok().filter(|gateway| is_it && *gateway != 0)?;
-        Some(Ipv4Addr::from(gateway.to_ne_bytes()))
-    })
+    const DEFAULT_DESTINATION: &str = "00000000";
+    for line in routes.lines().skip(1) {
+        let columns: Vec<_> = line.split_whitespace().collect();
+        let [device, DEFAULT_DESTINATION, gateway, ..] = columns[..] else { continue };
+        let Ok(gateway) = u32::from_str_radix(gateway, 16) else { continue };
+
+        // A route without a next hop has the gateway 0.
+        if device == interface && gateway != 0 {
+            return Some(Ipv4Addr::from(gateway.to_ne_bytes()));
+        }
+    }
+    None
 }
 
-/// Parses /proc/net/arp: address, type, flags, Ethernet address, mask, interface.
+/// Parses /proc/net/arp: address, type, flags, MAC address, mask, interface.
 fn parse_arp_table(neighbours: &str, address: Ipv4Addr, interface: &str) -> Option<MacAddr> {
-    neighbours.lines().skip(1).find_map(|line| {
+    for line in neighbours.lines().skip(1) {
         let columns: Vec<_> = line.split_whitespace().collect();
-        let [ip, _, _, mac, _, device] = columns[..] else { return None };
-        let mac: MacAddr = mac.parse().ok()?;
-        (ip.parse() == Ok(address) && device == interface && mac != MacAddr::ZERO).then_some(mac)
-    })
+        let [ip, _, _, mac, _, device] = columns[..] else { continue };
+        let Ok(mac) = mac.parse::<MacAddr>() else { continue };
+
+        let is_resolved = mac != MacAddr::ZERO;
+        if ip.parse() == Ok(address) && device == interface && is_resolved {
+            return Some(mac);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The steps of a rule.
+//! The steps of a rule, and their encoding as netlink attributes. `Rule` and `Match` are made of them.
+//!
+//! The kernel runs a rule's expressions in order. One loads a value into a register, and the next compares it, which
+//! ends the rule unless the comparison holds. So `ip saddr 192.0.2.1 drop` is a `NetworkHeader`, a `Compare` and a
+//! `Drop`.
 
 use std::ffi::c_int;
 
@@ -17,8 +21,9 @@ pub enum Expression<'a> {
     Meta(c_int),
     /// Loads a property of a packet's connection, such as `NFT_CT_STATE`, in the machine's byte order.
     Conntrack(c_int),
-    /// These two store the register as the mark of the packet, and as that of its connection.
+    /// Stores the register as the mark of the packet.
     SetMark,
+    /// Stores the register as the mark of the packet's connection.
     SetConnectionMark,
     /// Loads bytes of the IP header.
     NetworkHeader {
@@ -48,27 +53,13 @@ pub enum Expression<'a> {
     },
     Accept,
     Drop,
+    /// Gives the packet's connection the source address of the outgoing device.
     Masquerade,
 }
 
 impl Expression<'_> {
+    /// The expression as an element of a rule's list.
     pub(crate) fn attribute(self) -> DefaultNla {
-        let register = |kind| number(kind, REGISTER);
-        let value = |kind, bytes: &[u8]| nested(kind, &[DefaultNla::new(NFTA_DATA_VALUE, bytes.to_vec())]);
-        let payload = |base, offset, length| {
-            let attributes = [
-                register(NFTA_PAYLOAD_DREG),
-                number(NFTA_PAYLOAD_BASE, base),
-                number(NFTA_PAYLOAD_OFFSET, offset),
-                number(NFTA_PAYLOAD_LEN, length),
-            ];
-            expression("payload", &attributes)
-        };
-        let verdict = |code| {
-            let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, code)]);
-            let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
-            expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
-        };
         match self {
             Self::Meta(key) => expression("meta", &[register(NFTA_META_DREG), number(NFTA_META_KEY, key)]),
             Self::Conntrack(key) => expression("ct", &[register(NFTA_CT_DREG), number(NFTA_CT_KEY, key)]),
@@ -116,11 +107,42 @@ impl Expression<'_> {
     }
 }
 
+/// Loads bytes at an offset from the start of a header, which `base` selects.
+fn payload(base: c_int, offset: c_int, length: c_int) -> DefaultNla {
+    let attributes = [
+        register(NFTA_PAYLOAD_DREG),
+        number(NFTA_PAYLOAD_BASE, base),
+        number(NFTA_PAYLOAD_OFFSET, offset),
+        number(NFTA_PAYLOAD_LEN, length),
+    ];
+    expression("payload", &attributes)
+}
+
+/// Decides about the packet, by loading a code such as `NF_DROP` into the verdict register.
+fn verdict(code: c_int) -> DefaultNla {
+    let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, code)]);
+    let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
+    expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
+}
+
+/// Loads a `result` of the lookup of a route. The `flags` say which of the packet's addresses and devices are looked
+/// up.
 fn route_lookup(result: c_int, flags: c_int) -> DefaultNla {
-    let attributes = [number(NFTA_FIB_DREG, REGISTER), number(NFTA_FIB_RESULT, result), number(NFTA_FIB_FLAGS, flags)];
+    let attributes = [register(NFTA_FIB_DREG), number(NFTA_FIB_RESULT, result), number(NFTA_FIB_FLAGS, flags)];
     expression("fib", &attributes)
 }
 
+/// An attribute that names [`REGISTER`].
+fn register(kind: u16) -> DefaultNla {
+    number(kind, REGISTER)
+}
+
+/// An attribute with a constant.
+fn value(kind: u16, bytes: &[u8]) -> DefaultNla {
+    nested(kind, &[DefaultNla::new(NFTA_DATA_VALUE, bytes.to_vec())])
+}
+
+/// An expression of the kind that the kernel knows by this name.
 fn expression(name: &str, attributes: &[DefaultNla]) -> DefaultNla {
     nested(NFTA_LIST_ELEM, &[text(NFTA_EXPR_NAME, name), nested(NFTA_EXPR_DATA, attributes)])
 }

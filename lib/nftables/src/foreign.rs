@@ -1,5 +1,8 @@
-//! Reads and changes the chains of other programs, for `firewall`. Those of iptables are among them, unless it is the
-//! legacy variant.
+//! Reads and changes the chains of other programs, so that the agent can put its rules into the host's firewall. The
+//! chains of iptables are among them, unless it is the legacy variant.
+//!
+//! A rule is not decoded in full. A [`ForeignRule`] says only whether the rule is about certain packets, and what it
+//! does with them. A rule's *handle* is the kernel's number for it.
 
 use std::ffi::c_int;
 use std::io::{self, Read, Write};
@@ -33,8 +36,9 @@ const NFTA_SET_ELEM_FLAGS: u16 = 3;
 const COMMENT: u8 = 0;
 /// Length of `struct nfgenmsg`, which starts with the address family.
 const HEADER_LEN: usize = 4;
-/// Length of the kernel's longest datagram in a dump, and the time for it.
+/// Length of the kernel's longest datagram in a dump.
 const MAX_DATAGRAM: usize = 32 * 1024;
+/// Time to wait for each datagram.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The metadata that tells kinds of packets apart, but no hosts or services.
 const GENERAL_METADATA: [c_int; 3] = [libc::NFT_META_PKTTYPE, libc::NFT_META_L4PROTO, libc::NFT_META_NFPROTO];
@@ -48,6 +52,7 @@ pub struct Chain {
     pub name: String,
     /// Such as `NF_INET_LOCAL_IN`.
     pub hook: c_int,
+    /// Whether it drops the packets that no rule accepts.
     pub drops_by_policy: bool,
 }
 
@@ -67,7 +72,7 @@ pub enum Effect {
     Other,
 }
 
-/// As much of a rule as `firewall` needs.
+/// As much of a rule as the agent's `firewall` needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ForeignRule {
     pub handle: u64,
@@ -135,22 +140,12 @@ pub fn chains() -> io::Result<Vec<Chain>> {
 impl Chain {
     /// The rules of a chain in this chain's table.
     pub fn rules_of(&self, name: &str) -> io::Result<Vec<ForeignRule>> {
-        let chain = [text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
-        let mut rules = Vec::new();
-        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &chain), |_, rule| {
-            rules.push(parse_rule(rule))
-        })?;
-        Ok(rules)
+        self.read_rules(&[text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)])
     }
 
     /// The rules of all chains in this chain's table, with the ports of their sets.
     pub fn rules_of_table(&self) -> io::Result<Vec<ForeignRule>> {
-        let table = [text(NFTA_RULE_TABLE, &self.table)];
-        let mut rules = Vec::new();
-        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table), |_, rule| {
-            rules.push(parse_rule(rule))
-        })?;
-
+        let mut rules = self.read_rules(&[text(NFTA_RULE_TABLE, &self.table)])?;
         for ForeignRule { selector, .. } in &mut rules {
             if let Some(set) = selector.port_set.take() {
                 selector.ports.extend(self.ports_in(&set)?);
@@ -159,7 +154,16 @@ impl Chain {
         Ok(rules)
     }
 
-    /// A set with ranges has an element for the first port of each, and a marked one for the port after its last.
+    /// The rules of the table or chain that these attributes name.
+    fn read_rules(&self, place: &[DefaultNla]) -> io::Result<Vec<ForeignRule>> {
+        let request = command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, place);
+        let mut rules = Vec::new();
+        query(&request, |_, rule| rules.push(parse_rule(rule)))?;
+        Ok(rules)
+    }
+
+    /// The ports in a set. A set with ranges has an element for the first port of each range, and one with the flag
+    /// `INTERVAL_END` for the port after its last.
     fn ports_in(&self, set: &str) -> io::Result<Vec<RangeInclusive<u16>>> {
         let name = [text(NFTA_SET_ELEM_LIST_TABLE, &self.table), text(NFTA_SET_ELEM_LIST_SET, set)];
         let mut firsts = Vec::new();
@@ -176,8 +180,14 @@ impl Chain {
         if ends.is_empty() {
             return Ok(firsts.into_iter().map(|port| port..=port).collect());
         }
-        let last_after = |first| ends.iter().filter(|end| **end > first).min().map_or(u16::MAX, |end| end - 1);
-        Ok(firsts.into_iter().map(|first| first..=last_after(first)).collect())
+
+        let mut ranges = Vec::new();
+        for first in firsts {
+            let next_end = ends.iter().filter(|end| **end > first).min();
+            let last = next_end.map_or(u16::MAX, |end| end - 1);
+            ranges.push(first..=last);
+        }
+        Ok(ranges)
     }
 
     /// Whether any rule in this chain's table has this text, such as the name of an interface.
@@ -190,9 +200,8 @@ impl Chain {
         Ok(is_found)
     }
 
-    /// In one transaction, changes the chain `name` in this chain's table. It deletes the rules with the `old` handles,
-    /// and adds the `new` rules with their comments: in front
-    /// of the rule with the handle `before`, or else at the end.
+    /// Changes the chain `name` in this chain's table, in one transaction. Deletes the rules with the `old` handles,
+    /// and adds the `new` rules with their comments: in front of the rule with the handle `before`, or else at the end.
     pub fn replace(&self, name: &str, old: &[u64], new: &[(Rule, String)], before: Option<u64>) -> io::Result<()> {
         let handle = |kind, handle: u64| DefaultNla::new(kind, handle.to_be_bytes().into());
         let chain = vec![text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
@@ -201,28 +210,42 @@ impl Chain {
         for &rule in old {
             let mut attributes = chain.clone();
             attributes.push(handle(NFTA_RULE_HANDLE, rule));
-            changes.push((libc::NFT_MSG_DELRULE, 0, attributes));
+            changes.push(Change { kind: libc::NFT_MSG_DELRULE, flags: 0, attributes });
         }
         for (Rule(expressions), comment) in new {
-            let user_data = [&[COMMENT, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat();
             let mut attributes = chain.clone();
-            attributes.extend([expressions.clone(), DefaultNla::new(NFTA_RULE_USERDATA, user_data)]);
-            attributes.extend(before.map(|rule| handle(NFTA_RULE_POSITION, rule)));
-            let flags = if before.is_some() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_APPEND };
-            changes.push((libc::NFT_MSG_NEWRULE, flags, attributes));
+            attributes.extend([expressions.clone(), comment_attribute(comment)]);
+            let mut flags = NLM_F_CREATE;
+            match before {
+                Some(rule) => attributes.push(handle(NFTA_RULE_POSITION, rule)),
+                None => flags |= NLM_F_APPEND,
+            }
+            changes.push(Change { kind: libc::NFT_MSG_NEWRULE, flags, attributes });
         }
 
+        // Only the first answer is read: an error, or else the acknowledgement of the last change.
+        let Some(last) = changes.last_mut() else { return Ok(()) };
+        last.flags |= NLM_F_ACK;
+
         let mut messages = Vec::new();
-        for (n, (kind, flags, attributes)) in changes.iter().enumerate() {
-            // Only the first answer is read: an error, or else the acknowledgement of the last change.
-            let acknowledge = if n + 1 == changes.len() { NLM_F_ACK } else { 0 };
-            messages.extend(command(*kind, self.family, flags | acknowledge, attributes));
-        }
-        if messages.is_empty() {
-            return Ok(());
+        for change in &changes {
+            messages.extend(command(change.kind, self.family, change.flags, &change.attributes));
         }
         Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages))
     }
+}
+
+/// A message that adds or deletes a rule.
+struct Change {
+    kind: c_int,
+    flags: u16,
+    attributes: Vec<DefaultNla>,
+}
+
+/// The user data of a rule with a comment: its type, its length, and its terminated text.
+fn comment_attribute(comment: &str) -> DefaultNla {
+    let length = comment.len() as u8 + 1;
+    DefaultNla::new(NFTA_RULE_USERDATA, [&[COMMENT, length], comment.as_bytes(), &[0]].concat())
 }
 
 fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
@@ -233,6 +256,7 @@ fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
         rule.comment = Some(until_terminator(comment));
     }
 
+    // An expression that is not known here makes the rule count as specific.
     let mut has_condition = false;
     for (_, expression) in attributes.nested(NFTA_RULE_EXPRESSIONS).all() {
         let expression = Attributes(expression);
@@ -240,7 +264,7 @@ fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
         match expression.text(NFTA_EXPR_NAME).as_str() {
             "counter" => {}
             "limit" | "cmp" => has_condition = true,
-            "meta" => rule.is_specific |= data.number(NFTA_META_KEY).is_none_or(|key| !GENERAL_METADATA.contains(&key)),
+            "meta" if data.number(NFTA_META_KEY).is_some_and(|key| GENERAL_METADATA.contains(&key)) => {}
             "log" => rule.effect = Effect::Log,
             "reject" => rule.effect = Effect::Deny,
             "immediate" => rule.effect = effect_of(data.nested(NFTA_IMMEDIATE_DATA).nested(NFTA_DATA_VERDICT)),

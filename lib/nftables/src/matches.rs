@@ -1,4 +1,5 @@
-//! The conditions that several of dmux's rules have.
+//! The conditions that several of dmux's rules have, such as `iifname "lo"` or `udp dport 53`. Each becomes the
+//! expressions that load a value and compare it. `Rule::matching` puts them before an action.
 
 use std::ffi::c_int;
 
@@ -23,9 +24,10 @@ pub enum Match<'a> {
     FromDevices(&'a str),
     ToDevice(&'a str),
     NotToDevice(&'a str),
-    /// These two are only for chains of IPv4.
+    /// Only for chains of IPv4, like the next.
     Source(Ipv4Prefix),
     Destination(Ipv4Prefix),
+    /// The IP protocol number.
     Protocol(u8),
     SourcePort(u16),
     DestinationPort(u16),
@@ -34,6 +36,7 @@ pub enum Match<'a> {
 }
 
 impl Match<'_> {
+    /// The encoded expressions.
     pub(super) fn attributes(self) -> Vec<DefaultNla> {
         let incoming = Expression::Meta(libc::NFT_META_IIFNAME);
         let outgoing = Expression::Meta(libc::NFT_META_OIFNAME);
@@ -60,10 +63,12 @@ fn whole_name(name: &str) -> Vec<u8> {
     [name.as_bytes(), &[0]].concat()
 }
 
+/// Loads a value, and compares as many bytes of it as `value` has.
 fn equals(load: Expression<'_>, value: &[u8]) -> Vec<DefaultNla> {
     vec![load.attribute(), Expression::Compare(libc::NFT_CMP_EQ, value).attribute()]
 }
 
+/// Compares the leading bits of the address at this offset in the IPv4 header.
 fn in_prefix(offset: c_int, prefix: Ipv4Prefix) -> Vec<DefaultNla> {
     let mask = u32::MAX.unbounded_shl(u32::BITS - u32::from(prefix.length()));
     let mut attributes = vec![Expression::NetworkHeader { offset, length: 4 }.attribute()];

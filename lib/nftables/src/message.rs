@@ -1,10 +1,16 @@
-//! Netlink messages of nftables.
+//! Writes the netlink messages of nftables, for `table` and `foreign`. `netlink-packet-route` has none of netfilter.
+//!
+//! ```text
+//!  message:    netlink header │ struct nfgenmsg: family, version, resource │ attributes
+//!  attribute:  length │ type │ a number, a text, or further attributes
+//! ```
 
 use std::ffi::c_int;
 
 use dmux_kernel::netlink;
 use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NetlinkSerializable};
 
+/// A message to nftables. `kind` is an `NFT_MSG_*`, `family` an `NFPROTO_*`, and `flags` are those of netlink.
 pub(crate) fn command(kind: c_int, family: c_int, flags: u16, attributes: &[DefaultNla]) -> Vec<u8> {
     let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
     netlink::encode(&Message { kind, family, resource: 0, attributes }, flags)
@@ -15,6 +21,7 @@ pub(crate) fn batch(messages: &[u8]) -> Vec<u8> {
     [&delimiter(libc::NFNL_MSG_BATCH_BEGIN), messages, &delimiter(libc::NFNL_MSG_BATCH_END)].concat()
 }
 
+/// The message that begins or ends a batch.
 fn delimiter(kind: c_int) -> Vec<u8> {
     let message = Message { kind, family: libc::AF_UNSPEC, resource: libc::NFNL_SUBSYS_NFTABLES, attributes: &[] };
     netlink::encode(&message, 0)
@@ -24,6 +31,7 @@ fn delimiter(kind: c_int) -> Vec<u8> {
 struct Message<'a> {
     kind: c_int,
     family: c_int,
+    /// In a delimiter, the subsystem that the batch is for. Otherwise 0.
     resource: c_int,
     attributes: &'a [DefaultNla],
 }
@@ -51,14 +59,17 @@ impl NetlinkSerializable for Message<'_> {
     }
 }
 
+/// An attribute with a number. Unlike most of netlink, nftables has them in network byte order.
 pub(crate) fn number(kind: u16, value: c_int) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().into())
 }
 
+/// An attribute with a terminated string.
 pub(crate) fn text(kind: u16, text: &str) -> DefaultNla {
     DefaultNla::new(kind, [text.as_bytes(), &[0]].concat())
 }
 
+/// An attribute that contains others.
 pub(crate) fn nested(kind: u16, attributes: &[DefaultNla]) -> DefaultNla {
     let mut value = vec![0; attributes.buffer_len()];
     attributes.emit(&mut value);

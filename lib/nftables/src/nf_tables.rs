@@ -1,5 +1,9 @@
-//! Constants of linux/netfilter/nf_tables.h that `libc` lacks.
+//! The constants of linux/netfilter/nf_tables.h that `libc` lacks, under the names that they have there.
+//!
+//! `NFTA_X_Y` is the type of the netlink attribute Y of the object or expression X. `SREG` and `DREG` name an
+//! expression's source and destination registers.
 
+// Tables, chains and rules.
 pub(super) const NFTA_LIST_ELEM: u16 = 1;
 pub(super) const NFTA_TABLE_NAME: u16 = 1;
 pub(super) const NFTA_TABLE_FLAGS: u16 = 2;
@@ -12,11 +16,15 @@ pub(super) const NFTA_HOOK_PRIORITY: u16 = 2;
 pub(super) const NFTA_RULE_TABLE: u16 = 1;
 pub(super) const NFTA_RULE_CHAIN: u16 = 2;
 pub(super) const NFTA_RULE_EXPRESSIONS: u16 = 4;
+
+// What all expressions have, and their constants.
 pub(super) const NFTA_EXPR_NAME: u16 = 1;
 pub(super) const NFTA_EXPR_DATA: u16 = 2;
 pub(super) const NFTA_DATA_VALUE: u16 = 1;
 pub(super) const NFTA_DATA_VERDICT: u16 = 2;
 pub(super) const NFTA_VERDICT_CODE: u16 = 1;
+
+// The attributes of each kind of expression.
 pub(super) const NFTA_META_DREG: u16 = 1;
 pub(super) const NFTA_META_KEY: u16 = 2;
 pub(super) const NFTA_META_SREG: u16 = 3;
@@ -47,6 +55,8 @@ pub(super) const NFTA_FIB_RESULT: u16 = 2;
 pub(super) const NFTA_FIB_FLAGS: u16 = 3;
 pub(super) const NFTA_MATCH_NAME: u16 = 1;
 pub(super) const NFTA_MATCH_INFO: u16 = 3;
+
+// Values of attributes.
 pub(super) const NFT_FIB_RESULT_OIF: i32 = 1;
 pub(super) const NFT_FIB_RESULT_ADDRTYPE: i32 = 3;
 pub(super) const NFTA_FIB_F_SADDR: i32 = 1;

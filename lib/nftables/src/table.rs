@@ -1,4 +1,7 @@
-//! The tables of dmux.
+//! Adds and removes dmux's own tables. Each has one base chain, which gets the packets of a [`Hook`] and has the rules.
+//!
+//! The table of an [`OwnedRule`] belongs to a netlink socket, so the kernel removes it even after a crash. That of
+//! [`replace_table`] stays until it is removed.
 
 use std::ffi::c_int;
 use std::io;
@@ -27,17 +30,28 @@ pub enum Hook {
     Ipv6Forward,
 }
 
+/// The chain for a [`Hook`], in the kernel's terms.
+struct BaseChain {
+    family: c_int,
+    hook_number: c_int,
+    name: &'static str,
+}
+
 impl Hook {
-    /// Address family, number of the hook, and name of the chain.
-    fn parts(self) -> (c_int, c_int, &'static str) {
-        match self {
+    fn chain(self) -> BaseChain {
+        let (family, hook_number, name) = match self {
             Self::Ipv4Output => (libc::NFPROTO_IPV4, libc::NF_INET_LOCAL_OUT, "output"),
             Self::Prerouting => (libc::NFPROTO_INET, libc::NF_INET_PRE_ROUTING, "input"),
             Self::Ipv4Prerouting => (libc::NFPROTO_IPV4, libc::NF_INET_PRE_ROUTING, "prerouting"),
             Self::Ipv4SourceNat => (libc::NFPROTO_IPV4, libc::NF_INET_POST_ROUTING, "postrouting"),
             Self::Ipv6SourceNat => (libc::NFPROTO_IPV6, libc::NF_INET_POST_ROUTING, "postrouting"),
             Self::Ipv6Forward => (libc::NFPROTO_IPV6, libc::NF_INET_FORWARD, "forward"),
-        }
+        };
+        BaseChain { family, hook_number, name }
+    }
+
+    fn chain_type(self) -> &'static str {
+        if matches!(self, Self::Ipv4SourceNat | Self::Ipv6SourceNat) { "nat" } else { "filter" }
     }
 }
 
@@ -46,6 +60,7 @@ impl Hook {
 pub struct Rule(pub(crate) DefaultNla);
 
 impl Rule {
+    /// The rule with these steps.
     pub fn new(expressions: &[Expression<'_>]) -> Self {
         Self::with(&[], expressions)
     }
@@ -55,6 +70,7 @@ impl Rule {
         Self::with(matches, &[action])
     }
 
+    /// The rule that runs these steps on the packets for which all matches hold.
     pub fn with(matches: &[Match<'_>], expressions: &[Expression<'_>]) -> Self {
         let mut attributes: Vec<_> = matches.iter().flat_map(|one| one.attributes()).collect();
         attributes.extend(expressions.iter().map(|expression| expression.attribute()));
@@ -76,7 +92,8 @@ impl OwnedRule {
 
     /// As [`new`](Self::new), with at least one rule. They apply in this order.
     pub fn chain(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<Self> {
-        // A ruleset that the owner has saved earlier has this table too, and would not load while it exists under that name.
+        // The name is new each time. A ruleset that the host's administrator has saved contains the table of that time,
+        // and would not load while an owned table has the same name.
         let name = format!("{name}-{:08x}", rand::random::<u32>());
         let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
         socket.request(&batch(&new_table(&name, NFT_TABLE_F_OWNER, hook, rules)))?;
@@ -103,7 +120,7 @@ pub fn remove_table(name: &str, hook: Hook) -> io::Result<()> {
 
 /// The messages that delete a table. They create it first, because a missing table would fail the whole batch.
 fn delete_table(name: &str, hook: Hook, flags: u16) -> Vec<u8> {
-    let (family, _, _) = hook.parts();
+    let family = hook.chain().family;
     let table = [text(NFTA_TABLE_NAME, name)];
     let mut messages = command(libc::NFT_MSG_NEWTABLE, family, NLM_F_CREATE, &table);
     messages.extend(command(libc::NFT_MSG_DELTABLE, family, flags, &table));
@@ -112,16 +129,15 @@ fn delete_table(name: &str, hook: Hook, flags: u16) -> Vec<u8> {
 
 /// The messages that create a table with one chain.
 fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> Vec<u8> {
-    let kind = if matches!(hook, Hook::Ipv4SourceNat | Hook::Ipv6SourceNat) { "nat" } else { "filter" };
-    let (family, hook, chain_name) = hook.parts();
-    // The priority is after that of connection tracking.
-    let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
+    let BaseChain { family, hook_number, name: chain_name } = hook.chain();
+    // With this priority, the chain runs after connection tracking.
+    let attachment = [number(NFTA_HOOK_HOOKNUM, hook_number), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
     let table = [text(NFTA_TABLE_NAME, name), number(NFTA_TABLE_FLAGS, table_flags)];
     let chain = [
         text(NFTA_CHAIN_TABLE, name),
         text(NFTA_CHAIN_NAME, chain_name),
-        nested(NFTA_CHAIN_HOOK, &hook),
-        text(NFTA_CHAIN_TYPE, kind),
+        nested(NFTA_CHAIN_HOOK, &attachment),
+        text(NFTA_CHAIN_TYPE, hook.chain_type()),
     ];
 
     let create = |kind, flags, attributes: &[DefaultNla]| command(kind, family, NLM_F_CREATE | flags, attributes);
