@@ -1,4 +1,7 @@
 //! The IP packets of one read, in a buffer that the relay uses again. Pure.
+//!
+//! The relay fills a batch from one source, and then forwards its packets one by one. The public ports get only
+//! payloads from their sockets, so this module also builds the headers around those.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -69,8 +72,9 @@ pub(super) fn emit_datagram(
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     bytes: Vec<u8>,
+    /// The place of each packet in `bytes`.
     packets: Vec<Range<usize>>,
-    /// That of the next TCP segment. Only segments with consecutive numbers can be coalesced again.
+    /// The IPv4 identification of the next TCP segment. Only segments with consecutive numbers can be coalesced again.
     identification: u16,
     /// Whether it makes [large segments](large_segments), which the relay cuts later.
     pub keeps_large_segments: bool,
@@ -79,10 +83,12 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Whether the source has had its turn. Further packets can still be added.
     pub fn is_full(&self) -> bool {
         self.packets.len() >= BATCH
     }
 
+    /// Adds a copy of a packet.
     pub fn push(&mut self, packet: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(packet);
@@ -107,9 +113,10 @@ impl Batch {
         let room = large_segments::room(whole.options);
         let longest = if self.keeps_large_segments { PARTS * room } else { room };
         for large in large_segments::parts(whole, longest) {
+            // Each part into which the relay cuts this segment later needs an identification of its own.
             let identification = self.identification;
-            let later_parts = large.payload.len().div_ceil(room).max(1);
-            self.identification = identification.wrapping_add(later_parts as u16);
+            let parts_after_cut = large.payload.len().div_ceil(room).max(1);
+            self.identification = identification.wrapping_add(parts_after_cut as u16);
             self.push_with(|out| {
                 ip.emit_numbered(identification, TCP, large.wire_len(), out)?;
                 Ok(large.emit(ip.source, ip.destination, out)?)

@@ -1,4 +1,7 @@
-//! The cable to the site's switch. It is a TAP interface, so that busy flows return by the switch's kernel path.
+//! The *cable*: the link between the agent of a gateway's machine and that gateway's switch. The relay sends and
+//! receives IP packets on it, and this module adds and removes their Ethernet headers.
+//!
+//! It is a TAP interface, which the switch uses as a port, so that busy flows return by the switch's kernel path.
 
 use std::io;
 
@@ -11,19 +14,23 @@ use tun_rs::{AsyncDevice, DeviceBuilder};
 use super::batch::{BATCH, Batch};
 use super::device::MTU;
 
-/// The interface's name, and the agent's Ethernet address on it.
+/// The interface's name.
 pub const CABLE: &str = "dmux-cable";
+/// The agent's MAC address on it.
 pub const AGENT_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 0xff]);
 
+/// The agent's end of the cable.
 pub(super) struct Cable {
     device: AsyncDevice,
     buffer: Vec<u8>,
     /// The frame that is being built.
     frame: Vec<u8>,
+    /// The frames for the next flush, merged where the kernel can segment them again.
     unsent: Coalescer,
 }
 
 impl Cable {
+    /// Creates the interface, and brings it up.
     pub fn create() -> io::Result<Self> {
         let builder = DeviceBuilder::new().name(CABLE).layer(tun_rs::Layer::L2).mtu(MTU).enable(false);
         let device = builder.with(|builder| _ = builder.offload(true)).build_async()?;
@@ -38,6 +45,7 @@ impl Cable {
         })
     }
 
+    /// Waits until the switch has sent something.
     pub async fn readable(&self) -> io::Result<()> {
         self.device.readable().await
     }
@@ -78,12 +86,17 @@ impl Cable {
         self.unsent.push(frame);
     }
 
+    /// Writes the waiting frames.
     pub fn flush(&mut self) {
         for piece in self.unsent.pieces() {
             match self.device.try_send(piece.bytes) {
                 Ok(_) => {}
                 // Before Linux 6.2, a TAP interface takes no batches of UDP. Single frames may be lost as on any link.
-                Err(_) if piece.frames > 1 => piece.split().iter().for_each(|frame| drop(self.device.try_send(frame))),
+                Err(_) if piece.frames > 1 => {
+                    for frame in piece.split().iter() {
+                        let _ = self.device.try_send(frame);
+                    }
+                }
                 Err(error) => tracing::debug!(%error, "a packet could not be sent to the switch"),
             }
         }

@@ -9,6 +9,7 @@ use super::map::Map;
 use super::relay::Relay;
 use super::status::RelayStatus;
 
+/// The status that [`Relay::run`] reports: a part of [`RelayStatus`].
 #[derive(Debug, Clone, Default)]
 pub struct State {
     /// The machine of the site that this one uses, while it answers.

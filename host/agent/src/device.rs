@@ -1,4 +1,8 @@
-//! The device with this machine's inner address, and the routes to it.
+//! The TUN device by which this machine's programs reach the agent, and the routes and rules that lead packets into it.
+//! The relay owns it. The device has the machine's *inner* address: its address in the joined network.
+//!
+//! The agent has a routing table of its own, whose default route leads into the device. Rules select that table for
+//! packets from the machine's addresses in the network, and for packets to the network.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -7,6 +11,7 @@ use dmux_host_base::agent_devices::DEVICE;
 use dmux_kernel::netlink::Netlink;
 use dmux_kernel::prefix::{Family, Prefix};
 use dmux_kernel::route::{MAIN_TABLE, Route};
+use dmux_kernel::rule::Rule;
 use dmux_netdev::kernel;
 use dmux_netdev::source_rule::{self, AGENT_TABLE, Rules, destination_rule, marked_rule, rule};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
@@ -21,6 +26,7 @@ use super::packet::SPARE_ADDRESS;
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
 
+/// The device, and what the agent has set up for it.
 pub(super) struct InnerDevice {
     pub device: Device,
     index: u32,
@@ -35,6 +41,7 @@ pub(super) struct InnerDevice {
 }
 
 impl InnerDevice {
+    /// Creates the device with this inner address. It has no routes before [`restore`](Self::restore).
     pub fn create(own: Ipv4Addr) -> io::Result<Self> {
         let mut device = Device::create(&DeviceConfig { name: DEVICE.into(), mtu: MTU, offload: true })?;
         let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
@@ -73,21 +80,28 @@ impl InnerDevice {
             let _ = self.route(*stale, MAIN_TABLE).remove(&self.netlink);
         }
         self.routed = routed;
+
         let mut routes = vec![self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), AGENT_TABLE)];
         routes.extend(self.routed.iter().map(|prefix| self.route(*prefix, MAIN_TABLE)));
 
+        self.rules.set(self.wanted_rules(map.own, &own.groups))?;
+        source_rule::add_routes(&self.netlink, routes)
+    }
+
+    /// The rules that select the agent's table, for a machine with this inner address and these groups.
+    fn wanted_rules(&self, own: Ipv4Addr, groups: &[Ports]) -> Vec<Rule> {
         // Packets from this machine's addresses in the network always enter the device, whatever their destination.
-        let sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]);
+        let sources = groups.iter().map(|group| *group.first.ip()).chain([own]);
         let mut rules: Vec<_> = sources.map(|source| rule(source.into(), AGENT_TABLE)).collect();
-        if !own.groups.is_empty() {
+        if !groups.is_empty() {
+            // The answers of containers are known by their mark.
             rules.push(marked_rule(Family::Ipv4, AGENT_TABLE));
         }
+
         // So do packets to the network, also if a VPN or the LAN's DHCP server has a route of its own for them.
         let destinations = self.routed.iter().copied().chain([Ipv4Prefix::host(SPARE_ADDRESS)]);
         rules.extend(destinations.map(|to| destination_rule(Prefix::new(to.address(), to.length()), AGENT_TABLE)));
-
-        self.rules.set(rules)?;
-        source_rule::add_routes(&self.netlink, routes)
+        rules
     }
 
     /// Whether the kernel can take the visitor's segment out of this tunnel at once. That saves the way through

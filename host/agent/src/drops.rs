@@ -1,4 +1,7 @@
 //! Why the agent drops packets, and how often. Pure.
+//!
+//! The relay's core counts each drop in a [`DropLog`]. The log also remembers in which recent seconds there were drops,
+//! so that the status can tell a burst from a lasting fault.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

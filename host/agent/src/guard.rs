@@ -20,14 +20,24 @@ const TABLE: &str = "dmux-guard";
 /// What the rules are made from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Protected {
+    /// This machine's inner address.
     own: Ipv4Prefix,
     /// The addresses of gateways, services and machines.
     sources: Vec<Ipv4Prefix>,
+    /// The UDP ports of this machine's protocol routers.
     router_ports: Vec<u16>,
 }
 
+/// The relay's nftables table, once it has been added.
 #[derive(Debug, Default)]
-pub(super) struct Guard(Option<(Protected, OwnedRule)>);
+pub(super) struct Guard(Option<Installed>);
+
+#[derive(Debug)]
+struct Installed {
+    protected: Protected,
+    /// Dropping it removes the table.
+    _table: OwnedRule,
+}
 
 impl Guard {
     /// Brings the rules up to date. After a failure, the former ones stay.
@@ -38,10 +48,10 @@ impl Guard {
         sources.extend(others.filter(|routed| !INNER_PREFIX.contains(routed.address())));
         let wanted = Protected { own: Ipv4Prefix::host(map.own), sources, router_ports: router_ports.to_vec() };
 
-        if self.0.as_ref().is_none_or(|(present, _)| *present != wanted) {
+        if self.0.as_ref().is_none_or(|installed| installed.protected != wanted) {
             // The new table exists before the former one ends.
             let table = OwnedRule::chain(TABLE, Hook::Ipv4Prerouting, &wanted.rules())?;
-            self.0 = Some((wanted, table));
+            self.0 = Some(Installed { protected: wanted, _table: table });
         }
         Ok(())
     }
@@ -56,6 +66,7 @@ impl Protected {
         // The devices of groups carry what the member daemons have taken out of the gateways' tunnels.
         let mut rules = vec![accept(&[Match::FromDevice(DEVICE)]), accept(&[Match::FromDevices(GROUP_DEVICES)])];
 
+        // A member would unwrap such a packet, and believe that a gateway has sent it.
         for protocol in [IPV4_IN_IPV4, IPV6_IN_IPV4] {
             rules.push(drop(&[to_own, Match::Protocol(protocol)]));
         }

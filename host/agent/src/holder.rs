@@ -12,6 +12,7 @@ const HOLDER_SILENCE: Duration = Duration::from_secs(12);
 /// Time after the rival's last handshake at which a contest ends. A locked-out agent tries every few seconds.
 const CONTEST: Duration = Duration::from_secs(20);
 
+/// The last probe of the agent that has the tunnel.
 #[derive(Debug, Clone, Copy)]
 struct Claim {
     instance: u64,
@@ -19,15 +20,18 @@ struct Claim {
     heard: Duration,
 }
 
+/// The finding that a second agent, at the outer address `rival`, uses the key.
 #[derive(Debug, Clone, Copy)]
 struct Contest {
     rival: SocketAddr,
     until: Duration,
 }
 
+/// Which agent may use one tunnel. `tunnels` keeps one for each machine.
 #[derive(Debug, Default)]
 pub(super) struct Holder {
     present: Option<Claim>,
+    /// The instance before the present one.
     former_instance: Option<u64>,
     contest: Option<Contest>,
 }

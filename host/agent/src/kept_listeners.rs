@@ -18,6 +18,7 @@ use socket2::Socket;
 pub struct KeptListeners {
     /// Those of the agent's predecessor that no port has taken yet.
     inherited: BTreeMap<SocketAddr, Socket>,
+    /// The addresses of all listeners in systemd's store.
     stored: BTreeSet<SocketAddr>,
 }
 

@@ -20,6 +20,7 @@ const VALID_FOR: Duration = Duration::from_millis(2500);
 /// Interval of tests while they fail, because a firewall may log each.
 const RETRY_EVERY: Duration = Duration::from_secs(10);
 
+/// The results of the relay's tests.
 #[derive(Debug, Default)]
 pub(super) struct KernelForwarding {
     passed_until: Duration,
@@ -27,6 +28,7 @@ pub(super) struct KernelForwarding {
 }
 
 impl KernelForwarding {
+    /// Whether a test packet has returned recently.
     pub fn has_passed(&self, now: Duration) -> bool {
         now < self.passed_until
     }

@@ -5,6 +5,9 @@
 //! ```
 //!
 //! Segmentation offload cannot do this job: it has no way to describe the tunnel that the switch puts around a segment.
+//!
+//! A *large segment* is a TCP segment with more data than the maximum segment size (MSS) of the tunnels. It exists only
+//! between the public ports and the switch, and the relay cuts it before it goes anywhere else.
 
 use dmux_wire::internal::ip_packet::{Content, Packet, is_ipv6};
 use dmux_wire::internal::{Tcp, TcpSegment};

@@ -1,4 +1,4 @@
-//! The packets of a machine that has joined. `dmux agent` runs this in a thread of its own.
+//! Carries the packets of a machine that has joined a network. `dmux agent` runs this in a thread of its own.
 //!
 //! The machine has an inner address, and a WireGuard tunnel to each site (a gateway's machine), which it opens itself.
 //! So the other daemons see a network without NATs, in which the dmux-prefix leads to the nearest site.
@@ -29,6 +29,9 @@
 //! | `status` | what the loop reports |
 //! | [`firewall`] | the rules that let these packets pass the machine's firewall |
 //! | [`forwarding`] | IPv6 forwarding for a router's clients alone |
+//! | `compat` | the relay's interface of 0.1.1 |
+//!
+//! This crate is not for direct use: depend on `dmux-host`.
 
 mod batch;
 mod cable;

@@ -1,4 +1,9 @@
-//! The network, as an agent knows it.
+//! The network, as an agent knows it: its machines, what each was invited as, and its addresses. `dmux agent` builds
+//! the [`Map`], and the relay routes and filters by it.
+//!
+//! A *site* is a gateway's machine. Each machine has an *inner* address, which it uses inside the tunnels and by which
+//! it is known here. A site also has an *outer* address, at which the tunnels end. *Visitors* are the clients of
+//! groups.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -12,8 +17,10 @@ use super::core::port_tests::TestOrders;
 /// The ports of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ports {
+    /// The group's address and its first port.
     pub first: SocketAddrV4,
     pub last: u16,
+    /// The IP protocol number of TCP or UDP.
     pub protocol: u8,
 }
 
@@ -38,7 +45,7 @@ impl Ports {
 /// A joined machine, with what it was invited as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Peer {
-    /// Ed25519.
+    /// Its Ed25519 key.
     pub public_key: [u8; 32],
     pub is_router: bool,
     pub is_client: bool,
@@ -100,7 +107,7 @@ impl OwnServer {
         address.is_ipv6() || address == *self.group.first.ip()
     }
 
-    /// `None` for a port outside the group.
+    /// The server's port for a port of its group. `None` for a port outside the group.
     pub(super) fn server_port(self, group_port: u16) -> Option<u16> {
         let offset = group_port.checked_sub(self.group.first.port())?;
         if group_port <= self.group.last { self.first_port.checked_add(offset) } else { None }
@@ -117,7 +124,7 @@ impl OwnServer {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnPorts {
     pub servers: Vec<OwnServer>,
-    /// UDP.
+    /// The UDP ports of its protocol routers.
     pub routers: Vec<u16>,
 }
 
@@ -169,10 +176,12 @@ impl Map {
         prefixes
     }
 
+    /// The site with this inner address.
     pub(super) fn site(&self, machine: Ipv4Addr) -> Option<&Site> {
         self.sites.iter().find(|site| site.machine == machine)
     }
 
+    /// The site whose switch has this address.
     pub(super) fn site_of_gateway(&self, gateway: Ipv4Addr) -> Option<&Site> {
         self.sites.iter().find(|site| site.gateway == gateway)
     }

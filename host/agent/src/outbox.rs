@@ -1,4 +1,7 @@
 //! The datagrams that wait for the tunnels' socket. Those of one length to one address leave by one system call.
+//!
+//! `tunnels` encrypts straight into the outbox, and the relay flushes it once in each round. Consecutive datagrams form
+//! a *run*, which the kernel splits again (UDP segmentation offload).
 
 use std::ops::Range;
 
@@ -8,17 +11,21 @@ use dmux_host_base::udp::{BatchedUdp, Path};
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Run {
     to: Path,
+    /// Their place in the outbox's buffer.
     bytes: Range<usize>,
+    /// The length of the first one.
     length: usize,
 }
 
 impl Run {
+    /// Whether a further datagram can join this run.
     fn takes(&self, to: Path, length: usize) -> bool {
         let has_short_end = !self.bytes.len().is_multiple_of(self.length);
         self.to == to && length <= self.length && !has_short_end
     }
 }
 
+/// The waiting datagrams, one after another in a buffer.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// It never shrinks, so that it need not be filled with zeros again.
@@ -40,6 +47,7 @@ impl Outbox {
         &mut self.buffer[start..start + length]
     }
 
+    /// Adds the datagram of this length that was written into [`room`](Self::room).
     pub fn commit(&mut self, to: Path, length: usize) {
         debug_assert!(length > 0, "WireGuard has no empty messages");
         let start = self.used();
@@ -49,6 +57,7 @@ impl Outbox {
         }
     }
 
+    /// Adds a copy of a datagram.
     pub fn push(&mut self, to: Path, datagram: &[u8]) {
         self.room(datagram.len()).copy_from_slice(datagram);
         self.commit(to, datagram.len());

@@ -40,8 +40,11 @@ pub(super) fn split(packet: &[u8], mtu: u16, identification: u16) -> Result<Vec<
 /// What a decrypted packet has turned out to be.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
+    /// An ordinary packet.
     NoPart,
+    /// A part after which more must come.
     Incomplete,
+    /// The last part, and so this packet.
     Whole(Vec<u8>),
 }
 
@@ -53,6 +56,7 @@ pub(super) struct Reassembly {
 }
 
 impl Reassembly {
+    /// Takes a decrypted packet of the tunnel.
     pub fn add(&mut self, received: &[u8]) -> Result<Arrival, DropReason> {
         let part = Ipv4::parse(received)?;
         let header = part.header;

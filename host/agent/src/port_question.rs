@@ -22,6 +22,7 @@ pub enum PortState {
 }
 
 impl PortState {
+    /// The datagram that asks about a port.
     pub fn question(protocol: u8, port: u16) -> Vec<u8> {
         [QUESTION, &[protocol], &port.to_be_bytes()].concat()
     }
@@ -37,6 +38,7 @@ impl PortState {
         [ANSWER, &[self as u8]].concat()
     }
 
+    /// `None` if the datagram is no answer.
     pub fn parse_answer(datagram: &[u8]) -> Option<Self> {
         [Self::Open, Self::Taken, Self::Unknown].into_iter().find(|state| state.answer() == datagram)
     }

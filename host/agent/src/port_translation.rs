@@ -20,6 +20,7 @@ use super::packet::TCP_CHECKSUM_AT;
 
 /// Visitors in one generation of [`PortTranslation::visitors`].
 const GENERATION: usize = 100_000;
+/// Offsets in the headers of TCP and ICMP.
 const SOURCE_PORT_AT: usize = 0;
 const DESTINATION_PORT_AT: usize = 2;
 const ICMP_CHECKSUM_AT: usize = 2;
@@ -27,12 +28,15 @@ const ICMP_CHECKSUM_AT: usize = 2;
 /// A visitor, and the server's port that it uses.
 type Visit = (SocketAddr, u16);
 
+/// The relay's translation for this machine's servers. A *direct* member has the group's address itself, and gets its
+/// visitors' packets in tunnels from a switch.
 #[derive(Debug, Default)]
 pub(super) struct PortTranslation {
     /// The direct TCP servers. Empty if none of them needs a translation.
     servers: Vec<OwnServer>,
     /// The group's port of each recent visitor whose server serves several groups. Each of its packets renews the entry.
     visitors: HashMap<Visit, u16>,
+    /// What `visitors` had when it was last full. So visitors that have left are forgotten without timers.
     earlier_visitors: HashMap<Visit, u16>,
 }
 
@@ -44,6 +48,7 @@ struct Rewrite {
 }
 
 impl PortTranslation {
+    /// Takes this machine's servers from a new map.
     pub fn set_servers(&mut self, servers: &[OwnServer]) {
         self.servers = servers.iter().copied().filter(|own| own.is_direct && own.group.protocol == TCP).collect();
         if self.servers.iter().all(|own| own.first_port == own.group.first.port()) {
@@ -69,6 +74,7 @@ impl PortTranslation {
         }
     }
 
+    /// The change that a tunnelled packet to a server needs, if any.
     fn inbound(&mut self, bytes: &[u8]) -> Option<Rewrite> {
         let visit = Packet::parse(bytes).ok()?.tunnelled()?;
         let start = offset_of(visit.payload, bytes);
@@ -88,6 +94,7 @@ impl PortTranslation {
         }
     }
 
+    /// The change that a server's segment needs, if any.
     fn outbound(&self, bytes: &[u8]) -> Option<Rewrite> {
         let packet = Packet::parse(bytes).ok()?;
         let answer = packet.tunnelled().unwrap_or(packet);
@@ -113,6 +120,7 @@ impl PortTranslation {
         at_address.filter_map(move |own| own.group_port(server.port()))
     }
 
+    /// Remembers which group's port a visitor has used, if several lead to its server's port.
     fn note_visitor(&mut self, visit: Visit, group: SocketAddr) {
         let (_, server_port) = visit;
         if self.group_ports(SocketAddr::new(group.ip(), server_port)).count() < 2 {

@@ -1,7 +1,18 @@
-//! The ports of a site at its machine's only address. They translate between that address and the switch's addresses.
+//! The public ports of a gateway whose machine has only one address. The relay passes their packets to and from the
+//! switch.
 //!
-//! Each port has an ordinary socket, so no port of another program can be taken, and the machine's firewall applies. A
-//! raw socket gets the TCP segments, which a filter keeps from the listener.
+//! The switch cannot have that address, which the kernel needs. So *visitors*, the hosts outside, send to the machine's
+//! address, and this module translates between it and the switch's addresses for the service and the groups.
+//!
+//! ```text
+//!  visitor ◀─ UDP ─▶ a socket for each port ───────────┐  poll_udp, poll_tcp ──▶ to the switch
+//!  visitor ◀─ TCP ─▶ one raw socket for all ports ─────┘  send ◀──────────────── from the switch
+//!                    (and a listener for each port, which gets nothing)
+//! ```
+//!
+//! Each port has an ordinary socket, so no port of another program can be taken, and the machine's firewall applies.
+//! TCP connections end at the groups' members, not here: the raw socket gets the segments, and a filter keeps them from
+//! the listener.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,6 +45,7 @@ const SERVICE_PORT: PortId = PortId { protocol: UDP, number: DMUX_PORT };
 /// Offset of the destination port in a TCP header.
 const DESTINATION_PORT_AT: u32 = 2;
 
+/// A TCP or UDP port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PortId {
     protocol: u8,
@@ -46,20 +58,25 @@ impl fmt::Display for PortId {
     }
 }
 
+/// What this module holds of a port.
 enum Port {
     Udp(UdpSocket),
     Tcp {
         _listener: Socket,
     },
-    /// Not tried again, so that its owner keeps it through a restart.
+    /// It could not be opened. It is not tried again, so that the program that has it gets it back after its own
+    /// restart.
     Failed(io::Error),
 }
 
 /// The switch's addresses for which the machine's address stands.
 #[derive(Debug, Default)]
 struct InnerAddresses {
+    /// Gets the packets of clients.
     service: Option<IpAddr>,
+    /// Gets the packets to the groups' ports.
     groups: Option<IpAddr>,
+    /// Gets the other messages at the service port, such as those of routers.
     gateway: Option<IpAddr>,
 }
 
@@ -97,6 +114,7 @@ impl InnerAddresses {
 #[derive(Debug, PartialEq, Eq)]
 struct Selection {
     wanted: Vec<PortId>,
+    /// The first port of each group that does not fit.
     left_out: Vec<PortId>,
 }
 
@@ -107,7 +125,10 @@ impl Selection {
         let id_of = |group: &Ports, number| PortId { protocol: group.protocol, number };
         let numbers_of = |group: &Ports| group.first.port()..=group.last;
         let mut groups = groups.to_vec();
-        groups.sort_by_key(|group| (!is_open(id_of(group, group.last)), numbers_of(group).len()));
+        groups.sort_by_key(|group| {
+            let is_new = !is_open(id_of(group, group.last));
+            (is_new, numbers_of(group).len())
+        });
 
         let mut selection = Self { wanted: Vec::new(), left_out: Vec::new() };
         for group in &groups {
@@ -124,14 +145,17 @@ impl Selection {
 
 /// The ports of one address family.
 pub(super) struct PublicPorts {
+    /// The machine's address.
     pub local: IpAddr,
     inner: InnerAddresses,
+    /// Sends and receives the segments of all TCP ports.
     raw: AsyncFd<Socket>,
     ports: BTreeMap<PortId, Port>,
     /// The UDP port that has had the last turn.
     last_read: PortId,
     /// The first ports of the groups that exceed [`MAX_PUBLIC_PORTS`].
     left_out: Vec<PortId>,
+    /// A buffer for the packet that is being built.
     scratch: Vec<u8>,
 }
 
@@ -141,14 +165,18 @@ fn filter(local: IpAddr, ports: &[u16]) -> Vec<SockFilter> {
     let statement = |code: u32, value| SockFilter::new(code as u16, 0, 0, value);
 
     // A raw socket of IPv6 gets no IP header.
-    let ip_header_length = if local.is_ipv4() { BPF_B | BPF_MSH } else { BPF_IMM };
-    let mut program =
-        vec![statement(BPF_LDX | ip_header_length, 0), statement(BPF_LD | BPF_H | BPF_IND, DESTINATION_PORT_AT)];
+    let load_ip_header_length =
+        if local.is_ipv4() { statement(BPF_LDX | BPF_B | BPF_MSH, 0) } else { statement(BPF_LDX | BPF_IMM, 0) };
+    let load_port = statement(BPF_LD | BPF_H | BPF_IND, DESTINATION_PORT_AT);
+    let accept = || statement(BPF_RET, u32::MAX);
+    let reject = statement(BPF_RET, 0);
+
+    let mut program = vec![load_ip_header_length, load_port];
     for &port in ports {
         let skip_unless_equal = SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, 1, port.into());
-        program.extend([skip_unless_equal, statement(BPF_RET, u32::MAX)]);
+        program.extend([skip_unless_equal, accept()]);
     }
-    program.push(statement(BPF_RET, 0));
+    program.push(reject);
     program
 }
 
@@ -222,8 +250,10 @@ impl PublicPorts {
             if self.ports.contains_key(&id) {
                 continue;
             }
-            let port =
-                former.remove(&id).unwrap_or_else(|| open_port(self.local, id, kept).unwrap_or_else(Port::Failed));
+            let port = match former.remove(&id) {
+                Some(port) => port,
+                None => open_port(self.local, id, kept).unwrap_or_else(Port::Failed),
+            };
             if matches!(port, Port::Tcp { .. }) {
                 listening.push(id.number);
             }
@@ -242,11 +272,13 @@ impl PublicPorts {
     pub fn ipv6_ports(&self) -> Option<(Ipv6Addr, Vec<PortRange>)> {
         let IpAddr::V6(local) = self.local else { return None };
         let mut ranges: Vec<PortRange> = Vec::new();
-        for &PortId { protocol, number } in self.ports.keys() {
-            let id = PortId { protocol, number };
+        for &id in self.ports.keys() {
             if id == SERVICE_PORT || self.state_of(id) != PortState::Open {
                 continue;
             }
+
+            // The keys are sorted, so neighbours can be merged into a range.
+            let PortId { protocol, number } = id;
             match ranges.last_mut() {
                 Some(range) if range.protocol == protocol && range.last + 1 == number => range.last = number,
                 _ => ranges.push(PortRange { protocol, first: number, last: number }),
@@ -284,6 +316,7 @@ impl PublicPorts {
         Poll::Ready(())
     }
 
+    /// Adds what the raw socket has received, with the groups' address as its destination.
     fn add_segment(&mut self, visitor: IpAddr, received: &[u8], batch: &mut Batch) -> Result<(), DropReason> {
         let mut ip = IpHeader { source: visitor, destination: self.local, tos: 0 };
         let packet = if self.local.is_ipv4() {
@@ -316,29 +349,41 @@ impl PublicPorts {
             let Poll::Ready(received) = socket.poll_recv_from(cx, &mut room) else { continue };
             let Ok(from) = received else { return Poll::Ready(()) };
             self.last_read = id;
-            let payload = room.filled();
 
-            // Hosts that have not joined find the nearest site by probes, which it returns.
-            if id == SERVICE_PORT && payload.starts_with(PROBE) {
-                // Two sites must not return a forged probe to each other.
-                if takes_clients && from.port() != DMUX_PORT {
-                    send(socket, from, payload);
-                }
-                return Poll::Ready(());
-            }
-
-            if let Some((protocol, number)) = PortState::parse_question(payload) {
-                send(socket, from, &self.state_of(PortId { protocol, number }).answer());
-                return Poll::Ready(());
-            }
-
-            let destination = self.inner.for_datagram(id, payload);
-            if let Err(reason) = destination.and_then(|to| batch.push_datagram(from, to, payload)) {
+            if let Err(reason) = self.on_datagram(id, socket, from, room.filled(), takes_clients, batch) {
                 batch.dropped.push(reason);
             }
             return Poll::Ready(());
         }
         Poll::Pending
+    }
+
+    /// Answers a probe or a question about a port. Adds any other datagram to the batch.
+    fn on_datagram(
+        &self,
+        id: PortId,
+        socket: &UdpSocket,
+        from: SocketAddr,
+        payload: &[u8],
+        takes_clients: bool,
+        batch: &mut Batch,
+    ) -> Result<(), DropReason> {
+        // Hosts that have not joined find the nearest site by probes, which it returns.
+        if id == SERVICE_PORT && payload.starts_with(PROBE) {
+            // Two sites must not return a forged probe to each other.
+            if takes_clients && from.port() != DMUX_PORT {
+                send(socket, from, payload);
+            }
+            return Ok(());
+        }
+
+        if let Some((protocol, number)) = PortState::parse_question(payload) {
+            send(socket, from, &self.state_of(PortId { protocol, number }).answer());
+            return Ok(());
+        }
+
+        let to = self.inner.for_datagram(id, payload)?;
+        batch.push_datagram(from, to, payload)
     }
 
     fn state_of(&self, id: PortId) -> PortState {

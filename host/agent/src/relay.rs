@@ -1,5 +1,14 @@
-//! The loop that passes packets between the kernel, the tunnels, the switch and the public ports. `core` decides; this
-//! file only reads and writes.
+//! The agent's loop, which passes packets between four kinds of *hops*. `core` decides where a packet goes and whether
+//! it may; this file reads, adapts and writes it. `dmux agent` calls [`run_relay`].
+//!
+//! ```text
+//!  Hop::Kernel  this machine's programs, by a TUN device ◀─┐           ┌─▶ the switch, by the cable     Hop::Switch
+//!                                                          ├─ forward ─┤
+//!  Hop::Tunnel  another machine, by WireGuard ◀────────────┘           └─▶ visitors, at public ports    Hop::Public
+//! ```
+//!
+//! Only a *site*, the machine of a gateway, has the two hops on the right. *Visitors* are the hosts outside the
+//! network. The *map* lists the machines, and changes while the loop runs.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -55,6 +64,7 @@ pub async fn run_relay(
 pub struct Relay {
     core: Core,
     kernel: InnerDevice,
+    /// The firewall rules against forged inner addresses.
     guard: Guard,
     translation: PortTranslation,
     tunnels: Tunnels,
@@ -63,11 +73,15 @@ pub struct Relay {
     /// Only at a site with one address: the ports of each address family.
     public: Vec<PublicPorts>,
     kept: KeptListeners,
+    /// Whether the kernel can send the segments to visitors, which is faster than a raw socket.
     forwarding: KernelForwarding,
+    /// Whether the cable is the switch's only port. Only then may segments on it exceed the MSS, because all return
+    /// here.
     is_only_port: bool,
     /// The parts of one large segment.
     parts: Batch,
     scratch: Vec<u8>,
+    /// The zero of the core's time.
     started: Instant,
 }
 
@@ -98,7 +112,9 @@ impl Relay {
         Ok(relay)
     }
 
-    fn follow(&mut self, Directions { map, over_ipv6, own_ports, is_only_port, tests }: Directions) -> io::Result<()> {
+    /// Adapts the core, the tunnels, the devices and the ports to a new map.
+    fn follow(&mut self, directions: Directions) -> io::Result<()> {
+        let Directions { map, over_ipv6, own_ports, is_only_port, tests } = directions;
         self.is_only_port = is_only_port;
         self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
         self.core.set_map(map);
@@ -106,7 +122,7 @@ impl Relay {
         self.core.over_ipv6 = over_ipv6;
         self.core.own_ports = own_ports;
         // The next upkeep tries again, and reports the failure.
-        let _ = self.keep_guard();
+        let _ = self.update_guard();
 
         let map = self.core.map();
         self.tunnels.set_map(map);
@@ -115,6 +131,13 @@ impl Relay {
             self.cable = Some(Cable::create()?);
         }
 
+        self.update_public_ports()?;
+        self.kernel.restore(self.core.map())
+    }
+
+    /// Opens and closes public ports as the map says.
+    fn update_public_ports(&mut self) -> io::Result<()> {
+        let map = self.core.map();
         let addresses = public_addresses(map);
         self.public.retain(|ports| addresses.contains(&ports.local));
         for local in addresses {
@@ -122,19 +145,21 @@ impl Relay {
                 self.public.push(PublicPorts::open(local)?);
             }
         }
+
         for ports in &mut self.public {
             ports.set_map(map, &mut self.kept)?;
         }
         self.kept.keep_only(&self.public.iter().flat_map(PublicPorts::listeners).collect());
-
-        self.kernel.restore(map)
+        Ok(())
     }
 
-    fn keep_guard(&mut self) -> io::Result<()> {
+    fn update_guard(&mut self) -> io::Result<()> {
         let router_ports = self.core.own_ports.as_ref().map_or(&[][..], |ports| &ports.routers);
         self.guard.follow(self.core.map(), router_ports)
     }
 
+    /// Runs until the sender of the maps is dropped. Each round does what is due, writes what the last round has
+    /// queued, and then reads one source.
     pub(super) async fn serve(
         mut self,
         mut maps: watch::Receiver<impl Clone + Into<Directions>>,
@@ -196,6 +221,7 @@ impl Relay {
     fn read_rest_of_kernel(&mut self, batch: &mut Batch) -> io::Result<()> {
         while !batch.is_full() {
             let receive = pin!(self.kernel.device.receive(|packet| batch.push(packet)));
+            // The future is polled once, because this must not wait.
             match receive.poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(result) => result?,
                 Poll::Pending => break,
@@ -249,6 +275,7 @@ impl Relay {
         }
     }
 
+    /// Asks the core about a packet, and delivers it.
     fn forward(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
         if from == Hop::Kernel {
             self.translation.translate_outbound(bytes);
@@ -258,7 +285,7 @@ impl Relay {
             if self.forwarding.takes(now, &packet) {
                 return Ok(());
             }
-            // It answers a visit from this machine itself: see `unwrap_for_kernel`.
+            // It answers a visit from this machine itself, whose source `unwrap_for_kernel` has replaced.
             let uplink = self.kernel.uplink.ok_or(DropReason::NoRoute)?;
             if !packet.is_ipv4_segment() {
                 return Err(DropReason::NoRoute);
@@ -272,23 +299,31 @@ impl Relay {
             Verdict::Probe { machine, instance, answer } => return self.on_probe(now, machine, instance, answer),
         };
 
+        // A connection must fit the tunnels on both sides.
         if packet.has_syn() {
             let mtu = self.core.mtu(from).into_iter().chain(self.core.mtu(to)).min();
             clamp_mss(bytes, mtu);
             packet = Packet::parse(bytes)?;
         }
 
+        // Large segments exist only between the public ports and the switch, and are cut when they leave that way.
         let may_be_large = self.is_only_port && matches!(from, Hop::Public | Hop::Switch);
-        if may_be_large && matches!(to, Hop::Tunnel(_) | Hop::Kernel) && large_segments::is_large(&packet) {
+        let needs_usual_size = matches!(to, Hop::Tunnel(_) | Hop::Kernel);
+        if may_be_large && needs_usual_size && large_segments::is_large(&packet) {
             return self.deliver_in_parts(now, from, to, bytes);
         }
         self.deliver(now, from, to, bytes)
     }
 
+    /// Cuts a large segment, and delivers its parts up to the first failure.
     fn deliver_in_parts(&mut self, now: Duration, from: Hop, to: Hop, large: &[u8]) -> Result<(), DropReason> {
         let mut parts = std::mem::take(&mut self.parts);
         let mut result = large_segments::cut(large, &mut parts);
-        parts.drain(|part| result = result.and_then(|()| self.deliver(now, from, to, part)));
+        parts.drain(|part| {
+            if result.is_ok() {
+                result = self.deliver(now, from, to, part);
+            }
+        });
         self.parts = parts;
         result
     }
@@ -296,43 +331,60 @@ impl Relay {
     /// Sends a packet that may pass.
     fn deliver(&mut self, now: Duration, from: Hop, to: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
         match to {
-            Hop::Kernel => {
-                let is_unwrapped = self.kernel.takes_unwrapped(&Packet::parse(bytes)?);
-                self.translation.translate_inbound(bytes);
-                if is_unwrapped {
-                    self.unwrap_for_kernel(bytes)?;
-                } else {
-                    self.kernel.device.send(bytes);
-                }
-            }
-            Hop::Switch => {
-                let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
-                cable.send_packet(self.core.map().switch_mac, bytes);
-            }
-            Hop::Public => {
-                let packet = Packet::parse(bytes)?;
-                let is_ipv4 = packet.flow.destination.is_ipv4();
-                let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
-                let ports = ports.ok_or(DropReason::NoPublicPort)?;
-                match ports.local {
-                    IpAddr::V4(local) if packet.is_ipv4_segment() && self.forwarding.has_passed(now) => {
-                        ports.port_of(&packet)?;
-                        self.forward_to_visitor(local, bytes)?;
-                    }
-                    _ => ports.send(&packet)?,
-                }
-            }
-            Hop::Tunnel(machine) => {
-                if let Err(reason) = self.tunnels.send(machine, bytes, self.core.mtu(to)) {
-                    let site = self.core.detour(now, from).ok_or(reason)?;
-                    self.tunnels.send(site, bytes, self.core.mtu(Hop::Tunnel(site)))?;
-                }
-            }
+            Hop::Kernel => self.deliver_to_kernel(bytes),
+            Hop::Switch => self.deliver_to_switch(bytes),
+            Hop::Public => self.deliver_to_visitor(now, bytes),
+            Hop::Tunnel(machine) => self.deliver_to_machine(now, from, machine, bytes),
         }
+    }
+
+    fn deliver_to_kernel(&mut self, bytes: &mut [u8]) -> Result<(), DropReason> {
+        // This is decided by the group's port, which the translation may replace.
+        let can_unwrap = self.kernel.takes_unwrapped(&Packet::parse(bytes)?);
+        self.translation.translate_inbound(bytes);
+
+        if can_unwrap {
+            return self.unwrap_for_kernel(bytes);
+        }
+        self.kernel.device.send(bytes);
         Ok(())
     }
 
-    /// Gives the kernel the visitor's segment in a switch's tunnel.
+    fn deliver_to_switch(&mut self, bytes: &[u8]) -> Result<(), DropReason> {
+        let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
+        cable.send_packet(self.core.map().switch_mac, bytes);
+        Ok(())
+    }
+
+    fn deliver_to_visitor(&mut self, now: Duration, bytes: &mut [u8]) -> Result<(), DropReason> {
+        let packet = Packet::parse(bytes)?;
+        let is_ipv4 = packet.flow.destination.is_ipv4();
+        let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
+        let ports = ports.ok_or(DropReason::NoPublicPort)?;
+
+        let kernel_can_forward = packet.is_ipv4_segment() && self.forwarding.has_passed(now);
+        if kernel_can_forward && let IpAddr::V4(local) = ports.local {
+            // The kernel would send from any port, so the port is checked here.
+            ports.port_of(&packet)?;
+            return self.forward_to_visitor(local, bytes);
+        }
+        ports.send(&packet)
+    }
+
+    /// Sends a packet through the tunnel to a machine. If that fails, a site may pass the packet on.
+    fn deliver_to_machine(
+        &mut self,
+        now: Duration,
+        from: Hop,
+        machine: Ipv4Addr,
+        bytes: &[u8],
+    ) -> Result<(), DropReason> {
+        let Err(reason) = self.tunnels.send(machine, bytes, self.core.mtu(Hop::Tunnel(machine))) else { return Ok(()) };
+        let site = self.core.detour(now, from).ok_or(reason)?;
+        self.tunnels.send(site, bytes, self.core.mtu(Hop::Tunnel(site)))
+    }
+
+    /// Gives the kernel the visitor's segment that a switch has wrapped in IPv4 for a member with direct server return.
     fn unwrap_for_kernel(&mut self, tunnel: &mut [u8]) -> Result<(), DropReason> {
         let segment = &mut tunnel[IPV4_LEN..];
         // A server without a NAT sees its own address when it visits its group, and its kernel would drop that packet.
@@ -354,6 +406,7 @@ impl Relay {
         Ok(())
     }
 
+    /// Notes which run of the other agent has sent a probe, and sends the answer if there is one.
     fn on_probe(
         &mut self,
         now: Duration,
@@ -378,6 +431,7 @@ impl Relay {
         }
     }
 
+    /// Does what the core has asked for at a deadline.
     fn perform(&mut self, now: Duration, action: Action, report: &mut impl FnMut(RelayStatus)) {
         match action {
             // A probe without a session stays unanswered, which is its result.
@@ -394,18 +448,23 @@ impl Relay {
                     tracing::debug!(%error, "the tunnels keep their port");
                 }
             }
-            Action::Upkeep => {
-                self.tunnels.tick(now);
-                self.test_forwarding(now);
-                let problems = self.repair(now);
-                let tunnels = self.tunnels.status(now, |machine| self.core.mtu(Hop::Tunnel(machine)));
-                let guard_error = self.keep_guard().err().map(|error| error.to_string());
-                let ipv6_ports = self.public.iter().find_map(PublicPorts::ipv6_ports);
-                report(RelayStatus { problems, guard_error, ipv6_ports, tunnels, ..self.core.status(now) });
-            }
+            Action::Upkeep => report(self.upkeep(now)),
         }
     }
 
+    /// Runs the tunnels' timers and the repairs. Returns the status.
+    fn upkeep(&mut self, now: Duration) -> RelayStatus {
+        self.tunnels.tick(now);
+        self.test_forwarding(now);
+
+        let problems = self.repair(now);
+        let tunnels = self.tunnels.status(now, |machine| self.core.mtu(Hop::Tunnel(machine)));
+        let guard_error = self.update_guard().err().map(|error| error.to_string());
+        let ipv6_ports = self.public.iter().find_map(PublicPorts::ipv6_ports);
+        RelayStatus { problems, guard_error, ipv6_ports, tunnels, ..self.core.status(now) }
+    }
+
+    /// At a site with public ports, writes the packet whose return shows that the kernel forwards, if one is due.
     fn test_forwarding(&mut self, now: Duration) {
         let map = self.core.map();
         if map.has_one_address()

@@ -1,4 +1,5 @@
-//! What the sockets of the tunnels and of the public ports share.
+//! Socket options and calls that `tunnels` and `public_ports` share. Their sockets carry other hosts' packets, so they
+//! need large buffers, and lose a packet rather than fail.
 
 use std::io;
 use std::net::SocketAddr;

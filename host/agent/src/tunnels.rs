@@ -1,4 +1,9 @@
 //! The WireGuard sessions with other agents. Their keys are the machines' Ed25519 keys, as points of X25519.
+//!
+//! The relay passes in packets and datagrams, and the library boringtun does the cryptography. There is a [`Tunnel`]
+//! for each other machine of the map, known by its *inner* address. It has a [`Session`] while that machine is heard.
+//! Datagrams travel between *outer* addresses. Machines *dial* the sites (the gateways' machines), which learn a
+//! machine's outer address from its data.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -35,20 +40,24 @@ const FORGET_AFTER: Duration = Duration::from_secs(35);
 /// The header and the authentication tag of a data message.
 const DATA_OVERHEAD: usize = 32;
 
+/// The WireGuard state for one machine.
 struct Session {
     noise: Box<Tunn>,
     /// The outer addresses, once the other side has proved its own.
     outer: Option<Path>,
+    /// The time of the last data, or of the start of the session.
     heard: Duration,
     next_handshake: Duration,
     reassembly: Reassembly,
 }
 
+/// What is kept about a machine, also between its sessions.
 struct Tunnel {
     /// The machine's Ed25519 key, and the same as a point of X25519.
     public_key: [u8; 32],
     key: PublicKey,
     session: Option<Session>,
+    /// Keeps out a second machine with the same key.
     holder: Holder,
     bytes_from: u64,
     bytes_to: u64,
@@ -74,11 +83,13 @@ pub(super) struct Tunnels {
     /// By the machines' inner addresses.
     all: BTreeMap<Ipv4Addr, Tunnel>,
     by_key: HashMap<PublicKey, Ipv4Addr>,
+    /// A buffer for boringtun's own messages.
     out: Vec<u8>,
     /// The identification of the last packet that was sent in parts.
     last_split: u16,
 }
 
+/// Queues the datagram that boringtun wants to send, if there is one and its address is known.
 fn send_result(outbox: &mut Outbox, to: Option<Path>, result: &TunnResult<'_>) {
     if let (Some(to), TunnResult::WriteToNetwork(bytes)) = (to, result) {
         outbox.push(to, bytes);
@@ -115,6 +126,7 @@ fn encrypt(noise: &mut Tunn, packet: &[u8], to: Path, outbox: &mut Outbox) {
 }
 
 impl Tunnels {
+    /// Opens the socket at any port. There are no tunnels before [`set_map`](Self::set_map).
     pub fn open(key: &SigningKey) -> io::Result<Self> {
         let secret = StaticSecret::from(key.to_scalar_bytes());
         let public = PublicKey::from(&secret);
@@ -216,6 +228,7 @@ impl Tunnels {
         Ok(())
     }
 
+    /// Sends the queued datagrams.
     pub async fn flush(&mut self) {
         self.outbox.flush(&self.socket).await;
     }

@@ -1,4 +1,7 @@
 //! The flows that the agent has seen, by which it knows an answer from an unsolicited packet.
+//!
+//! The core notes each permitted packet here, and looks up the reverse flow of later ones. The table has two
+//! generations: when the new one is full, it replaces the old one. So it stays bounded without a scan for old entries.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;

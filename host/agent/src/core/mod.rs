@@ -6,6 +6,9 @@
 //!                                 ├─▶ `mtus`: how long may a tunnel's packets be?
 //!                                 └─▶ `port_tests`: do servers reach the public ports?
 //! ```
+//!
+//! A *site* is a gateway's machine, and a *visitor* a host outside the network. A visitor's *entrance* is the site
+//! through which it has come. Machines are known by their inner addresses.
 
 mod flows;
 mod mtus;
@@ -111,9 +114,12 @@ pub(super) struct Core {
     visits: Flows,
     /// The flows from this machine's programs. They have their own table, so that no flood of visitors evicts them.
     own_flows: Flows,
+    /// Limits the packets that the policy lets pass only at a low rate.
     low_rate: SourceLimiter<Hop>,
+    /// The newest first.
     clients: VecDeque<Client>,
     drops: DropLog<DropCause>,
+    /// Whether this site's switch answers.
     switch: Liveness,
     has_switch_answered: bool,
     /// The [`deadline`](Self::deadline) after the last tick.
@@ -121,6 +127,7 @@ pub(super) struct Core {
     was_map_disputed: bool,
     next_arp: Duration,
     next_upkeep: Duration,
+    /// When the tunnels take another port, unless a site answers before.
     next_port: Duration,
 }
 
@@ -157,6 +164,7 @@ impl Core {
         &self.map
     }
 
+    /// Takes a new map, and forgets what it no longer has.
     pub fn set_map(&mut self, map: Map) {
         self.sites.set_map(&map);
         self.mtus.set_map(&map);

@@ -35,10 +35,12 @@ pub(super) struct MtuProbe {
     pub length: u16,
 }
 
+/// The core's measurements and their results, by the machines' inner addresses.
 #[derive(Debug, Default)]
 pub(super) struct Mtus {
     /// For each site that has answered, and echoes probes.
     discoveries: BTreeMap<Ipv4Addr, PathMtuDiscovery>,
+    /// The MTUs that were measured or reported.
     known: BTreeMap<Ipv4Addr, u16>,
 }
 
@@ -48,11 +50,14 @@ impl Mtus {
         self.known.get(&machine).copied()
     }
 
+    /// Forgets the machines that have left.
     pub fn set_map(&mut self, map: &Map) {
         self.discoveries.retain(|site, _| map.is_site(*site));
         self.known.retain(|machine, _| map.peers.contains_key(machine));
     }
 
+    /// Takes the MTU that a machine reports, or the echo of a site. A probe without a `sender` is from an earlier
+    /// release.
     pub fn on_probe(&mut self, now: Duration, map: &Map, from: Ipv4Addr, probe: Probe) {
         let Some(sender) = probe.sender else {
             self.discoveries.remove(&from);
@@ -103,7 +108,7 @@ impl Mtus {
         changed
     }
 
-    /// To be called after [`settle`](Self::settle).
+    /// The probes to send now. To be called after [`settle`](Self::settle).
     pub fn probes(&mut self, now: Duration) -> Vec<MtuProbe> {
         let mut due = Vec::new();
         for (&site, discovery) in &mut self.discoveries {
@@ -112,6 +117,7 @@ impl Mtus {
         due
     }
 
+    /// The time of the next probe.
     pub fn due(&self) -> Option<Duration> {
         self.discoveries.values().map(PathMtuDiscovery::due).min()
     }

@@ -68,6 +68,7 @@ pub(crate) enum TestMessage {
     Result(PortTest),
 }
 
+/// The port that a result is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Subject {
     server: Ipv4Addr,
@@ -81,6 +82,7 @@ struct LastTest {
     at: Duration,
 }
 
+/// A site's request that a server has not answered yet.
 #[derive(Debug, Default)]
 struct OpenRequest {
     sent: u32,
@@ -94,6 +96,7 @@ impl OpenRequest {
     }
 }
 
+/// The core's state of the tests, at a site or at a server.
 #[derive(Debug, Default)]
 pub(super) struct PortTests {
     orders: TestOrders,
@@ -115,11 +118,13 @@ fn is_granted(map: &Map, Subject { server, protocol, port }: Subject) -> bool {
 }
 
 impl PortTests {
+    /// Forgets the servers and ports that are no longer granted.
     pub fn set_map(&mut self, map: &Map) {
         self.results.retain(|subject, _| is_granted(map, *subject));
         self.open_requests.retain(|server, _| public_groups(map, *server).next().is_some());
     }
 
+    /// Takes the agent's orders. A count that has changed makes requests or results due.
     pub fn follow(&mut self, map: &Map, orders: TestOrders) {
         if orders.requests != self.orders.requests && map.has_one_address() {
             for &machine in map.peers.keys() {
@@ -134,10 +139,12 @@ impl PortTests {
         self.orders = orders;
     }
 
+    /// Notes that a machine has answered a probe, and so any open request.
     pub fn on_answer(&mut self, from: Ipv4Addr) {
         self.open_requests.remove(&from);
     }
 
+    /// Takes a request of a site, or a result of a server.
     pub fn on_message(&mut self, now: Duration, map: &Map, from: Ipv4Addr, message: TestMessage) {
         match message {
             TestMessage::Request if map.is_site(from) => self.received_requests += 1,
@@ -170,6 +177,7 @@ impl PortTests {
         due
     }
 
+    /// What the relay reports to the agent.
     pub fn news(&self, now: Duration) -> TestNews {
         let mut news = TestNews { requests: self.received_requests, ..TestNews::default() };
         for (&server, request) in &self.open_requests {

@@ -1,4 +1,7 @@
-//! The probes that agents exchange inside their tunnels.
+//! The probes that agents exchange inside their tunnels, and their format.
+//!
+//! By them the core learns which sites (the gateways' machines) answer and how near they are, how long packets may be,
+//! and whether two machines have different lists of sites.
 //!
 //! ```text
 //!   IPv4, protocol 253 │ flags (1) │ time of the request in µs (8) │ digest of the sender's sites (8)
@@ -19,6 +22,7 @@ use crate::drops::DropReason;
 /// The IP protocol of probes, one for experiments (RFC 3692).
 pub(super) const PROBE_PROTOCOL: u8 = 253;
 
+/// The bits of the flags. The second to the fourth are those of a [`Health`].
 const ANSWER: u8 = 1;
 const FORWARDS: u8 = 2;
 const UNDRAINED: u8 = 4;
@@ -73,6 +77,7 @@ pub(crate) struct Probe {
     pub(super) health: Health,
     /// By the clock of the machine that has asked.
     pub(super) requested_at: Duration,
+    /// A hash of the sender's list of sites.
     pub(super) digest: u64,
     pub sender: Option<Sender>,
     /// For a probe of the MTU: the length of its packet, which its answer has, too.

@@ -1,4 +1,7 @@
 //! Where a packet goes. `policy` then decides whether it may.
+//!
+//! The core asks this for each packet. A *site* is a gateway's machine: it has a switch, and forwards for others. Any
+//! other machine only exchanges its own packets with the sites. A *visitor* is a host outside the network.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,6 +40,7 @@ pub(super) struct Route<'a> {
 }
 
 impl Route<'_> {
+    /// The hop for a packet. No packet returns to the hop from which it has come.
     pub fn next_hop(&self, destination: IpAddr) -> Result<Hop, DropReason> {
         let hop = match (destination, self.from) {
             (IpAddr::V4(destination), _) => self.ipv4_hop(destination)?,
@@ -92,6 +96,7 @@ impl Route<'_> {
         }
     }
 
+    /// The hop that leads to a site's switch.
     fn switch_of(&self, site: Ipv4Addr) -> Hop {
         if site == self.map.own { Hop::Switch } else { Hop::Tunnel(site) }
     }

@@ -1,4 +1,7 @@
 //! Which sites answer their probes, and which is the nearest. Sites are named by the inner addresses of their machines.
+//!
+//! A site is a gateway's machine. The core passes in the probes, and sends those that are due. Each probe also has a
+//! *digest*, a hash of its sender's list of sites, by which a machine learns that its map may be outdated.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -26,12 +29,15 @@ struct OtherSite {
 #[derive(Debug, Default)]
 pub(super) struct Sites {
     others: BTreeMap<Ipv4Addr, OtherSite>,
+    /// What this machine can do as a site.
     pub own_health: Health,
     /// The site for clients. It stays while no site answers.
     pub nearest: Option<Ipv4Addr>,
     /// The nearest site that also takes registrations.
     pub registrar: Option<Ipv4Addr>,
+    /// The digest of this machine's map.
     digest: u64,
+    /// The rounds of probes by which this site still tells all machines of a new list.
     notices_left: u8,
     next_notice: Duration,
 }
@@ -46,6 +52,7 @@ fn digest(map: &Map) -> u64 {
 }
 
 impl Sites {
+    /// Takes the sites of a new map.
     pub fn set_map(&mut self, map: &Map) {
         self.others.retain(|machine, _| map.is_site(*machine));
         for site in map.sites.iter().filter(|site| site.machine != map.own) {
@@ -89,6 +96,7 @@ impl Sites {
         self.others.values_mut().for_each(|site| site.probes.woke(now, due));
     }
 
+    /// Whether a machine is another site that answers its probes.
     pub fn answers(&self, now: Duration, machine: Ipv4Addr) -> bool {
         self.others.get(&machine).is_some_and(|site| site.probes.distance(now).is_some())
     }
@@ -133,6 +141,8 @@ impl Sites {
         self.registrar = self.best(now, map, self.registrar, Health::takes_registrations).or(self.nearest);
     }
 
+    /// The nearest site whose health `fits`. This machine comes first, and the `present` choice stays unless it is
+    /// clearly farther.
     fn best(&self, now: Duration, map: &Map, present: Option<Ipv4Addr>, fits: fn(Health) -> bool) -> Option<Ipv4Addr> {
         if fits(self.own_health) {
             return Some(map.own);
@@ -141,6 +151,7 @@ impl Sites {
         choose(present, fitting.filter_map(|(machine, site)| Some((*machine, site.probes.distance(now)?))))
     }
 
+    /// A plain probe to send now.
     pub fn request(&self, now: Duration) -> Probe {
         Probe { requested_at: now, digest: self.digest, ..Probe::default() }
     }

@@ -24,6 +24,7 @@ const CONNECTION_MARK: u32 = ANSWER_MARK + 1;
 const ORIGINAL: u8 = 0;
 const REPLY: u8 = 1;
 
+/// The agent's tables for containers, while it needs them.
 #[derive(Debug, Default)]
 pub(super) struct ContainerAnswers {
     marks: Option<OwnedRule>,
@@ -32,6 +33,7 @@ pub(super) struct ContainerAnswers {
 }
 
 impl ContainerAnswers {
+    /// Adds, updates or removes the tables.
     pub fn follow(&mut self, is_member: bool) -> io::Result<()> {
         // The rules turn connection tracking on, which a host without containers should be spared.
         if !is_member || !may_have_containers() {
@@ -66,6 +68,7 @@ fn local_networks() -> io::Result<Vec<Ipv4Prefix>> {
     Ok(networks)
 }
 
+/// The rule that gives visitors with an address in a local network the machine's own address there.
 fn translate_visitors_from(network: Ipv4Prefix) -> Rule {
     let if_visitor = [
         Expression::Conntrack(libc::NFT_CT_MARK),
@@ -75,6 +78,7 @@ fn translate_visitors_from(network: Ipv4Prefix) -> Rule {
     Rule::with(&[Match::Source(network), Match::Destination(network)], &if_visitor)
 }
 
+/// The rules that mark the connections of visitors, and then their answers.
 fn rules() -> [Rule; 3] {
     let mark_answer = Rule::new(&[
         Expression::Conntrack(libc::NFT_CT_MARK),

@@ -1,4 +1,13 @@
 //! Finds the place where a firewall stops asking who sends to whom, and denies all that is left. Pure.
+//!
+//! `firewall` puts dmux's rules at that place. The search follows a packet for which the owner has made no rule,
+//! through a base chain and the chains that it jumps to:
+//!
+//! ```text
+//!   accept port 22 │ drop from a banned host │ log │ reject
+//!   └─────────────── selects ───────────────┘▲ prepares, denies
+//!                                            the place
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -43,12 +52,15 @@ pub(super) fn default_deny(chains: &Chains, base: &str, drops_by_policy: bool) -
 /// The findings about one chain.
 #[derive(Debug, Default)]
 struct Walk {
+    /// Whether it has a rule about certain packets.
     selects: bool,
     /// The handle of the first rule that prepares, among those after the last one that selects.
     prepares_from: Option<u64>,
+    /// The place, if the chain denies all that is left.
     denies_at: Option<Place>,
 }
 
+/// Follows the packet through a chain, which is `depth` jumps away from the base chain.
 fn walk(chains: &Chains, name: &str, depth: usize) -> Walk {
     let mut walk = Walk::default();
     for rule in chains.get(name).into_iter().flatten() {

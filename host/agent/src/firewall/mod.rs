@@ -157,6 +157,7 @@ pub fn remove_rules() -> io::Result<()> {
     reconcile(&[], &mut BTreeSet::new())
 }
 
+/// The base chains of other programs that filter input, forwarding or output.
 fn foreign_chains() -> io::Result<Vec<Chain>> {
     let mut chains = foreign::chains()?;
     let hooks = [libc::NF_INET_LOCAL_IN, libc::NF_INET_FORWARD, libc::NF_INET_LOCAL_OUT];
@@ -186,6 +187,7 @@ fn is_own(rule: &ForeignRule) -> bool {
     rule.comment.as_deref().is_some_and(is_comment_of_dmux)
 }
 
+/// Where a base chain begins to deny by default, if dmux's own rules are left aside.
 fn find_default_deny(base: &Chain, chains: &Chains) -> Option<Place> {
     let mut of_owner = chains.clone();
     for rules in of_owner.values_mut() {
@@ -194,6 +196,7 @@ fn find_default_deny(base: &Chain, chains: &Chains) -> Option<Place> {
     default_deny(&of_owner, &base.name, base.drops_by_policy)
 }
 
+/// Makes dmux's rules in all tables those of `openings`.
 fn reconcile(openings: &[Opening], faults: &mut BTreeSet<FirewallFault>) -> io::Result<()> {
     let mut all = foreign_chains()?;
     all.sort_by(|a, b| (a.family, &a.table).cmp(&(b.family, &b.table)));
@@ -244,6 +247,7 @@ fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<
     Ok(())
 }
 
+/// Replaces dmux's rules in one chain, unless they are as wanted.
 fn reconcile_chain(table: &Chain, name: &str, rules: &[ForeignRule], wanted: &Wanted<'_>) -> io::Result<()> {
     let new: Vec<_> = wanted.openings.iter().map(|opening| (opening.rule(), opening.comment())).collect();
     let old: Vec<_> = rules.iter().filter(|rule| is_own(rule)).map(|rule| rule.handle).collect();

@@ -26,6 +26,7 @@ pub struct Needs {
     pub router_device: Option<String>,
 }
 
+/// Whether a rule is about the packets from a device, or to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
     From,
@@ -49,6 +50,7 @@ pub(super) struct Opening {
 }
 
 impl Needs {
+    /// The rules for a machine that does this.
     pub(super) fn openings(&self) -> Vec<Opening> {
         let mut all = Vec::new();
         let mut open =
@@ -82,6 +84,7 @@ impl Needs {
 }
 
 impl Opening {
+    /// Whether the rule belongs before the default of this base chain.
     pub fn applies_to(&self, chain: &Chain) -> bool {
         chain.hook == self.hook && (self.packets == Packets::All || chain.family != libc::NFPROTO_IPV4)
     }
@@ -96,6 +99,7 @@ impl Opening {
         self.device.trim_end_matches(WILDCARD)
     }
 
+    /// The encoded rule.
     pub fn rule(&self) -> Rule {
         let mut name = self.device_prefix().as_bytes().to_vec();
         if !self.device.ends_with(WILDCARD) {

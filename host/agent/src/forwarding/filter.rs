@@ -19,6 +19,7 @@ const BRIDGE_FILTER_SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tabl
 #[derive(Debug)]
 pub(super) struct Filter {
     device: String,
+    /// The interfaces that forward by their owner's choice (`force_forwarding`).
     forced: Vec<String>,
     bridges: Vec<String>,
     owned: OwnedRule,
@@ -44,6 +45,7 @@ impl Filter {
     }
 }
 
+/// The bridges whose own frames pass the filter of forwarded packets.
 fn filtered_bridges() -> io::Result<Vec<String>> {
     if !Path::new(BRIDGE_FILTER_SETTING).exists() {
         return Ok(Vec::new());
@@ -52,6 +54,7 @@ fn filtered_bridges() -> io::Result<Vec<String>> {
     Ok(links.into_iter().filter(|link| link.kind.as_deref() == Some("bridge")).map(|link| link.name).collect())
 }
 
+/// Adds or replaces both tables. Returns the owned one.
 fn write(device: &str, forced: &[String], bridges: &[String]) -> io::Result<OwnedRule> {
     let accept = |matches: &[Match<'_>]| Rule::matching(matches, Expression::Accept);
     let mut rules = vec![accept(&[Match::FromDevice(device)]), accept(&[Match::ToDevice(device)])];

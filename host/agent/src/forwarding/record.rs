@@ -1,4 +1,7 @@
 //! The file with the kernel's settings from before dmux turned forwarding on.
+//!
+//! [`ClientForwarding`](super::ClientForwarding) writes it before it changes anything, so that the settings can be
+//! restored after a crash. A reboot resets them anyway, so the record names the boot to which it belongs.
 
 use std::fs;
 use std::io;
@@ -52,6 +55,7 @@ pub(super) fn read(file: &Path) -> io::Result<Option<Settings>> {
     Ok(Some(record.former))
 }
 
+/// Records the settings for this boot.
 pub(super) fn write(file: &Path, former: &Settings) -> io::Result<()> {
     let record = Record { boot: Boot::current()?, former: former.clone() };
     let bytes = serde_json::to_vec(&record)?;

@@ -1,4 +1,7 @@
 //! The sysctls that change when IPv6 forwarding is turned on and off.
+//!
+//! [`ClientForwarding`](super::ClientForwarding) reads them before it turns forwarding on, and restores them later. An
+//! interface that forwards ignores router advertisements unless its `accept_ra` is 2, so that setting changes too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,6 +41,7 @@ impl Interface {
 }
 
 impl Settings {
+    /// The kernel's present settings.
     pub(super) fn read() -> io::Result<Self> {
         let mut all = BTreeMap::new();
         for name in interfaces()? {
