@@ -1,5 +1,8 @@
 //! Explains where the packets of a client go (`dmux explain`). [`explain`] gives a reason for each router. [`Walk`]
 //! finds the entries that a packet hits; it misses in the tables that [`Entry`] lacks.
+//!
+//! A *draining* router keeps its clients and gets no new ones. The switch tells them apart by a register, of which an
+//! element is a *cell*. A *metalink* is a virtual link that a host on the gateway's LAN leases.
 
 // This file keeps the programs of dmux's users compiling. They get it in place of `crate::explain`, which is called
 // `inner` here. Some inner types gain variants with new features, which would break a user's exhaustive `match`. So
@@ -17,6 +20,7 @@ use dmux_wire::{DropReason, MacAddr, PuntReason, internal};
 
 use super::plan::{Entry, Key};
 use super::{Twin, inner_all};
+// The name that `Ingress` had in earlier releases.
 #[doc(hidden)]
 pub use crate::explain::Ingress as Way;
 pub use crate::explain::*;

@@ -26,8 +26,8 @@ pub struct ClientSeen {
     /// The value written for the clock's first tick; 0 means that a cell was never written.
     first_tick_value: u32,
     clock: ClockUnit,
-    /// Whether the switch can read the cells that the client's packets use. Each pipe of a Tofino has separate cells,
-    /// and Stratum reads those of the first pipe.
+    /// Whether the controller can read the cells that the client's packets use. Each pipe of a Tofino has separate
+    /// cells, and Stratum, its P4Runtime server, reads those of the first pipe.
     readable: bool,
 }
 
@@ -42,6 +42,8 @@ impl ClientSeen {
 
     /// For the Tofino program.
     pub fn tofino(cells: u32) -> Self {
+        // Its clock has 48 bits of ns, so the ticks have 18 bits and wrap after 78 hours. The program sets the next
+        // bit, so that no time is written as 0.
         Self { cells, first_tick_value: 1 << 18, clock: ClockUnit::Nanos, readable: true }
     }
 
@@ -124,7 +126,8 @@ impl Leaving {
 /// State of a client at a draining router, according to the switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// Learning phase: every client that sends counts as one of the draining router's, and is recorded.
+    /// Learning phase: every client that sends counts as one of the draining router's, and is recorded. The entry of
+    /// the bucket shows this phase, not the cell.
     Learning,
     /// The client was seen recently and stays at the draining router.
     Present {
@@ -143,8 +146,9 @@ pub enum Presence {
 }
 
 impl Presence {
-    /// Interprets a v1model cell; [`ClientSeen::presence`] supports both programs.
+    /// Interprets the value of a v1model cell; [`ClientSeen::presence`] supports both programs.
     pub fn of(cell: u32, idle: u32, now_us: Option<u64>) -> Self {
+        // The number of cells matters only for finding a cell.
         ClientSeen::v1model(0).presence(cell, idle, now_us)
     }
 

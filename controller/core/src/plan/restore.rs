@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Each destination has two sets, its *sides*. `demux` names the *active* one. The other is the *standby*, which shows
-//! the backup gateway.
+//! the backup gateway. It is written in advance, so that a change of the `demux` entry alone moves all clients there.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddrV4;
@@ -79,7 +79,8 @@ impl SwitchEntries {
             Entry::Router(key, RouterAction::Tunnel { dst, dst_port }) => {
                 self.routers.insert(key.router, SocketAddrV4::new(dst, dst_port));
             }
-            // This entry has no address, so only the model can tell it.
+            // A router on an access LAN, reached by its leased link (a *metalink*). This entry has no address, so only
+            // the model can tell it.
             Entry::Router(key, RouterAction::ToMetalink { .. }) => {
                 if let Some(registered) = model.registrations().find(|registered| registered.router.0 == key.router.0) {
                     self.routers.insert(key.router, registered.registration.key.router);
@@ -91,6 +92,7 @@ impl SwitchEntries {
 
     /// The state behind a destination's `demux` entry; `None` if none of its active routers is registered any more.
     fn selection_state(&self, model: &Model, destination: Destination, action: DemuxAction) -> Option<SelectionState> {
+        // `set_id` is the model's number for the destination. The switch has a separate `set` for each of its sides.
         let protocol = destination.protocol;
         let mut owners = <[BucketOwners; 2]>::default();
         let mut leaving = BTreeMap::new();

@@ -9,7 +9,8 @@
 //! | all live routers | while failures exceed [`FORGERIES_PER_SECOND`], all keepalives need a cookie |
 //!
 //! A source is *proven* if its message has a valid cookie. A router is *live* if this gateway has received a message of
-//! its session.
+//! its session. A *cookie* is a token that the gateway sends to a source address. A sender that repeats it shows that
+//! it receives at that address.
 //!
 //! So a flood of registrations does not delay the keepalives of live routers. A flood of forged keepalives costs the
 //! named router one round trip, because an attacker who forges a source address does not receive the cookie.
@@ -25,7 +26,7 @@ pub const VERIFICATIONS_PER_SECOND: u32 = 4_000;
 pub const VERIFICATIONS_PER_SOURCE: u32 = 64;
 /// Failed verifications per second in the names of live routers, without a cookie.
 pub const FORGERIES_PER_SECOND: u32 = 500;
-/// Time for which a router's messages need a cookie after an invalid signature.
+/// Time for which a router's messages need a cookie after an invalid signature. `sessions.rs` keeps that time.
 pub const SUSPICION: Duration = Duration::from_secs(10);
 
 /// Recent verifications and failures, and the total.
@@ -57,7 +58,8 @@ impl SignatureQuota {
     }
 
     /// Whether the signature of a live router's message with a cookie may be verified. Limited per source, because an
-    /// eavesdropper can replay such messages. Registrations do not use up this limit.
+    /// eavesdropper can replay such messages. `VERIFICATIONS_PER_SECOND` does not apply, so registrations from other
+    /// sources cannot use up this limit.
     pub(crate) fn admit_live(&mut self, now: Duration, source: SocketAddrV4) -> bool {
         let admitted = self.verifications.admit_source(now, source, 1);
         if admitted {
@@ -66,13 +68,14 @@ impl SignatureQuota {
         admitted
     }
 
-    /// Counts `cost` verifications.
+    /// Adds `cost` verifications to the statistics. This uses up no limit.
     pub(crate) fn count(&mut self, cost: u32) {
         self.total = self.total.saturating_add(cost.into());
     }
 
     /// Counts an invalid signature on a message with a live router's address.
     pub(crate) fn record_forgery(&mut self, now: Duration) {
+        // Only the charge matters here: `has_few_forgeries` acts on it.
         self.forgeries.admits_one(now, FORGERIES_PER_SECOND);
     }
 

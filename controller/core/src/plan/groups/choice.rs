@@ -34,7 +34,8 @@ pub(super) struct OtherGateway {
     pub distance: Distance,
     /// The gateway's unicast address.
     pub address: Ipv4Addr,
-    /// The members that it has reported.
+    /// The members that it has reported. `count.members` are only the serving ones. Silent ones are reported only by a
+    /// gateway that has no others, so `count.silent() > 0` means that all of its members are silent.
     pub count: Count,
 }
 
@@ -88,7 +89,7 @@ pub(super) struct Receiver {
 /// The result of the choice.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct GroupTargets {
-    /// The gateways with members, the closest first. Existing flows to them stay there.
+    /// The gateways with members: first those with serving ones, the closest first. Existing flows to them stay there.
     pub proxies: Vec<Ipv4Addr>,
     /// The gateways to probe often: those that get new flows from here, and the next closest, which would take over.
     pub watched: Vec<GatewayId>,
@@ -139,10 +140,12 @@ impl GroupTargets {
         shares: &Shares,
         mut others: Vec<OtherGateway>,
     ) -> Self {
+        // Gateways with serving members come first, so that `MAX_PROXIES` cuts off the others before them.
         others.sort_unstable_by_key(|other| (other.count.members == 0, other.distance, other.address));
 
         // Existing flows stay at more gateways than new flows go to.
         let awaited_suspects = take_suspects(group, shares, &mut others);
+        // Shedding is pointless if the flows could only move to other silent members.
         if has_live_members(policy, shares, &others) {
             others.retain(|other| !other.count.is_shedding());
         }
@@ -241,6 +244,7 @@ fn choose_gateways<'a>(
     let max_us = match closest_distance {
         None => margin_us,
         Some(Distance::Measured(us)) => us + margin_us,
+        // A margin needs a measurement, so only gateways that rank the same as the closest are chosen with it.
         Some(Distance::Own | Distance::Unknown | Distance::Suspect(_)) => 0,
     };
     let is_chosen =
@@ -288,7 +292,8 @@ pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[
 }
 
 /// The receiver for a client whose own host has all of `targets`: the one that the group would have without that host,
-/// such as a backup. `None` if the targets are not all on one host.
+/// such as a backup. `None` if the targets are not all on one host. A member that is itself a client of the group
+/// must get another member.
 pub(super) fn spare_target(
     group: GroupAddress,
     policy: &GroupPolicy,
