@@ -1,6 +1,9 @@
 //! The numbers of a connection's *claims*, its requests for a metalink (`connection.rs`).
 //!
 //! The gateway refuses a number that is not higher than the last one, so that a late or replayed claim has no effect.
+//!
+//! The number is also a secret, because other hosts do not know the microsecond from which it stems. An endpoint that
+//! moves to another port claims with its *successor*, and the gateway then releases the metalink at the old port.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use std::time::Duration;
 pub(super) struct ClaimNumbers {
     /// Number of the pending claim. Repetitions keep it until the gateway decides.
     pending: Option<u64>,
-    /// The highest number that was used, also by an earlier run.
+    /// The highest number that was used, also by an earlier run if the gateway has said so (`skip_to`).
     highest: u64,
     /// The number after that of the last metalink. It proves to the gateway that the endpoint has moved to another
     /// port.

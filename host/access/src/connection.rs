@@ -1,5 +1,5 @@
-//! The state of an endpoint for one metanet. A [`Connection`] claims a *metalink* (a link with a reserved rate) at the
-//! gateway, renews its lease, and releases it at the end. `core.rs` drives one for each metanet.
+//! The state of an endpoint for one *metanet* (a virtual network). A [`Connection`] claims a *metalink* (a link with a
+//! reserved rate) at the gateway, renews its lease, and releases it at the end. `core.rs` drives one for each metanet.
 //!
 //! A connection has at most one request in flight. This file sends it, and `connection/answers.rs` handles the answer.
 //!
@@ -12,6 +12,9 @@
 //! A *claim* is a `Connect` request. A *check* is an early renewal, which shows whether the gateway still has the
 //! metalink. A metalink *yields* when the gateway needs its capacity for a long-term claim: it lasts until its lease
 //! ends, but is not renewed.
+//!
+//! A gateway is a *switch*, which forwards frames, and a *controller*, which answers requests. So a metalink may work
+//! while its renewals are unanswered. Requests need an *attachment*, the gateway's record of the endpoint.
 
 mod answers;
 
@@ -26,11 +29,11 @@ use super::{Action, ActiveMetalink, EndReason, Event, MetalinkRequest, Now, Retr
 
 /// An unanswered renewal is repeated at least every (remaining lease) / `RENEWALS`.
 const RENEWALS: u32 = 12;
-/// Minimum interval between renewals, regardless of leases and notices.
+/// Minimum interval between renewals, however short the lease is, and however often the gateway announces changes.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// Unanswered transmissions of a check after which the gateway counts as lost.
 const CHECK_TRANSMISSIONS: u32 = 2;
-/// Time for which a working metalink is kept after each step in which its renewal is unanswered.
+/// While a renewal is unanswered, `keep` holds the end of a working metalink this far in the future.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Time, gateway and output of one step of a connection.
@@ -98,8 +101,9 @@ enum Doubt {
 /// A metalink of the endpoint's previous MAC address, whose lease still holds capacity.
 #[derive(Debug)]
 struct Abandoned {
-    /// The frame that releases it.
+    /// The frame that releases it. It is sent only if the gateway has no room for a new claim.
     release: Vec<u8>,
+    /// End of its lease.
     until: Duration,
 }
 
@@ -116,7 +120,8 @@ pub(super) struct Connection {
     last_renewal: Duration,
     /// Consecutive refusals for temporary reasons, for the back-off.
     failures: u32,
-    /// Refusals whose cause the endpoint has tried to remove since its last metalink or its last report.
+    /// Consecutive refusals whose cause the endpoint has tried to remove, by a higher claim number or by releasing
+    /// `abandoned`. After a few, it reports them instead.
     remedies: u32,
     /// Whether the endpoint is stopping, so that the connection releases its metalink and claims no other.
     is_leaving: bool,
@@ -300,6 +305,7 @@ impl Connection {
     /// Sends the pending request again, because the gateway has a fresh attachment of the endpoint.
     pub(super) fn resend(&mut self, context: &mut StepContext<'_>) {
         if let Step::Requesting(kind, _) = self.step {
+            // `Overdue` stays, so that a missing metalink is reported as expired, not as revoked.
             if self.doubt != Doubt::Overdue {
                 self.doubt = Doubt::Reattached;
             }

@@ -5,16 +5,21 @@
 //! | term | meaning |
 //! | --- | --- |
 //! | endpoint | a host on the access LAN |
+//! | gateway | a *switch*, which forwards frames, and its *controller*, which answers requests |
 //! | metanet | a virtual network with a protocol of its own; its packets are *metaframes* |
 //! | metalink | a link with a reserved rate between an endpoint and a metanet, held by a lease |
+//! | lease | *long-term*, or *short-term*: one that is no longer renewed when a long-term one needs the capacity |
 //! | MLI | the number that names a metalink in a frame's *substrate header*; requests use the *control MLI* |
 //! | attachment | the gateway's record of an endpoint, which requests for metalinks need |
 //! | connection | the endpoint's state for one metanet, with or without a metalink |
 //!
 //! ```text
-//!            ┌── Discover ──▶ Offer ── Attach ──▶ Attached ──┐        for each metanet: Connect ─▶ Connected ─▶ Renew …
-//!  no answer,│                                               ▼                             (Pending, Refused: retried later)
-//!  refusals  └──────────────◀──────────────── pending requests are sent again
+//!                    endpoint         gateway
+//!  to attach:        Discover ──────▶ Offer
+//!                    Attach ────────▶ Attached, or Refused
+//!  for each metanet: Connect ───────▶ Connected; after Pending or Refused, it is tried again later
+//!                    Renew ─────────▶ Connected, with a new lease
+//!                    Release ───────▶ Released
 //! ```
 //!
 //! Every request is repeated until it is answered, so a lost frame costs one repetition. If requests on the control MLI

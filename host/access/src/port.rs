@@ -78,7 +78,7 @@ impl AccessPort {
         }
     }
 
-    /// Whether this is the interface's own address. An endpoint with that address changes it with the interface's.
+    /// Whether this is the interface's own address. If the endpoint uses that, it follows when the address changes.
     pub(super) fn has_address(&self, mac: MacAddr) -> bool {
         self.interface().is_some_and(|interface| interface.mac() == mac)
     }

@@ -1,7 +1,8 @@
 //! The packets that the client sends on its own account, when the run loop finds them due: router solicitations and
-//! answers to the IPv6 router, and probes of the path MTU.
+//! answers to the IPv6 router's identification requests, and probes of the path MTU.
 //!
-//! A *probe* is a padded packet that the router echoes. The longest probe that returns gives the path MTU.
+//! A *probe* is a padded packet that the router echoes. The longest probe that returns gives the path MTU. Probes
+//! go out in *rounds*: a first transmission, and repetitions if the result is still open.
 
 use std::io;
 use std::time::Duration;
@@ -34,6 +35,7 @@ impl Tunnel {
 
     /// Sends the MTU probes that are due, and reports a smaller path MTU to the IPv6 router.
     pub(super) async fn send_mtu_probes(&mut self) -> io::Result<()> {
+        // The result and the report come first, because taking the due probes may end the round, which resets them.
         self.adopt_path_mtu();
 
         let now = self.started.elapsed();
@@ -57,6 +59,7 @@ impl Tunnel {
     fn take_due_probes(&mut self, now: Duration) -> Vec<u16> {
         let Some(path_mtu) = &mut self.path_mtu else { return Vec::new() };
         path_mtu.set_round_trip(self.monitor.round_trip());
+        // This is read first, because `lengths` begins and ends rounds.
         let is_repetition = path_mtu.is_probing();
         let lengths = path_mtu.lengths(now);
 
@@ -64,6 +67,7 @@ impl Tunnel {
             self.monitor.repeated(now, &lengths);
         } else {
             self.monitor.probed(now, &lengths);
+            // If nothing comes back, a solicitation finds out whether the router is still there.
             if let Some(ipv6) = &mut self.ipv6 {
                 ipv6.probed(now);
             }

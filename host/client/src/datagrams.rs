@@ -6,6 +6,8 @@
 //!  │ shim │ packet        │ shim │ packet        │ shim │ packet │
 //!  ◀────── length ───────▶◀────── length ───────▶◀─ may be less ─▶
 //! ```
+//!
+//! The *shim* is the tunnel's header. It names the packet's protocol and provider.
 
 use dmux_wire::SHIM_LEN;
 

@@ -17,7 +17,8 @@ pub struct ClientEncryption(SecureClient);
 
 impl ClientEncryption {
     /// Packets that cannot be encrypted are sent in the clear, unless encryption `is_required`. `check` accepts a
-    /// router's certificate; without it any router is accepted. `first_id` must be random.
+    /// router's certificate; without it any router is accepted. `first_id` identifies the first handshake, and must be
+    /// random.
     pub fn new(is_required: bool, check: Option<Arc<CheckChain>>, first_id: u64) -> Result<Self, HandshakeError> {
         SecureClient::new(is_required, check, first_id).map(Self)
     }
@@ -57,6 +58,7 @@ impl Tunnel {
                 status.problem.as_ref().map(|problem| format!("no encryption with this router: {problem}"))
             }
             Some(_) => None,
+            // This client does not encrypt, but its router may have answered that it must.
             None => self.requirement.problem(now).map(str::to_owned),
         };
         self.monitor.set_encryption(status);
@@ -72,6 +74,7 @@ impl Tunnel {
         if encryption.take_new_keys()
             && let Some(ipv6) = &mut self.ipv6
         {
+            // As on a new path, a solicitation is due at once.
             ipv6.path_changed(self.started.elapsed());
         }
 

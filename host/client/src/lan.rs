@@ -1,7 +1,8 @@
 //! `--lan`: an address from the client's /64 on a LAN behind this host.
 //!
-//! It has the lifetimes of the device's address, which daemons such as dnsmasq copy into their router advertisements.
-//! So the LAN's hosts get addresses, and lose them when the router withdraws the prefix.
+//! The *device* is the tunnel's TUN device. The LAN's address has the lifetimes of the device's, which daemons such as
+//! dnsmasq copy into their router advertisements. So the LAN's hosts get addresses, and lose them when the router
+//! withdraws the prefix.
 //!
 //! The device's own address is in the LAN's prefix, too, so the LAN's hosts look for it there. The kernel answers their
 //! neighbour solicitations only for addresses of that interface, which therefore gets a copy.
@@ -35,7 +36,7 @@ impl Lan {
     }
 
     /// Applies a change of the device's addresses again if the LAN lacks them, or may lack the route that the kernel
-    /// adds with them.
+    /// adds with them. `removes_routes`: the kernel has reported the removal of a route, which may be that one.
     pub(super) fn restore(&self, socket: &Netlink, change: &Change, removes_routes: bool) {
         let Change::SetAddress { address, .. } = *change else { return };
         let Some(index) = self.index() else { return };
@@ -88,7 +89,7 @@ impl Lan {
 
 /// The two addresses that the LAN's interface gets for an address of the device.
 struct LanAddresses {
-    /// The first address in the /64. The one before it belongs to all routers (RFC 4291 §2.6.1).
+    /// The address `::1` in the /64. The address `::0` is the anycast address of its routers (RFC 4291 §2.6.1).
     first: Assignment,
     /// The device's address. It is deprecated, so that it is not advertised, and no source of new connections.
     copy: Assignment,
@@ -99,7 +100,7 @@ impl LanAddresses {
         let first_address = Ipv6Addr::from_bits(client_prefix_of(device).to_bits() + 1);
         let first = Assignment {
             lifetimes,
-            // The LAN's hosts have longer interface identifiers.
+            // No host of the LAN picks `::1`: their interface identifiers are random, or come from MAC addresses.
             skips_duplicate_detection: true,
             ..Assignment::new(Prefix::new(first_address, CLIENT_PREFIX), index)
         };

@@ -6,6 +6,9 @@
 //!  metalink ─────────────────────────────┘                                                └─▶ the client itself
 //! ```
 //!
+//! The *service* is the dmux network's address, to which the client sends its datagrams. The *shim* is the tunnel's
+//! header. A *metalink* is a link with a reserved rate on an access LAN, which replaces the tunnel while it works.
+//!
 //! The client itself takes router advertisements, answers to keepalives, and its echoed probes of the path MTU.
 
 use std::net::SocketAddr;
@@ -43,8 +46,8 @@ impl Tunnel {
     pub(super) fn on_router_packet(&mut self, now: Duration, packet: &[u8], outer_ecn: Ecn) {
         // The session is taken out for a moment, because the decrypted packet borrows from it.
         let Some(mut encryption) = self.encryption.take() else {
-            // An IPv6 router may answer the query whether it requires encryption, and that answer ends here. Packets of
-            // other protocols may only look like it.
+            // A client without encryption asks a silent IPv6 router whether it requires it. `received` is false for the
+            // answer, which ends here. Packets of other protocols may only look like it.
             let is_ordinary = self.ipv6.is_none() || self.requirement.received(now, packet);
             if is_ordinary {
                 self.on_clear_packet(now, packet, outer_ecn);
@@ -69,6 +72,7 @@ impl Tunnel {
     /// Passes a packet to the part of the client that it is meant for, or else to the applications.
     fn dispatch(&mut self, now: Duration, packet: &[u8]) {
         self.monitor.received(now, packet);
+        // An application on a socket may have keepalives, probes and split packets, which the client handles for it.
         if self.intercept_for_program(now, packet) {
             return;
         }
@@ -104,6 +108,7 @@ impl Tunnel {
     /// Counts a packet, and writes it to the device or the socket.
     pub(super) fn pass_to_programs(&mut self, now: Duration, packet: &[u8]) {
         if let Some(path_mtu) = &mut self.path_mtu {
+            // A path that is in use is probed more often.
             path_mtu.carried(now, packet.len());
         }
         self.counters.delivered += 1;

@@ -2,6 +2,10 @@
 //!
 //! One task owns the tunnel. Its methods are spread over the modules by their jobs, starting from `run_loop.rs`. Those
 //! modules count time as a `Duration` since the tunnel was opened.
+//!
+//! The client sends to the *service address* of a dmux network. There the nearest gateway passes each packet to a
+//! router for its protocol and provider. On an *access LAN*, a gateway also offers a *metalink*: a link with a reserved
+//! rate, which the client prefers to the tunnel.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -207,7 +211,8 @@ impl Tunnel {
         Ok(self)
     }
 
-    /// Uses the metalink of the endpoint's first connection whenever there is one.
+    /// Uses a metalink whenever there is one. `endpoint` requests metalinks at the gateway of the access LAN at `port`,
+    /// and only the first that its configuration names is used.
     #[must_use]
     pub fn on_lan(self, endpoint: EndpointCore, port: AccessPort) -> Self {
         Self { metalink: Some(Metalink::new(endpoint, port)), ..self }

@@ -10,6 +10,9 @@
 //!
 //! The *attachment* is the gateway's record of the endpoint. Without it, the gateway answers no request for a metalink.
 //! A gateway drops it when its controller restarts, or when an endpoint without metalinks has been quiet for long.
+//!
+//! The *cookie* proves that the endpoint receives frames at its port and address. A *metalink* is a link with a
+//! reserved rate, and its packets are *metaframes*. An *MLI* is the link number in a frame; these messages use MLI 0.
 
 use std::time::Duration;
 
@@ -57,6 +60,7 @@ impl EndpointCore {
     }
 
     /// Whether a request is due, and the gateway has received nothing for so long that it has dropped the attachment.
+    /// Until a request is due, the endpoint has no use for a new one.
     fn has_attachment_expired(&self, now: Duration) -> bool {
         if self.has_metalink() || self.is_leaving() {
             return false;
@@ -76,6 +80,7 @@ impl EndpointCore {
 
         match (&self.state, kind) {
             (State::Discovering(_), Kind::Offer(mut offer)) if offer.gateway_mac == incoming.src => {
+                // The offer on the wire has a second MTU, for which `Offer` has no field.
                 offer.mtu = self.usable_mtu(offer.mtu, routed_mtu(incoming.payload));
                 self.on_offer(now, offer, out);
             }
@@ -89,7 +94,8 @@ impl EndpointCore {
     }
 
     /// The longest metaframe that arrives, given the sizes in an offer: for the LAN, and for the way on to a protocol
-    /// router. The switch drops longer ones without a message.
+    /// router. The switch drops longer ones without a message. The second is for hosts only, whose metaframes get
+    /// further headers from the gateway.
     fn usable_mtu(&self, on_lan: u16, routed: Option<u16>) -> u16 {
         let mtu = on_lan.min(self.port_mtu);
         match routed {

@@ -37,7 +37,8 @@ pub(super) fn receive(socket: &Socket, buffer: &mut [u8]) -> io::Result<usize> {
     let control = control.map(|byte| unsafe { byte.assume_init() });
     let tag = stripped_vlan_tag(control.get(..control_len).unwrap_or(&control));
 
-    // The kernel segments IP packets only, so a missing checksum is the only offload in a substrate frame.
+    // The kernel segments IP packets only, and a metalink's frames have an EtherType of their own. So a missing
+    // checksum is the only offload in them.
     if let Ok(Offload { checksum: Some(checksum), .. }) = Offload::parse(&offload_header)
         && let Err(error) = checksum.complete(&mut buffer[..length])
     {

@@ -7,6 +7,8 @@
 //!
 //! With [`Checks::Periodic`], the kernel moves the packets, and this process sees none of them. So checks are periodic,
 //! and each one *samples*: the socket receives copies of the metalinks' frames until the first has come.
+//!
+//! A *connection* is the state for one requested metalink, and `n` is its index.
 
 use std::time::Duration;
 
@@ -47,6 +49,8 @@ impl Lan {
                 self.should_probe = true;
             }
 
+            // Only the gateway's controller renews leases, and its switch forwards without it. So a metalink that still
+            // works outlasts its lease.
             if self.port.has_carrier() && !self.is_silent(n) {
                 self.core.keep(now, n);
             }
@@ -74,6 +78,7 @@ impl Lan {
                 has_begun = true;
             }
             if self.checks == Checks::Periodic {
+                // No sent packet is seen that would schedule the next check.
                 timeout.may_have_sent(now);
             }
         }
@@ -83,7 +88,8 @@ impl Lan {
         }
     }
 
-    /// Whether a connection should leave its metalink: the port has no carrier, or nothing answers.
+    /// Whether a connection should leave its metalink: the port has no carrier, or nothing answers. Never true
+    /// without a tunnel, because the packets then have no other path.
     pub fn is_silent(&self, n: usize) -> bool {
         let could_leave = self.checks != Checks::WithoutTunnel && self.held(n).is_some();
         could_leave && (!self.port.has_carrier() || self.answer_timeouts[n].is_silent())

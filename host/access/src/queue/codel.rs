@@ -1,9 +1,11 @@
 //! CoDel (RFC 8289): tells the sender of a flow to slow down when its packets have been late for a whole interval.
+//!
+//! The queue decides which packets are late. A *signal* is a packet that it marks with ECN, or drops.
 
 use std::time::Duration;
 
 /// Time for which packets may be late without a signal. It is three times CoDel's usual interval, so that a video's key
-/// frames pass without loss. Other flows do not wait for such a burst.
+/// frames pass without loss. Other flows do not wait for such a burst, because each has its own queue.
 const INTERVAL: Duration = Duration::from_millis(300);
 /// Time after which the frequency of the last signals says nothing about the sender any more (RFC 8289 §5.5).
 const MEMORY: Duration = INTERVAL.saturating_mul(16);
