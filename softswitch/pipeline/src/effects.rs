@@ -44,6 +44,7 @@ impl Program {
         }
 
         match op {
+            // A lookup jumps to the code of the action that it has found.
             Op::Apply { ways: index, .. } | Op::ApplyVia { ways: index, .. } => {
                 self.action_targets[index as usize].targets().for_each(&mut *visit);
             }
@@ -142,8 +143,10 @@ impl<'p> Accesses<'p, '_> {
             | Op::BrLtS { a, b, .. }
             | Op::BrLeS { a, b, .. } => self.slots([a, b], Read),
 
-            // A trace reads every slot at a mark, but traced programs are not optimised.
+            // A mark reports the packet's position. A trace, the log of one packet's run, reads every slot there, but
+            // traced programs are not optimised.
             Op::Jmp { .. } | Op::Mark { .. } => {}
+            // An operation that no other instruction can express, with expression trees as operands.
             Op::Slow { ix } => self.tree_operation(&self.program.slow[ix as usize]),
 
             // Each of these ignores the instructions of the others.
@@ -160,6 +163,7 @@ impl<'p> Accesses<'p, '_> {
     fn parser_instruction(&mut self, op: &Op) {
         let program = self.program;
         match *op {
+            // If the header is in a union, separate instructions after this one make the other members invalid.
             Op::Extract { h, .. } => {
                 let header = self.header_at(h);
                 self.contents(header, MayWrite);
@@ -179,6 +183,7 @@ impl<'p> Accesses<'p, '_> {
                 self.slot(a, Read);
                 self.slot(program.parser_error_slot, Write);
             }
+            // It counts the states of a parser with a loop, and fails after too many.
             Op::State { .. } => self.slot(program.parser_error_slot, MayWrite),
             Op::Select { ix } => {
                 for part in &program.selects[ix as usize].parts {
@@ -202,6 +207,7 @@ impl<'p> Accesses<'p, '_> {
             }
             Op::RemoveHeader { h } => {
                 let header = self.header_at(h);
+                // The packet's length shrinks by the header's, which includes its field of variable length.
                 self.slots(header.varbit.map(|varbit| varbit.length_slot), Read);
                 self.slot(header.valid, Read);
                 self.slot(header.valid, Write);
@@ -263,6 +269,7 @@ impl<'p> Accesses<'p, '_> {
             }
         }
 
+        // The lookup passes the arguments of the action that it has found in that action's parameter slots.
         for action in &table.actions {
             self.slots(action.param_base..action.param_base + action.param_words, MayWrite);
         }
@@ -288,6 +295,8 @@ impl<'p> Accesses<'p, '_> {
                 self.metadata(program.std_meta.queueing_fields(), MayWrite);
                 self.slot(program.exit_slot, Write);
             }
+            // The end of egress, and the drop for a priority without a queue. Both check whether the program has
+            // dropped the packet.
             Op::Leave | Op::NoQueue => self.metadata(program.std_meta.egress_spec, Read),
             Op::End => {
                 for header in &program.emitted_headers {
@@ -299,6 +308,10 @@ impl<'p> Accesses<'p, '_> {
     }
 
     /// Instructions that clone, replicate, resubmit or recirculate a packet, or send a digest of it.
+    ///
+    /// The first ones only read, because their copies start again at the parser. Those of `Multicast`, `Cloned` and
+    /// `CloneEgress` continue at the jump target, so the changes to their slots count as writes of the instruction.
+    /// `Cloned` is the second step of `CloneIngress`, after the copy has been parsed.
     fn packet_copy_instruction(&mut self, op: &Op) {
         let program = self.program;
         match *op {

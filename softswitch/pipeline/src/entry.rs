@@ -113,7 +113,7 @@ pub struct WeightedCall {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Watch {
     pub port: u16,
-    /// The controller used the deprecated integer field `watch` instead of `watch_port`.
+    /// The controller used the deprecated integer field `watch` instead of `watch_port`. A read returns the same field.
     pub by_number: bool,
 }
 
@@ -171,7 +171,7 @@ pub struct IdleState {
     pub last_hit_us: u64,
 }
 
-/// A table entry as written by a control plane.
+/// An entry of a direct table as written by a control plane. Those of indirect tables are written with `insert_via`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntrySpec {
     /// One value for each field of the table's key ([`pieces`](crate::pieces)).

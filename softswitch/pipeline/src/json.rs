@@ -95,7 +95,7 @@ pub(crate) fn as_integer(value: &Value, context: &str) -> Result<BigInt, LoadErr
         return Err(LoadError::unsupported(format!("a constant of more than {MAX_WIDTH} bits"), context));
     }
 
-    // The parser would accept a second sign after the prefix.
+    // `parse_bytes` would accept a second sign after the prefix.
     let magnitude = BigInt::parse_bytes(digits.as_bytes(), 16).filter(|magnitude| magnitude.sign() != Sign::Minus);
     let magnitude = magnitude.ok_or_else(|| not_hexadecimal(text, context))?;
     Ok(if text.starts_with('-') { -magnitude } else { magnitude })

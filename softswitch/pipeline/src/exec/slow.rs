@@ -7,7 +7,11 @@
 //! any width. Their operands are expression trees, which [`tree`](super::tree) evaluates.
 //!
 //! Beside its fields, a header has a slot for its validity, and one for its `origin`: its position in the received
-//! frame plus 1, or 0 if the deparser must build it from the fields alone.
+//! frame plus 1, or 0 if the deparser must build it from the fields alone. A stack has a slot `next`, P4's
+//! `nextIndex`: the element that the parser extracts next.
+//!
+//! `packet.length` is what egress sees as `packet_length`. It follows `add_header` and `remove_header` only, not
+//! copies of headers or shifts of stacks, so it need not be the length of the sent frame.
 
 use num_bigint::BigInt;
 
@@ -28,6 +32,7 @@ impl Machine<'_, '_> {
     pub(crate) fn lock_shared_registers(&mut self, register: u16) {
         if self.register_lock.is_none() && self.program.shared_registers[usize::from(register)] {
             self.register_lock = Some(self.dataplane.lock_registers());
+            // Machine code cannot read the `Option`, so it has this flag.
             self.holds_register_lock = true;
         }
     }
@@ -89,7 +94,8 @@ impl Machine<'_, '_> {
         }
     }
 
-    /// Logs a `log_msg` message, which has an argument after each text but the last.
+    /// Logs a `log_msg` message, which has an argument after each text but the last. Messages beyond a rate limit are
+    /// dropped.
     fn log(&mut self, texts: &[String], args: &[Expr]) {
         if !tracing::enabled!(target: LOG, tracing::Level::INFO) || !self.scratch.may_log(self.packet.now_us) {
             return;
@@ -265,11 +271,12 @@ impl Machine<'_, '_> {
 
         if let Some(varbit) = header.varbit {
             // P4 calls this error `HeaderTooShort`: the header's declaration is too short for the bits.
+            // `max_bytes` is for the whole header, and 0 means no limit.
             if varbit.max_bytes != 0 && len > varbit.max_bytes as usize {
                 return self.parse_error(errors.header_too_short);
             }
             let offset = bytes::extract_with_varbit(header, varbit, buf, varbit_bits as usize, self.slots);
-            // The contents stay in the frame, and the slot has their bit position plus 1.
+            // The contents stay in the frame, and the slot has their bit position plus 1, because 0 means all zeros.
             self.slots.set(varbit.position_slot, (self.packet.parsed * 8 + offset) as u64 + 1);
             self.slots.set(varbit.length_slot, varbit_bits);
         } else {

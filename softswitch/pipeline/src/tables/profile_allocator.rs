@@ -295,7 +295,8 @@ impl ProfileAllocator {
         Ok(number)
     }
 
-    /// Replaces the members of an existing group; they must exist. Returns the group's number.
+    /// Replaces the members of an existing group; they must exist. Returns the group's number, or `None` if there is no
+    /// such group.
     pub(super) fn change_group(&mut self, spec: GroupSpec) -> Result<Option<u32>, ProfileError> {
         let Some(group) = self.groups.get(&spec.id) else { return Ok(None) };
         let max_size = group.spec.max_size;

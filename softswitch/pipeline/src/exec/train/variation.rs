@@ -14,8 +14,8 @@
 //! word is its negative:
 //!
 //! ```text
-//!   IPv4 checksum       = constant − identification
-//!   TCP or UDP checksum = constant − content (the sequence number and the payload)
+//!   IPv4 checksum = constant − identification
+//!   TCP checksum  = constant − content (the sequence number and the payload)
 //! ```
 //! In an instruction, `d` is the destination slot, `a` the operand's slot, and `w` the width of the result.
 
@@ -111,7 +111,8 @@ impl Variation {
     }
 }
 
-/// Whether the IPv4 checksum of a segment is 0, which a verification may tell from the equivalent 0xffff.
+/// Whether the IPv4 checksum of any segment is 0, which a verification may tell from the equivalent 0xffff. The
+/// analysis treats the two as equal, so the segments of such a train must run one by one.
 pub(super) fn has_zero_checksum(train: &Train<'_>) -> bool {
     let Some(position) = train.position(TrainField::HeaderChecksum) else { return false };
     let Ok(bytes) = train.first()[position].try_into() else { return false };
@@ -132,8 +133,8 @@ impl<'a> Variations<'a> {
         Self { train, slots: vec![Constant; slots] }
     }
 
-    /// Follows the next instruction of a hot path, before it runs. False if it may do something else for another
-    /// segment.
+    /// Follows the next instruction of a hot path (a frequent way through the program), before it runs. False if it may
+    /// do something else for another segment.
     pub(super) fn follow(&mut self, op: &Op, machine: &Machine<'_, '_>) -> bool {
         let program = machine.program;
         match *op {
@@ -154,9 +155,11 @@ impl<'a> Variations<'a> {
             Op::Hash { ix } => {
                 let hash = &program.hashes[usize::from(ix)];
                 let has_constant_operands = self.propagate(op, machine);
+                // A hash may also cover the payload, which is in no slot and differs between the segments.
                 let is_constant = has_constant_operands && !program.calcs[usize::from(hash.calc)].payload;
                 self.store(hash.dst, if is_constant { Constant } else { Unknown });
             }
+            // It reads the emitted headers, which may vary: `differ_like_frames_of` checks them.
             Op::End => {}
 
             // An unknown result does no harm until it is used. A branch or an effect needs constant operands.
@@ -261,6 +264,7 @@ impl<'a> Variations<'a> {
                 Input::Field(field) if field.valid.is_some_and(|valid| machine.slots.get(valid) == 0) => {}
                 Input::Field(field) => {
                     if !field.slots().all(|slot| self.get(slot) == Constant) {
+                        // The checksum is the complement of the sum, so it varies as the complement of this word does.
                         let is_word = field.width == WORD && position % WORD == 0;
                         result =
                             if is_word && result == Constant { self.get(field.slot).complement() } else { Unknown };
