@@ -12,7 +12,7 @@ use dmux_wire::udp::UDP_LEN;
 use dmux_wire::{Ipv4, Ipv6, Udp};
 
 use super::drops::DropReason;
-use super::large_segments::{self, PARTS};
+use super::packet::{self, PARTS};
 
 /// Packets that are read from one source before the others get their turn.
 pub(super) const BATCH: usize = 64;
@@ -76,7 +76,7 @@ pub(super) struct Batch {
     packets: Vec<Range<usize>>,
     /// The IPv4 identification of the next TCP segment. Only segments with consecutive numbers can be coalesced again.
     identification: u16,
-    /// Whether it makes [large segments](large_segments), which the relay cuts later.
+    /// Whether it makes large segments, which the relay cuts later.
     pub keeps_large_segments: bool,
     /// A reason for each received packet that could not be added.
     pub dropped: Vec<DropReason>,
@@ -110,9 +110,9 @@ impl Batch {
 
     /// Adds a TCP segment, which the kernel may have coalesced, as large segments or as packets that fit the tunnels.
     pub fn push_segment(&mut self, ip: IpHeader, whole: TcpSegment<'_>) -> Result<(), DropReason> {
-        let room = large_segments::room(whole.options);
+        let room = packet::room(whole.options);
         let longest = if self.keeps_large_segments { PARTS * room } else { room };
-        for large in large_segments::parts(whole, longest) {
+        for large in packet::parts(whole, longest) {
             // Each part into which the relay cuts this segment later needs an identification of its own.
             let identification = self.identification;
             let parts_after_cut = large.payload.len().div_ceil(room).max(1);

@@ -9,37 +9,17 @@
 //! A *large segment* is a TCP segment with more data than the maximum segment size (MSS) of the tunnels. It exists only
 //! between the public ports and the switch, and the relay cuts it before it goes anywhere else.
 
+use dmux_wire::internal::Tcp;
 use dmux_wire::internal::ip_packet::{Content, Packet, is_ipv6};
-use dmux_wire::internal::{Tcp, TcpSegment};
 use dmux_wire::ipv4::{IPV4_LEN, TCP};
 use dmux_wire::{Ipv4, Ipv6};
 
 use super::batch::Batch;
 use super::drops::DropReason;
-use super::packet::MSS;
+use super::packet::{MSS, parts, room};
 
-/// The segments of [`MSS`] in a large one. With all headers, it fits the cable's MTU.
-pub(super) const PARTS: usize = 6;
 /// A TCP header without options.
 const TCP_LEN: usize = 20;
-
-/// The payload of a segment with these options that fits the tunnels.
-pub(super) fn room(options: &[u8]) -> usize {
-    usize::from(MSS) - options.len()
-}
-
-/// The parts of a segment, with at most `room` bytes of payload. A segment without data is one part.
-pub(super) fn parts(whole: TcpSegment<'_>, room: usize) -> impl Iterator<Item = TcpSegment<'_>> {
-    (0..whole.payload.len().max(1)).step_by(room).map(move |offset| {
-        let end = whole.payload.len().min(offset + room);
-        let mut part = TcpSegment { payload: &whole.payload[offset..end], ..whole };
-        part.header.sequence = whole.header.sequence.wrapping_add(offset as u32);
-        if end < whole.payload.len() {
-            part.header.flags &= !(Tcp::FIN | Tcp::PSH);
-        }
-        part
-    })
-}
 
 /// Whether a packet is a large segment, or a tunnel with one.
 pub(super) fn is_large(packet: &Packet<'_>) -> bool {
@@ -111,6 +91,8 @@ mod tests {
     use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
 
     use super::super::batch::IpHeader;
+    use dmux_wire::internal::TcpSegment;
+
     use super::*;
 
     /// The packets that a batch makes of 20 kB from a visitor.

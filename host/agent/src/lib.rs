@@ -24,6 +24,7 @@
 //! | `port_translation` | servers at another port than their group's (pure) |
 //! | `kept_listeners` | lets the listeners of those ports outlast the agent |
 //! | `port_question` | the question by which a member tests those ports (pure) |
+//! | `port_test_results` | the orders for these tests, and their results |
 //! | `sockets` | what the sockets of tunnels and public ports share |
 //! | `relay` | the loop that connects these |
 //! | `status` | what the loop reports |
@@ -51,6 +52,7 @@ mod outbox;
 mod packet;
 mod parts;
 mod port_question;
+mod port_test_results;
 mod port_translation;
 mod public_ports;
 mod relay;
@@ -60,10 +62,10 @@ mod tunnels;
 
 pub use self::cable::{AGENT_MAC, CABLE};
 pub use self::compat::State;
-pub use self::core::port_tests::{PortTest, TestNews, TestOrders, TestedPort};
 pub use self::drops::{DropCause, DropCount, DropLog, DropReason};
 pub use self::kept_listeners::KeptListeners;
 pub use self::map::{Directions, Map, OwnPorts, OwnServer, Peer, Ports, Site};
 pub use self::port_question::PortState;
+pub use self::port_test_results::{PortTest, TestNews, TestOrders, TestedPort};
 pub use self::relay::{Relay, run_relay};
 pub use self::status::{RelayStatus, TunnelStatus};

@@ -12,7 +12,7 @@ use dmux_wire::internal::ip_packet::{Content, Packet};
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
 
-use super::core::port_tests::TestOrders;
+use super::port_test_results::TestOrders;
 
 /// The ports of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

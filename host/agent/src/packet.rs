@@ -1,9 +1,10 @@
-//! The changes that the agent makes in TCP segments over IPv4: their addresses, and their maximum size. Pure.
+//! The changes that the agent makes in TCP segments of visitors: it cuts them, and changes their addresses and maximum size. Pure.
 
 use std::net::Ipv4Addr;
 
 use dmux_wire::internal::ip_packet::{IPV4_IN_IPV4, Packet};
 use dmux_wire::internal::mss_clamp::clamp_segment;
+use dmux_wire::internal::{Tcp, TcpSegment};
 use dmux_wire::ipv4::{IPV4_LEN, TCP};
 use dmux_wire::{Ipv4, checksum};
 
@@ -17,6 +18,27 @@ const SEGMENT_HEADERS: u16 = 60;
 pub(super) const TCP_CHECKSUM_AT: usize = 16;
 /// An inner address that no machine and no gateway has.
 pub(super) const SPARE_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 0);
+
+/// The segments of [`MSS`] in a large one (`large_segments.rs`). With all headers, it fits the cable's MTU.
+pub(super) const PARTS: usize = 6;
+
+/// The payload of a segment with these options that fits the tunnels.
+pub(super) fn room(options: &[u8]) -> usize {
+    usize::from(MSS) - options.len()
+}
+
+/// The parts of a segment, with at most `room` bytes of payload. A segment without data is one part.
+pub(super) fn parts(whole: TcpSegment<'_>, room: usize) -> impl Iterator<Item = TcpSegment<'_>> {
+    (0..whole.payload.len().max(1)).step_by(room).map(move |offset| {
+        let end = whole.payload.len().min(offset + room);
+        let mut part = TcpSegment { payload: &whole.payload[offset..end], ..whole };
+        part.header.sequence = whole.header.sequence.wrapping_add(offset as u32);
+        if end < whole.payload.len() {
+            part.header.flags &= !(Tcp::FIN | Tcp::PSH);
+        }
+        part
+    })
+}
 
 /// Changes the header of a packet that [is an IPv4 segment](Packet::is_ipv4_segment), and updates both checksums.
 /// `scratch` saves an allocation for each packet.
@@ -63,7 +85,6 @@ fn plain_protocol(bytes: &[u8]) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
-    use dmux_wire::internal::{Tcp, TcpSegment};
     use proptest::prelude::*;
 
     use super::*;

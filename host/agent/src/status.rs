@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use dmux_wire::internal::PortRange;
 
-use super::core::port_tests::TestNews;
 use super::drops::{DropCause, DropCount};
+use super::port_test_results::TestNews;
 
 /// The state of a machine's tunnels.
 #[derive(Debug, Clone, Default)]

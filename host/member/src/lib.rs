@@ -6,7 +6,7 @@
 //! | `core` | [`MemberCore`]: the requests to a gateway, and its answers (pure) |
 //! | [`daemon`] | the daemon of `dmux member`: sockets, renewals and the lines that it prints |
 //! | [`check`] | the checks of an operator's choice, and their syntax (pure) |
-//! | [`probe`] | runs one check, with `dns`, `http`, `script` and `udp_listeners` |
+//! | [`probe`] | runs one check; `dns` has the messages of one kind |
 //! | [`health`] | the server's condition, from the results of its checks (pure) |
 //! | `stall` | whether a TCP server has stopped accepting its clients (pure) |
 //! | [`monitor`] | runs checks periodically, and reports changes |
@@ -24,12 +24,9 @@ pub mod direct_return;
 mod dns;
 pub mod dsr;
 pub mod health;
-mod http;
 pub mod monitor;
 pub mod mss_clamp;
 pub mod probe;
-mod script;
 mod stall;
-mod udp_listeners;
 
 pub use self::core::{Answer, MemberConfig, MemberCore};

@@ -3,6 +3,10 @@
 //! A failure has a kind, from which the server's condition is decided, and a reason for the operator. The reason
 //! continues a sentence about the server, as in "…, because it answers GET / with status 503".
 
+mod http;
+mod script;
+mod udp_listeners;
+
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -17,8 +21,8 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::check::{Check, CheckError, Exchange, unescape};
+use super::dns;
 use super::health::FailureKind;
-use super::{dns, http, script, udp_listeners};
 
 /// Time in which an ICMP error arrives if nothing listens on a UDP port.
 const UDP_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);

@@ -13,7 +13,7 @@
 mod flows;
 mod mtus;
 mod policy;
-pub(crate) mod port_tests;
+mod port_tests;
 mod probe;
 mod routes;
 mod sites;
@@ -31,7 +31,7 @@ use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
 use self::flows::Flows;
 use self::mtus::{MtuProbe, Mtus};
 use self::policy::{Crossing, Permit};
-use self::port_tests::{PortTests, TestOrders};
+use self::port_tests::PortTests;
 pub(super) use self::probe::Probe;
 use self::probe::{PROBE_PROTOCOL, Sender};
 pub(super) use self::routes::Hop;
@@ -40,6 +40,7 @@ use self::sites::Sites;
 use super::batch::emit_datagram;
 use super::drops::{DropCause, DropLog, DropReason};
 use super::map::{Map, OwnPorts};
+use super::port_test_results::TestOrders;
 use super::status::RelayStatus;
 
 /// Interval of ARP requests to the switch. Any frame answers them.

@@ -16,8 +16,9 @@ use std::time::Duration;
 use dmux_wire::Ipv4;
 use dmux_wire::ipv4::IPV4_LEN;
 
-use super::port_tests::{PortTest, TestMessage};
+use super::port_tests::TestMessage;
 use crate::drops::DropReason;
+use crate::port_test_results::PortTest;
 
 /// The IP protocol of probes, one for experiments (RFC 3692).
 pub(super) const PROBE_PROTOCOL: u8 = 253;

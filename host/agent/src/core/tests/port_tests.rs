@@ -1,7 +1,7 @@
 //! The tests of public ports, between a site and a server.
 
 use super::*;
-use crate::core::port_tests::{PortTest, TestNews, TestedPort};
+use crate::port_test_results::{PortTest, TestNews, TestedPort};
 
 const BLOCKED: PortTest = PortTest { protocol: TCP, port: 80, is_answered: false };
 

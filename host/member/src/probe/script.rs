@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::probe::Failure;
+use super::Failure;
 
 /// Execute permissions in a file's mode.
 const EXECUTABLE: u32 = 0o111;

@@ -26,8 +26,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use self::tolerant::{ResponseStart, TolerantStream};
-use super::check::HttpRequest;
-use super::probe::{Failure, contains};
+use super::{Failure, contains};
+use crate::check::HttpRequest;
 
 /// Maximum bytes that are read of a body.
 const MAX_BODY: usize = 64 * 1024;
