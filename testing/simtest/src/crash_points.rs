@@ -4,7 +4,11 @@
 //!
 //! All effects of a controller pass the edges of its process: received and sent frames, calls to other controllers, and
 //! writes to the switch. The applied state is also observable. So a crash between two of these points is equivalent to
-//! one at the point. From its crash on, a controller has no effect at any edge.
+//! one at the point. From its crash on, a controller has no effect at any edge. Its tasks still run until the scenario
+//! ends the process.
+//!
+//! A controller *applies* a proposal to its copy of the cluster's state once Raft has committed it. From that state it
+//! computes its *plan*, the entries that its switch should have:
 //!
 //! ```text
 //!   endpoint ─ request ─▶ ① controller ─ proposal ─▶ ② others ─▶ ③ applied elsewhere ─▶ ④ applied here
@@ -58,9 +62,9 @@ impl FaultPoint {
 /// A planned crash.
 pub struct PlannedCrash {
     pub point: FaultPoint,
-    /// The endpoint's site.
+    /// The site (a switch with its controller) on whose LAN the endpoint is. Its controller handles the request.
     pub home: Site,
-    /// Site of the controller that crashes.
+    /// Site of the controller that crashes. It need not be the one that takes the step.
     pub victim: Site,
     /// The request is an operator's, so it arrives without a frame.
     pub by_operator: bool,

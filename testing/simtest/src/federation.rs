@@ -218,6 +218,7 @@ async fn holds_throughout(
 pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
     let steps = async {
+        // With `false`, the router stops without deregistering.
         for fault in [Fault::RouterStop(NEAR.router, false), Fault::Crash(NEAR.site), Fault::SwitchOff(NEAR.site)] {
             run.perform(fault).await?;
         }
@@ -260,6 +261,7 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
 pub async fn imports_outlast_the_quorum(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
     let steps = async {
+        // No controller can be called any more, so Raft stops. Switches and routers still reach each other.
         for site in 0..run.nodes.len() {
             run.perform(Fault::ClosePort(site, true)).await?;
         }
@@ -281,6 +283,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
     let steps = async {
         let key = topology::router_key(NEAR.router);
         let holders = |run: &Run| switches_accepting(run, NEAR.router);
+        // Site 2 is in the first cluster, like site 0.
         run.perform(Fault::RouterMove(NEAR.router, 2)).await?;
         holds_throughout(&mut run, Duration::from_secs(6), "all switches have the router", |run| {
             holders(run) == run.nodes.len()
@@ -292,6 +295,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
         if !is_at_new_cluster || is_at_old_cluster {
             return Err("the router has not moved".into());
         }
+        // Routers get penalties for coming and going. The time 0 does not affect whether there is one.
         if read(&run, NEAR.site, |model| model.penalty(&key, 0))?.is_some() {
             return Err("its move has cost a penalty".into());
         }
@@ -305,7 +309,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
     with_log(seed, &run, outcome).await
 }
 
-/// The number of switches that accept the answers of the `n`th router.
+/// The number of switches that pass the packets of the `n`th router on to its clients.
 fn switches_accepting(run: &Run, n: usize) -> usize {
     let accepts = |site: &Site| {
         PlanDestinations::of(run.world.switch(*site).entries()).answer_sources.contains(&topology::address(n))

@@ -1,5 +1,5 @@
-//! The data plane of anycast groups, as far as controllers and the simulation's invariants depend on it. It has two
-//! jobs.
+//! The data plane of anycast groups, as far as controllers and the simulation's invariants depend on it. An *anycast
+//! group* is one address whose flows all gateways spread over a set of servers. This module has two jobs.
 //!
 //! The invariants ask to which *targets* a switch sends a group's new flows: to the group's servers (*members*), or to
 //! other gateways. The answer is read from the switch's tables.
@@ -8,7 +8,7 @@
 //! makes the answer. There are two kinds of probes:
 //!
 //! - a *check* is a TCP SYN or a UDP datagram to a member, directly or in a tunnel through the member's gateway;
-//! - a *query* is a tunnelled packet that the other gateway's switch itself returns.
+//! - a *query* is a tunnelled packet that the other gateway's switch itself returns if the group has a member there.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -37,7 +37,8 @@ const ACKNOWLEDGEMENT_NUMBER: Range<usize> = 8..12;
 const FLAGS: usize = 13;
 const SYN: u8 = 0x02;
 const SYN_ACK: u8 = 0x12;
-/// Number of entries in the table of IPv6 routes of a switch that serves IPv6 clients.
+/// Number of entries in the table of IPv6 routes of a switch that serves IPv6 clients: it has one route, and each
+/// route takes an entry for each of eight shares of the destinations.
 const IPV6_ROUTES: usize = 8;
 
 /// The way by which a new flow reaches a switch.
@@ -71,6 +72,8 @@ pub fn targets(world: &World, site: Site, arrival: Arrival) -> BTreeSet<Ipv4Addr
 /// The hash buckets over which a group's entry spreads new flows. `None` for other entries.
 fn buckets_of_group(entry: &AnyEntry, arrival: Arrival) -> Option<RangeInclusive<u16>> {
     let AnyEntry::Group(_, action) = *entry else { return None };
+    // A bucket is the flow's hash under a mask, so the mask is also the highest offset. A `first_proxied` of 0 means
+    // that there is no second range.
     match action {
         GroupAction::ToMembersBy { first_proxied, proxied_mask, .. }
             if arrival == Arrival::InTunnel && first_proxied != 0 =>
@@ -168,6 +171,7 @@ impl World {
     /// The time of a datagram along a path and back. `None` if it is lost.
     fn round_trip(&self, path: &[Site]) -> Option<Duration> {
         let mut time = Duration::ZERO;
+        // There is one latency for each copy of a datagram that arrives. Duplicates are ignored here.
         for hop in path.windows(2) {
             time += self.net.datagram_latencies(hop[0], hop[1]).pop()?;
             time += self.net.datagram_latencies(hop[1], hop[0]).pop()?;

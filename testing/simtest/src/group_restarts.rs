@@ -141,6 +141,7 @@ async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Memb
     // The flows of a failing member may have stayed only for lack of a better one.
     let healthy = members.iter().filter(|member| !member.options.is_failing && !member.options.is_unreachable);
     let healthy: Vec<_> = healthy.map(|member| *address(member.n).ip()).collect();
+    // A flow stays at its member only while the switch has that member's entry.
     for (at, update) in take_updates(run) {
         if matches!(&update, Update::Delete(Entry::Member(key, _)) if healthy.contains(&key.dst)) {
             return Err(format!("the members have restarted, and switch {at} got {update:?}"));
@@ -152,6 +153,7 @@ async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Memb
 async fn restart_all(run: &mut Run) -> Result<(), String> {
     let group = create_group(run).await?;
     let mut members = Vec::new();
+    // Servers and routers share one series of addresses, in which the routers come first.
     for n in (MAX_ROUTERS..).take(run.world.net.pick(1..MAX_SERVERS + 1) as usize) {
         members.push(add_member(run, group, n).await?);
     }

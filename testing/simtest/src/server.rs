@@ -86,9 +86,11 @@ impl Server {
             backup: options.backup,
         };
         let mut core = MemberCore::new(config, certs::server(n, group)?);
+        // A draining member keeps its flows, and gets new ones only if the group has no other member.
         core.set_draining(options.is_failing);
         core.set_close_on_failure(options.close_on_failure);
         let wants_checks = options.is_unreachable || options.is_checked;
+        // The bytes are the payload of UDP probes. Simulated servers answer any.
         core.set_check(if wants_checks { Some(b"?".to_vec()) } else { None });
         if !options.is_unreachable {
             world.answering_servers.lock().insert(*address(n).ip());
@@ -108,7 +110,7 @@ impl Server {
         Ok(Self { world: world.clone(), n, running: Some(task), is_stopping })
     }
 
-    /// Ends `dmux member` by SIGTERM, at its next renewal.
+    /// Ends `dmux member` by SIGTERM, at its next renewal. The server's service goes on answering probes.
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
@@ -135,7 +137,8 @@ struct Process {
     n: usize,
     core: MemberCore,
     group: Ipv4Addr,
-    /// For a direct server: the test of whether datagrams from the group's address arrive.
+    /// For a direct server: the test of whether datagrams from the group's address arrive. Requests are sent from that
+    /// address, and from the server's own one if those stay unanswered.
     direct: Option<DirectReturn>,
     is_stopping: Arc<AtomicBool>,
     datagrams: mpsc::UnboundedReceiver<(SocketAddrV4, Vec<u8>)>,
@@ -152,6 +155,7 @@ impl Process {
 
             let mut answer = tokio::time::timeout(ANSWERS_WITHIN, self.receive_answer()).await.ok().flatten();
             if let Some(direct) = &mut self.direct {
+                // A late answer may be to an earlier request, which had the other source address.
                 if answer.is_some() {
                     direct.note_answered(&self.core);
                 }
@@ -162,6 +166,7 @@ impl Process {
                 Some(Answer::Joined(_)) if is_last => return,
                 Some(Answer::Joined(lease)) => lease / RENEWALS,
                 Some(Answer::Refused { .. }) => Duration::from_secs(1),
+                // `Again` asks for a repetition at once, for example with the cookie that the gateway has just sent.
                 Some(Answer::Again) | None => Duration::ZERO,
             };
             tokio::time::sleep(pause).await;
@@ -170,6 +175,7 @@ impl Process {
 
     /// Asks to join, or to renew the lease.
     fn send_request(&mut self) {
+        // Servers are numbered with the routers, and have the same kind of clock.
         let now = self.world.wall(Clock::Router(self.n));
         let nonce = self.world.net.pick(0..u64::MAX);
         let mut source = address(self.n);

@@ -1,8 +1,8 @@
 //! A scenario: a rolling upgrade. Controllers of an earlier release are restarted one after the other with the newest
 //! one.
 //!
-//! A release is simulated by the newest *format version* (`Level`) that its store supports. A cluster uses the highest
-//! version that all its controllers support.
+//! A release is simulated by the newest *format version* (`Level`) that its *store* supports, which is a controller's
+//! copy of the state that Raft replicates. A cluster uses the highest version that all its controllers support.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub async fn a_cluster_is_upgraded(seed: u64) -> Result<(), Failure> {
     let old = if seed.is_multiple_of(2) { PREVIOUS_FORMAT } else { Level::V20 };
     let world: Arc<World> = World::new(seed, SITES, Setup { upgrade: Some(old), ..Setup::PLAIN }, false);
     let mut run = Run::new(&world);
+    // Router `n` restarts with the controller of site `n`. There is one more, which runs throughout.
     for n in 0..=SITES {
         run.routers.push(Router::new(world.clone(), n, n % SITES));
         run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
@@ -56,7 +57,8 @@ async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result
         let site = (first + upgraded) % SITES;
         answers_as(run, site, old).await?;
 
-        // A controller has the newest release after each restart. Its router restarts at the same time.
+        // A controller has the newest release after each restart. Its router restarts at the same time, and every
+        // second router deregisters first.
         run.perform(Fault::Crash(site)).await?;
         run.perform(Fault::RouterStop(site, upgraded % 2 == 0)).await?;
         wait(run, RESTART).await?;

@@ -38,7 +38,7 @@ pub struct Options {
     /// Run one round only.
     #[arg(long)]
     once: bool,
-    /// Folder for the inputs of findings.
+    /// File for the input of a finding.
     #[arg(long, value_name = "FILE", default_value = "fuzz-finding")]
     keep: PathBuf,
 }

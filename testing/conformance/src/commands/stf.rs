@@ -108,6 +108,7 @@ pub async fn run(options: &Options) -> Result<bool> {
         let name = test.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let program = match program(options, test) {
             Ok(Some(program)) => program,
+            // A test without a usable program is not counted, so it does not make the command fail.
             Ok(None) => continue,
             Err(error) => {
                 table.add_row([name, "–".to_owned(), "–".to_owned(), format!("{error:#}")]);

@@ -12,7 +12,7 @@ use dmux_p4rt::p4::v1::{CounterData, CounterEntry, TableEntry};
 use crate::stf::digests;
 use crate::target::Target;
 
-/// Counters and digests of a switch at the end of a case.
+/// Counters and digests of a switch at the end of a *case*, which is one set of entries and frames.
 pub(super) struct State {
     /// Packets and bytes of each *cell*, by its description. A cell is one index of a counter, or the direct counter of
     /// one table entry.
@@ -21,7 +21,7 @@ pub(super) struct State {
     digests: Vec<(String, Vec<String>)>,
 }
 
-/// Reads all counters of a switch, and takes the digests that it has sent.
+/// Reads all counters of a switch, and copies the digests that it has sent.
 pub(super) async fn read(info: &P4Info, target: &mut Target) -> Result<State> {
     Ok(State { counters: counters(info, target).await?, digests: digests(info, &target.digests) })
 }

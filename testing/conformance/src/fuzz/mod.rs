@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use crate::seeded_rng::SeededRng;
 
-/// Timeout of a round: a longer one hangs or is far too expensive. Unoptimised builds are many times slower.
+/// A longer round is a finding. It is measured afterwards, so a round that never ends is not interrupted. Unoptimised
+/// builds are many times slower.
 const LONGEST_ROUND: Duration = Duration::from_secs(if cfg!(debug_assertions) { 300 } else { 20 });
 
 /// End condition of a fuzzer.

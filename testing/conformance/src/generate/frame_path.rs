@@ -3,7 +3,8 @@
 //!
 //! - The search for entries and frames calls [`TracedProgram::run`]. Its coverage is the paths' *points*: the parser
 //!   states, the outcomes of conditions, and the tables with their actions.
-//! - The search for unspecified behaviour calls [`TracedProgram::results`], and compares the results of several runs.
+//! - The search for behaviour that P4 leaves unspecified calls [`TracedProgram::results`]. It compares runs with
+//!   different times, seeds and contents of invalid headers.
 //!
 //! A path also records the fields that index an array of counters, meters or registers, because BMv2 may crash on an
 //! index out of bounds.
@@ -117,7 +118,8 @@ pub(super) struct FramePath {
     /// Whether an array index was out of bounds, which may crash BMv2, or a multicast group was one of its clone
     /// sessions.
     pub index_out_of_bounds: bool,
-    /// The last value of each index, unless that is 0.
+    /// The last value of each index, unless that is 0. A trace shows only changes, so a field that was set back to 0
+    /// must equal one that has stayed 0.
     indices: Indices,
 }
 
@@ -132,6 +134,7 @@ impl TracedProgram {
             p4_device_config: program.json.clone(),
             cookie: None,
         };
+        // Only a program that is compiled with a mark at each step can be traced.
         let target = Target { marking: Marking::Steps, ..Target::default() };
         let clock = Arc::new(ManualClock::default());
         clock.set(NOW_US);
@@ -141,6 +144,7 @@ impl TracedProgram {
         worker.seed(seed);
 
         let mut index_bounds = indices(&program.tree()?);
+        // The multicast group is no array index, but has an upper bound on BMv2 as well.
         index_bounds.insert("intrinsic_metadata.mcast_grp".into(), BMV2_MULTICAST_GROUPS);
         Ok(Self { pipeline, worker, clock, index_bounds })
     }
@@ -162,7 +166,7 @@ impl TracedProgram {
         FramePath::read(&batch.process_traced(port, frame, NOW_US, &mut |_, _: &[u8]| {}), &self.index_bounds)
     }
 
-    /// Whether a frame has looped until the embedded switch dropped it. BMv2 would never finish with it.
+    /// Whether any frame so far has looped until the embedded switch dropped it. BMv2 would never finish with it.
     pub(super) fn has_looped(&self) -> bool {
         self.worker.stats().cut_off > 0
     }
@@ -170,6 +174,7 @@ impl TracedProgram {
     /// Enables all digests, without batching.
     pub(super) fn want_digests(&self) {
         let digests = self.pipeline.dataplane.digests();
+        // A *learn list* is BMv2 JSON's name for the definition of a digest.
         for list in self.pipeline.dataplane.program().learn_lists() {
             let at_once = DigestConfig { max_list_size: 1, ..DigestConfig::default() };
             if let Some(digest) = digests.by_name(&list.name) {

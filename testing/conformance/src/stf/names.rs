@@ -163,13 +163,17 @@ fn unescape(key: &str) -> String {
     if digits == 0 { key.to_owned() } else { format!("{before}[{}]{}", &after[..digits], &after[digits..]) }
 }
 
-/// The match of a field; `None` for any value.
+/// The match of a field; `None` for any value, which P4Runtime expresses by leaving the field out.
+///
+/// A hexadecimal, octal or binary number may have `*` for digits. Its other digits give the mask or the prefix length,
+/// so `0x0a**` is a prefix of 8 bits. A decimal number is compared with the whole field.
 fn field_match(field: &MatchField, given: Option<&Value>) -> Result<Option<FieldMatchType>> {
     let width = field.bitwidth.unsigned_abs();
     let given = given.filter(|value| !matches!(value, Value::Number(text) if text == "*"));
     Ok(match (kind(field), given) {
         (MatchType::Lpm | MatchType::Ternary | MatchType::Range | MatchType::Optional, None) => None,
 
+        // An exact field cannot be left out, so 0 stands in for it.
         (MatchType::Exact, None) => Some(FieldMatchType::Exact(Exact { value: vec![0] })),
         (MatchType::Exact, Some(Value::Number(text))) => {
             Some(FieldMatchType::Exact(Exact { value: number::exact(text)? }))

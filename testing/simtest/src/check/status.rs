@@ -1,10 +1,13 @@
-//! The invariant that `dmux status` reports a critical problem exactly if clients fail. That command joins the findings
-//! of all gateways, and so does this check. It compares them with what the switches' tables would do to clients:
+//! The invariant that `dmux status` reports a critical problem exactly if clients fail. The check compares the
+//! controllers' findings with what the switches' tables would do to clients:
 //!
 //! - A protocol must be critical at a site if new clients there do not all reach live routers, and it has had routers
 //!   recently. It must not be critical if they all do.
-//! - The anycast group must be critical if a switch sends flows to a dead target that a controller can detect. It must
-//!   not be critical if no switch has a dead target.
+//! - Some site must call the anycast group critical if any switch has a dead end that a controller can detect. None may
+//!   if no switch has a dead end. One site is enough, because `dmux status` joins the findings of all.
+//!
+//! A *site* is one gateway: a switch with its controller. Only the *operational* ones count, where both work. A switch
+//! has a *dead end* if it sends new flows to a server or gateway that does not answer them all, or nowhere.
 //!
 //! `Checks::during` calls it. A wrong status is allowed for a while, because controllers need time to notice a change.
 
@@ -25,7 +28,8 @@ use crate::world::World;
 
 /// Interval of the comparisons, which are costly.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// For this long after a protocol has lost its last router, the status must assume that it still has clients.
+/// For this long after a protocol has lost its last router, the status must assume that it still has clients. It is
+/// a little less than the hour for which controllers remember that (`PROTOCOL_REMEMBERED_MS`).
 const REMEMBERED_FOR: Duration = Duration::from_mins(55);
 
 /// The state between two comparisons.
@@ -34,7 +38,7 @@ pub(super) struct StatusCheck {
     compare_at: Duration,
     /// The result of the last comparison.
     violations: Vec<TemporaryViolation>,
-    /// The last time at which a controller's process had routers of a protocol.
+    /// The last time at which a controller's process had routers of a protocol. A restarted one need not remember.
     had_routers: BTreeMap<(ControllerProcess, ProtocolId), Duration>,
 }
 
@@ -77,6 +81,7 @@ impl StatusCheck {
             subjects.push(format!("the group (served: {is_group_critical})"));
         }
 
+        // A violation is identified by its text. With `starts` in it, each restart gives the status its time anew.
         let texts =
             subjects.into_iter().map(|subject| format!("the status is wrong about {subject}, {}", sites.starts()));
         texts.map(|text| TemporaryViolation::new(text, SERVED_WITHIN)).collect()
@@ -98,6 +103,7 @@ impl StatusCheck {
 fn is_served(world: &World, site: Site, protocol: ProtocolId, routers: &[Router]) -> bool {
     let is_running =
         |to: SocketAddrV4| (0..routers.len()).any(|n| topology::address(n) == to && routers[n].is_running());
+    // One address for each router that gets new clients, or `None` if the switch lacks an entry that it needs.
     let used = tunnels(world, site, Destination::any(protocol));
     !used.is_empty() && used.into_iter().all(|to| to.is_some_and(|to| is_running(to) && world.reaches(site, to)))
 }
