@@ -213,7 +213,8 @@ impl<'a> Packet<'a> {
             let length = first.data.len() as u16;
             sum = sum.bytes(&octets(self.destination)).word(UDP.into()).word(length).bytes(first.data);
         } else {
-            // The other fragments are unknown, so the old address is subtracted (RFC 1624).
+            // The other fragments are unknown, so the old address is subtracted (RFC 1624). `finish` returns the
+            // complement of a sum, and adding a complement subtracts.
             sum = sum.word(Sum::default().bytes(&octets(self.source)).finish());
         }
 

@@ -4,6 +4,8 @@
 //!
 //! The host is alone on its link, so a leave needs no query for other members (explicit tracking, RFC 3376 appendix
 //! A.2).
+//!
+//! A report consists of *records*, each with one group, a kind of change, and sources (RFC 3376 §4.2.12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,6 +47,8 @@ impl SourceFilter {
     /// The filter after a record of the host.
     fn after(&self, record: &Record) -> Self {
         let named = record.sources.iter().copied().collect();
+        // `IsInclude` and `IsExclude` answer a query, and `Include` and `Exclude` change the mode. `OlderJoin` and
+        // `OldestJoin` are reports of versions without sources, so they ask for all.
         match (record.change, self.excludes) {
             // `false` is the mode INCLUDE. In it, a record without sources is a leave. Other lists are added and
             // replace nothing, because a host splits a long list over several reports.

@@ -8,6 +8,8 @@
 //!   reaches the host. Each request repeats the cookie, which proves that the host receives there.
 //! - If the answer says that the server does not know the host, the host *attaches* by signing the cookie. It then
 //!   inserts all its triggers again, as it does when the set of servers has changed.
+//! - An identifier has a *prefix* and a *suffix*. A packet goes to the triggers with exactly its prefix and the best
+//!   match of its suffix, so its identifier may differ from that of the trigger.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,8 +62,9 @@ struct Lease {
     target: Target,
     /// Time of the next insertion.
     send_at: Duration,
-    /// Time from an answer to the next renewal. After a change of the servers or the path it is short, and doubles with
-    /// each answer: a late answer to an insertion before the change must not delay the renewal for long.
+    /// Time from an answer to the next renewal. After a change of the servers or the path it starts short, and doubles
+    /// with each answer. The first answer may belong to an insertion from before the change, and the trigger would then
+    /// be missing or stale for a whole interval.
     interval: Duration,
     /// Whether a server has answered an insertion.
     is_confirmed: bool,

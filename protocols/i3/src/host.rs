@@ -1,6 +1,7 @@
 //! The calls of i3 (the Internet Indirection Infrastructure), for applications. A receiver inserts a *trigger* for an
 //! identifier at the servers, and a sender sends to that identifier. A [`Host`] adds tasks and a transport to the
-//! [`Client`], which has the protocol without IO.
+//! [`Client`], which has the protocol without IO. `dmux client` is something else: the daemon that tunnels this host's
+//! messages to the nearest server.
 //!
 //! ```text
 //!  the application's calls ─┐

@@ -21,7 +21,11 @@
 //!  an event, from dmux router     zeros │ JSON
 //!  a request for copies           zeros │ number of paths (1) │ paths │ packet
 //!  a problem                      zeros │ 0 │ severity (1) │ text
+//!  a probe, from dmux router      zeros │ 0
 //! ```
+//!
+//! Requests for copies and problems go only to `dmux router`. A probe needs no answer: an ICMP "port unreachable" for
+//! it tells `dmux router` that the program does not run.
 
 use std::collections::BTreeMap;
 use std::fmt;

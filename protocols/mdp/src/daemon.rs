@@ -3,6 +3,9 @@
 //!
 //! MDP is a minimal datagram protocol. An address has 6 bytes: a host's number and a port. A *metalink* is a host's
 //! virtual link to its gateway, with a reserved rate.
+//!
+//! The endpoint calls this daemon when a socket binds, connects or closes, and never for a packet. A *grant* is the
+//! answer: the address in bytes and as text, and perhaps the metalink's queue that the socket uses from then on.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -26,7 +29,8 @@ pub fn registration(name: &str, protocol: u16) -> Registration {
         source: address(SOURCE),
         destination: address(DESTINATION),
 
-        // A program of classic BPF, which accepts packets with the right version and length field.
+        // A program of classic BPF, which accepts packets with the right version and length field. Each instruction
+        // has a code, the jumps if true and if false, and an operand. It checks only the packets that sockets send.
         filter: vec![
             Instruction(0x30, 0, 0, 0),              // ldb [0]
             Instruction(0x15, 0, 4, VERSION.into()), // jne #VERSION, invalid
@@ -62,6 +66,7 @@ impl Ports {
     fn choose(&mut self, socket: SocketId) -> Result<u16, Refusal> {
         let next = self.last.saturating_add(1).max(*EPHEMERAL_PORTS.start());
         let mut candidates = (next..=*EPHEMERAL_PORTS.end()).chain(EPHEMERAL_PORTS);
+        // After the highest port, `next` is that port again, so the last one is skipped explicitly.
         let Some(port) = candidates.find(|port| *port != self.last && !self.in_use.contains(port)) else {
             return Err(Refusal::new(RefusalCode::Limit, "all ports are in use: close some sockets"));
         };
@@ -84,6 +89,7 @@ impl Protocol for Ports {
             return Ok(grant(Address { host, port }));
         }
 
+        // Sockets cannot name an ephemeral port, so a port that this daemon chooses is always free.
         let highest = EPHEMERAL_PORTS.start() - 1;
         match port_text.parse() {
             Ok(port) if (1..=highest).contains(&port) => Ok(grant(Address { host, port })),

@@ -1,9 +1,10 @@
 //! MDP, a minimal datagram protocol: addresses, ports and a checksum. It is the example of `docs/guide/protocols.md`.
 //!
 //! This file is the library for programs. `daemon.rs` is the control daemon, `main.rs` the command `mdp`.
+//! The *endpoint* is the daemon `dmux endpoint`, which moves the packets of all sockets on a host.
 //!
 //! ```text
-//!  0         1   2        4          6                  12            18
+//!  0         1   2        4          6                         12       18
 //!  │ version │ 0 │ length │ checksum │ destination: host, port │ source │ data
 //! ```
 

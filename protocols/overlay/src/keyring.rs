@@ -78,6 +78,7 @@ impl Keyring {
             return Some(Opened { counter, content: &datagram[content] });
         }
 
+        // Keys of Noise leave a datagram unchanged if they cannot open it, so other keys can be tried.
         let (counter, content) = match &self.state {
             State::Answered(answered) => answered.keys.open(datagram)?,
             State::Replaced { previous, .. } => previous.open(datagram)?,
@@ -92,7 +93,8 @@ impl Keyring {
         Some(Opened { counter, content: &datagram[content] })
     }
 
-    /// Begins a replacement, or forgets the previous keys, if it is time.
+    /// Begins a replacement, or forgets the previous keys, if it is time. Only the router with the lower address, which
+    /// has *precedence*, begins one.
     pub fn tick(&mut self, now: Duration, handshake: &Handshake) {
         match self.state {
             State::Settled if handshake.has_precedence && now >= self.replace_at => {
@@ -128,6 +130,7 @@ impl Keyring {
                 }
             }
             State::Initiated(initiated) => {
+                // An invalid response leaves the state `Settled`, so the next tick initiates anew.
                 if let Some(keys) = initiated.finish(message) {
                     self.replace(now, keys);
                 }

@@ -8,6 +8,9 @@
 //! A neighbour that falls silent is first *suspect*, after a few missing keepalives, and later *dead*. The session with
 //! a suspect neighbour ends at once if something can take its place, and otherwise when it is dead.
 //!
+//! A session carries *packets*, which may be lost, and *updates*: the protocol's own messages, such as routes, which
+//! arrive once and in order.
+//!
 //! ```text
 //!  no link ── wanted, or it calls first ──▶ link in its handshake ──▶ session
 //!     ▲                                          │ timeout              │ timeout, or its key is no longer certified
@@ -271,6 +274,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         self.due = now + self.protocol.interval;
         for (&address, Neighbour { link, .. }) in &mut self.neighbours {
             let updates = std::iter::from_fn(|| listener.next_update(address));
+            // Only the link to a wanted neighbour begins a handshake. The others just answer.
             let datagrams = link.poll(now, self.wanted.contains(&address), updates);
             self.output.extend(datagrams.into_iter().map(|datagram| (address, datagram)));
             self.due = self.due.min(link.due(listener.has_updates(address)));
@@ -306,6 +310,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
                 }
                 Some(certified) => {
                     certified.failed_handshakes = 0;
+                    // Verdicts are ordered: alive, suspect, dead.
                     if link.verdict(now) < ending_verdict {
                         return true;
                     }

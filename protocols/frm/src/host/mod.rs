@@ -14,6 +14,10 @@
 //!
 //! A *report* is the kernel's IGMP or MLD message on its groups. Reports are numbered, and each refresh repeats the
 //! last number. A router that misses one sets `queries` in its answer, and the host then makes the kernel report anew.
+//!
+//! Applications reach the tunnel through a TUN *device*. The *scope* is the set of groups that are tunnelled. The
+//! host's *sources* are its two addresses, which are derived from its key. With `--lan`, the host also sends and
+//! receives for the other machines on its LAN.
 
 pub mod daemon;
 mod device;
@@ -369,6 +373,7 @@ impl Host {
             if self.lost_probes >= MAX_LOST_PROBES {
                 self.reduce_mtu(now);
             }
+            // A probe counts as lost until its answer arrives.
             self.lost_probes += 1;
             self.output.to_router.push(padded(&refresh, self.probe_len()));
         }

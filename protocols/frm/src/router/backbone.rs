@@ -1,9 +1,10 @@
 //! The side of a multicast router that faces other routers: its neighbours, their routes, and forwarding by trees.
 //! `Router` passes it the datagrams of neighbours, and the packets that its own hosts send.
 //!
-//! A *domain* is one router with its hosts. Neighbours exchange routes, each with a Bloom filter of the groups that
-//! have members in its domain. From these, the sender's router computes a packet's *tree*: the paths to all domains
-//! with members. The tree travels in the packet's header, so routers in transit need no state for groups.
+//! A *domain* is one router with its hosts, and is named by that router's address. Neighbours exchange routes, each
+//! with a Bloom filter of the groups that have members in its domain. From these, the sender's router computes a
+//! packet's *tree*: the paths to all domains with members. The tree travels in the packet's header, so routers in
+//! transit need no state for groups.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -130,7 +131,9 @@ impl Backbone {
 
         let trees = trees.entry((source, group)).or_insert_with(|| {
             self.salt = dmux_wire::splitmix::finalise(self.salt);
+            // Members have joined either the whole group, or only some of its sources.
             let paths = routes.paths_to_members([Key::new(group, None), Key::new(group, Some(source))]);
+            // Salts are tried until no false positive takes a stray copy to the hosts of one of these domains.
             tree::encode(paths, &routes.some_domains(tree::MAX_CHECKED), !self.salt)
         });
         for (neighbour, tree) in trees.iter() {

@@ -34,14 +34,17 @@ const RECORD_BURST: Duration = Duration::from_secs(4);
 /// An attached host.
 #[derive(Debug)]
 struct Host {
+    /// The only source addresses that it may send from. They are derived from the key that has signed its cookie.
     sources: Sources,
+    /// The groups that it passes through its tunnel.
     scope: Scope,
     membership: Membership,
     /// The highest sequence number of its reports.
     sequence: u64,
     /// The first refresh after this time is answered with a query.
     query_at: Duration,
-    /// Whether reports are missing. Each refresh is then answered with a query, until one arrives.
+    /// Whether reports are missing, as they are after attaching. Each refresh is then answered with a query, until a
+    /// report arrives.
     lacks_reports: bool,
     /// Limits the rate of its joins and leaves.
     records: RateLimiter,
@@ -147,6 +150,7 @@ impl Hosts {
         proof: &Proof,
         scope: &Scope,
     ) -> Result<(), DropReason> {
+        // The rate of attempts is limited first, because checking a signature is costly.
         self.attached.admit(now, path).map_err(drop_reason)?;
         if scope.named.len() > MAX_NAMED_GROUPS {
             return Err(DropReason::Malformed);

@@ -18,6 +18,7 @@ use crate::membership::SourceFilter;
 pub struct Members {
     /// For each group, the return paths of its members, with the sources that they want.
     groups: HashMap<IpAddr, BTreeMap<ReturnPath, SourceFilter>>,
+    /// It counts the hosts that want each key, so a key stays until the last of them leaves.
     pub filter: OwnFilter,
     /// The number of groups and sources that all hosts have asked for.
     entries: usize,

@@ -8,6 +8,9 @@
 //! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
 //! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`]
 //! otherwise.
+//!
+//! Each bidirectional stream *forwards* one TCP connection, or standard input and output. The module `outages` makes a
+//! connection resume soon after an outage of the network, with probes and a congestion controller that lets them pass.
 
 mod outages;
 mod socket;
@@ -205,7 +208,8 @@ pub async fn is_taken(host: &Host) -> bool {
     /// Time for each attempt, beyond a round trip to the server, which shows the queues on the way.
     const PATIENCE: Duration = Duration::from_millis(200);
     const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
-    /// A long header with a reserved version, and the length that servers require.
+    /// A long header with a reserved version and a connection ID of 8 bytes. The padding supplies that ID, and the
+    /// length that servers require.
     const HEADER: [u8; 6] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a, 8];
     const PADDING: [u8; 1200] = [0; _];
 
@@ -247,6 +251,7 @@ impl Node {
         // With the same secret after a restart, a listener can reset its old connections at once (RFC 9000 §10.3).
         let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), b"dmux i3 reset");
         let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())));
+        // The default generator recognises only the connection IDs of this run, so old ones would get no reset.
         config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
         let endpoint = Endpoint::new_with_abstract_socket(config, None, socket.clone(), Arc::new(TokioRuntime))?;
         Ok(Self { endpoint, socket, key })
@@ -255,6 +260,7 @@ impl Node {
     /// Inserts the public trigger of the host's name.
     pub async fn listen(&self, admission: Admission) -> io::Result<Listener> {
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&self.key)?));
+        // Until its admission, a dialler may open one stream for its ticket and one for data.
         config.transport_config(transport(1, EARLY_WINDOW)).max_incoming(MAX_WAITING);
         self.endpoint.set_server_config(Some(config));
         self.socket.host.insert(self.socket.host.name().id(), Target::Host).await.map_err(io::Error::other)?;
@@ -265,6 +271,7 @@ impl Node {
     pub async fn dial(&self, to: Address) -> Result<Connection, Failure> {
         *self.socket.dialled.lock() = Some(Dialled { name: to.name, private_trigger: None, is_absent: false });
         let mut config = quinn::ClientConfig::new(Arc::new(tls::client(&self.key, to.name)?));
+        // A listener opens no streams.
         config.transport_config(transport(0, WINDOW));
 
         // TLS sends no server name if that is an IP address.
@@ -285,6 +292,7 @@ impl Node {
     /// Waits until dialling has failed. That is soon if a server reports that the name has no trigger.
     async fn dial_timeout(&self) -> Failure {
         sleep(ABSENCE_TIMEOUT).await;
+        // The listener's private trigger is unknown until its first datagram has arrived.
         match *self.socket.dialled.lock() {
             Some(Dialled { private_trigger: None, is_absent: true, .. }) => return Failure::NoListener,
             Some(Dialled { private_trigger: None, .. }) => {

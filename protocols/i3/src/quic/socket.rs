@@ -9,7 +9,8 @@
 //!  prefix of the sender's private trigger (16) │ QUIC datagram
 //! ```
 //!
-//! So only the first datagrams of a connection pass the public trigger, and QUIC notices no move of either host.
+//! Answers go to that prefix, with the suffix 0. So only the first datagrams of a connection pass the public trigger.
+//! Triggers follow a host that moves, so QUIC notices no move of either host.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -91,6 +92,7 @@ impl Socket {
     fn near_trigger(&self) -> Id {
         let mut triggers = self.own_triggers.lock();
         let PrivateTriggers { current, previous } = *triggers;
+        // A locator is the first 32 bits of an identifier, which select its server. The host's selects the nearest.
         if let Some(locator) = self.host.locator().filter(|locator| *locator != current.locator()) {
             if previous != current {
                 self.host.remove(previous);

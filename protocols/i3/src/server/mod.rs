@@ -16,6 +16,10 @@
 //! Each trigger is stored twice: at the identifier's first server, and as a copy at its second, which takes over when
 //! the first fails. A *return path* is the address at which any server reaches a host. A *cookie* is a number for that
 //! path, which a host repeats in each request to prove that it receives there.
+//!
+//! An identifier's first 32 bits, its *locator*, select its servers. With each cookie a host gets a locator that
+//! selects this server, and the *epoch*. That changes with the set of servers, and the host then inserts its triggers
+//! again.
 
 mod placement;
 mod triggers;
@@ -148,6 +152,7 @@ impl Server {
             host_rate,
             hosts: Attachments::new(random.random()),
             placement: Placement::new(address, random.next_u32()),
+            // The 0 refuses callers that are not wanted, because each server itself calls all others.
             mesh: Mesh::new(SESSIONS, address, key, 0, random),
             triggers: Triggers::default(),
             expire_at: Duration::ZERO,
@@ -274,6 +279,7 @@ impl Server {
     /// Passes a packet to the server of its first identifier.
     fn forward(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
         check(&packet.stack, payload)?;
+        // `check` has refused an empty stack.
         let server = self.placement.first(packet.stack[0].locator());
         self.pass(now, server, Order::Forward(packet), payload)
     }
@@ -416,7 +422,8 @@ impl daemon::Router for Server {
 
     fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
         self.mesh.set_peers(now, peers);
-        // A server whose registration has just ended keeps its session, and with it its share.
+        // A server whose registration has just ended is no longer called. But the mesh keeps its session for a while,
+        // so it keeps its share of the identifiers.
         let mut all: Vec<_> = peers.iter().map(|peer| peer.address).filter(|peer| *peer != self.address).collect();
         all.sort_unstable();
         self.mesh.wanted = all.into_iter().take(MAX_SERVERS).collect();

@@ -8,7 +8,7 @@
 //!
 //! Each hello is answered with a hello that echoes its nonce. A router that gets its own nonce back derives the
 //! session's keys from both nonces and the secret, which is the Diffie-Hellman value of the keys in both routers'
-//! certificates.
+//! certificates. A router with a session answers no more hellos, which ends the exchange.
 
 use std::net::Ipv4Addr;
 
