@@ -1,8 +1,11 @@
-//! How this gateway's clients fare, according to the plan and to the checks on their path. The actor makes a
-//! [`ClientView`] for `dmux status`.
+//! How well this gateway's clients are served. The actor makes a [`ClientView`] whenever `dmux status` asks. It is
+//! derived from the plan (the entries that the switch should have), and from the checks of members and tunnels.
 //!
 //! An anycast group has *members* (backend servers) at this gateway or at others. A member is *silent* when it has
 //! stopped renewing its lease. Clients then get it only as a last resort.
+//!
+//! A *drained* member is one from which an operator keeps new clients away; it is a last resort, too. A gateway is
+//! *unreachable* when its switch answers no probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +42,7 @@ pub(crate) struct ClientView {
     pub diagnosis: Diagnosis,
 }
 
-/// The first TCP groups that have members at some gateway.
+/// Up to `most` TCP groups that have members at some gateway, in the order of their addresses.
 pub(super) fn served_tcp_groups(local: &LocalState, most: usize) -> Vec<GroupAddress> {
     let is_tcp = |group: &&GroupAddress| group.transport == Transport::Tcp;
     let here = local.members.keys().filter(is_tcp).take(most);
@@ -80,6 +83,7 @@ pub(super) fn group_faults(
             continue;
         }
 
+        // The plan has had to make do with the gateways in `serving`. The worst of them names the fault.
         let serving = planner.serving(model, address);
         let mut worst = if serving.is_empty() { Some(GroupFault::NoneUsable) } else { None };
         for gateway in serving {

@@ -1,4 +1,10 @@
 //! The clocks of a controller: a monotonic clock for timers, the wall clock for time stamps, and the switch's clock.
+//!
+//! | type | time | use |
+//! | --- | --- | --- |
+//! | [`WallClock`] | since the Unix epoch; follows the cluster if this machine's clock is wrong | commands, leases |
+//! | [`Clock`] | monotonic, since its start; also carries a [`WallClock`] | the deadlines of state machines |
+//! | [`SwitchClock`] | the time stamp of the last frame from the switch | the expiry of flows in the switch |
 
 use std::fmt;
 use std::sync::Arc;

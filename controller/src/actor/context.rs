@@ -1,4 +1,9 @@
-//! The state that the subsystems of the actor share, and their ways out of it.
+//! The state that the subsystems of the actor share, and the outputs by which they act. The actor is the task that owns
+//! the controller's state machines. It lends the [`Context`] to each handler of a subsystem.
+//!
+//! The *planner* computes the *plan*: all entries that the switch should have. The *reconciler* writes the difference
+//! between the plan and the switch. From time to time it reads the whole switch again, which is an *audit*. A *check*
+//! is a small packet that a protocol router, a server or a tunnel has to answer.
 //!
 //! ```text
 //!   replicated state, observations ──replan──▶ planner ──changed entries──▶ reconciler ──▶ the switch's tables
@@ -30,7 +35,8 @@ use crate::replicated::{PERSIST_WITHIN, Replicated};
 use crate::switch::session::PacketOutSink;
 use crate::switch::{io, packets};
 
-/// Minimum time until a proposal fails. A stopped store refuses at once, and callers propose again at once.
+/// Minimum time until a failed proposal is reported. A stopped store refuses at once, and callers propose again at
+/// once, which would otherwise be a busy loop.
 const MIN_FAILURE_TIME: Duration = Duration::from_millis(200);
 /// Entries from which an audit can delay packet-ins for longer than test frames and ARP requests wait.
 const LONG_AUDIT_ENTRIES: usize = 10_000;
@@ -40,30 +46,32 @@ pub(crate) struct Context {
     pub config: Arc<ControllerConfig>,
     /// The cluster, and this controller's replica of its state.
     pub store: Store<Replicated>,
-    /// The replica with the provisional registrations: the input of the plan and of the registrar.
+    /// The replica, plus the routers that this gateway has accepted without a quorum (*provisional* registrations). The
+    /// plan is made from this, while `store` shows only what the cluster has committed.
     pub state: KnownState,
-    /// A drain or undrain of this gateway that the cluster has not recorded yet.
+    /// An operator's request that the cluster has not recorded yet: `Some(true)` to drain this gateway, `Some(false)`
+    /// to end its drain.
     pub local_drain: watch::Receiver<Option<bool>>,
     pub clock: Clock,
     /// The planned entries and their inputs.
     pub planner: Planner,
     /// The difference between the plan and the switch.
     pub reconciler: Reconciler,
-    /// The gateways that destinations and groups use may have changed, so [`GatewayProbing`](super::cluster::probing::GatewayProbing)
-    /// selects again which ones to watch.
+    /// The gateways that destinations and groups use may have changed, so
+    /// [`GatewayProbing`](super::cluster::probing::GatewayProbing) selects again which ones to watch.
     pub watch_selection_dirty: bool,
     /// The same for the routers that [`RouterChecking`](super::routers::checks::RouterChecking) checks.
     pub checked_routers_dirty: bool,
     /// Table sizes of the switch's program; empty if unknown.
     pub sizes: io::Sizes,
-    /// The program keeps flows of anycast groups.
+    /// Whether the switch's program remembers the server of each connection to an anycast group.
     pub has_flows: bool,
     /// Whether the program punts the answers to checks over IPv6.
     pub checks_over_ipv6: bool,
     /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
     pub meter_overhead: u32,
     /// The gateways that are known to answer the checks of tunnels. Tofinos and earlier releases do not.
-    pub answer_tunnel_checks: BTreeSet<GatewayId>,
+    pub tunnel_check_responders: BTreeSet<GatewayId>,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
     /// Frames wait or get lost in the switch, so missing answers say nothing about others.
@@ -89,7 +97,8 @@ impl Context {
         self.store.read(|replica| replica.is_held_by(self.gateway(), self.config.node))
     }
 
-    /// Whether the switch is busy with a long audit, but answers the session's keepalives. Late packet-ins prove nothing then.
+    /// Whether the switch is busy with a long audit, but answers the session's keepalives. Late packet-ins prove
+    /// nothing then.
     pub fn is_switch_busy(&self) -> bool {
         self.reconciler.is_reading()
             && self.planner.plan().table_entries().len() >= LONG_AUDIT_ENTRIES
@@ -119,8 +128,8 @@ impl Context {
         self.reconciler.on_plan_change(&delta);
     }
 
-    /// The present choices, if there are subscribers: pass them to [`publish_choices`](Self::publish_choices) after the
-    /// plan has changed.
+    /// The gateway that is now chosen for each protocol and provider; `None` if nobody runs `dmux watch`. Pass the
+    /// result to [`publish_choices`](Self::publish_choices) after the plan has changed.
     pub fn choices_for_events(&self) -> Option<Choices> {
         if !self.events.has_subscribers() {
             return None;

@@ -3,6 +3,9 @@
 //!
 //! Nothing here waits, and nothing is written to the switch: the loop runs the state machines after each batch of
 //! inputs.
+//!
+//! The subsystems are the fields of [`Actor`], and `inbox` describes each input. `cx` is the state that they share.
+//! `self.peers` is the exchange with the other controllers of this cluster.
 
 use std::time::Duration;
 
@@ -68,7 +71,7 @@ impl Actor {
                 let listening = self.registration.registrar.listening_clock(now.mono);
                 self.groups.on(cx, listening, request);
             }
-            Input::FlowsEnded(flows) => groups::prod_ends(cx, &flows),
+            Input::FlowsEnded(flows) => groups::notify_ends_of_cleared_flows(cx, &flows),
             Input::ControllerStops => self.groups.end_idle_leases(cx, &self.registration.registrar),
 
             // The cluster.
@@ -78,7 +81,7 @@ impl Actor {
             Input::CoordinatePublished { is_accepted: false } => self.probing.mapper.publish_failed(),
             Input::SwitchTables { smallest, answering } => {
                 self.registration.smallest_tables = smallest;
-                cx.answer_tunnel_checks = answering;
+                cx.tunnel_check_responders = answering;
             }
             Input::Authorities(authorities) => {
                 let change = self.trust.on_files(authorities);
@@ -114,8 +117,8 @@ impl Actor {
         }
     }
 
-    /// Handles a message of another gateway's controller. One kind of request is about routers; all others are about
-    /// the members of groups.
+    /// Handles a message of another gateway's controller. One kind of request asks which routers of this gateway have
+    /// not been heard since an outage. All other messages are about the members (backend servers) of anycast groups.
     fn on_controller(&mut self, now: Duration, message: PeerMessage) {
         match message {
             PeerMessage::Request { question, reply, .. } if let Some(in_doubt) = decode_unheard_request(&question) => {

@@ -1,11 +1,14 @@
 //! Event bus for `Watch` subscribers of the operator API.
 //!
 //! ```text
-//!   actor ──publish──▶ event bus ──(one bounded ring; each subscriber has a position in it)──▶ streams of the operator API
+//!   actor ──publish──▶ event bus ──(one bounded ring, with a position for each subscriber)──▶ the API's streams
 //!   store.changed() ─▶ change feed ──publish──▲
 //! ```
 //!
 //! Publishing never blocks: a subscriber that falls behind the ring loses events, receives their number, and continues.
+//!
+//! The actor publishes what it observes itself. The [`ChangeFeed`] is a task that makes events from the replicated
+//! state. It keeps a copy of the relevant parts (a [`Follower`]), and compares the replica with it after each change.
 
 mod messages;
 
@@ -38,7 +41,7 @@ pub(crate) const MAX_WATCHERS: usize = 64;
 /// Maximum number of pending subscriptions.
 const MAX_PENDING_SUBSCRIPTIONS: usize = 16;
 /// Interval at which the other controllers are called while there are subscribers, and its increase for each of them.
-const NODE_INTERVAL: Duration = Duration::from_secs(1);
+const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 
 /// An event stream of the operator API.
@@ -70,7 +73,8 @@ impl EventBus {
         self.publish_messages(happened.into_iter().filter_map(to_message));
     }
 
-    /// The same for a member, whose group has this name for users.
+    /// Publishes the change of an anycast group's member. `name` returns the group's address as users know it, and is
+    /// called only if there are subscribers.
     pub(crate) fn publish_member(&self, change: MemberChange, name: impl FnOnce() -> String) {
         if self.has_subscribers()
             && let Some(What::Member(event)) = to_message(ClusterEvent::Member(change))
@@ -153,9 +157,9 @@ impl ChangeFeed {
     /// Runs until all handles are dropped.
     pub(crate) async fn run(mut self) {
         let mut changed = self.store.changed();
-        // Only while there are subscribers, because it is a copy of the state that it follows.
+        // The follower exists only while there are subscribers, because its copy of the state costs memory and time.
         let mut follower: Option<Follower> = None;
-        // At most one task, for the same time. Dropping the set ends it.
+        // The task `follow_nodes` also runs only while there are subscribers. Dropping the set ends it.
         let mut nodes = JoinSet::new();
         loop {
             if follower.is_none() {
@@ -209,13 +213,13 @@ async fn follow_nodes(store: Store<Replicated>, bus: EventBus) {
     let mut changes = NodeChanges::new(store.status().leader);
     loop {
         let nodes = store.status().voters.len() + store.status().learners.len();
-        tokio::time::sleep(NODE_INTERVAL + INTERVAL_PER_NODE * nodes as u32).await;
+        tokio::time::sleep(NODE_POLL_INTERVAL + INTERVAL_PER_NODE * nodes as u32).await;
         if !bus.has_subscribers() {
             changes = NodeChanges::new(store.status().leader);
             continue;
         }
 
-        let answering = store.reachable_members(NODE_INTERVAL).await;
+        let answering = store.reachable_members(NODE_POLL_INTERVAL).await;
         let status = store.status();
         let others = status.voters.keys().chain(status.learners.keys()).filter(|node| **node != status.id);
         let answers = others.map(|node| (*node, answering.contains(node))).collect();

@@ -1,5 +1,9 @@
-//! What has been seen to come through the switch. `witness` collects it, and the promises of `dmux status`
-//! (`api/status/promises/`) judge it.
+//! The evidence that the path of clients through this gateway works. `dmux status` calls a part of that path healthy
+//! only if something has recently been seen to pass it, such as the answer to an ARP request or to a check. A [`Sign`]
+//! is the latest such observation for one part.
+//!
+//! This file has only the types. `witness` fills them in when the actor is asked, and `api/status/promises/` judges
+//! them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,20 +17,21 @@ use crate::internal::path_checks::tunnels::Tunnel;
 /// The most recent sign that something works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Sign {
-    /// `what` is a sentence.
+    /// Something has passed, `age` ago. `what` says what it was, as a sentence for the operator.
     Seen { what: &'static str, age: Duration },
     /// Checks are under way, and none has been answered.
     #[default]
     Awaited,
-    /// Checks have gone unanswered for longer than any line takes.
+    /// Checks have gone unanswered for longer than the round trip of any link.
     Missing,
-    /// There is no way to get one. The text completes "not checked:".
+    /// This part cannot be checked. The text names it, and is printed after "not checked:".
     Unobtainable(&'static str),
 }
 
 impl Sign {
-    /// The sign of something that works if either of two does: the later one that is seen, or else one that is unobtainable.
-    /// A missing one leaves the other as it is, because the part that has failed has its own finding.
+    /// Combines the signs of two alternatives, of which one is enough. The more recent `Seen` wins, and otherwise an
+    /// `Unobtainable`. If `other` is only awaited or missing, `self` stays, because a failed part is reported by
+    /// itself.
     pub fn or(self, other: Self) -> Self {
         match (self, other) {
             (Self::Seen { age: own_age, .. }, Self::Seen { age: other_age, .. }) if other_age < own_age => other,

@@ -3,6 +3,15 @@
 //!
 //! An input with a `oneshot::Sender` is a request, and the actor sends the answer there. `dispatch` passes each input
 //! to its subsystem.
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | plan | the entries that the switch should have; the *reconciler* writes them |
+//! | router | a daemon to which the switch tunnels a protocol's packets; the *registrar* keeps its registration |
+//! | endpoint, metalink | a host on an access LAN; its link with a guaranteed rate, numbered by an *MLI* |
+//! | metanet owner | a client of the operator API who approves requests for metalinks |
+//! | group, member | a load-balanced address and port; one of its backend servers |
+//! | test frame | a frame that the controller sends through the switch to itself |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,9 +91,10 @@ pub(crate) enum Input {
     // Anycast groups.
     /// A request about members.
     Membership(Membership),
-    /// The cells of these connections are cleared, and their clients and servers have to learn that.
+    /// The switch's records of these connections are cleared, and their clients and servers have to learn that.
     FlowsEnded(Vec<EndedFlow>),
-    /// This controller is about to stop, so all members need short leases.
+    /// This controller is about to stop. Members with long leases get short ones, so that the next process hears of
+    /// them soon.
     ControllerStops,
 
     // The cluster.
@@ -156,7 +166,7 @@ pub(crate) struct Snapshot {
     pub peers: Arc<BTreeMap<GatewayId, PeerView>>,
     /// Usage of the switch's tables.
     pub tables: Vec<v1::TableUse>,
-    /// Number of provisional registrations.
+    /// Number of routers that this gateway has accepted without a quorum.
     pub provisional: usize,
     /// Packet-ins since the start.
     pub packet_ins: u64,

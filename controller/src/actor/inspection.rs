@@ -30,7 +30,7 @@ impl Inspection {
 
 impl fmt::Debug for Inspection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Look")
+        f.write_str("Inspection")
     }
 }
 

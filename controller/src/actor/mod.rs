@@ -11,6 +11,11 @@
 //! has the plan, the replicated state and the outputs, and the other subsystems that they need.
 //!
 //! This file has the loop. `setup` makes the actor, and `dispatch` and `switch_events` pass the inputs on.
+//!
+//! The *plan* is the set of entries that the switch should have, and the *reconciler* writes it. The *replica* is this
+//! controller's copy of the cluster's state. The *known state* is the replica plus the *provisional* registrations:
+//! routers that this gateway has accepted without a quorum. Most subsystems tick only while the replica says that this
+//! controller owns its gateway.
 
 pub(crate) mod access;
 pub(crate) mod client_view;

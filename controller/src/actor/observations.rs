@@ -1,4 +1,5 @@
-//! This controller's own observations, which are planned without waiting for the cluster.
+//! This controller's own observations. They go into the plan (the entries that the switch should have) without waiting
+//! for the cluster, so that a failover needs no quorum. The actor calls `tick` in each run of its loop.
 //!
 //! ```text
 //!   probes ───────▶ distances, unreachable gateways ─┐
@@ -10,6 +11,13 @@
 //!
 //! A router is *suppressed* for a while after it has failed too often. A *draining* router keeps its present clients:
 //! the switch notes them during a *learning phase*, after which new clients go elsewhere.
+//!
+//! | word | of | meaning |
+//! | --- | --- | --- |
+//! | unreachable | a gateway | its switch answers no probes |
+//! | silent | a router of this gateway | its keepalives have stopped |
+//! | unheard | a router of this gateway | it has sent no keepalive since an outage of this gateway |
+//! | dead | any router | the verdict of [`dead_routers`] from keepalives and checks: it gets no clients |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

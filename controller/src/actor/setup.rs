@@ -1,5 +1,8 @@
 //! Makes the actor from its channels and from the features of the switch's program. `runtime` calls it, for real
 //! controllers and for simulated ones.
+//!
+//! The switch may run the P4 program of another target or of an earlier release. [`ProgramFeatures`] says what that
+//! program can do, and the planner is set up to plan no entries for tables that it lacks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,7 +85,7 @@ pub(crate) struct ProgramFeatures {
     pub sizes: io::Sizes,
     /// Whether it supports policies of anycast groups; see [`LocalState::choices`].
     pub has_group_policies: bool,
-    /// Whether it distinguishes the groups of a server.
+    /// Whether a server that serves several anycast groups has a separate entry for each.
     pub has_group_numbers: bool,
     /// Whether it keeps flows, as it must to translate addresses.
     pub has_flows: bool,
@@ -186,7 +189,7 @@ impl Actor {
                 has_flows: program.has_flows,
                 checks_over_ipv6: program.checks_over_ipv6,
                 meter_overhead: program.meter_overhead,
-                answer_tunnel_checks: BTreeSet::new(),
+                tunnel_check_responders: BTreeSet::new(),
                 switch_clock: None,
                 is_switch_overloaded: false,
                 frames: channels.frames,

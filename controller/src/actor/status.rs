@@ -23,15 +23,15 @@ use crate::internal::statistics::GroupStatistics;
 use crate::probing::{PeerView, Prober};
 use crate::switch::io;
 
-/// Minimum interval between copies of the peers' state.
-const PEERS_EVERY: Duration = Duration::from_millis(200);
+/// Minimum interval between copies of the results of the probes to other gateways.
+const PROBE_RESULTS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Publishes a [`Snapshot`] after each run of the state machines. Parts that are expensive to make are kept until they
 /// change.
 #[derive(Debug)]
 pub(super) struct StatusPublisher {
     snapshot: watch::Sender<Snapshot>,
-    /// Number of provisional registrations.
+    /// Number of routers that this gateway has accepted without a quorum.
     pub provisional: usize,
     /// Packet-ins since the start.
     pub packet_ins: u64,
@@ -42,10 +42,10 @@ pub(super) struct StatusPublisher {
     tables: Vec<TableUse>,
     /// The switch was written or read since `tables` was made.
     pub table_use_dirty: bool,
-    /// The prober's results.
+    /// The results of the probes, for each other gateway.
     peers: Arc<BTreeMap<GatewayId, PeerView>>,
     /// The earliest time of the next copy of `peers`.
-    next_peers: Duration,
+    next_probe_results: Duration,
     /// Counts of answers to endpoints.
     endpoints: Arc<Vec<EndpointCount>>,
     /// The counts from which `endpoints` was made.
@@ -67,7 +67,7 @@ impl StatusPublisher {
             tables: Vec::new(),
             table_use_dirty: true,
             peers: Arc::default(),
-            next_peers: Duration::ZERO,
+            next_probe_results: Duration::ZERO,
             endpoints: Arc::default(),
             published_counts: Counts::default(),
             groups: Arc::default(),
@@ -85,8 +85,8 @@ impl StatusPublisher {
         if std::mem::take(&mut self.table_use_dirty) {
             self.tables = io::table_use(cx.reconciler.table_use(), &cx.sizes);
         }
-        if now >= self.next_peers {
-            self.next_peers = now + PEERS_EVERY;
+        if now >= self.next_probe_results {
+            self.next_probe_results = now + PROBE_RESULTS_INTERVAL;
             self.peers = Arc::new(prober.view());
         }
         // Publish at once, because the next call may be much later.

@@ -2,6 +2,14 @@
 //! *punted* frames, which the switch's program has sent to the controller.
 //!
 //! Several subsystems share some kinds of frames. Each is then asked in turn, and says whether the frame was its own.
+//!
+//! | frame | sent by | purpose |
+//! | --- | --- | --- |
+//! | probe | a gateway, to another one's switch | round-trip time and reachability |
+//! | check | a gateway, to a protocol router, a group's server or a tunnel | whether that still answers |
+//! | poll | a gateway, to another one's controller | its numbers of servers, while calls between the two fail |
+//! | test frame | this controller, to itself | whether its own switch hangs or is overloaded |
+//! | self-test | the same | that missing answers to checks are not the fault of its own switch |
 
 use std::net::SocketAddrV4;
 use std::time::Duration;

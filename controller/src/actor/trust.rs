@@ -1,4 +1,8 @@
-//! The CAs of routers, members and endpoints: those in the files, except those that the replicated state has ended.
+//! Which CAs may certify the protocol routers, group members and LAN endpoints that register at this gateway.
+//!
+//! The CAs come from files. A CA is left out once it has *ended*: the replicated state says that its key is revoked, or
+//! that its gateway is revoked or removed. The actor calls this module after each change of either source. If the
+//! answer is [`TrustChange::Withdrawn`], it also stops serving those that it has accepted under a lost key or CA.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,10 @@
 //!
 //! Most subsystems note for their own purposes when something has answered, so this module only asks them. [`Witness`]
 //! keeps the few times that no subsystem needs. Nothing here sends a frame or changes the plan.
+//!
+//! The parts are the switch's port to the controller, the next hops, the paths and tunnels to other gateways, the
+//! protocol routers, the members (backend servers) of anycast groups, and the ports of access LANs. The actor calls
+//! `evidence` whenever `dmux status` asks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +22,10 @@ use crate::internal::path_checks::tunnels::{Delivery, Encapsulation, Tunnel};
 
 /// Time in which a programmed switch returns some frame. A flooded BMv2 holds them for seconds.
 const FIRST_FRAME_WITHIN: Duration = Duration::from_secs(10);
-/// Maximum number of groups that are searched for one whose clients take a failing tunnel. Each is planned once more for that.
+/// Maximum number of groups that are searched for one whose clients take a failing tunnel. The search is limited
+/// because it repeats the planner's choice of gateways for each group.
 const MAX_SEARCHED_GROUPS: usize = 200;
-/// Time for which the answer to a client speaks for a router that answers no checks.
+/// Time for which a sign counts for a router of an earlier release, which answers its clients but no checks.
 const CLIENT_COUNTS_FOR: Duration = Duration::from_secs(20);
 
 /// The times that no subsystem keeps.
@@ -114,7 +119,8 @@ impl Actor {
         }
 
         let programmed_for = now.saturating_sub(since);
-        // The programs of the first releases return no test frames. Any other answer has passed the port both ways, too.
+        // The programs of the first releases return no test frames. Any other answer has passed the port both ways,
+        // too.
         for sign in evidence.next_hops.values().chain(evidence.paths.values()) {
             if let Sign::Seen { age, .. } = *sign
                 && age <= programmed_for
@@ -184,14 +190,14 @@ impl Actor {
         }
 
         for (group, to) in self.cx.planner.proxies_by_group() {
-            // The other gateway is then only a spare.
+            // While a member here renews its lease, the other gateway is only a backup, and its signs do not count.
             if here.get(&group).is_some_and(|shares| shares.values().any(|share| !share.silent)) {
                 continue;
             }
             let answered_at = self.peers.through_gateways.checks.seen_at(&(group, to));
             add(group, seen("a member at another gateway has answered a check", answered_at, now));
 
-            // The other gateway has a promise of its own for the rest of the way.
+            // A working tunnel is enough, because the other gateway's own status covers the rest of the way.
             for carries in [Encapsulation::Ipv4, Encapsulation::Ipv6] {
                 match tunnels.get(&Tunnel { to, carries }).map(|tunnel| tunnel.sign) {
                     Some(Sign::Seen { age, .. }) => {

@@ -1,4 +1,6 @@
-//! Attachment of endpoints on access LANs, and their requests for metalinks (links with a guaranteed rate).
+//! Attachment of endpoints (hosts on an access LAN at the switch), and their requests for metalinks. A *metalink* is a
+//! leased link with a guaranteed rate from an endpoint to a *metanet*: the network of one protocol and provider. The
+//! actor calls this module for each frame of an endpoint, and in each run of its loop.
 //!
 //! The pure state machine [`Attachments`] decides. This module gives it the actor's inputs, and performs the
 //! [`Effect`]s that it returns. A request for a metalink passes these steps, each of which returns here as a new input:
@@ -7,6 +9,10 @@
 //!   frame ──▶ the metanet's owner ──▶ the cluster ──▶ the switch ──▶ answer to the endpoint
 //!   on_frame    on_metanet_owner      on_proposal      provision
 //! ```
+//!
+//! The metanet's owner is a client of the operator API who approves requests. A *claim* is the command by which the
+//! cluster reserves the rate. A *notice* is a frame that tells an endpoint the state of its metalink without being
+//! asked. A [`Token`] identifies the request to which a later outcome belongs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,10 +99,10 @@ impl EndpointAttachment {
         if now.mono < self.next_watch_round {
             return Some(self.next_watch_round);
         }
-        self.next_watch_round = now.mono + endpoint_watch::ROUND;
+        self.next_watch_round = now.mono + endpoint_watch::ROUND_INTERVAL;
 
         let notices = cx.store.read(|replica| {
-            // An endpoint does not renew a lease that yields.
+            // A lease that yields its capacity to a long-term claim is not renewed, so no renewal can be expected.
             let renewable = replica.metalinks_of(cx.gateway()).filter(|metalink| !metalink.yields);
             let leases: BTreeMap<_, _> = renewable.map(|metalink| (metalink.endpoint, metalink)).collect();
             let due = self.watch.round(now.mono, |endpoint| leases.contains_key(endpoint));
@@ -185,8 +191,11 @@ impl EndpointAttachment {
         }
     }
 
-    /// Answers endpoints and callers whose entries the switch has, and rolls back claims that cannot be programmed.
-    /// `revoke_loans` runs first, so that a refused loan does not cost its claim. Returns when to call again.
+    /// Answers the endpoints and API callers whose entries the switch has, and rolls back the claims whose entries it
+    /// refuses. Returns when to call again.
+    ///
+    /// `revoke_loans` runs first. A loan is unused bandwidth that raises a metalink's rate for a while, and if the
+    /// switch refuses only that higher rate, the claim itself must stay.
     pub fn provision(
         &mut self,
         cx: &mut Context,

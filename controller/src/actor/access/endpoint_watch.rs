@@ -1,8 +1,14 @@
-//! Finds the endpoints whose frames get lost, for `dmux status`. Pure.
+//! Finds the endpoints (hosts on an access LAN) whose frames get lost, for `dmux status`. It does no IO: `attachment`
+//! reports the frames of endpoints, and sends the notices that this module asks for.
 //!
-//! An endpoint renews its lease too rarely to be missed in time, but renews it at once after a notice. So the holder of a
-//! lease that has been quiet for a while gets a notice that changes nothing. That shows losses towards the gateway. Losses
-//! towards an endpoint show in the messages that it repeats.
+//! | fault | how it is found |
+//! | --- | --- |
+//! | frames towards the gateway get lost | a quiet endpoint leaves several notices unanswered |
+//! | frames towards the endpoint get lost | the endpoint sends a long *series* of discoveries or repeated requests |
+//!
+//! An endpoint holds a lease for its metalink (a link with a guaranteed rate), and renews it too rarely for a missing
+//! renewal to show a fault in time. But it renews at once after a *notice*, a frame in which the gateway states the
+//! metalink's parameters. So a lease holder that has been quiet for a while gets notices that change nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,17 +16,18 @@ use std::time::Duration;
 use crate::internal::model::Endpoint;
 
 /// Interval of the rounds of notices, and the most notices in one. Each may cause a renewal in the cluster's log.
-pub(super) const ROUND: Duration = Duration::from_secs(2);
-const MAX_NOTICES: usize = 16;
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_NOTICES_PER_ROUND: usize = 16;
 /// Time without a request after which a holder gets notices.
 const QUIET_FOR: Duration = Duration::from_secs(10);
-/// Unanswered notices after which it counts as silent.
-const SILENT_AFTER: u32 = 3;
+/// The number of unanswered notices after which a lease holder counts as silent.
+const UNANSWERED_NOTICES_UNTIL_SILENT: u32 = 3;
 
-/// Frames without progress, and their time, from which they are no chance loss.
-const FUTILE_FRAMES: u32 = 5;
-const FUTILE_FOR: Duration = Duration::from_secs(8);
-/// Pause that ends a series of them. An endpoint repeats at least every 10 s, and a refused one only after 30 s.
+/// A series is a fault once it has this many frames and has lasted this long. A shorter one may be a chance loss.
+const MIN_FAULTY_SERIES_FRAMES: u32 = 5;
+const MIN_FAULTY_SERIES_DURATION: Duration = Duration::from_secs(8);
+/// The pause that ends a series. An endpoint without an answer repeats its frame at least every 10 s. A refused
+/// endpoint has got its answer, and tries again only after 30 s.
 const SERIES_ENDS_AFTER: Duration = Duration::from_secs(14);
 /// Maximum number of series, because any station can begin one.
 const MAX_SERIES: usize = 256;
@@ -36,7 +43,7 @@ pub(crate) enum EndpointFault {
 
 /// An endpoint that has sent a request. A host for which an operator has claimed a metalink may never do that.
 #[derive(Debug, Default)]
-struct Holder {
+struct LeaseHolder {
     heard_at: Duration,
     /// A digest of its last request, and whether that has come more than once.
     request: Option<u32>,
@@ -57,7 +64,7 @@ struct Series {
 /// The recent frames of all endpoints. `attachment` feeds it, and sends the notices.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointWatch {
-    holders: BTreeMap<Endpoint, Holder>,
+    holders: BTreeMap<Endpoint, LeaseHolder>,
     series: BTreeMap<Endpoint, Series>,
 }
 
@@ -67,14 +74,16 @@ impl EndpointWatch {
         self.extend_series(now, endpoint);
     }
 
-    /// Notes a frame on the control MLI, which the switch takes only from attached endpoints. A repeated frame has the
-    /// same `digest`.
+    /// Notes a request, which the switch takes only from attached endpoints. `digest` is a checksum of the frame, by
+    /// which a repetition is recognised.
     pub(super) fn on_request(&mut self, now: Duration, endpoint: Endpoint, digest: u32) {
         let holder = self.holders.entry(endpoint).or_default();
         let is_repeated = holder.request == Some(digest);
-        // An endpoint that had to repeat a request may only have given it up.
+        // A new request shows that the previous one was answered, unless that one was repeated: then the endpoint may
+        // have given it up.
         let has_got_answer = !is_repeated && !holder.has_repeated;
-        *holder = Holder { heard_at: now, request: Some(digest), has_repeated: is_repeated, ..Holder::default() };
+        *holder =
+            LeaseHolder { heard_at: now, request: Some(digest), has_repeated: is_repeated, ..LeaseHolder::default() };
 
         if is_repeated {
             self.extend_series(now, endpoint);
@@ -97,10 +106,10 @@ impl EndpointWatch {
         self.holders.is_empty() && self.series.is_empty()
     }
 
-    /// To be called once in each [`ROUND`]. Returns the endpoints that get a notice now.
+    /// To be called once in each [`ROUND_INTERVAL`]. Returns the endpoints that get a notice now.
     pub(super) fn round(&mut self, now: Duration, has_renewable_lease: impl Fn(&Endpoint) -> bool) -> Vec<Endpoint> {
         self.series.retain(|_, series| now < series.last + SERIES_ENDS_AFTER);
-        // A claim may still be under way.
+        // An endpoint without a lease is kept for a while, because its request for one may still be under way.
         self.holders.retain(|endpoint, holder| has_renewable_lease(endpoint) || now < holder.heard_at + QUIET_FOR);
 
         // Those that have waited longest come first, so that all get their turn.
@@ -108,7 +117,7 @@ impl EndpointWatch {
             self.holders.iter_mut().filter(|(_, holder)| now >= holder.heard_at + QUIET_FOR).collect();
         quiet.sort_by_key(|(_, holder)| holder.notified_at.max(holder.heard_at));
         let mut due = Vec::new();
-        for (endpoint, holder) in quiet.into_iter().take(MAX_NOTICES) {
+        for (endpoint, holder) in quiet.into_iter().take(MAX_NOTICES_PER_ROUND) {
             holder.notices = holder.notices.saturating_add(1);
             holder.notified_at = now;
             due.push(*endpoint);
@@ -121,12 +130,12 @@ impl EndpointWatch {
         let mut faults = BTreeMap::new();
         for (endpoint, holder) in &self.holders {
             // The last notice may still be under way.
-            if holder.notices > SILENT_AFTER {
+            if holder.notices > UNANSWERED_NOTICES_UNTIL_SILENT {
                 faults.insert(*endpoint, EndpointFault::Silent);
             }
         }
         for (endpoint, series) in &self.series {
-            if series.frames >= FUTILE_FRAMES && series.last >= series.since + FUTILE_FOR {
+            if series.frames >= MIN_FAULTY_SERIES_FRAMES && series.last >= series.since + MIN_FAULTY_SERIES_DURATION {
                 faults.insert(*endpoint, EndpointFault::Repeats);
             }
         }
@@ -142,12 +151,13 @@ mod tests {
 
     const ALICE: Endpoint = Endpoint { port: 2, mac: MacAddr([2, 0, 0, 0, 5, 2]) };
 
-    /// Runs a minute of rounds. Alice begins with a request, and then acts after each round, knowing whether it has a notice.
+    /// Runs a minute of rounds. Alice begins with a request, and then acts after each round, knowing whether it has a
+    /// notice.
     fn after_a_minute(has_lease: bool, mut act: impl FnMut(&mut EndpointWatch, u32, bool)) -> EndpointWatch {
         let mut watch = EndpointWatch::default();
         watch.on_request(Duration::ZERO, ALICE, 0);
         for round in 1..=30 {
-            let has_notice = watch.round(ROUND * round, |_| has_lease) == [ALICE];
+            let has_notice = watch.round(ROUND_INTERVAL * round, |_| has_lease) == [ALICE];
             act(&mut watch, round, has_notice);
         }
         watch
@@ -159,7 +169,7 @@ mod tests {
         let watch = after_a_minute(true, |watch, round, has_notice| {
             if has_notice {
                 notices += 1;
-                watch.on_request(ROUND * round, ALICE, round);
+                watch.on_request(ROUND_INTERVAL * round, ALICE, round);
             }
         });
         assert_eq!(watch.faults(), []);
@@ -174,18 +184,18 @@ mod tests {
 
     #[test]
     fn an_endpoint_that_gets_no_answers_is_found_by_its_repetitions() {
-        let watch = after_a_minute(true, |watch, round, _| watch.on_request(ROUND * round, ALICE, round / 3));
+        let watch = after_a_minute(true, |watch, round, _| watch.on_request(ROUND_INTERVAL * round, ALICE, round / 3));
         assert_eq!(watch.faults(), [(ALICE, EndpointFault::Repeats)]);
     }
 
     #[test]
     fn discoveries_are_a_fault_only_if_no_request_follows() {
-        let stuck = after_a_minute(false, |watch, round, _| watch.on_discovery(ROUND * round, ALICE));
+        let stuck = after_a_minute(false, |watch, round, _| watch.on_discovery(ROUND_INTERVAL * round, ALICE));
         assert_eq!(stuck.faults(), [(ALICE, EndpointFault::Repeats)]);
 
         let restarting = after_a_minute(true, |watch, round, _| {
-            watch.on_discovery(ROUND * round, ALICE);
-            watch.on_request(ROUND * round, ALICE, round);
+            watch.on_discovery(ROUND_INTERVAL * round, ALICE);
+            watch.on_request(ROUND_INTERVAL * round, ALICE, round);
         });
         assert_eq!(restarting.faults(), []);
     }

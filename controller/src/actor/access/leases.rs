@@ -1,4 +1,4 @@
-//! The task that ends the expired leases of this gateway's metalinks.
+//! The task that ends the expired leases of this gateway's metalinks (links of LAN hosts, with a guaranteed rate).
 //!
 //! The replicated state has no clock, so a lease ends only by a command. This task sleeps until the earliest lease has
 //! expired, and then proposes `EndLeases`, which frees the capacity of all expired ones.
@@ -14,7 +14,7 @@ use crate::internal::model::{Command, Model, Reply};
 use crate::replicated::Replicated;
 
 /// Pause after a failed proposal. It is not urgent, because an expired lease is not renewed.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Ends expired leases until the store stops.
 pub(crate) async fn expire_leases(config: Arc<ControllerConfig>, store: Store<Replicated>, wall: WallClock) {
@@ -49,7 +49,7 @@ pub(crate) async fn expire_leases(config: Arc<ControllerConfig>, store: Store<Re
                 tracing::warn!(%why, "expired leases could not be removed yet, and still hold capacity; retrying");
             }
             logged_failure = failure;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         }
         logged_failure = None;

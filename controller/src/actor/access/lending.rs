@@ -1,5 +1,6 @@
-//! Lending of unused bandwidth between the metalinks of an access link. A *loan* raises a metalink's meter above its
-//! promised rate.
+//! Lending of unused bandwidth between the metalinks of an access LAN. A *metalink* is the link of an endpoint (a host
+//! on that LAN) with a promised rate, which a meter in the switch enforces. A *loan* raises that meter above the
+//! promised rate. The actor calls `tick` in each run of its loop.
 //!
 //! The pure [`Lending`] calculates the loans once in each period. This module reads the switch's counters for it, and
 //! applies the result:
@@ -86,7 +87,8 @@ impl MetalinkLending {
         self.apply(cx, attachment, now);
     }
 
-    /// Revokes loans that the switch refuses. Otherwise the refusal would be taken for one of the promised rate.
+    /// Revokes the loans whose raised rates the switch refuses. Otherwise it would seem to refuse the promised rate,
+    /// and the whole metalink would be rolled back.
     pub fn revoke_refused(&mut self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
         let refused = provisioning::refused_loans(&cx.planner, &cx.reconciler);
         if !refused.is_empty() {

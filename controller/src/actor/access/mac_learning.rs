@@ -30,7 +30,7 @@ impl MacLearning {
         self.table.adopt_entries(now, entries);
     }
 
-    /// Adopts a changed site. Returns all addresses that stay learned.
+    /// Adopts a reloaded configuration of the ports and LANs. Returns all addresses that stay learned.
     pub fn set_site(&mut self, site: &SiteConfig) -> BTreeMap<LanMac, PortId> {
         self.table = self.table.for_site(site);
         self.table.take_changes().into_iter().filter_map(|(station, port)| Some((station, port?))).collect()

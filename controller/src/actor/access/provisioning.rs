@@ -1,4 +1,9 @@
-//! Provisioning: holds answers back until the switch has the entries that they promise. `attachment` calls it.
+//! Provisioning: holds answers back until the switch has the table entries that they promise. `attachment` calls it in
+//! each run of the actor.
+//!
+//! An *endpoint* is a host on an access LAN. A *metalink* is its link with a guaranteed rate, and a *claim* is the
+//! command by which the cluster has reserved that rate. Frames name their metalink by a number, the *MLI*; the *control
+//! MLI* carries the endpoints' requests to the gateway. The *plan* is the set of entries that the switch should have.
 //!
 //!  - An endpoint hears that it is attached only when the switch accepts its frames.
 //!  - Whoever has claimed a metalink hears of it only when the switch has the metalink. If the switch refuses the
@@ -76,7 +81,8 @@ impl Provisioning {
         self.is_dirty = true;
     }
 
-    /// Sends due replies. Returns whether metalinks must be checked, too.
+    /// Sends the replies to endpoints whose entries have arrived. Returns whether the caller has to call
+    /// [`Self::answers`] and [`Self::roll_back`], because something has changed or a deadline has passed.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> bool {
         let has_changed = std::mem::take(&mut self.is_dirty);
         if has_changed {

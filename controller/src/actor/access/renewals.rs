@@ -1,4 +1,6 @@
-//! Batches of lease renewals, so that thousands of metalinks cost the cluster tens of commands a second.
+//! The task that renews the leases of metalinks (links of LAN hosts, with a guaranteed rate). Each renewal has to pass
+//! the Raft log. They are collected in batches, so that thousands of metalinks cost the cluster only tens of commands a
+//! second. The actor queues the renewals that the hosts (*endpoints*) ask for themselves.
 //!
 //! ```text
 //!   operator API ──renew──┐                                              ┌─▶ each caller gets its outcome
@@ -22,7 +24,7 @@ use crate::replicated::Replicated;
 /// renewed at half of its duration.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// Capacity of the queue. [`LeaseRenewals::renew`] waits for room.
-const QUEUE: usize = 4 * MAX_RENEWALS;
+const QUEUE_CAPACITY: usize = 4 * MAX_RENEWALS;
 
 type Outcome = Result<Reply, ProposalFailed>;
 
@@ -50,7 +52,7 @@ impl LeaseRenewals {
         within: Duration,
         inputs: mpsc::Sender<Input>,
     ) -> (Self, impl Future<Output = ()>) {
-        let (sender, queue) = mpsc::channel(QUEUE);
+        let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         (Self(sender), run_batches(queue, store, wall, within, inputs))
     }
 
@@ -71,7 +73,7 @@ impl LeaseRenewals {
     /// If the queue is full.
     pub fn queue(&self, token: attachment::Token, metalink: MetalinkId) -> Result<(), ProposalFailed> {
         let sent = self.0.try_send(QueuedRenewal { metalink, recipient: Recipient::Endpoint(token) });
-        sent.map_err(|_| ProposalFailed(format!("{QUEUE} renewals wait already; try again")))
+        sent.map_err(|_| ProposalFailed(format!("{QUEUE_CAPACITY} renewals wait already; try again")))
     }
 }
 

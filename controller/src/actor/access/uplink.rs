@@ -1,4 +1,8 @@
-//! Records the capacity of this gateway's uplink in the replicated state, where claims are checked against it.
+//! The task that records the capacity of this gateway's uplink (its WAN ports) in the replicated state. The cluster
+//! grants metalinks (links of LAN hosts, with a guaranteed rate) only while their rates fit that capacity.
+//!
+//! A configured `uplink_capacity` counts as it is. Otherwise the capacity follows from the configured rates of the
+//! ports and from the speeds that the switch reports. A gateway without an access LAN records no limit.
 //!
 //! ```text
 //!   the configuration ──────────────────┬─▶ record_capacity ──▶ Command::SetUplinkCapacity
@@ -23,7 +27,7 @@ use crate::site::PortRole;
 use crate::switch::shaping::PortSpeeds;
 
 /// Pause after a proposal, in which this replica applies it, or the cluster may recover.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_AFTER_PROPOSAL: Duration = Duration::from_millis(500);
 
 /// Runs until the controller stops.
 pub(crate) async fn record_capacity(
@@ -41,7 +45,7 @@ pub(crate) async fn record_capacity(
 
         if let Some(command) = command {
             propose(&store, command, Duration::from_millis(file.timers.propose_ms)).await;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PAUSE_AFTER_PROPOSAL).await;
             continue;
         }
 
@@ -96,7 +100,7 @@ fn wanted_capacity(file: &ConfigFile, speeds: Option<&PortSpeeds>, recorded: Opt
     };
     let capacity = uplink_capacity(&file.site, &file.routing.port_rates, &speeds.known);
     let mut uplinks = file.site.ports.iter().filter(|port| port.role == PortRole::Wan);
-    if uplinks.any(|port| speeds.is_hidden(port.number)) {
+    if uplinks.any(|port| speeds.lacks_link_and_speed(port.number)) {
         return [capacity, recorded].into_iter().flatten().min();
     }
     capacity

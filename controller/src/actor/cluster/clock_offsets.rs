@@ -4,6 +4,9 @@
 //! the clock of its machine may be wrong by days. Each controller therefore compares its clock with those of the
 //! voters. While its clock is more than [`MAX_OFFSET`] off, it uses the time on which a majority of them agree, so a
 //! lease lasts equally long wherever it is claimed.
+//!
+//! [`keep_synchronised`] is the task that does this. The *voters* are the controllers that vote in Raft. The machine's
+//! own clock is never set: only the [`WallClock`] of this process is.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +33,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 /// Comparisons after which no agreement is expected, because the other controllers may run a release without
 /// `GetClock`.
-const MAX_RETRIES: u32 = 20;
+const MAX_TRIES_FOR_AGREEMENT: u32 = 20;
 /// Interval between checks whether the machine's own clock was set, or stood still while the machine was suspended.
 const CHECK_OWN_EVERY: Duration = Duration::from_secs(1);
 /// Deadline of `GetClock`. Half the round trip is the uncertainty of the reading.
@@ -40,8 +43,8 @@ const REMIND_EVERY: Duration = Duration::from_secs(3600);
 
 const MAX_OFFSET_MS: i64 = MAX_OFFSET.as_millis() as i64;
 
-/// A reading of a clock, as the time that it would have shown when the [`WallClock`] was made. Readings of different moments
-/// are comparable that way, even if this machine's clock is set in between.
+/// A reading of a clock, as the time that it would have shown when the [`WallClock`] was made. Readings of different
+/// moments are comparable that way, even if this machine's clock is set in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reading {
     /// ms since the Unix epoch.
@@ -163,7 +166,7 @@ pub(crate) struct Comparison {
 impl Comparison {
     /// Whether the cluster's time is known, or no agreement on it is expected any more.
     fn is_settled(&self) -> bool {
-        matches!(self.reference, Some(Reference::Majority(_))) || self.tries >= MAX_RETRIES
+        matches!(self.reference, Some(Reference::Majority(_))) || self.tries >= MAX_TRIES_FOR_AGREEMENT
     }
 }
 

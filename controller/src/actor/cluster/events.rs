@@ -13,7 +13,7 @@ use dmux_wire::GatewayId;
 use crate::internal::model::{Model, NodeId};
 use crate::messages::peer_state;
 
-/// The gateways that an operator drains.
+/// The gateways that an operator drains, which means that clients are steered away from them.
 #[derive(Debug, Default)]
 pub(crate) struct DrainedGateways(BTreeSet<GatewayId>);
 
@@ -42,7 +42,7 @@ pub(crate) struct PeerStates(BTreeMap<String, PeerState>);
 impl PeerStates {
     /// An event for each peer that was added, was removed, or has changed its state since the last call.
     pub fn follow(&mut self, model: &Model) -> Vec<What> {
-        // The loss of the quorum has an event of its own.
+        // Without a quorum, all peers would count as lost. That is ignored here, because it has an event of its own.
         let has_quorum = true;
         let states = model.peers().map(|peer| (peer.name.clone(), peer_state(peer, has_quorum).0)).collect();
         let before = std::mem::replace(&mut self.0, states);
@@ -76,7 +76,8 @@ pub(crate) struct ClusterView {
 #[derive(Debug, Default)]
 pub(crate) struct NodeChanges {
     reported: ClusterView,
-    /// The last observation. A failure is reported at its second one, so that an election or a lost message is none.
+    /// The last observation. A failure is reported only when two observations in a row show it, so that an election or
+    /// a lost message causes no event.
     last: ClusterView,
 }
 

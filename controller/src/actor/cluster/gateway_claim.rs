@@ -1,6 +1,10 @@
 //! The task that claims the gateway: it registers the gateway in the cluster and claims its switch, at the start and
 //! whenever another node has taken either.
 //!
+//! A *gateway* is a switch with its controller, and has the id that the controller's configuration file gives. A *node*
+//! is a controller as a member of Raft. The replicated state says which node owns each gateway, and a *hand-over* is
+//! the command that changes the owner.
+//!
 //! Each claim of a switch gets the next *epoch* from the cluster. The session task makes its P4Runtime election id from
 //! that epoch, so the switch obeys only the controller with the latest claim.
 //!
@@ -31,7 +35,7 @@ use crate::random::random_u64;
 use crate::replicated::Replicated;
 
 /// Pause between two attempts while the cluster does not answer.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Time after the start at which a controller that owned its switch before continues under its old epoch. Far below the
 /// time for which routers keep the gateway's routes.
 const WAIT_FOR_QUORUM: Duration = Duration::from_secs(2);
@@ -40,9 +44,9 @@ const WAIT_FOR_QUORUM: Duration = Duration::from_secs(2);
 const OWNERSHIP_ERROR_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which that error is repeated.
 const OWNERSHIP_ERROR_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of epochs that a controller claims to get above those that its switch has accepted. A controller
-/// claims one epoch at each start, so this is above what it claims between a backup and its restoration.
-const MAX_SKIPPED: u64 = 100_000;
+/// Maximum number of epochs that a controller claims to overtake the epoch that its switch has accepted. A controller
+/// claims one epoch at each start, so this is more than a restored backup can be behind.
+const MAX_SKIPPED_EPOCHS: u64 = 100_000;
 /// Failed attempts between two log lines: about ten minutes.
 const REMIND_EVERY_ATTEMPTS: u32 = 120;
 /// Concurrent claims while a controller raises its epoch.
@@ -99,7 +103,7 @@ pub(crate) async fn claim_gateway(
 
 /// Waits until the switch refuses the epoch `claimed` because it has accepted a later one. Returns the later one.
 async fn later_epoch(accepted_epoch: &mut watch::Receiver<u64>, claimed: u64) -> u64 {
-    let later = claimed..claimed.saturating_add(MAX_SKIPPED);
+    let later = claimed..claimed.saturating_add(MAX_SKIPPED_EPOCHS);
     let accepted = accepted_epoch.wait_for(|accepted| later.contains(accepted)).await.map(|accepted| *accepted);
     match accepted {
         Ok(accepted) => accepted,
@@ -177,7 +181,7 @@ impl Claimant {
                 }
             }
             if claimed == before {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
         claimed
@@ -209,7 +213,7 @@ impl Claimant {
                     if attempts == 1 || attempts.is_multiple_of(REMIND_EVERY_ATTEMPTS) {
                         tracing::warn!(%why, attempts, "the cluster has not confirmed this gateway yet");
                     }
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
         }
@@ -223,12 +227,12 @@ impl Claimant {
                 tracing::error!("this controller has no gateway: {taken}");
                 complain_at += OWNERSHIP_ERROR_INTERVAL;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Continues under the last known epoch after a while. This is safe without a quorum, because the switch refuses this
-    /// controller if another one has claimed a later epoch.
+    /// Continues under the last known epoch after a while. This is safe without a quorum, because the switch refuses
+    /// this controller if another one has claimed a later epoch.
     async fn continue_without_quorum(&self, epoch: &watch::Sender<Option<u64>>) -> Infallible {
         tokio::time::sleep(WAIT_FOR_QUORUM).await;
         let owner = self.store.read(|replica| replica.owner(self.config.gateway_id()).copied());
@@ -309,7 +313,7 @@ impl Claimant {
         match self.ownership(has_owned) {
             Ownership::Ours => {}
             Ownership::Abandoned(from) => {
-                if self.has_hand_overs() {
+                if self.supports_hand_over() {
                     self.hand_over(self.config.gateway_id(), from).await?;
                 }
             }
@@ -322,7 +326,7 @@ impl Claimant {
     /// Takes over the gateway of a lost node, if there is one to inherit. The attempt then fails even after the
     /// hand-over, because the runtime has to restart the controller with that gateway's id.
     async fn inherit_lost_gateway(&self) -> Result<(), Failure> {
-        if !self.has_hand_overs() {
+        if !self.supports_hand_over() {
             return Ok(());
         }
         let Some(Gateway { id, node: from, .. }) = self.gateway_to_inherit() else { return Ok(()) };
@@ -341,7 +345,7 @@ impl Claimant {
     }
 
     /// Whether the cluster's format version has the command `HandOver`. Before that, registering a gateway takes it.
-    fn has_hand_overs(&self) -> bool {
+    fn supports_hand_over(&self) -> bool {
         self.store.read(|replica| replica.level() >= Level::V16)
     }
 

@@ -1,5 +1,9 @@
 //! Ownership of gateway ids. An id belongs to its node until that node leaves the cluster or an operator hands the
 //! gateway over. So a configuration file that was copied with another site's id takes nothing from that site.
+//!
+//! A *node* is a controller as a member of Raft, and its configuration file names the id of its gateway. The functions
+//! here only read the replicated state. The task in `gateway_claim` calls them before each attempt to register the
+//! gateway, and acts on the [`Ownership`].
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -80,8 +84,8 @@ pub(crate) fn ownership(
 }
 
 /// The gateway of node `node` if its file has a gateway id that the cluster does not have: the one that the node owns
-/// already, or the one with the file's address if its owner has left the cluster. `dmux site new` writes such a file for
-/// a machine that replaces a lost one.
+/// already, or the one with the file's address if its owner has left the cluster. `dmux site new` writes such a file
+/// for a machine that replaces a lost one.
 pub(crate) fn gateway_to_inherit(
     model: &Model,
     gateway: GatewayId,

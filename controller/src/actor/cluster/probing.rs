@@ -6,6 +6,9 @@
 //! In a small cluster, each gateway probes all others and reports the round-trip times. In a large one, the [`Mapper`]
 //! chooses a sample, and the gateway reports only its network coordinate, from which distances are estimated. *Watched*
 //! gateways are probed in any case, because this gateway's clients depend on them.
+//!
+//! A *peer* of the prober is any gateway that it probes. A *foreign* gateway belongs to another operator's cluster,
+//! whose routers this cluster has imported. It is probed too, but its measurements are not reported.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -26,8 +29,10 @@ use crate::selection;
 use crate::switch::packets;
 
 /// Minimum interval between selections of the gateways to watch, because a selection reads all destinations.
-const WATCH_EVERY: Duration = Duration::from_millis(500);
-/// One of two gateways of a LAN has no third to compare with, and must take over ARP within a second.
+const WATCH_SELECTION_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the prober waits, when no gateway answers at all, before it blames the others and not its own link. It is
+/// short for gateways that share a LAN: one of two has no third to compare with, and must take over ARP within a
+/// second.
 const LAN_ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures round-trip times and reachability of other gateways.
@@ -39,7 +44,7 @@ pub(crate) struct GatewayProbing {
     /// Gateways that are probed in addition to the mapper's neighbours, because their reachability matters.
     watched: BTreeSet<GatewayId>,
     /// The earliest time of the next selection of `watched`.
-    next_watch: Duration,
+    next_watch_selection: Duration,
     /// The gateways that share a LAN with this one. They are always watched, because one takes over ARP from another.
     lan_gateways: Vec<GatewayId>,
 }
@@ -54,12 +59,13 @@ impl GatewayProbing {
             prober,
             mapper: Mapper::new(gateway, random_u64()),
             watched: BTreeSet::new(),
-            next_watch: Duration::ZERO,
+            next_watch_selection: Duration::ZERO,
             lan_gateways,
         }
     }
 
-    /// Keeps avoiding the gateways that the switch avoids. Otherwise they would get new flows until probes have failed again.
+    /// Called after a restart with the entries of the switch. The gateways that these entries avoid start as
+    /// unreachable. Otherwise they would get new flows until probes have failed again.
     pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry>) {
         let unreachable = RemoteMembers::unreachable_in(entries);
         cx.store.read(|model| {
@@ -125,16 +131,17 @@ impl GatewayProbing {
         }
     }
 
-    /// Selects the gateways to watch, which must be reachable for the selected routers. Returns when to call again.
+    /// Selects the gateways to watch: those that the selected routers and groups depend on, and those of the same LAN.
+    /// Returns when to call again.
     pub fn select_watched(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
         if !cx.watch_selection_dirty {
             return None;
         }
-        if now < self.next_watch {
-            return Some(self.next_watch);
+        if now < self.next_watch_selection {
+            return Some(self.next_watch_selection);
         }
         cx.watch_selection_dirty = false;
-        self.next_watch = now + WATCH_EVERY;
+        self.next_watch_selection = now + WATCH_SELECTION_INTERVAL;
 
         let proxies = cx.planner.proxies_in_use();
         self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), proxies);
@@ -143,8 +150,8 @@ impl GatewayProbing {
         None
     }
 
-    /// Selects the gateways to probe: all, or a sample if there are too many. Watched gateways are always probed. So
-    /// are unreachable ones, because they would otherwise count as reachable again, and the gateways of peers' routers.
+    /// Selects the gateways to probe: all, or a sample if there are too many. Watched and foreign gateways are probed
+    /// in addition. So are unreachable ones, because they would otherwise count as reachable again.
     pub fn select_peers(&mut self, cx: &Context, now: Duration) {
         let mut peers = cx.store.read(|replica| {
             let all: Vec<_> =

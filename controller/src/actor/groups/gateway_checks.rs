@@ -1,4 +1,8 @@
-//! Checks of the members that this gateway's clients reach through other gateways. `peer_exchange` calls it.
+//! Checks of the members (backend servers of anycast groups) that this gateway's clients reach through other gateways.
+//! `peer_exchange` calls it in each run of the actor.
+//!
+//! Usually the other gateway's controller checks its members and reports them. When that controller is *silent* (it
+//! answers neither calls nor polls), its switch may still forward, so this gateway has to find out by itself.
 //!
 //! Three kinds of packets go through the tunnel to another gateway, as those of clients do:
 //!
@@ -28,14 +32,15 @@ use crate::selection::LocalState;
 /// Routine checks are rare, because the other gateway checks its members. They find broken tunnels and dropped answers.
 const POLICY: CheckPolicy =
     CheckPolicy { routine: Duration::from_secs(10), routine_spacing: Duration::from_millis(10), must_answer: true };
-/// Interval between selections of targets, between checks through a gateway with a silent controller, and between queries.
-const ROUND: Duration = Duration::from_secs(1);
+/// Interval between selections of targets, between checks through a gateway with a silent controller, and between
+/// queries.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum checked pairs of a group and a gateway: those that the routine reaches in a minute.
 const MAX_TARGETS: usize = 6_000;
 /// Maximum queries in a round.
 const MAX_QUERIES: usize = 200;
 
-/// The state of all three kinds.
+/// The state of the checks, the queries and the tunnel checks.
 #[derive(Debug)]
 pub(crate) struct GatewayChecking {
     /// The checks, for each pair of a group and another gateway.
@@ -96,12 +101,12 @@ impl GatewayChecking {
         has_controller: impl Fn(GatewayId) -> bool,
         now: Duration,
     ) -> Option<Duration> {
-        // Answers need the plan's entries.
+        // The switch passes answers to the controller only when it has all planned entries.
         if !cx.reconciler.is_fully_programmed() {
             return None;
         }
         if now >= self.next_round {
-            self.next_round = now + ROUND;
+            self.next_round = now + ROUND_INTERVAL;
             self.select_targets(cx, remote, now);
             self.send_queries(cx, remote);
             self.check_tunnels(cx, has_controller, now);
@@ -126,7 +131,7 @@ impl GatewayChecking {
         };
         // Failed targets have no clients, and are checked for their return.
         let failed = self.checks.failed().iter().copied().filter(has_members);
-        // Only its own gateway knows a question that a UDP member answers.
+        // UDP groups are not checked, because only a member's own gateway knows a payload that the member answers.
         let in_use = cx.planner.proxies_by_group().filter(|(group, _)| group.transport == Transport::Tcp);
         let targets: BTreeSet<_> = failed.chain(in_use).take(MAX_TARGETS).collect();
 
@@ -142,7 +147,8 @@ impl GatewayChecking {
         }
     }
 
-    /// Sends one round of tunnel checks. A missing answer is excused if it has a known cause.
+    /// Sends one round of tunnel checks. A missing answer is *excused*, and does not count against the tunnel, if it
+    /// has another known cause.
     fn check_tunnels(&mut self, cx: &mut Context, has_controller: impl Fn(GatewayId) -> bool, now: Duration) {
         let is_excused = |Tunnel { to, carries }| {
             // Only a controller answers the check of an IPv6 tunnel.

@@ -1,4 +1,6 @@
-//! Idle leases: long leases for a server that is its group's only member. `members` calls it.
+//! Idle leases: long leases for a server that is the only member of its anycast group. A member stays in its group by
+//! renewing a lease at a gateway. `members` asks this module at each renewal, and lets it review all idle leases in
+//! each run of the actor.
 //!
 //! Such a server renews rarely, and is rarely checked: nobody could take its clients, and its link may be metered. When
 //! the group gets another member, failures matter again. The gateway then shortens the lease, and tells the server by
@@ -17,8 +19,9 @@ use crate::switch::packets;
 
 /// Interval at which all idle leases are compared with their groups.
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
-/// Reviews at which a server is told of its shorter lease, unless it renews before. They last as long as that lease.
-const NOTICES: u8 = 6;
+/// How often a server is told of its shorter lease, once in each review, unless it renews before. These notices span
+/// the length of the usual lease.
+const NOTICE_REPETITIONS: u8 = 6;
 
 /// A member whose idle lease was shortened, and who has not renewed since.
 #[derive(Debug)]
@@ -34,7 +37,8 @@ pub(super) struct IdleLeases {
     requests: BTreeMap<(GroupAddress, SocketAddrV4), MemberRequest>,
     shortened: BTreeMap<(GroupAddress, SocketAddrV4), Shortened>,
     next_review: Duration,
-    /// The controller ends. The next one may not know the members, and has to hear of them soon.
+    /// This controller is about to stop, and grants no more idle leases. The next process may not know the members, so
+    /// they have to renew soon.
     is_ending: bool,
 }
 
@@ -55,8 +59,8 @@ impl IdleLeases {
             return false;
         }
 
-        // The members at other gateways may be this server itself. They are a way around a broken tunnel, which only
-        // checks would find in time.
+        // Members at other gateways are allowed if they can all be this server itself. Its clients could then avoid a
+        // broken path to it, but with a long lease only checks would find that failure in time.
         let elsewhere = cx.planner.local().elsewhere.get(&request.group).into_iter().flat_map(BTreeMap::values);
         let members_elsewhere = elsewhere.fold(0_u32, |sum, count| sum.saturating_add(count.total()));
         let is_same_server = members_elsewhere <= own_other_gateways;
@@ -102,7 +106,8 @@ impl IdleLeases {
             }
             members.shorten_lease(registrar.listening_clock(now.mono), request.group, request.member);
             checks.set_idle(now.mono, request.group, request.member, false);
-            self.shortened.insert((request.group, request.member), Shortened { request, notices_left: NOTICES });
+            self.shortened
+                .insert((request.group, request.member), Shortened { request, notices_left: NOTICE_REPETITIONS });
         }
         self.send_notices(cx, registrar, members.lease(), now);
     }

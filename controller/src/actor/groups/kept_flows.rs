@@ -1,12 +1,14 @@
-//! The start of a controller whose switch has restarted as well, and has kept its flows but no entries.
+//! The start of a controller whose switch has restarted as well, and has kept its flows but no table entries. A *flow*
+//! is the switch's record of which member (backend server) of an anycast group has a client's connection. The aim is
+//! that these connections survive the restart.
 //!
-//! Nobody knows the members until they renew their leases, and the switch would end the flows of each member that lacks an
-//! entry. So the groups stay out of the switch until the flows are read. The members that they name are restored as silent
-//! ones, which keep their flows for the usual time. The gateway announces its prefixes when it also knows the members at
-//! other gateways.
+//! The controller knows no members until they renew their leases, and the switch would end the flows of each member
+//! that lacks an entry. So the groups stay out of the switch until the flows are read. The members that the flows name
+//! are restored as *silent* ones (as if their leases had run out), which keep their flows for the usual time. The
+//! gateway announces its prefixes when it also knows the members at other gateways.
 //!
 //! ```text
-//!   the switch has no groups ──▶ Reading ──▶ Restored ──▶ AwaitingGateways ──▶ Ready
+//!   Starting ──the switch has no groups──▶ Reading ──▶ Restored ──▶ AwaitingGateways ──▶ Ready
 //! ```
 //!
 //! A switch that cannot keep flows begins at `AwaitingGateways`, and one that still has its groups at `Ready`.
@@ -21,9 +23,10 @@ use crate::internal::census::{KeptRecords, UsedCells};
 /// Maximum time for reading the flows.
 const READ_WITHIN: Duration = Duration::from_secs(6);
 /// Maximum wait for other gateways. Those that have just started, too, answer later.
-const GATEWAYS_WITHIN: Duration = Duration::from_secs(2);
-/// Time in which the last entries reach the switch, and the packets that it has punted without them reach the controller.
-const SETTLES_WITHIN: Duration = Duration::from_secs(1);
+const MAX_WAIT_FOR_GATEWAYS: Duration = Duration::from_secs(2);
+/// Time in which the last entries reach the switch, and the packets that it has punted without them reach the
+/// controller.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 enum State {
@@ -69,7 +72,7 @@ impl KeptFlows {
     pub fn on_entries(&mut self, cx: &mut Context, now: Duration, has_groups: bool) {
         let has_lost_groups = !has_groups && cx.state.read(|model| model.has_groups());
         let without_flows =
-            if has_lost_groups { State::AwaitingGateways { until: now + GATEWAYS_WITHIN } } else { State::Ready };
+            if has_lost_groups { State::AwaitingGateways { until: now + MAX_WAIT_FOR_GATEWAYS } } else { State::Ready };
         let before = std::mem::replace(&mut self.state, without_flows);
         let State::StartingWithReader(reader) = before else { return };
 
@@ -88,7 +91,8 @@ impl KeptFlows {
         }
     }
 
-    /// Returns the members and gateways of the flows, once. The caller restores them before the next [`tick`](Self::tick).
+    /// Returns the members and gateways of the flows, once. The caller restores them before the next
+    /// [`tick`](Self::tick).
     pub fn take_records(&mut self, cx: &Context, now: Duration) -> Option<KeptRecords> {
         let State::Reading { undated, until } = &self.state else { return None };
         let is_known = undated.as_ref().is_some_and(|flows| flows.cells.is_empty() || cx.switch_clock.is_some());
@@ -126,10 +130,10 @@ impl KeptFlows {
         }
     }
 
-    /// Whether a packet that nothing in the switch receives has really no receiver. Before that, the switch may only lack the
-    /// entries for a flow that it has kept, and a reset would end that flow.
+    /// Whether a packet that nothing in the switch receives has really no receiver. Before that, the switch may only
+    /// lack the entries for a flow that it has kept, and a reset would end that flow.
     pub fn may_refuse_packets(&self, cx: &Context, now: Duration) -> bool {
-        cx.reconciler.is_fully_programmed() && self.complete_since.is_some_and(|since| now >= since + SETTLES_WITHIN)
+        cx.reconciler.is_fully_programmed() && self.complete_since.is_some_and(|since| now >= since + SETTLING_TIME)
     }
 
     /// Takes the steps after the restoration. `has_heard_gateways` says whether the plan has the members that other
@@ -138,7 +142,7 @@ impl KeptFlows {
         match self.state {
             State::Restored => {
                 cx.replan(|planner, model| planner.withhold_groups(model, false));
-                self.state = State::AwaitingGateways { until: now + GATEWAYS_WITHIN };
+                self.state = State::AwaitingGateways { until: now + MAX_WAIT_FOR_GATEWAYS };
             }
             State::AwaitingGateways { until } if has_heard_gateways || now >= until => self.state = State::Ready,
             _ => {}

@@ -7,6 +7,10 @@
 //!
 //! A *translated* member gets packets for its own address. A *direct* member gets them in a tunnel, still addressed to
 //! the group, and answers the client itself (direct server return).
+//!
+//! *Routine* checks run at a fixed interval. A *suspicion* starts a quick series of checks: the switch has seen a
+//! member leave its clients unanswered, or an ICMP error names the member. A TCP check carries a random *nonce*, by
+//! which its answer is recognised.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -27,12 +31,15 @@ use crate::internal::path_checks::frames::{self, CheckReply, Ipv6Tunnel};
 use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
 use crate::random::random_u64;
 
-/// The interval holds up to 2,000 members. Their answers take a fifth of the default rate of punted control messages.
+/// The routine interval can be kept for up to 2,000 members. Their answers then take a fifth of the default rate at
+/// which the switch passes control messages to the controller.
 const POLICY: CheckPolicy =
     CheckPolicy { routine: Duration::from_secs(2), must_answer: true, routine_spacing: Duration::from_millis(1) };
-/// Interval of routine checks of a member with an [idle lease](super::idle_leases). Its clients' packets still start checks.
-const IDLE_ROUTINE: Duration = Duration::from_mins(1);
-/// Time after which a server is informed of a failure. Its own check names the cause better, and has failed by then.
+/// Interval of routine checks of a member with an [idle lease](super::idle_leases). Its clients' packets still start
+/// checks.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// Time after which a server is told that its checks fail. If the server's own health check fails too, it has done so
+/// by then, and names the cause better.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of servers that get the reset for one segment of an unknown connection.
 const MAX_BLIND_RESETS: usize = 16;
@@ -72,7 +79,7 @@ impl ServerPath {
 
 /// What is checked on a path.
 #[derive(Debug, Default)]
-struct Checked {
+struct CheckedServer {
     /// The groups that the server serves by this path.
     groups: BTreeSet<GroupAddress>,
     /// The payload of a check by UDP.
@@ -83,7 +90,7 @@ struct Checked {
 #[derive(Debug)]
 pub(crate) struct MemberChecking {
     checks: PathChecks<ServerPath>,
-    servers: BTreeMap<ServerPath, Checked>,
+    servers: BTreeMap<ServerPath, CheckedServer>,
     /// The paths of each member. A direct member has one for each address family of its group.
     paths: BTreeMap<(GroupAddress, SocketAddrV4), Vec<ServerPath>>,
 }
@@ -129,7 +136,7 @@ impl MemberChecking {
     /// Sets whether a member's routine checks are rare.
     pub fn set_idle(&mut self, now: Duration, group: GroupAddress, server: SocketAddrV4, is_idle: bool) {
         for path in self.paths.get(&(group, server)).into_iter().flatten() {
-            self.checks.set_routine(now, *path, if is_idle { IDLE_ROUTINE } else { POLICY.routine });
+            self.checks.set_routine(now, *path, if is_idle { IDLE_CHECK_INTERVAL } else { POLICY.routine });
         }
     }
 
@@ -260,7 +267,7 @@ impl MemberChecking {
             }
         }
 
-        // Answers need the plan's punt entries.
+        // The switch passes answers to the controller only when it has all planned entries.
         if self.servers.is_empty() || !cx.reconciler.is_fully_programmed() {
             return None;
         }
@@ -344,7 +351,7 @@ fn source(cx: &Context) -> Ipv4Addr {
 }
 
 /// The paths to all ports of a host.
-fn paths_of_host(servers: &BTreeMap<ServerPath, Checked>, host: Ipv4Addr) -> impl Iterator<Item = ServerPath> {
+fn paths_of_host(servers: &BTreeMap<ServerPath, CheckedServer>, host: Ipv4Addr) -> impl Iterator<Item = ServerPath> {
     // No server has port 0.
     let least = ServerPath { server: SocketAddrV4::new(host, 0), transport: Transport::Tcp, direct: None };
     servers.range(least..).map(|(path, _)| *path).take_while(move |path| *path.server.ip() == host)

@@ -13,6 +13,10 @@
 //!
 //! Leases run on the registrar's `listening` clock, which stands still while no messages can arrive. So an outage of
 //! this gateway ends no lease.
+//!
+//! A member whose lease has run out is *silent*, and one that fails this gateway's checks is *unreachable*. To *plan* a
+//! change is to put it into the entries that the switch should have. `peers` are the other gateways of this cluster,
+//! which need the numbers of members here.
 
 mod requests;
 
@@ -44,10 +48,11 @@ use crate::random::random_u64;
 use crate::registration::Registrar;
 
 /// Time after a restart in which members stay unreachable as they were, because the new checks have no result yet.
-const FIRST_CHECKS: Duration = Duration::from_secs(6);
+const TIME_FOR_FIRST_CHECKS: Duration = Duration::from_secs(6);
 const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// Mean time between two plans of changed members, and their burst. Each plan costs calls and a write at every gateway.
-/// One for each member would delay renewals, whose members would fall silent and cause more plans.
+/// Changed members are planned once in `PLAN_SPACING` on average; a token bucket of `PLAN_BURST` allows bursts. Each
+/// plan costs calls and a write at every gateway. A plan for each single change would delay renewals, whose members
+/// would fall silent and cause yet more plans.
 const PLAN_SPACING: Duration = Duration::from_millis(50);
 const PLAN_BURST: Duration = Duration::from_secs(2);
 
@@ -65,7 +70,7 @@ pub(crate) struct AnycastGroups {
     grants: MemberGrants,
     /// The log index up to which `members` has lost the members without a grant.
     grants_followed: Option<u64>,
-    /// The end of [`FIRST_CHECKS`]; zero until the switch's entries are adopted.
+    /// The end of [`TIME_FOR_FIRST_CHECKS`]; zero until the switch's entries are adopted.
     restored_until: Duration,
     /// Earliest time for the next frame that fetches the switch's clock.
     next_clock_request: Duration,
@@ -85,7 +90,7 @@ impl AnycastGroups {
     /// Adopts the entries that the switch had when this controller started.
     pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
         self.members.adopt_entries(listening, entries);
-        self.restored_until = listening + FIRST_CHECKS;
+        self.restored_until = listening + TIME_FOR_FIRST_CHECKS;
         // A group may have been withdrawn from one of these members while no controller ran.
         self.grants = MemberGrants::default();
         self.grants_followed = None;
@@ -98,7 +103,8 @@ impl AnycastGroups {
         self.members.leave(group, member);
     }
 
-    /// Limits the members that are known only from the switch to one lease, because any of them may have lost its trust.
+    /// Called when a key or a CA is revoked. The members that were restored from the switch's entries have shown no
+    /// certificate to this process, so they stay for only one lease unless they renew.
     pub fn distrust_restored(&mut self) {
         self.members.distrust_restored();
     }
@@ -109,7 +115,8 @@ impl AnycastGroups {
         self.idle_leases.review(cx, registrar, &mut self.members, &mut self.checks);
     }
 
-    /// Removes the moved members without flows. The first count after a move may lack their last new flows.
+    /// Removes the moved members that have no flows left. That takes two counts of the flows, because the first count
+    /// after a move may lack the member's newest flows.
     fn remove_moved(&mut self, model: &Model) {
         let moved_at_last_count = std::mem::take(&mut self.moved);
         let has_moved_members = self.members.statuses().any(|(.., status)| status.state == MemberState::Moved);
@@ -203,8 +210,8 @@ impl AnycastGroups {
         self.members.next_change()
     }
 
-    /// Sends a frame that the switch returns with its time, by which flows expire. Nothing else is punted at a single
-    /// gateway whose members join by the API.
+    /// Sends a frame that the switch returns with its time, which is needed to tell which flows have expired. Any frame
+    /// from the switch has that time, but none arrives at a single gateway whose members join by the API.
     fn request_clock(&mut self, cx: &mut Context, now: Duration) {
         let has_use = !self.members.groups().is_empty() || self.kept_flows.is_reading();
         let is_needed = cx.switch_clock.is_none() && has_use;

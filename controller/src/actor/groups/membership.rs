@@ -2,6 +2,9 @@
 //!
 //! The operator API's `Groups` service sends them as `Input::Membership`, and so do its tasks that count and clear the
 //! switch's flows. `members/requests.rs` handles them.
+//!
+//! A *flow* is the switch's record of which member has a client's connection. The *plan* is the set of entries that the
+//! switch should have. A *grant* is a joined machine's permission to serve a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -43,7 +46,8 @@ pub(crate) enum Membership {
     Names(oneshot::Sender<Arc<MemberNames>>),
     /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.
     FlowClock(oneshot::Sender<Option<SwitchClock>>),
-    /// Returns how many members have left the plan. `None` while the plan may lack some that have not, as after a start.
+    /// Returns how many members have left the plan. `None` while the plan may lack some that have not, as after a
+    /// start.
     Departures(oneshot::Sender<Option<Departures>>),
     /// The number of flows of each member, or `None` if the switch does not show them.
     FlowsCounted(Option<Arc<FlowCounts>>),

@@ -28,7 +28,7 @@ use crate::internal::census::EndedFlow;
 
 /// Lets the clients and servers of ended flows find out that their connections are gone. The gateway knows no sequence
 /// numbers for a reset. So it sends each end a segment that provokes an answer, and that answer gets the reset.
-pub(super) fn prod_ends(cx: &mut Context, flows: &[EndedFlow]) {
+pub(super) fn notify_ends_of_cleared_flows(cx: &mut Context, flows: &[EndedFlow]) {
     let gateway = &cx.config.gateway;
     let flow_address = gateway.flow_addresses.map_or(gateway.address, |addresses| addresses.address());
     let prods: Vec<_> = cx.state.read(|model| flows.iter().flat_map(|flow| flow.prods(model, flow_address)).collect());

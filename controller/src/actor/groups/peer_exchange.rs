@@ -13,6 +13,17 @@
 //! Each controller keeps a long poll open at every other gateway. It is answered when members there change, or after
 //! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is
 //! defined.
+//!
+//! The *contact* with a peer says whether the calls between the two controllers work:
+//!
+//! | contact | condition |
+//! | --- | --- |
+//! | `Awaited` | the peer is new, and still has time for its first answer |
+//! | `Working` | it answers our long polls in time, and sends its own in time |
+//! | `Failing` | one of the two is overdue |
+//!
+//! On the wire, a report is `PeerRequest::Joined` and a long poll is `Follow`. `Draw` asks for a random sample of
+//! members, for the operator API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -47,7 +58,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Delay of a long poll or its answer after which the contact with a controller fails.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which contacts and polls are due.
-const CONTACTS_EVERY: Duration = Duration::from_millis(500);
+const CONTACT_REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Requests in flight to one other gateway.
 #[derive(Debug, Default)]
@@ -104,7 +115,7 @@ pub(crate) struct PeerExchange {
     next_sync: Duration,
     peers: BTreeMap<GatewayId, PeerState>,
     /// The open long polls of other gateways.
-    followers: BTreeMap<GatewayId, LongPoll>,
+    waiting_long_polls: BTreeMap<GatewayId, LongPoll>,
     /// gRPC services offered to peer controllers.
     offered: PeerServices,
     /// Requests are sent, because there are groups and the switch can tunnel.
@@ -129,7 +140,7 @@ impl PeerExchange {
             has_own_counts: false,
             next_sync: now,
             peers: BTreeMap::new(),
-            followers: BTreeMap::new(),
+            waiting_long_polls: BTreeMap::new(),
             offered,
             is_enabled: false,
             is_dirty: true,
@@ -172,7 +183,7 @@ impl PeerExchange {
         let all: BTreeSet<_> = nodes.keys().copied().collect();
         self.proxies.set_gateways_of(now, &all, &cx.planner.local().unreachable, prefixes);
         self.peers.retain(|gateway, _| all.contains(gateway));
-        self.followers.retain(|gateway, _| all.contains(gateway));
+        self.waiting_long_polls.retain(|gateway, _| all.contains(gateway));
         for (gateway, node) in nodes.into_iter().filter(|(gateway, _)| *gateway != cx.gateway()) {
             // A new peer gets the time that a controller needs after its start.
             let due = now + STARTUP_DELAY + MAX_DELAY;
@@ -226,7 +237,7 @@ impl PeerExchange {
         let Some(&gateway) = self.addresses.get(from.ip()) else { return false };
         let Some(poll) = Poll::decode(message) else { return false };
 
-        // A poll has no news, and its answer has.
+        // Polls and their answers have the same format. Only an answer has `news`.
         match poll.news {
             Some(news) if poll.nonce == self.nonce => {
                 self.remote.on_answer(now, gateway, poll.seen, news);
@@ -287,7 +298,7 @@ impl PeerExchange {
                 if let Some(peer) = self.peers.get_mut(&asker) {
                     peer.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
                 }
-                self.followers.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
+                self.waiting_long_polls.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
             }
             Ok(PeerRequest::Draw(query)) => answer(reply, Ok(messages::encode_drawn(&sample(&query)))),
             Err(why) => answer(reply, Err(why)),
@@ -350,7 +361,7 @@ impl PeerExchange {
             self.sync(cx, now);
         }
         self.is_dirty = false;
-        self.next_run = if self.is_enabled { now + CONTACTS_EVERY } else { self.next_sync };
+        self.next_run = if self.is_enabled { now + CONTACT_REVIEW_INTERVAL } else { self.next_sync };
 
         let requests = self.due_requests(now);
         self.answer_long_polls(now);
@@ -402,13 +413,13 @@ impl PeerExchange {
 
     /// Answers the long polls for which there are changes, or that have waited long enough.
     fn answer_long_polls(&mut self, now: Duration) {
-        for (gateway, follower) in std::mem::take(&mut self.followers) {
-            let news = self.proxies.news(now, gateway, follower.seen);
-            if news.is_some() || now >= follower.until {
-                answer(follower.reply, Ok(messages::encode_news(news)));
+        for (gateway, long_poll) in std::mem::take(&mut self.waiting_long_polls) {
+            let news = self.proxies.news(now, gateway, long_poll.seen);
+            if news.is_some() || now >= long_poll.until {
+                answer(long_poll.reply, Ok(messages::encode_news(news)));
             } else {
-                self.next_run = self.next_run.min(follower.until);
-                self.followers.insert(gateway, follower);
+                self.next_run = self.next_run.min(long_poll.until);
+                self.waiting_long_polls.insert(gateway, long_poll);
             }
         }
     }
@@ -467,7 +478,7 @@ mod tests {
     fn a_long_poll_without_changes_is_answered_at_its_timeout() {
         let mut exchange = exchange();
         let (reply, mut answer) = oneshot::channel();
-        exchange.followers.insert(THERE, LongPoll { seen: (1, 0), until: LONG_POLL_TIMEOUT, reply });
+        exchange.waiting_long_polls.insert(THERE, LongPoll { seen: (1, 0), until: LONG_POLL_TIMEOUT, reply });
         exchange.answer_long_polls(LONG_POLL_TIMEOUT - Duration::from_millis(1));
         assert!(answer.try_recv().is_err());
         exchange.answer_long_polls(LONG_POLL_TIMEOUT);

@@ -1,5 +1,6 @@
-//! Sends the [checks of the tunnels](dmux_controller_core::internal::path_checks::tunnels) by which clients of groups
-//! go to other gateways, and acknowledges the checks of those gateways. The results are only for `dmux status`.
+//! Sends the [checks of the tunnels](dmux_controller_core::internal::path_checks::tunnels) to other gateways, and
+//! acknowledges the checks of those gateways. The clients of an anycast group take such a tunnel when their server is
+//! at another gateway. `gateway_checks` decides when to send. The results are only for `dmux status`.
 //!
 //! A firewall decides about each IP protocol by itself, so IPv4 in IPv4 and IPv6 in IPv4 count as two tunnels:
 //!
@@ -39,7 +40,7 @@ pub(crate) fn uses<'a>(cx: &'a Context, model: &'a Model) -> impl Iterator<Item 
 pub(crate) fn checkable(cx: &Context) -> BTreeMap<Tunnel, GroupAddress> {
     let mut tunnels = BTreeMap::new();
     // The program that cannot answer a check does not pass the answers to its own, either.
-    if !cx.answer_tunnel_checks.contains(&cx.gateway()) {
+    if !cx.tunnel_check_responders.contains(&cx.gateway()) {
         return tunnels;
     }
 
@@ -47,7 +48,7 @@ pub(crate) fn checkable(cx: &Context) -> BTreeMap<Tunnel, GroupAddress> {
         for (tunnel, group) in uses(cx, model) {
             // A datagram would begin a flow that nothing ends, so a drained member would never get rid of its flows.
             let is_harmless = tunnel.carries == Encapsulation::Ipv4 || group.transport == Transport::Tcp;
-            if is_harmless && cx.answer_tunnel_checks.contains(&tunnel.to) {
+            if is_harmless && cx.tunnel_check_responders.contains(&tunnel.to) {
                 tunnels.entry(tunnel).or_insert(group);
             }
         }
@@ -88,8 +89,8 @@ pub(crate) fn acknowledge(cx: &mut Context, frame: &[u8]) -> bool {
     true
 }
 
-/// `None` unless the IPv6 packet is the SYN of a gateway's check. Anybody can send such a packet, and must not make this
-/// gateway send to a third party.
+/// `None` unless the IPv6 packet is the SYN of a gateway's check. Anybody can send such a packet, and must not make
+/// this gateway send to a third party.
 fn acknowledgement(packet: &[u8], own: Ipv4Addr, is_gateway: impl Fn(Ipv4Addr) -> bool) -> Option<Outgoing> {
     let ExpiringSyn { from, nonce } = ExpiringSyn::parse(packet)?;
     if !is_gateway(from) {

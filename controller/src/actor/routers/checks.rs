@@ -10,6 +10,10 @@
 //!
 //! A router is *unheard* if it has sent no keepalive since an outage of its own gateway, which therefore cannot vouch
 //! for it.
+//!
+//! A router of another gateway is *in doubt* when it has missed a check and has never answered one, because it may be
+//! dead or only of an earlier release. A *protocol router* is a daemon to which the switch tunnels the packets of one
+//! protocol's clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -37,10 +41,11 @@ use crate::selection::{SelectionState, Side};
 use crate::switch::router_counters;
 
 /// Maximum length of an answer to a check. Longer messages need not be decoded here.
-const MAX_ANSWER: usize = 24;
+const MAX_ANSWER_BYTES: usize = 24;
 /// Maximum number of this gateway's routers that are checked after an outage, so that a round stays short.
 const MAX_UNHEARD: usize = 400;
-/// Entries of a whole table that count as one router in the pace of readings: a full Tofino is read every five seconds.
+/// The counters are read less often the more routers there are. Some switches answer with a whole table, and this many
+/// of its other entries count as one router. A full Tofino is thus read every five seconds.
 const ENTRIES_PER_ROUTER: usize = 32;
 /// Routine checks only keep the round trip up to date, because keepalives watch idle routers.
 const POLICY: CheckPolicy =
@@ -71,7 +76,7 @@ pub(crate) enum CheckMessage {
 impl CheckMessage {
     /// `None` if the control message is of another kind.
     pub fn decode(cx: &Context, from: SocketAddrV4, message: &[u8]) -> Option<Self> {
-        if message.len() > MAX_ANSWER {
+        if message.len() > MAX_ANSWER_BYTES {
             return None;
         }
         match control::decode(message).ok()? {

@@ -3,6 +3,9 @@
 //! The operator API follows the packet through the tables of the real switch, and sends a [`PathQuestion`] to the
 //! actor. The actor follows the same packet through the planned entries, so that the API can show where the two differ.
 //! A [`Walk`] is such a series of table lookups.
+//!
+//! The *plan* is the set of entries that the switch should have. A *metalink* is the link of a host on an access LAN,
+//! with a guaranteed rate. A *draining* router keeps only the clients that the switch has already seen.
 
 use tokio::sync::oneshot;
 

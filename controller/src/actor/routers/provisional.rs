@@ -10,6 +10,10 @@
 //!                       ▲                                                              │
 //!                       └──────── the overlay is made anew, or dropped ◀───────────────┘
 //! ```
+//!
+//! The *replica* is this controller's copy of the cluster's state, and the *plan* is the set of entries that the switch
+//! should have. The overlay does not follow the replica by itself: each change of the replica makes it *stale*, and the
+//! next `tick` copies it again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +25,7 @@ use crate::known_state::Overlay;
 use crate::registration::Registrar;
 
 /// Minimum interval between copies of the replica, and between batches of proposals.
-const STEP: Duration = Duration::from_millis(100);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of [`ProvisionalRegistrations::tick`].
 pub(crate) struct Step {
@@ -103,7 +107,7 @@ impl ProvisionalRegistrations {
         if now < self.next_step {
             return Step { due: Some(self.next_step), has_state_changed: false };
         }
-        self.next_step = now + STEP;
+        self.next_step = now + STEP_INTERVAL;
 
         let at = cx.clock.unix_ms();
         let was_stale = std::mem::take(&mut self.is_stale);
@@ -130,8 +134,9 @@ impl ProvisionalRegistrations {
     }
 }
 
-/// The whole registration behind an adoption, by which a router moves here from another gateway. An adoption names only
-/// the router, and the cluster's attributes of it may change before the command can be proposed.
+/// Turns an adoption into a complete `Register` command; `None` for other commands. An *adoption* moves a router here
+/// from another gateway. It names only the router, whose attributes in the cluster may change before the command can be
+/// proposed.
 fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command) -> Option<Command> {
     let (Command::Adopt { at, key, sequence, .. } | Command::AdoptExcused { at, key, sequence, .. }) = command else {
         return None;
@@ -143,7 +148,8 @@ fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command
     Some(Command::Register { at: *at, registration })
 }
 
-/// Follows changes of registrations that the replica's journal does not have.
+/// Plans these registrations again. The planner finds other changes in the replica's journal, which lacks those of the
+/// overlay.
 fn replan(cx: &mut Context, registrar: &mut Registrar, keys: BTreeSet<RegistrationKey>) {
     registrar.recheck(keys.iter().copied());
     let choices_before = cx.choices_for_events();

@@ -1,5 +1,6 @@
-//! Registration of protocol routers. They send datagrams through the switch, or call the gRPC service `Registry`.
-//! Members of anycast groups join by the same datagrams.
+//! Registration of protocol routers: the daemons to which the switch tunnels the packets of clients. They send
+//! datagrams through the switch, or call the gRPC service `Registry`. Members (backend servers) of anycast groups join
+//! by the same datagrams.
 //!
 //! The pure [`Registrar`] decides. This module gives it the actor's inputs, and performs the [`Effect`]s that it
 //! returns:
@@ -10,6 +11,9 @@
 //!                                  │        └─▶ a proposal ──▶ the cluster, or without a quorum `provisional`
 //!                                  └───────────── its outcome ◀──┘
 //! ```
+//!
+//! Without a quorum, a registration becomes *provisional*: this gateway serves the router at once, and has the cluster
+//! record it later. A [`Token`] identifies the request to which the outcome of a proposal belongs.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -148,7 +152,8 @@ impl RouterRegistration {
         }
     }
 
-    /// Reports whether routers' messages arrive, because their silence counts only then.
+    /// Tells the registrar whether routers' messages can arrive at all. Missing keepalives count against a router only
+    /// then.
     pub fn report_reception(&mut self, cx: &Context, now: Duration, is_owner: bool) {
         let is_connected = cx.frames.is_connected() && !cx.frames.is_cut_off() && !cx.is_switch_overloaded;
         self.registrar.report_reception(now, is_owner && is_connected && cx.reconciler.is_fully_programmed());

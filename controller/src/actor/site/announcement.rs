@@ -8,6 +8,16 @@
 //!
 //! The pure [`Health`] decides. This module collects the facts for it, and sends its *test frames*: frames that the
 //! switch returns at once, so that their absence shows a hanging or overloaded switch.
+//!
+//! | state | what the upstream routers get |
+//! | --- | --- |
+//! | `Starting` | no decision yet, so they keep the routes of the previous process |
+//! | `Announced` | the prefixes; by BGP with a lower preference while the switch may be hanging |
+//! | `Draining` | the prefixes with a lower preference, or with `via = "kernel"` no routes |
+//! | `Withdrawn` | no prefixes |
+//!
+//! The *agent* is the daemon on this machine that keeps the tunnels to joined machines. The switch's link to it is no
+//! uplink, and is left out of all judgements here.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -60,8 +70,9 @@ pub(crate) struct AnnouncementStatus {
 }
 
 impl AnnouncementStatus {
-    /// Corrects the state of the gateway's health by what the neighbours have of it. `before` is the last such state.
-    fn account_for(&mut self, sessions: &Sessions, before: State) {
+    /// Corrects the state by the BGP sessions: a healthy gateway announces nothing while no session is established.
+    /// `before` is the state that was last published.
+    fn apply_bgp_sessions(&mut self, sessions: &Sessions, before: State) {
         let mut reasons = vec![self.reason.as_str()];
         let is_offered = matches!(self.state, State::Announced | State::Draining);
         if is_offered && sessions.values().all(|session| session.state != bgp::State::Established) {
@@ -341,10 +352,11 @@ impl PrefixAnnouncement {
             ipv6: self.announce_ipv6(cx),
         };
         if self.via == Some(AnnounceVia::Bgp) {
-            status.account_for(&self.sessions.borrow(), before.state);
+            status.apply_bgp_sessions(&self.sessions.borrow(), before.state);
         }
 
-        // The announcement changes also while no session is there to show it, and the status stays the same.
+        // This comes before the comparison, because without a BGP session the announcement can change while the status
+        // stays the same.
         self.announce_ipv4(&status.prefixes);
         if status == before {
             return;
@@ -490,7 +502,7 @@ mod tests {
             let first =
                 PrefixAnnouncement::new(None, watch::channel(None).1, Duration::ZERO, 0).status.borrow().clone();
             let mut status = AnnouncementStatus { state, reason: String::new(), ..first };
-            status.account_for(&sessions, before);
+            status.apply_bgp_sessions(&sessions, before);
             (status.state, status.reason == NO_SESSION)
         };
         let [up, connecting, refused] =

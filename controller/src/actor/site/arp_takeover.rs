@@ -4,7 +4,8 @@
 //! neighbour solicitations for the anycast prefixes; the others are on *standby*. It also sends unsolicited
 //! announcements, so that the hosts' caches point to it.
 //!
-//! The probes between the switches decide, so neither a quorum nor the first gateway's controller is needed.
+//! A gateway works while its switch answers the probes of this one, so neither a quorum nor the other gateway's
+//! controller is needed. A gateway that an operator *drains* answers only if no other one works.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -20,7 +21,7 @@ use crate::internal::{Ipv6View, icmpv6};
 use crate::site::PortRole;
 
 /// Pauses between announcements, from each change on. The last ones mend the caches after a partition.
-const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(10) };
+const ANNOUNCEMENT_PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(10) };
 /// Maximum announced addresses. Hosts ask for further ones when their entries expire.
 const MAX_ANNOUNCED: usize = 256;
 
@@ -59,7 +60,7 @@ impl ArpTakeover {
         let is_ready = cx.reconciler.is_fully_programmed();
         if ranking != self.ranking || !is_ready {
             self.ranking = ranking;
-            self.pause = PAUSE.min;
+            self.pause = ANNOUNCEMENT_PAUSE.min;
             self.next_announcement = now;
         }
         if is_standby || !is_ready {
@@ -69,7 +70,7 @@ impl ArpTakeover {
         if now >= self.next_announcement {
             announce(cx);
             self.next_announcement = now + self.pause;
-            self.pause = PAUSE.after(self.pause);
+            self.pause = ANNOUNCEMENT_PAUSE.after(self.pause);
         }
         Some(self.next_announcement)
     }

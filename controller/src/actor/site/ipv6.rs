@@ -20,7 +20,8 @@ use crate::site::SiteConfig;
 #[derive(Debug)]
 pub(crate) struct Ipv6NextHops {
     resolver: Ipv6Resolver,
-    /// The routes of the earlier configuration stay until new next hops are resolved.
+    /// The configuration was reloaded, and its new next hops are not resolved yet. The earlier routes stay planned
+    /// meanwhile.
     is_reloading: bool,
 }
 

@@ -3,6 +3,9 @@
 //! The pure [`Resolver`] finds their MAC addresses by ARP, and keeps checking that they answer. This module sends its
 //! requests through the switch, passes it the replies, and gives the results to the [`Observations`], which plan the
 //! routes. `ipv6` does the same for IPv6.
+//!
+//! A reload of the configuration takes two steps, so that no route leads to an unresolved next hop: `prepare` starts a
+//! second resolver for the new next hops, and `adopt_prepared` makes it the current one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,7 +114,7 @@ impl NextHops {
 
     /// Sends the requests that are due, and passes changes to the observations.
     pub fn tick(&mut self, cx: &mut Context, observations: &mut Observations, now: Duration) -> Option<Duration> {
-        // Otherwise the switch may not punt replies.
+        // Requests are sent only while the switch can pass the replies to the controller in time.
         let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
         let is_ready = is_answering && cx.reconciler.is_fully_programmed() && !cx.is_switch_busy();
         let ports_down = &observations.ports_down;
@@ -139,7 +142,7 @@ impl NextHops {
         due
     }
 
-    /// Whether a next hop with an address has answered, and is not dead.
+    /// Whether a next hop with an address has answered ARP at some time, and has not been given up since.
     pub fn may_be_alive(&self, name: &str) -> bool {
         self.resolver.may_be_alive(name)
     }

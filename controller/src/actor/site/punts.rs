@@ -10,6 +10,9 @@
 //! | a packet for a protocol without a router | noted for the log and for `dmux status` |
 //!
 //! A packet from the gateway's own address is a probe of the operator API. Its fate goes to the waiting call instead.
+//!
+//! A *group* is a load-balanced anycast address and port, and its *members* are its backend servers. A *router* here is
+//! a daemon to which the switch tunnels the packets of one protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -28,9 +31,9 @@ use crate::internal::{Ipv6View, icmpv6};
 use crate::switch::packets;
 
 /// Minimum interval between log lines about packets without a route.
-const NO_ROUTE_LOG: Duration = Duration::from_secs(10);
+const NO_ROUTE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for packets with a wrong checksum.
-const BAD_CHECKSUM_LOG: Duration = Duration::from_mins(1);
+const BAD_CHECKSUM_LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Time after a packet without a route in which its protocol counts as having clients.
 const UNROUTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum number of gateways to which an ICMP error is forwarded.
@@ -81,7 +84,7 @@ impl PuntReplies {
 
         self.unrouted.insert(protocol, now);
         if now >= self.next_no_route_log {
-            self.next_no_route_log = now + NO_ROUTE_LOG;
+            self.next_no_route_log = now + NO_ROUTE_LOG_INTERVAL;
             tracing::info!(%protocol, %provider, "clients send to a destination that no router serves (sampled)");
         }
     }
@@ -97,7 +100,7 @@ impl PuntReplies {
         if let Ok(Ipv4 { src, .. }) = packet.map(|packet| packet.header)
             && now >= self.next_bad_checksum_log
         {
-            self.next_bad_checksum_log = now + BAD_CHECKSUM_LOG;
+            self.next_bad_checksum_log = now + BAD_CHECKSUM_LOG_INTERVAL;
             tracing::warn!(
                 "packets from {src} have a wrong checksum, and are ignored. Linux leaves checksums to a veth interface, and \
                  BMv2 does not complete them: run `ethtool -K INTERFACE tx off` for the far end of the switch's port"
@@ -152,7 +155,8 @@ fn answers_arp_for(cx: &Context, address: Ipv4Addr) -> bool {
     if address == cx.config.gateway.address || cx.planner.is_port_address(address) {
         return true;
     }
-    // On standby, another gateway of the LAN answers, except for the prefixes that are assigned to this one.
+    // Of several gateways on one LAN, only one answers for the shared prefixes, and the others are on standby. A prefix
+    // that is assigned to this gateway is not shared.
     let is_left_to_other =
         cx.planner.is_arp_standby() && cx.store.read(|replica| replica.anycast_prefix(address).is_none());
     !is_left_to_other && cx.store.read(|replica| replica.is_announced(cx.gateway(), address))

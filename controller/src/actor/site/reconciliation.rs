@@ -1,5 +1,7 @@
-//! Connects the reconciler, which makes the switch match the plan, to the task that has the P4Runtime session. The
-//! actor calls it.
+//! Connects the reconciler to the task that has the P4Runtime session. The *reconciler* is a state machine without IO,
+//! which makes the switch match the *plan* (the entries that it should have). It asks for reads and writes as
+//! *actions*, and gets their outcomes as *events*. The actor calls `tick` in each run of its loop, and `accepts` for
+//! each event.
 //!
 //! ```text
 //!   reconciler ──tick──▶ an action ──▶ session task ──▶ an event ──accepts──▶ reconciler
@@ -53,7 +55,8 @@ impl Reconciliation {
         true
     }
 
-    /// The entries to adopt, if the event is the first complete reading of the switch.
+    /// The switch's entries, if the event is the first complete reading since this controller started. The actor
+    /// restores from them what the previous process knew.
     pub fn entries_to_adopt<'a>(&mut self, event: &'a Event) -> Option<&'a ReadBack> {
         match event {
             Event::ReadBack(Ok(read)) if !self.has_adopted_entries => {

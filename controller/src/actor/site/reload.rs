@@ -4,8 +4,10 @@
 //! 2. The plan gets the new site, with spare numbers for next hops and access links.
 //! 3. When the switch has that plan, they get their final numbers.
 //!
-//! Entries refer to next hops and access links by number. With spare numbers, old and new entries can be in the switch
-//! together. The actor calls this module.
+//! The *plan* is the set of entries that the switch should have. Its entries refer to next hops and access links (LANs
+//! of endpoints) by number, and the new configuration may number them differently. *Spare* numbers are ones that the
+//! running configuration does not use, so that old and new entries can be in the switch together. The actor calls
+//! `on_file` for step 1, and `tick` in each run of its loop for the others.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,6 +7,10 @@
 //!
 //! A join and a renewal are the same request. `listening` is the clock of the leases, which stands still while this
 //! gateway can receive no messages.
+//!
+//! A server that has *moved* has joined at another gateway, and stays here only for its running flows. A *direct*
+//! member gets its packets in a tunnel and answers clients itself (direct server return). A *grant* is a joined
+//! machine's permission to serve a group. A *scope* redirects some clients of one group to the members of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -142,7 +146,8 @@ impl AnycastGroups {
         cx.state.read(|model| self.follow_settings(model));
         let report = ServerReport { share, ..report };
         self.members.renew_with(listening, group, member, report).map_err(JoinError::TooMany)?;
-        // A standby request leaves the member as it was.
+        // The stored share may differ from the requested one: a fallback request, which a server sends while its direct
+        // path fails, only renews the lease.
         let (share, flags) = self.members.get(group, member).unwrap_or((share, Default::default()));
 
         // Programs of the first releases do not punt the answers to checks.
