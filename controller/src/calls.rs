@@ -1,5 +1,6 @@
-//! gRPC calls between controllers, at the addresses of the cluster's members. These are authenticated and reach every
-//! member, while the local operator API listens on loopback only.
+//! gRPC calls between the controllers of one cluster, over the connections of their Raft store. These are authenticated
+//! and reach every controller, while the local operator API listens on loopback only. A *peer* here is such a
+//! controller.
 //!
 //! ```text
 //!   DmuxClient ─▶ PeerChannel ─Store::channel─▶ the other member ─Store::mount─▶ the services of that controller

@@ -1,4 +1,9 @@
-//! Names and types of earlier releases, for programs that use this crate. The core has its own `compat.rs`.
+//! Names and types of earlier releases, so that programs which use this crate still compile. `dmux-controller-core` has
+//! its own `compat.rs`.
+//!
+//! The modules only give old names to present items. `twin!` defines the released form of a type whose internal form
+//! (in `inner`) has grown since. `inner()` converts to the internal form, and `released()` converts back, which yields
+//! `None` for a value that the released form cannot express.
 
 use dmux_controller_core::compat::Twin;
 use dmux_controller_core::twin;

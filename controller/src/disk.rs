@@ -1,8 +1,16 @@
-//! Free space of the data directory's file system, and test writes: for `dmux status`, and for the return after a failure.
+//! Free space of the data directory's file system, and test writes: for `dmux status`, and for the return after a
+//! failure.
 //!
-//! A disk may hang for any time. So a running controller uses files only on threads that nothing else needs, one access of
-//! each kind at a time, and under no lock that others need. Whoever answers a request uses the last result, or waits with a
-//! deadline.
+//! A disk may hang for any time. So a running controller uses files only on threads that nothing else needs, one access
+//! of each kind at a time, and under no lock that others need. Whoever answers a request uses the last result, or waits
+//! with a deadline.
+//!
+//! | type | job |
+//! | --- | --- |
+//! | [`FreeSpace`] | measures the free space each second |
+//! | [`WriteTests`] | writes a small file from time to time, to see whether the disk works |
+//! | [`DiskWatch`] | decides when to reopen the Raft store after a failed write |
+//! | [`LastText`] | reads a file, and falls back to its last text while the disk hangs |
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -33,7 +41,8 @@ const ROUTINE_TEST_PAUSE: Duration = Duration::from_secs(10);
 const SLOW_WRITE: Duration = Duration::from_secs(2);
 /// Duration of repeated syncs from which `dmux status` calls the disk slow.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// Time after which a [`LastText`] is used. An agent waits for its answer four times as long.
+/// Time after which [`LastText`] stops waiting for the disk. The agent daemon, whose requests need such files, waits
+/// four times as long for its answer.
 const READ_WITHIN: Duration = Duration::from_millis(500);
 
 /// Runs a file access on a thread of its own, because the runtime would wait for a blocking task at its end, also on a

@@ -1,7 +1,11 @@
-//! Routing rules for ports that share the Ethernet address of an interface. A kernel that forwards would otherwise send
-//! the gateway's packets back to the router, and each would arrive many times.
+//! The task that keeps this machine's kernel from forwarding the gateway's packets.
 //!
-//! The rules outlast the controller, because the switch does.
+//! A port of a software switch may share an interface, and its MAC address, with the machine. The kernel then receives
+//! the gateway's packets, too. If it forwards IPv4 on that interface, it sends them back to the upstream router, and
+//! each arrives many times. So the task adds a `blackhole` routing rule for each such interface and each of the
+//! gateway's prefixes and addresses, and restores it when it disappears.
+//!
+//! The rules stay when the controller exits, because the switch keeps running.
 
 use std::collections::BTreeSet;
 use std::fs;

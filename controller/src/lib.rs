@@ -11,7 +11,7 @@
 //! | [`arp_icmp`] | ARP replies and ICMP errors |
 //! | [`mac_table`] | MAC learning on access LANs |
 //! | [`selection`] | selection of the routers for each destination |
-//! | [`plan`] | the switch's entries as a function of state and observations, and their reconciliation with the switch |
+//! | [`plan`] | the switch's entries as a function of state and observations, and their reconciliation |
 //! | [`provisioning`] | provisioning of claimed metalinks in the switch, with rollback of claims that it refuses |
 //! | [`lending`] | loans of unused metalink bandwidth |
 //! | [`explain`] | explanations of a packet's path, with the entries that it hits |

@@ -1,5 +1,9 @@
-//! A drain or undrain of this gateway that an operator has requested here without a quorum. It takes effect at once,
-//! and a file keeps it until the cluster has recorded it.
+//! A drain or undrain of this gateway that an operator has requested here without a quorum. A *drain* steers clients
+//! away from the gateway, as for maintenance. The request takes effect at once, and a file keeps it until the cluster
+//! has recorded it.
+//!
+//! A request is an `Option<bool>`: `Some(true)` drains, `Some(false)` undrains, and with `None` the replicated state
+//! decides.
 //!
 //! ```text
 //!   API ─▶ request ─▶ requested ─┬─▶ actor
@@ -22,7 +26,8 @@ use crate::disk;
 use crate::internal::model::{Command, Reply};
 use crate::replicated::Replicated;
 
-/// The file in the data directory, and its two contents. They differ in every position.
+/// The file in the data directory, and its two contents. They differ in every position, so that a damaged file still
+/// resembles one of them.
 const FILE: &str = "drain";
 const DRAINED: &[u8] = b"drained\n";
 const UNDRAINED: &[u8] = b"undrained\n";

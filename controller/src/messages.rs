@@ -35,7 +35,8 @@ pub(crate) fn to_considered(registered: &Registered) -> v1::Considered {
     }
 }
 
-/// Whether a peer's exports arrive, and the reason if not.
+/// Whether the routers that a peer (another operator's cluster) exports reach this cluster, and the reason if not. A
+/// lost peer is only `Suspect` while its earlier imports are still in use.
 pub(crate) fn peer_state(peer: &PeerCluster, has_quorum: bool) -> (PeerState, String) {
     let why = match &peer.lost {
         Some(lost) => lost.why.clone(),

@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{CertificateError, Pem, Span, certificates};
 use crate::internal::{SeenCertificate, warn_from};
 
-/// The expiry of a certificate file: that of the certificate that expires first, since the Unix epoch.
+/// The expiry of a certificate file, which is that of its certificate that expires first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expiry {
     /// The configuration key and the path.
@@ -62,7 +62,7 @@ impl Expiry {
         self.cause(unix).map(|cause| format!("{cause}; issue a new one in its place"))
     }
 
-    /// A cause if the certificate is not valid yet, as after a boot without a clock.
+    /// A message if the certificate is not valid yet, as after a boot without a clock.
     pub(crate) fn earliness(&self, unix: Duration) -> Option<String> {
         let wait = self.valid_from.checked_sub(unix).filter(|wait| !wait.is_zero())?;
         Some(format!("{}: by this machine's clock, the certificate becomes valid only in {}", self.file, Span(wait)))

@@ -7,6 +7,9 @@
 //! | a controller | its peers | dates, key, authority, name and purposes, by the verifiers that the peers use |
 //! | a switch | P4Runtime clients | dates, key |
 //! | a router or an endpoint | gateways | dates, key, the address that it names |
+//!
+//! A *peer* is whoever verifies the certificate, and an *authority* is a CA. Each argument `unix` is the present time
+//! since the Unix epoch.
 
 mod expiry;
 mod operator_permissions;
@@ -188,8 +191,8 @@ fn unsupported_key(der: &[u8]) -> String {
     format!("dmux does not support {kind}; use Ed25519, P-256, P-384, or RSA with 2048 to 4096 bits")
 }
 
-/// Checks a controller's certificate for connections with its peers, in both directions. Peers trust `authority` and
-/// expect the DNS name `name`.
+/// Checks the certificate of a controller (a member of the cluster) for connections with the other controllers, in both
+/// directions. They trust `authority`, and expect the DNS name `name`.
 pub fn check_member(
     certificate: &Pem,
     key: &Pem,

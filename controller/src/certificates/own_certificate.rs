@@ -1,4 +1,13 @@
 //! The certificate of a daemon itself. Peers verify it, so a faulty one causes a warning and does not stop the daemon.
+//!
+//! A daemon calls [`OwnCertificate::replace`] each time it has read and checked its certificate file:
+//!
+//! | the new certificate | no good one is in use | a good one is in use |
+//! | --- | --- | --- |
+//! | good | used | used |
+//! | not valid yet | used with a warning, and counts as good | the same |
+//! | no certificate, no key, or for TLS the wrong key | refused | refused |
+//! | any other fault | used with a warning | refused |
 
 use super::{CertificateError, Span};
 

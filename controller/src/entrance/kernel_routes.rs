@@ -1,4 +1,8 @@
-//! How this machine's kernel would send a check. No packet is sent to find that out.
+//! Asks this machine's kernel how it would route a packet, without sending one. Connecting a UDP socket makes the
+//! kernel choose a route and a source address.
+//!
+//! The checks of the entrance (the way by which clients reach the anycast addresses) need that to know from which
+//! address they come, and whether they pass the site's router as a client's packets do.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
 
@@ -23,8 +27,8 @@ pub(crate) fn source_beside(neighbour: Ipv4Addr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.as_socket()?.ip())
 }
 
-/// Whether a router has told this machine to send straight to a gateway. Its packets then pass no firewall of that router,
-/// and get lost if the gateway shares this machine's interface.
+/// Whether a router has told this machine to send straight to a gateway. Its packets then pass no firewall of that
+/// router, and get lost if the gateway shares this machine's interface.
 pub(crate) fn is_redirected(destination: IpAddr) -> bool {
     let route = Netlink::for_routing().and_then(|socket| Lookup::to(destination).run(&socket));
     route.is_ok_and(|route| route.is_redirected)

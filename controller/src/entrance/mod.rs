@@ -6,8 +6,9 @@
 //!                    (routes, firewall)            └─▶ a member's kernel answers the SYN to a TCP group
 //! ```
 //!
-//! No other check passes the router's route to the prefixes, or its firewall in front of them. `api/status/entrance.rs` chooses
-//! the targets, `record` keeps the results, and a promise judges them. They move no client.
+//! No other check passes the router's route to the prefixes, or its firewall in front of them. `api/status/entrance.rs`
+//! chooses the targets, `record` keeps the results, and `dmux status` judges them. The results never change where
+//! clients are sent.
 
 mod kernel_routes;
 mod record;
@@ -32,9 +33,10 @@ use crate::random::random_u64;
 
 /// Longer than the round trip of a slow line to a member, and the first repetition of a SYN.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// A gateway sends a stranger no answer that is longer than the request, so the request has a signature of this length.
-const PADDING: usize = 256;
-/// IPv6, as any protocol would do.
+/// A gateway sends an unverified sender no answer that is longer than the request, to prevent amplification. So the
+/// request is padded with a dummy signature of this length.
+const PADDING_BYTES: usize = 256;
+/// The protocol that the request asks about. Any would do, so it is IPv6.
 const ASKED_PROTOCOL: ProtocolId = ProtocolId(41);
 
 /// The checks and their results. One task runs the rounds, and `dmux status` reads the passages.
@@ -76,7 +78,8 @@ impl EntranceChecks {
     }
 }
 
-/// Sends a router's request without a cookie. A gateway answers with one, and stores nothing.
+/// Sends the first request of a protocol router, which has no cookie yet. A gateway answers it with a cookie, and
+/// stores nothing.
 async fn ask_gateway(registration: Ipv4Addr) -> io::Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect((registration, DMUX_PORT)).await?;
@@ -84,7 +87,7 @@ async fn ask_gateway(registration: Ipv4Addr) -> io::Result<()> {
 
     let body =
         ListPeersBody { protocol: ASKED_PROTOCOL, router: own, cookie: Vec::new(), known_digest: 0, after: None };
-    let request = Kind::ListPeers(ListPeers { body: body.encode(), signature: vec![0; PADDING] });
+    let request = Kind::ListPeers(ListPeers { body: body.encode(), signature: vec![0; PADDING_BYTES] });
     let message = control::encode(random_u64(), request).map_err(io::Error::other)?;
     let shim = Shim::of_no_protocol(ShimKind::Control);
     socket.send(&Datagram { shim, origin: None, payload: &message }.to_vec()).await?;
@@ -93,8 +96,8 @@ async fn ask_gateway(registration: Ipv4Addr) -> io::Result<()> {
     socket.recv(&mut [0]).await.map(drop)
 }
 
-/// Opens a connection that the server's program does not see. Linux delays the last segment of the handshake in this mode,
-/// and the reset overtakes it.
+/// Opens a connection that the server's program does not see. Linux delays the last segment of the handshake in this
+/// mode, and the reset overtakes it.
 async fn open_half(group: SocketAddr) -> io::Result<()> {
     let socket = if group.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     SockRef::from(&socket).set_tcp_quickack(false)?;

@@ -13,9 +13,9 @@ use dmux_wire::DMUX_PORT;
 use crate::internal::model::GroupAddress;
 
 /// Time from an answer to the next check. An unanswered check is repeated in each round.
-const INTERVAL: Duration = Duration::from_secs(8);
-/// A way is blocked after so many unanswered checks, which have taken that long. Both are needed, because an error ends a
-/// check at once, and a pause of this machine makes one check long.
+const CHECK_INTERVAL: Duration = Duration::from_secs(8);
+/// A way is blocked after so many unanswered checks, which have taken that long. Both are needed, because an error ends
+/// a check at once, and a pause of this machine makes one check long.
 const BLOCKED_AFTER_CHECKS: u32 = 3;
 const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 
@@ -91,7 +91,8 @@ impl Checked {
 #[derive(Debug, Default)]
 pub(super) struct Record {
     routes: BTreeMap<Route, Checked>,
-    /// The own addresses from which some check has been answered. So the site's router does return packets to the network.
+    /// The own addresses from which some check has been answered. So the site's router does return packets to the
+    /// network.
     answered_sources: BTreeSet<IpAddr>,
 }
 
@@ -104,7 +105,7 @@ impl Record {
         let mut due = Vec::new();
         for &route in routes {
             let answered_at = self.routes.get(&route).and_then(|checked| checked.answered_at);
-            if answered_at.is_none_or(|at| now >= at + INTERVAL) {
+            if answered_at.is_none_or(|at| now >= at + CHECK_INTERVAL) {
                 due.push(route);
             }
         }
@@ -124,13 +125,13 @@ impl Record {
         checked.unanswered = checked.unanswered.saturating_add(1);
     }
 
-    /// Without `is_announced`, silence counts only at an address that has got some answer. The operator may not have routed the
-    /// prefixes yet, or may route them where this machine's packets do not pass.
+    /// Without `is_announced`, silence counts only at an address that has got some answer. The operator may not have
+    /// routed the prefixes yet, or may route them where this machine's packets do not pass.
     pub fn passages(&self, now: Duration, is_announced: bool) -> Vec<(Route, Passage)> {
         let mut passages = Vec::new();
         for (route, checked) in &self.routes {
-            let is_telling = is_announced || self.answered_sources.contains(&route.from);
-            passages.push((*route, if is_telling { checked.passage(now) } else { Passage::Inconclusive }));
+            let is_conclusive = is_announced || self.answered_sources.contains(&route.from);
+            passages.push((*route, if is_conclusive { checked.passage(now) } else { Passage::Inconclusive }));
         }
         passages
     }
@@ -182,8 +183,8 @@ mod tests {
     fn an_answered_route_is_checked_rarely_and_a_removed_one_is_forgotten() {
         let mut record = silent(1);
         record.on_answer(START, REGISTRATION);
-        assert_eq!(record.due(INTERVAL / 2, &[REGISTRATION, WEB]), [WEB]);
-        assert_eq!(record.due(INTERVAL, &[REGISTRATION]), [REGISTRATION]);
-        assert_eq!(record.passages(INTERVAL, true), [(REGISTRATION, Passage::Answered(INTERVAL))]);
+        assert_eq!(record.due(CHECK_INTERVAL / 2, &[REGISTRATION, WEB]), [WEB]);
+        assert_eq!(record.due(CHECK_INTERVAL, &[REGISTRATION]), [REGISTRATION]);
+        assert_eq!(record.passages(CHECK_INTERVAL, true), [(REGISTRATION, Passage::Answered(CHECK_INTERVAL))]);
     }
 }

@@ -1,5 +1,5 @@
-//! What the requests of machines to gateways have gained since 0.1.1. [`Request`] is released, so it cannot gain
-//! fields. The additions share its JSON object, and a controller of that release ignores them.
+//! The fields that a machine's request to a gateway has gained since release 0.1.1. [`Request`] is part of the released
+//! API, so it cannot gain fields. These share its JSON object, and a controller of that release ignores them.
 //!
 //! Most of them come only from an *agent*, the daemon that keeps a joined machine's tunnels, to the controller on the
 //! same machine. The controller shows them in `dmux status`.
@@ -34,7 +34,7 @@ pub struct Additions {
     pub silent_servers: Vec<Ipv4Addr>,
 }
 
-/// A server's last visit to a gateway's public port.
+/// The last test of a port at a gateway's public address, which a server makes by connecting to it as a client would.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortReport {
     /// The name of its machine.

@@ -1,8 +1,8 @@
-//! The file of CAs that a gateway's controller trusts, when another gateway supplies it. Pure.
+//! Merges a file of trusted CAs that another gateway has sent into the one that this gateway holds. The *agent* (the
+//! daemon that keeps a joined machine's files and tunnels) calls it. It does no IO.
 //!
 //! Such a file has two kinds of CAs: those that gateways have made for themselves, which have a common prefix in their
-//! names, and *hand-made* ones, which an operator has added. An agent merges the file of an answer into the one that it
-//! holds.
+//! names, and *hand-made* ones, which an operator has added. Only the first kind is taken from another gateway.
 
 use x509_parser::pem::parse_x509_pem;
 
@@ -18,7 +18,8 @@ pub(crate) fn pem_blocks(text: &str) -> impl Iterator<Item = &str> {
 
 /// The gateways' CAs of the `offered` file, and the hand-made CAs of the `held` one.
 ///
-/// The replicated state does not know hand-made CAs, so one that a stolen gateway has offered would outlast its removal.
+/// The replicated state does not know hand-made CAs, so one that a stolen gateway has offered would outlast its
+/// removal.
 pub fn merge_authorities(held: &str, offered: &str) -> String {
     let of_gateways = pem_blocks(offered).filter(|block| is_of_gateway(block));
     let hand_made = pem_blocks(held).filter(|block| !is_of_gateway(block));

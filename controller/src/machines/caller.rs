@@ -24,9 +24,10 @@ use crate::registration::chain::certificate_fingerprint;
 
 /// Time for each step that takes one round trip: the lookup of a name, TCP's handshake, and that of TLS.
 const STEP_WITHIN: Duration = Duration::from_secs(3);
-/// The lead of a name's IPv4 addresses, by which a new gateway shows the address that it is to have.
-const IPV4_FIRST_BY: Duration = Duration::from_millis(300);
-/// Longer than the deadline of a proposal.
+/// The head start of a name's IPv4 addresses over its IPv6 addresses. A gateway that joins should connect over IPv4,
+/// because the source of its connection becomes its address in the cluster unless it names another.
+const IPV4_HEAD_START: Duration = Duration::from_millis(300);
+/// Time for the answer. It is longer than the deadline of the proposal that the site may have to make.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// Maximum addresses of one name that are tried: both families of the most sites that a network can have.
 const MAX_ADDRESSES: usize = 24;
@@ -66,7 +67,7 @@ impl Caller {
         for address in addresses {
             attempts.push(async move {
                 if has_ipv4 && address.is_ipv6() {
-                    sleep(IPV4_FIRST_BY).await;
+                    sleep(IPV4_HEAD_START).await;
                 }
                 self.dial(address).await
             });

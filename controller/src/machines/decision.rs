@@ -211,8 +211,8 @@ impl Responder {
             return true;
         }
 
-        // A later renewal than that of a certificate which begins now stems from a longer lifetime, or from a clock that
-        // was ahead. Such a certificate is not valid yet.
+        // A renewal time is too late if a certificate that begins now would have an earlier one. Then the lifetime has
+        // been shortened, or the issuer's clock was ahead and the certificate is not valid yet.
         let is_due = held.renew_at < now.as_secs();
         let is_too_late = held.renew_at > renewal_time(now.as_secs(), self.certificate_lifetime_s);
         is_due || is_too_late
@@ -297,7 +297,8 @@ fn sites(model: &Model) -> Vec<Site> {
     sites
 }
 
-/// The groups that gateways with one address offer at that of their machine.
+/// The anycast groups that are offered at the public address of a gateway's own machine. In the replicated state, they
+/// all have one reserved address.
 fn public_groups(model: &Model) -> Vec<GroupAddress> {
     let address = model.public_group_address();
     let first = GroupAddress { address: SocketAddrV4::new(address, 0), transport: Transport::Tcp };

@@ -1,7 +1,8 @@
 //! The CAs of revoked and removed gateways, for the controller's TLS listeners.
 //!
-//! A listener loads its CAs from files, which an agent may fail to update. So it also refuses every certificate whose
-//! issuer has ended according to the replicated state.
+//! A CA has *ended* when the replicated state says that its key is revoked, or that its gateway is revoked or removed.
+//! A listener loads its CAs from files, and the daemon that updates those files may fail to. So the listener also asks
+//! [`EndedAuthorities::have_issued`] about each certificate.
 
 use std::collections::BTreeSet;
 

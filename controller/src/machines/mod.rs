@@ -60,8 +60,8 @@ pub mod internal {
         std::net::Ipv4Addr::from_bits(prefix.address().to_bits() | HOST)
     }
 
-    /// The start of those problems in an agent's report that are no outage. A report has no room for a severity, because
-    /// its type is released.
+    /// The start of those problems in an agent's report that are no outage. A report has no room for a severity,
+    /// because its type is released.
     pub const PERSISTENT_DROPS: &str = "packets keep being dropped: ";
 }
 

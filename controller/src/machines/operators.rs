@@ -1,4 +1,8 @@
 //! Whether the replicated state admits a remote operator. Pure: the remote API asks at each call.
+//!
+//! TLS has verified the operator's certificate by then. It is refused all the same if its key is revoked, or if its CA
+//! is. A certificate from a gateway's own CA also needs a *grant*: the record that the operator's machine has joined
+//! with at least that role. A *hand-made* CA, which an administrator has added to the files, needs no such record.
 
 use dmux_wire::GatewayId;
 use rustls_pki_types::CertificateDer;

@@ -6,6 +6,10 @@
 //!  - To *redeem* a token of `dmux peer invite`. This cluster records the peer, answers, and closes the connection.
 //!  - To *subscribe* to this cluster's exports. The pure [`Exporter`] then makes an update whenever they change, and
 //!    heartbeats in between, until the connection fails.
+//!
+//! The *exports* are the protocol routers that this cluster shares with that peer. The first message (the *greeting*)
+//! also has the peer's *description*, with its addresses and CAs. They are taken over only while this cluster's own
+//! connection to the peer is lost, because outdated ones may be the cause.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,13 +23,13 @@ use super::service::{AUTHENTICATE_EVERY, CLUSTER_WITHIN, GREET_WITHIN, Peering};
 use crate::internal::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal};
 
 /// Minimum time between the connections of one peer, because each begins with all exports.
-const BEGIN_EVERY: Duration = Duration::from_millis(250);
+const MIN_CONNECTION_SPACING: Duration = Duration::from_millis(250);
 
 /// Minimum time between two comparisons of the exports.
-const COMPARE_EVERY: Duration = Duration::from_millis(10);
+const MIN_COMPARISON_SPACING: Duration = Duration::from_millis(10);
 
 /// Time without a quorum after which the peer is sent to another listener. Longer than an election.
-const NO_QUORUM_FOR: Duration = Duration::from_secs(2);
+const MAX_TIME_WITHOUT_QUORUM: Duration = Duration::from_secs(2);
 
 impl Peering {
     /// Serves one connection to its end.
@@ -83,7 +87,7 @@ impl Peering {
             let now = self.clock.now();
             if self.store.has_quorum() {
                 had_quorum_at = now.mono;
-            } else if now.mono > had_quorum_at + NO_QUORUM_FOR {
+            } else if now.mono > had_quorum_at + MAX_TIME_WITHOUT_QUORUM {
                 return Err(no_quorum());
             }
             if now.mono > authenticated_at + AUTHENTICATE_EVERY {
@@ -101,7 +105,7 @@ impl Peering {
                 connection.send(&update).await?;
             }
 
-            sleep_until(self.clock.at(now.mono + COMPARE_EVERY)).await;
+            sleep_until(self.clock.at(now.mono + MIN_COMPARISON_SPACING)).await;
             tokio::select! {
                 Ok(()) = changed.changed() => {}
                 () = sleep_until(self.clock.at(exporter.deadline())) => {}
@@ -109,11 +113,11 @@ impl Peering {
         }
     }
 
-    /// Waits until [`BEGIN_EVERY`] has passed since the last connection of this peer began.
+    /// Waits until [`MIN_CONNECTION_SPACING`] has passed since the last connection of this peer began.
     async fn await_turn(&self, peer: ClusterId) {
         let begin = self.exports.lock().entry(peer).or_default().next_begin;
         sleep_until(self.clock.at(begin)).await;
-        self.exports.lock().entry(peer).or_default().next_begin = self.clock.mono() + BEGIN_EVERY;
+        self.exports.lock().entry(peer).or_default().next_begin = self.clock.mono() + MIN_CONNECTION_SPACING;
     }
 
     /// The addresses and CAs of a peer according to the replica.

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! The pure [`Importer`] verifies the updates, and compares them with the replica.
+//!
+//! The *imports* are the protocol routers that the peer shares with this cluster. They are kept in the replicated
+//! state, so that all gateways can use them. A peer is *lost* while no connection to it works.
 
 use std::time::Duration;
 
@@ -21,13 +24,13 @@ use super::service::{AUTHENTICATE_EVERY, Peering, Welcomed, at_address, more_inf
 use crate::internal::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusal, Reason};
 
 /// Delay of a heartbeat after which a connection is lost.
-const PATIENCE: Patience = Patience::dead_after(HEARTBEAT.saturating_mul(2));
+const HEARTBEAT_PATIENCE: Patience = Patience::dead_after(HEARTBEAT.saturating_mul(2));
 
 /// Pause after all addresses have failed.
-const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
+const RETRY_PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Age from which the end of a connection is no reason to back off.
-const LONG_CONNECTION: Duration = PAUSE.max.saturating_mul(2);
+const LONG_CONNECTION: Duration = RETRY_PAUSE.max.saturating_mul(2);
 
 /// The imports from one peer.
 pub(super) struct Import {
@@ -44,14 +47,14 @@ pub(super) struct Import {
 impl Drop for Import {
     fn drop(&mut self) {
         // A former leader would keep warning of the peer's certificate, because it would not see its renewal.
-        let is_called = true;
-        self.peering.certificates.lock().remove(&(self.peer, is_called));
+        let peer_is_server = true;
+        self.peering.certificates.lock().remove(&(self.peer, peer_is_server));
     }
 }
 
 impl Import {
     pub fn new(peering: Peering, peer: ClusterId) -> Self {
-        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: PAUSE.min }
+        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: RETRY_PAUSE.min }
     }
 
     /// Reads the peer's record in the replica; `None` if the peer was removed.
@@ -72,10 +75,10 @@ impl Import {
             if let Some(failure) = self.try_all_addresses().await {
                 self.set_lost(&failure).await;
                 self.expire(failure.reason == Reason::NotPeer).await;
-                self.count_refusals().await;
+                self.record_refusals().await;
             }
             sleep(self.pause).await;
-            self.pause = PAUSE.after(self.pause);
+            self.pause = RETRY_PAUSE.after(self.pause);
         }
     }
 
@@ -96,7 +99,7 @@ impl Import {
                 Err(refusal) => Err(refusal),
             };
             let Err(refusal) = outcome else {
-                self.pause = PAUSE.min;
+                self.pause = RETRY_PAUSE.min;
                 return None;
             };
 
@@ -110,7 +113,7 @@ impl Import {
             }
             let was_long_open = was_open && self.peering.clock.mono() > began + LONG_CONNECTION;
             if was_long_open && refusal.reason == Reason::Unavailable {
-                self.pause = PAUSE.min;
+                self.pause = RETRY_PAUSE.min;
                 return None;
             }
             failures.push((turn, refusal));
@@ -127,8 +130,8 @@ impl Import {
 
     /// Follows the peer's updates. `Ok`: the connection no longer matches the settings, or is too old.
     ///
-    /// The peer learns this cluster's addresses from the greeting, and could not ask for new ones at the old ones. So a change of
-    /// the addresses ends the connection, too.
+    /// The peer learns this cluster's addresses from the greeting, and could not ask for new ones at the old ones. So a
+    /// change of the addresses ends the connection, too.
     async fn import(&mut self, welcomed: Welcomed, greeted_with: &[String]) -> Result<(), PeeringRefusal> {
         let Welcomed { mut connection, description, applied, subscription, .. } = welcomed;
         let Peering { store, clock, .. } = self.peering.clone();
@@ -137,7 +140,7 @@ impl Import {
 
         let mut changed = store.changed();
         let opened_at = clock.mono();
-        let mut liveness = Liveness::new(PATIENCE);
+        let mut liveness = Liveness::new(HEARTBEAT_PATIENCE);
         let mut heard_at = clock.mono();
         let mut authenticated_at = clock.mono();
         while self.read(|peer| importer.is_current(peer)) == Some(true) && self.own_addresses() == greeted_with {
@@ -195,7 +198,7 @@ impl Import {
                 now.mono
             }
         };
-        self.count_refusals().await;
+        self.record_refusals().await;
         wake
     }
 
@@ -204,12 +207,12 @@ impl Import {
         let Err(error) = self.peering.propose(change).await else { return true };
         tracing::debug!(%error, "a change of the imports was not recorded");
         // A stopped store refuses at once.
-        sleep(PAUSE.min).await;
+        sleep(RETRY_PAUSE.min).await;
         false
     }
 
     /// Has the cluster record the refusals in the log, if that is due.
-    async fn count_refusals(&mut self) {
+    async fn record_refusals(&mut self) {
         let now = self.peering.clock.now();
         if let Some(change) = self.peering.store.read(|replica| self.log.take(now, replica.peer(self.peer)?)) {
             self.propose(change).await;

@@ -48,7 +48,8 @@ pub struct Peering {
     pub(crate) certificates: PeerCertificates,
 }
 
-/// The last certificate of each peer, on the connection that it has accepted (true) and on the one that it has made.
+/// The last certificates that each peer has shown. The `bool` is true for the connection on which the peer is the TLS
+/// server, and false for the one on which it is the client.
 pub(crate) type PeerCertificates = Arc<Mutex<BTreeMap<(ClusterId, bool), SeenCertificate>>>;
 
 /// The one connection on which a peer gets its exports from this controller.
@@ -60,7 +61,8 @@ pub(super) struct ExportSlot {
     pub next_begin: Duration,
 }
 
-/// A connection on which a request is granted.
+/// A connection on which the other cluster has accepted this one's greeting: the first message, which subscribes to its
+/// routers or presents a token.
 pub(super) struct Welcomed {
     pub connection: Connection,
     pub description: Description,
@@ -140,17 +142,18 @@ impl Peering {
     fn note_certificate(&self, connection: &Connection, peer: ClusterId, name: &str, side: Side) -> Option<Duration> {
         let (_, certificate) = x509_parser::parse_x509_certificate(connection.chain.first()?).ok()?;
         let not_after: u64 = certificate.validity().not_after.timestamp().try_into().ok()?;
-        let late_from = warn_from(&certificate);
-        let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - late_from) / 10);
+        let expires_soon_from = warn_from(&certificate);
+        let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - expires_soon_from) / 10);
 
         // The peer may have renewed its certificate since this connection began. So a warning waits until a new
         // connection has been made, and only the side that calls can make one.
-        let is_called = matches!(side, Side::Server);
-        let warn_from = if is_called { late_from + (max_age + 2 * AUTHENTICATE_EVERY).as_secs() } else { not_after };
+        let peer_is_server = matches!(side, Side::Server);
+        let warn_from =
+            if peer_is_server { expires_soon_from + (max_age + 2 * AUTHENTICATE_EVERY).as_secs() } else { not_after };
         let seen = SeenCertificate { warn_from, not_after, holder: format!("peer {name}") };
-        self.certificates.lock().insert((peer, is_called), seen);
+        self.certificates.lock().insert((peer, peer_is_server), seen);
 
-        let expires_soon = self.clock.unix_ms() / 1000 >= late_from;
+        let expires_soon = self.clock.unix_ms() / 1000 >= expires_soon_from;
         if expires_soon { Some(max_age) } else { None }
     }
 

@@ -1,8 +1,12 @@
-//! TCP with mutual TLS between clusters.
+//! TCP with mutual TLS between clusters of different operators (*peers*). Machines that join a gateway use it too, with
+//! another application protocol.
 //!
 //! A handshake accepts any certificate whose key the other side has. The first message names the cluster, and
 //! [`authenticate`](dmux_controller_core::peering::authenticate) then verifies the chain against that cluster's
 //! authorities. So no authority of a peer is trusted anywhere else.
+//!
+//! Anybody can complete such a handshake. So an accepted connection is *pending* until its first message, and holds one
+//! of a limited number of places, from which newer connections can evict it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -80,8 +84,9 @@ pub(crate) struct Tls(pub watch::Receiver<Option<Identity>>);
 
 /// Connects to the first address of a host that answers.
 ///
-/// Linux may give the socket one of dmux's own ports, and keeps that port for a minute after the connection. A gateway's agent
-/// connects every second, so without SO_REUSEADDR it would now and then keep its controller from restarting.
+/// Linux may give the socket one of dmux's own ports, and keeps that port for a minute after the connection. A
+/// gateway's agent connects every second, so without SO_REUSEADDR it would now and then keep its controller from
+/// restarting.
 pub(crate) async fn connect(host: &str) -> std::io::Result<TcpStream> {
     let mut last_error = std::io::Error::other("the name has no address");
     for address in tokio::net::lookup_host(host).await? {

@@ -26,7 +26,7 @@ const MAX_WAIT: Duration = Duration::from_millis(100);
 /// Maximum packets between two looks at the clock. A flood may not prevent transmission.
 const MAX_BATCH: usize = 256;
 /// Time between attempts to open the socket.
-const RETRY: Duration = Duration::from_secs(2);
+const OPEN_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum of a packet's length field. Packets with authentication are rejected with advice only if they arrive whole.
 const MAX_PACKET: usize = u8::MAX as usize;
 
@@ -42,8 +42,8 @@ pub(crate) struct BfdPeer {
 /// The handle of the thread, which runs a session to each peer. The thread starts with the first peer, and ends when
 /// this is dropped.
 ///
-/// Sessions end without a message, and neighbours detect that after the detection time. Most would treat `AdminDown` as
-/// a failure and drop the routes at once.
+/// Sessions end without a message, so a neighbour notices that only after its detection time. `AdminDown` is not sent,
+/// because most neighbours would treat it as a failure and drop the routes at once.
 #[derive(Default)]
 pub(super) struct BfdThread {
     peers: watch::Sender<Vec<BfdPeer>>,
@@ -162,7 +162,7 @@ impl Speaker {
             }
             // The pause is taken in short steps, because the thread may have to end.
             let attempt = Instant::now();
-            while attempt.elapsed() < RETRY && self.follow_peers() {
+            while attempt.elapsed() < OPEN_RETRY_PAUSE && self.follow_peers() {
                 std::thread::sleep(MAX_WAIT);
             }
         }

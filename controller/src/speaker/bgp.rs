@@ -57,7 +57,7 @@ pub(super) async fn run(
 
     loop {
         connected.session.announce_ipv6(connected.now(), *ipv6.borrow_and_update());
-        connected.settle();
+        connected.run_due_steps();
         status.update(&peer, &connected.session);
         sessions.send_if_modified(|all| {
             let before = all.insert(address, status.clone());
@@ -212,12 +212,12 @@ impl ConnectedSession {
     }
 
     /// Does all that is due and possible without waiting.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_due_steps(&mut self) {
         self.session.tick(self.now());
-        self.act();
+        self.perform_actions();
         if let Err(error) = self.write() {
             self.session.failed(self.now(), SessionError::Connection(error.to_string()));
-            self.act();
+            self.perform_actions();
         }
     }
 
@@ -229,7 +229,7 @@ impl ConnectedSession {
     }
 
     /// Opens and closes connections, as the session asks.
-    fn act(&mut self) {
+    fn perform_actions(&mut self) {
         while let Some(action) = self.session.next_action() {
             match (action, self.neighbour.clone()) {
                 (Action::Connect, Some(neighbour)) => {

@@ -82,7 +82,7 @@ async fn serve(stream: TcpStream, address: Ipv4Addr, config: SessionConfig, rout
     }
     let mut connected = ConnectedSession::new(config, Connection::Open(stream), None);
     loop {
-        connected.settle();
+        connected.run_due_steps();
         let session = &connected.session;
         if session.state() == State::Idle {
             break;

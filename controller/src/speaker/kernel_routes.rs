@@ -1,5 +1,7 @@
-//! `via = "kernel"`: routes in this machine's kernel, which a routing daemon redistributes (FRR: `redistribute kernel`,
-//! BIRD: `learn`).
+//! Announces the gateway's anycast prefixes without BGP, for the setting `via = "kernel"`. The task keeps a route to
+//! each prefix in this machine's kernel, with the gateway's switch as its next hop. A routing daemon redistributes them
+//! (FRR: `redistribute kernel`, BIRD: `learn`). A kernel route has no preference to lower, so a drain removes the
+//! routes.
 //!
 //! They stay when this process ends, as BGP neighbours keep routes during a graceful restart. The next process takes
 //! them over.

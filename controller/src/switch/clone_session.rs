@@ -1,5 +1,6 @@
-//! Tells the Tofino program its port to the controller, which depends on the chip's number of pipes. `session` does
-//! that before each read-back.
+//! Tells the Tofino program the number of its CPU port, by which it sends (*punts*) packets to the controller. The
+//! number depends on the chip's number of pipes, so it is not compiled in. `session` sets it each time before it reads
+//! the switch's entries.
 //!
 //! Ingress has the port as the parameter of a table's default action. Programs of earlier releases also punt in egress,
 //! by a clone session (P4Runtime §9.5.2).
@@ -15,9 +16,9 @@ use dmux_p4rt::p4::v1::{
 use dmux_p4rt::{P4Info, bytestring};
 
 /// The id of the clone session: `CPU_SESSION` of those programs.
-const SESSION: u32 = 1;
+const CLONE_SESSION_ID: u32 = 1;
 /// The table without a key whose default action has the port as its parameter.
-const TABLE: &str = "cpu_port";
+const CPU_PORT_TABLE: &str = "cpu_port";
 
 /// Sets the default action and the clone session to `port`.
 ///
@@ -43,13 +44,13 @@ pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Res
     Ok(())
 }
 
-/// The switch's clone session with the id [`SESSION`], if it has one.
+/// The switch's clone session with the id [`CLONE_SESSION_ID`], if it has one.
 async fn read_clone_session(session: &Session) -> Result<Option<CloneSessionEntry>, SessionError> {
     let all_sessions = clone_session(CloneSessionEntry::default());
     for entity in session.read(vec![all_sessions]).await? {
         if let Some(Kind::PacketReplicationEngineEntry(entry)) = entity.entity
             && let Some(Type::CloneSessionEntry(held)) = entry.r#type
-            && held.session_id == SESSION
+            && held.session_id == CLONE_SESSION_ID
         {
             return Ok(Some(held));
         }
@@ -63,7 +64,7 @@ fn to_cpu(port: u16) -> CloneSessionEntry {
     let port_kind = Some(PortKind::EgressPort(port.into()));
     // Whole packets and instance 0, because Stratum accepts nothing else.
     let replicas = vec![Replica { port_kind, instance: 0, backup_replicas: Vec::new() }];
-    CloneSessionEntry { session_id: SESSION, replicas, class_of_service: 0, packet_length_bytes: 0 }
+    CloneSessionEntry { session_id: CLONE_SESSION_ID, replicas, class_of_service: 0, packet_length_bytes: 0 }
 }
 
 fn clone_session(entry: CloneSessionEntry) -> Entity {
@@ -71,9 +72,9 @@ fn clone_session(entry: CloneSessionEntry) -> Entity {
     Kind::PacketReplicationEngineEntry(PacketReplicationEngineEntry { r#type }).into()
 }
 
-/// The default action of [`TABLE`]. `None` for a program of an earlier release, where the port is a constant.
+/// The default action of [`CPU_PORT_TABLE`]. `None` for a program of an earlier release, where the port is a constant.
 fn default_action(p4info: &P4Info, port: u16) -> Option<TableEntry> {
-    let table = p4info.table_named(TABLE)?;
+    let table = p4info.table_named(CPU_PORT_TABLE)?;
     let action_id = table.actions.first()?.id;
     let param_id = p4info.action(action_id)?.params.first()?.id;
     let params = vec![v1::action::Param { param_id, value: bytestring::encode(port.into()) }];

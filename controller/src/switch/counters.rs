@@ -1,9 +1,10 @@
 //! Reads how metalinks (links of endpoints, with a guaranteed rate) are used: for the operator API, and for the lending
 //! of unused bandwidth.
 //!
-//! A metalink has one entry in `metalink_rx`, for frames from the endpoint, and one in `metalink_tx`, for frames to it.
-//! Each entry has a direct counter and a meter. Frames above the meter's rate are *red*; counter arrays count those, in
-//! the metalink's *cell*.
+//! An *endpoint* is a host on an access LAN, and the *MLI* is the number of its metalink. A metalink has one entry in
+//! `metalink_rx`, for frames from the endpoint, and one in `metalink_tx`, for frames to it. Each entry has a direct
+//! counter and a meter. Frames above the meter's rate are *red*. Separate counter arrays count those, at an index that
+//! is the metalink's *cell*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Reads and clears the flows of anycast groups in the switch (p4src/arch/v1model/flows.p4), for the operator API and
-//! its tasks.
+//! its tasks. A *flow* records which member (backend server) of a load-balanced group has a client's connection.
 //!
 //! The switch keeps each flow in one *cell*: the same index in several registers, which hold its client, its group, its
 //! member, and the time `until` which it lasts. A switch has up to two million cells, and most are unused. So a read
@@ -26,12 +26,13 @@ use crate::internal::census::UsedCells;
 /// Maximum number of cells: TCP and UDP ports of 16 addresses.
 const MAX_CELLS: usize = (2 * 16) << 16;
 /// Number of cells in a request.
-const BATCH: usize = 4096;
+const CELLS_PER_REQUEST: usize = 4096;
 
 /// The way to read a whole register.
 #[derive(Debug, Clone, Copy)]
 enum Reading {
-    /// Only the cells of unexpired flows, packed: the embedded switch.
+    /// Only the cells whose expiry times lie in the window, packed into few messages. This is an extension of dmux's
+    /// own software switch.
     Unexpired(Window),
     /// A message for each cell, as P4Runtime specifies it.
     AllCells,
@@ -46,7 +47,7 @@ impl Reading {
     }
 
     /// A request for one cell costs this many times as much as the same cell in the answer for the whole register.
-    fn cost_of_one(self) -> usize {
+    fn relative_cost_of_single_cell(self) -> usize {
         match self {
             Self::Unexpired(_) => 2000,
             Self::AllCells => 2,
@@ -64,8 +65,8 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// Whether the next read will fail, too: the switch cannot show its flows, as BMv2 cannot. A switch that was stalled
-    /// or has restarted can.
+    /// Whether the next read will fail, too: the switch cannot show its flows, as BMv2 cannot. A switch that was
+    /// stalled or has restarted can.
     pub(crate) fn is_lasting(&self) -> bool {
         match self {
             Self::Session(error) => error.code().is_some_and(|code| code != Code::Unavailable),
@@ -111,7 +112,7 @@ async fn read_within(session: &Session, window: Window) -> Result<UsedCells, Rea
         _ => (Reading::AllCells, read_expiries(session, Reading::AllCells, window).await?),
     };
 
-    let is_dense = used.cells.len() > used.size / reading.cost_of_one();
+    let is_dense = used.cells.len() > used.size / reading.relative_cost_of_single_cell();
     let indexes: Vec<_> = used.cells.iter().map(|(index, _)| *index).collect();
     let mut store = |register, index, value| store_if_used(&mut used, &indexes, register, index, value);
     if is_dense {
@@ -119,7 +120,7 @@ async fn read_within(session: &Session, window: Window) -> Result<UsedCells, Rea
             read_values(session, vec![reading.request(array)], &mut store).await?;
         }
     } else {
-        for batch in indexes.chunks(BATCH) {
+        for batch in indexes.chunks(CELLS_PER_REQUEST) {
             let wanted = batch.iter().flat_map(|index| FLOW_REGISTERS.map(|array| request(array, Some(*index))));
             read_values(session, wanted.collect(), &mut store).await?;
         }
@@ -139,7 +140,7 @@ fn store_if_used(used: &mut UsedCells, indexes: &[usize], register: u32, index: 
 pub(crate) async fn ipv6_clients(session: &Session, cells: &[usize]) -> Result<Vec<Ipv6Addr>, ReadError> {
     let halves = [&registers::FLOW_IPV6_HIGH, &registers::FLOW_IPV6_LOW];
     let mut values = BTreeMap::new();
-    for batch in cells.chunks(BATCH) {
+    for batch in cells.chunks(CELLS_PER_REQUEST) {
         let wanted = batch.iter().flat_map(|cell| halves.map(|half| request(half, Some(*cell))));
         read_values(session, wanted.collect(), &mut |register, cell, value| _ = values.insert((register, cell), value))
             .await?;
@@ -164,7 +165,7 @@ pub(crate) async fn unchanged(session: &Session, cells: &[(usize, Cell)]) -> Res
 
 /// Frees these cells.
 pub(crate) async fn clear(session: &Session, cells: &[usize]) -> Result<(), WriteError> {
-    for batch in cells.chunks(BATCH) {
+    for batch in cells.chunks(CELLS_PER_REQUEST) {
         session.write(batch.iter().map(|cell| mark_unused(*cell)).collect()).await?;
     }
     Ok(())
@@ -201,8 +202,8 @@ fn request(array: &Array, cell: Option<usize>) -> Entity {
     Kind::RegisterEntry(RegisterEntry { register_id: array.id, index, data: None }).into()
 }
 
-/// Passes the register's id, the index and the value of each cell to `store`. Returns the size of the register, as far as
-/// the answer shows it.
+/// Passes the register's id, the index and the value of each cell to `store`. Returns the size of the register, as far
+/// as the answer shows it.
 async fn read_values(
     session: &Session,
     wanted: Vec<Entity>,

@@ -5,6 +5,11 @@
 //!  - For the operator API: single entries, counters and register cells, and the usage of the tables.
 //!
 //! An error that is a `String` is shown to the operator, after words that name the switch.
+//!
+//! The *plan* is all that the switch should hold: table entries, their meters, the rates at which the switch may send
+//! (*punt*) packets to the controller, and *fixtures* (multicast groups and digest subscriptions). The *reconciler*
+//! compares the plan with a read-back, and decides on the updates. The *bindings* are the Rust types that are generated
+//! from our P4 program; an entry that they cannot decode is *foreign*.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -50,7 +55,8 @@ pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
     read_back_where(session, |_| true).await
 }
 
-/// The same, for the tables and optional digests with these ids only: some switches fail to read those that their program lacks.
+/// The same, for the tables and optional digests with these ids only: some switches fail to read those that their
+/// program lacks.
 pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool) -> Result<ReadBack, SessionError> {
     let mut read = ReadBack::default();
     for table in TABLES.iter().filter(|table| has(table.id)) {
@@ -160,9 +166,9 @@ async fn write_encoded(session: &Session, updates: Vec<v1::Update>) -> Result<Ve
     Ok(results.into_iter().map(|result| result.map_err(refused)).collect())
 }
 
-/// Deletes the members if their keys do not fit the program that the switch is about to load: in programs of earlier
-/// releases, the keys have no group. A switch keeps all entries or none, so it would lose those of routers, too. Also
-/// deletes the flows, which refer to the members.
+/// Prepares the switch for a program with another key for the members of anycast groups: in programs of earlier
+/// releases, that key has no group. A switch that loads a program keeps all entries or none. So the members are deleted
+/// first, or the entries of routers would be lost, too. The flows, which refer to the members, are cleared as well.
 pub(crate) async fn delete_incompatible_members(session: &Session, has_group_numbers: bool) {
     // Without a program there are no members, and some programs have no table for them.
     let Ok(Some(_)) = session.pipeline_cookie().await else { return };

@@ -1,6 +1,11 @@
-//! Keys of the table `member` in programs of earlier releases, which lack the group: a server has one entry there for all
-//! groups that it serves. The plan uses group 0 for them, which no group has
-//! ([`Cell::group_number`](crate::groups::Cell::group_number)).
+//! Encodes and decodes table entries so that they also fit the programs of earlier releases. `io` calls it in place of
+//! the generated `encode` and `decode`.
+//!
+//! Only the table `member` differs, which has the backend servers of anycast groups. Its key now ends with the field
+//! `group`. Earlier programs lack that field, so a server has one entry there for all groups that it serves. For such a
+//! program the controller uses the number 0, which no group has
+//! ([`Cell::group_number`](crate::groups::Cell::group_number)). This module leaves a group of 0 out when it writes, and
+//! adds it when it reads.
 
 use std::borrow::Cow;
 

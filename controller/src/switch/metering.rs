@@ -1,4 +1,6 @@
-//! The meters of metalinks and of discovery, on a Tofino.
+//! The meters for access LANs on a Tofino. They limit each *metalink* (the link of a host, or *endpoint*, with a
+//! guaranteed rate), each endpoint's requests to the gateway (its *control MLI*), and the *discovery* frames by which
+//! the endpoints at a port look for their gateway.
 //!
 //! The plan gives a rate to a table entry, as if the table had a direct meter. The Tofino program has meter arrays with
 //! the same names instead, because the switch's software does not support direct meters. This module tells the session
@@ -28,7 +30,8 @@ pub(super) struct MeterArrays {
     control: u32,
     /// For frames to endpoints, likewise.
     tx: u32,
-    /// The meters in egress, which get the rates of `tx` (p4src/arch/tna/metalink_meters.p4). Programs up to 0.1.2 lack them.
+    /// The meters in egress, which get the rates of `tx` (p4src/arch/tna/metalink_meters.p4). Programs up to 0.1.2 lack
+    /// them.
     to_client: Option<u32>,
     to_router: Option<u32>,
     /// Indexed by port.

@@ -63,7 +63,7 @@ pub(crate) enum Packet<'a> {
     ProbeReply { from: Ipv4Addr, probe: Probe, stamps: Stamps },
     /// A packet that needs an ICMP error.
     Icmp { frame: &'a [u8], error: Icmpv4Error },
-    /// A return to this gateway itself: the answer to a `Probe` call of the operator API.
+    /// A router's answer to a client at this gateway's own address, which is a `Probe` call of the operator API.
     Returned {
         router: SocketAddrV4,
         /// The remaining TTL of the datagram.
@@ -116,14 +116,14 @@ impl<'a> Packet<'a> {
 
     fn control(frame: &'a [u8]) -> Result<Self, PuntError> {
         let udp = UdpFrame::parse(frame)?;
-        let datagram = expect(&udp, ShimKind::Control)?;
+        let datagram = datagram_of_kind(&udp, ShimKind::Control)?;
         Ok(Self::Control { from: udp.from, to: udp.to, message: datagram.payload })
     }
 
     /// `t_in` is the switch's time of the reply's arrival, in the unit of its clock.
     fn probe_reply(frame: &'a [u8], t_in: u64, clock: ClockUnit) -> Result<Self, PuntError> {
         let udp = UdpFrame::parse(frame)?;
-        let (probe, _) = Probe::parse(expect(&udp, ShimKind::Probe)?.payload)?;
+        let (probe, _) = Probe::parse(datagram_of_kind(&udp, ShimKind::Probe)?.payload)?;
         let stamps =
             Stamps { out: probe.t_out, reflect_in: probe.t_reflect_in, reflect_out: probe.t_reflect_out, back: t_in };
         Ok(Self::ProbeReply { from: *udp.from.ip(), probe, stamps: clock.stamps(stamps) })
@@ -140,13 +140,13 @@ impl<'a> Packet<'a> {
         }
 
         let udp = UdpFrame::parse(frame)?;
-        let Shim { protocol, provider, .. } = expect(&udp, ShimKind::Data)?.shim;
+        let Shim { protocol, provider, .. } = datagram_of_kind(&udp, ShimKind::Data)?.shim;
         Ok(Self::NoRoute { client: udp.from, protocol, provider })
     }
 
     fn returned(frame: &'a [u8]) -> Result<Self, PuntError> {
         let udp = UdpFrame::parse(frame)?;
-        let datagram = expect(&udp, ShimKind::Return)?;
+        let datagram = datagram_of_kind(&udp, ShimKind::Return)?;
         let Some(Origin::Client { address, port, .. }) = datagram.origin else {
             return Err(PuntError::Kind(ShimKind::Return));
         };
@@ -156,7 +156,7 @@ impl<'a> Packet<'a> {
 }
 
 /// The datagram in a frame, if its shim has this kind.
-fn expect<'a>(udp: &UdpFrame<'a>, kind: ShimKind) -> Result<Datagram<'a>, PuntError> {
+fn datagram_of_kind<'a>(udp: &UdpFrame<'a>, kind: ShimKind) -> Result<Datagram<'a>, PuntError> {
     let datagram = Datagram::parse(udp.payload)?;
     if datagram.shim.kind == kind { Ok(datagram) } else { Err(PuntError::Kind(datagram.shim.kind)) }
 }

@@ -9,6 +9,9 @@
 //! | `files` | reads the files of each target |
 //! | `compatibility` | compares the P4Info with the one that this controller was built for |
 //! | `flow_cells` | resizes the built-in program's registers for more flows |
+//!
+//! The switch keeps the connections to anycast groups as *flows*, each in one *cell* of its registers. A *flow address*
+//! is a source address of the gateway towards the groups' servers, and each needs its own cells.
 
 mod compatibility;
 mod files;
@@ -101,10 +104,10 @@ const TOFINO_PORTS_PER_PIPE: u16 = 128;
 const BUILT_IN: &str = "the built-in program";
 
 /// File name prefix of the program for 16 flow addresses. Earlier releases had its files, and configurations name them.
-const MANY_FLOWS: &str = "gateway-16";
+const MANY_FLOWS_PROGRAM: &str = "gateway-16";
 
 /// File name prefix of the core profile: the program without anycast groups, filters and IPv6 clients.
-const CORE: &str = "gateway-core";
+const CORE_PROGRAM: &str = "gateway-core";
 
 /// The features that a program may leave out, each with a table that shows it.
 const OPTIONAL_FEATURES: [(&str, &str); 3] =
@@ -128,8 +131,8 @@ impl Pipeline {
     pub fn read(prefix: &Path) -> Result<Self, PipelineError> {
         let name = prefix.file_name().and_then(|name| name.to_str());
         match (Files::read(prefix), name) {
-            (Err(PipelineError::NoProgram { .. }), Some(CORE)) => Self::built_in_core(),
-            (Err(PipelineError::NoProgram { .. }), Some(MANY_FLOWS)) => Self::built_in_for(MAX_FLOW_ADDRESSES),
+            (Err(PipelineError::NoProgram { .. }), Some(CORE_PROGRAM)) => Self::built_in_core(),
+            (Err(PipelineError::NoProgram { .. }), Some(MANY_FLOWS_PROGRAM)) => Self::built_in_for(MAX_FLOW_ADDRESSES),
             (files, _) => Self::new(files?),
         }
     }
@@ -276,8 +279,8 @@ impl Pipeline {
         has_group_policies(&self.p4info)
     }
 
-    /// Whether the program distinguishes the groups of a server. Without that, a server that leaves one of two groups keeps
-    /// its flows ([`Planner::share_member_entries`](crate::internal::plan::Planner::share_member_entries)).
+    /// Whether the program distinguishes the groups of a server. Without that, a server that leaves one of two groups
+    /// keeps its flows ([`Planner::share_member_entries`](crate::internal::plan::Planner::share_member_entries)).
     pub(crate) fn has_group_numbers(&self) -> bool {
         has_group_numbers(&self.p4info)
     }
@@ -292,8 +295,8 @@ impl Pipeline {
         self.p4info.counter_named(compatibility::IPV6_CHECK_ANSWERS).is_some()
     }
 
-    /// Bytes that the meter of a metalink counts for each packet from a router, in addition to its frame on the LAN. Only
-    /// programs of 0.1.2 and earlier count any.
+    /// Bytes that the meter of a metalink counts for each packet from a router, in addition to its frame on the LAN.
+    /// Only programs of 0.1.2 and earlier count any.
     pub(crate) fn meter_overhead(&self) -> u32 {
         /// IPv4, UDP, shim and origin header, in place of the VLAN tag and the substrate header.
         const TUNNEL: u32 = (20 + 8 + 8 + 8) - (4 + 4);

@@ -1,7 +1,8 @@
 //! Reads the switch's counters of packets to protocol routers and from them, and those of filters.
 //!
-//! The actor compares the two directions of each router: packets to it without any in return are a suspicion, which
-//! starts checks. The operator API shows the counters of filters.
+//! A protocol router is a daemon to which the switch tunnels the packets of clients. The actor compares the two
+//! directions of each router, and starts to check one that gets packets but returns none. A filter allows or denies
+//! clients by their addresses, and the operator API shows its counters.
 
 use std::collections::BTreeMap;
 

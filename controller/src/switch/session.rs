@@ -10,6 +10,9 @@
 //! The cluster gives the gateway's owner an *epoch*, from which the election id is made; the switch obeys the client
 //! with the highest id. Each attempt to connect has the next *generation* number, by which the actor recognises late
 //! answers.
+//!
+//! The *reconciler* is the state machine in the actor that makes the switch hold the planned entries. An *action* is a
+//! step that it asks for: to check or load the program, to read all entries, or to write some.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,7 +179,8 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                 return Err(ConnectError::CpuPort { actual: device.cpu_port, configured: self.cpu_port });
             }
             Some(_) => {}
-            // Only dmux's adapter describes its chip, so this is Stratum.
+            // Only dmux's own adapter describes its chip, so this server is Stratum. Stratum fetches all counters of a
+            // table for each requested entry, so they are better read as whole tables.
             None => session.set_synchronises_counters(),
         }
         Ok((session, events))
@@ -314,7 +318,8 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
 }
 
 /// Fills the users' tables before the reconciler hears that the switch has our program. Only then does it write dmux's
-/// entries, without which the switch forwards nothing. So a restarted switch has its access lists before its first packet.
+/// entries, without which the switch forwards nothing. So a restarted switch has its access lists before its first
+/// packet.
 async fn with_user_tables(event: plan::Event, user_tables: &UserTables) -> plan::Event {
     match event {
         plan::Event::Pipeline(Ok(true)) => plan::Event::Pipeline(user_tables.fill().await.map(|()| true)),

@@ -21,9 +21,9 @@ use crate::internal::lines::{Line, lines};
 use crate::internal::model::Model;
 use crate::replicated::Replicated;
 
-/// Interval at which the lines are compared with those before.
+/// Interval at which the wanted settings are computed again. The switch is called only if they have changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval at which they are compared with the switch.
+/// Interval at which the switch is read and corrected even without a change.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a switch reports about the speeds of its ports.
@@ -37,7 +37,7 @@ pub(crate) struct PortSpeeds {
 
 impl PortSpeeds {
     /// Whether a port's speed may be unknown only because it has no link.
-    pub(crate) fn is_hidden(&self, port: u16) -> bool {
+    pub(crate) fn lacks_link_and_speed(&self, port: u16) -> bool {
         self.down.contains(&port) && !self.known.contains_key(&port)
     }
 }
@@ -93,7 +93,8 @@ fn wanted_shapers(file: &ConfigFile, model: &Model) -> BTreeMap<u32, PortShaping
     shapers
 }
 
-/// Reads the shapers, reports the speeds, and writes what differs. Returns whether the switch has the `wanted` settings.
+/// Reads the shapers, reports the speeds, and writes what differs. Returns whether the switch has the `wanted`
+/// settings.
 async fn reconcile(
     session: &Session,
     wanted: &BTreeMap<u32, PortShaping>,

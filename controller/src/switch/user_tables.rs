@@ -10,6 +10,10 @@
 //! ```
 //!
 //! These entries are not part of the plan, whose types are generated from dmux's own program.
+//!
+//! The task reads and writes only the resources for which the cluster has entries, or has had some. When the last entry
+//! of a resource is removed, the task empties the resource and confirms that by `ConfirmEmptied`. From then on it
+//! leaves the resource alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +38,7 @@ use crate::internal::user_tables::{
 use crate::replicated::Replicated;
 
 /// Pauses after a synchronisation that has left something undone.
-const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(30) };
+const RETRY_PAUSE: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(30) };
 /// Deadline of the proposal that a resource is empty. It is repeated after a failure.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
@@ -159,7 +163,7 @@ impl UserTables {
     pub async fn keep(self: Arc<Self>) {
         let mut changed = self.store.changed();
         let mut sessions = self.session.subscribe();
-        let mut pause = RETRY.min;
+        let mut pause = RETRY_PAUSE.min;
         let mut extent = Extent::All;
         loop {
             let (wanted, outcome) = self.synchronise(&extent).await;
@@ -167,7 +171,7 @@ impl UserTables {
 
             let must_retry = outcome.is_incomplete() || !is_confirmed;
             let retry_at = Instant::now() + pause;
-            pause = if must_retry { RETRY.after(pause) } else { RETRY.min };
+            pause = if must_retry { RETRY_PAUSE.after(pause) } else { RETRY_PAUSE.min };
 
             let is_outdated = || !self.store.read(|replica| wanted.is_current(user_entries(replica), self.gateway));
             extent = tokio::select! {
@@ -311,8 +315,8 @@ impl UserTables {
     }
 }
 
-/// Waits until the replicated state meets a condition. Returns `false` if the store has ended. Unlike `wait_for`, it holds
-/// no lock of the channel while the condition locks the state.
+/// Waits until the replicated state meets a condition. Returns `false` if the store has ended. Unlike `wait_for`, it
+/// holds no lock of the channel while the condition locks the state.
 async fn wait_until(changed: &mut watch::Receiver<u64>, is_met: impl Fn() -> bool) -> bool {
     while !is_met() {
         if changed.changed().await.is_err() {

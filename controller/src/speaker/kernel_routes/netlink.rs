@@ -1,4 +1,6 @@
-//! Requests to the kernel's routing table (rtnetlink(7)).
+//! Lists, adds and removes the routes to the gateway's anycast prefixes in the kernel's main table (rtnetlink(7)), for
+//! the task in `kernel_routes.rs`. The routes have a protocol number of their own, by which a restarted controller
+//! finds them again.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -41,14 +41,16 @@ pub(super) const PROXY_OBJECTS: [&str; 4] = ["proxy_source", "accept_proxied", "
 /// which see the gateway's own address as their source.
 pub(super) const POLICY_OBJECTS: [&str; 4] = ["numbered_flow_address", "to_members_by", "to_member_by", "known_direct"];
 
-/// Objects for scopes of groups and for copies to several members. Without them, a group's own members serve all
-/// clients, and each packet goes to one member.
+/// Objects for scopes, which redirect some clients of a group to another group, and for copies to several members.
+/// Without them, a group's own members serve all clients, and each packet goes to one member.
 pub(super) const SCOPE_OBJECTS: [&str; 3] = ["group_scope", "to_scope", "to_copies"];
 
-/// Objects for suspicions about members. Without them, only routine checks find a dead one.
+/// Objects by which the switch reports members that leave their clients unanswered. Without them, only routine checks
+/// find a dead member.
 pub(super) const SUSPICION_OBJECTS: [&str; 2] = ["suspicion_t", "member_asked"];
 
-/// Objects for connections that arrive at another gateway. Without them, those begin new flows.
+/// Objects by which a gateway passes a packet of an unknown connection on to a gateway that may know it. Without them,
+/// such a packet begins a new flow.
 pub(super) const SECOND_CHANCE_OBJECTS: [&str; 3] = ["second_chance", "try_gateway", "returned"];
 
 /// Objects for filters of clients, and for ranges of ports. Without them, `dmux status` reports each use.
@@ -95,8 +97,8 @@ pub(super) const IPV6_OBJECTS: [&str; 25] = [
 /// The counter of a program that punts the answers to checks over IPv6. Without it, members are checked only over IPv4.
 pub(super) const IPV6_CHECK_ANSWERS: &str = "ipv6_check_answers";
 
-/// The register of a v1model program whose meters count the bytes of a frame on the LAN. Without it, as in older releases,
-/// the meter of frames to an endpoint also counts the headers of the router's tunnel.
+/// The register of a v1model program whose meters count the bytes of a frame on the LAN. Without it, as in older
+/// releases, the meter of frames to an endpoint also counts the headers of the router's tunnel.
 pub(super) const TX_CREDIT: &str = "metalink_tx_credit";
 
 /// Objects that the controller does not use. Without `fragment_ports`, as in older releases, groups get no fragments.
