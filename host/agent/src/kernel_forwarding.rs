@@ -3,6 +3,8 @@
 //! A site sends TCP segments to visitors through that device if it can, because the kernel then takes up to 64 KB at
 //! once. A raw socket takes one segment at a time, but needs no forwarding, which a firewall or a container may forbid.
 //! So the relay regularly writes a test packet whose route leads back into the device.
+//!
+//! A *site* is a gateway's machine, *visitors* are the hosts outside the network, and the *relay* is the agent's loop.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -42,11 +44,13 @@ impl KernelForwarding {
             return false;
         }
         // At first the firewall may only lack the agent's rules, which come within a second.
+        // `now` counts from the relay's start, so early tests follow each other sooner.
         self.next_retry = now + RETRY_EVERY.min(now / 2);
         true
     }
 
-    /// A test packet, which has the same source as the segments to visitors.
+    /// A test packet, which has the same source as the segments to visitors. Its destination is an address of the
+    /// tunnels' network that no machine has.
     pub fn packet(local: Ipv4Addr) -> Result<Vec<u8>, DropReason> {
         Ok(Ipv4::new(local, SPARE_ADDRESS, TEST_PROTOCOL).packet(&[])?)
     }

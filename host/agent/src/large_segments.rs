@@ -1,4 +1,7 @@
-//! A visitor's TCP stream passes the switch in segments of 8 kB, because each frame on the cable costs two system calls. Pure.
+//! Recognizes large TCP segments, and cuts them to the size that tunnels take. Pure.
+//!
+//! The stream of a *visitor*, a host outside the network, passes the gateway's switch in segments of 8 kB, because each
+//! frame on the *cable*, the link between the agent and that switch, costs two system calls.
 //!
 //! ```text
 //!   public port ── up to 64 kB ──▶ `Batch` ── 8 kB ──▶ switch ── 8 kB, maybe in a tunnel ──▶ `cut` ── MSS ──▶ next hop
@@ -35,6 +38,7 @@ pub(super) fn is_large(packet: &Packet<'_>) -> bool {
 pub(super) fn cut(bytes: &[u8], out: &mut Batch) -> Result<(), DropReason> {
     let is_tunnel = Packet::parse(bytes)?.content == Content::Tunnel;
     let tunnel = if is_tunnel { Some(Ipv4::parse(bytes)?.header) } else { None };
+    // `Packet::parse` refuses IPv4 options, so the header has a fixed length.
     let inner_bytes = if is_tunnel { &bytes[IPV4_LEN..] } else { bytes };
     let inner = Packet::parse(inner_bytes)?;
     let header = Header::parse(inner_bytes)?;

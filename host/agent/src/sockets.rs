@@ -21,7 +21,8 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-/// Makes room for bursts. Hops may fragment the packets, because no error would reach the sender of their content.
+/// Enlarges the buffers, makes the socket non-blocking, and clears IPv4's "don't fragment" flag: an ICMP error about
+/// the size would reach this machine, and not the host whose data the packet carries.
 pub(super) fn tune(socket: &impl AsFd) -> io::Result<()> {
     enlarge_buffers(socket);
     // Raw sockets of IPv6 do not have the option.
@@ -34,6 +35,7 @@ pub(super) fn tune(socket: &impl AsFd) -> io::Result<()> {
 
 /// Larger buffers only reduce loss under load, so a refusal is not an error.
 pub(super) fn enlarge_buffers(socket: &impl AsFd) {
+    // The plain options are capped by a sysctl. The forced ones are not, but require CAP_NET_ADMIN.
     for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE, libc::SO_SNDBUF, libc::SO_SNDBUFFORCE] {
         let _ = set_option(socket, libc::SOL_SOCKET, option, &SOCKET_BUFFER);
     }

@@ -39,7 +39,8 @@ struct Reason {
 }
 
 impl Reason {
-    /// Whether to report the reason of a failed check, after `persists` such checks in a row.
+    /// Counts a failed check. Returns whether its reason now replaces the reported one, which takes `persists` failures
+    /// in a row with that reason. Successful checks between them do not end the row.
     fn is_new(&mut self, why: &str, persists: u32) -> bool {
         if self.next != why {
             self.next = why.to_owned();
@@ -61,6 +62,7 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
     let mut reason = Reason::default();
     let mut stall = Stall::default();
     loop {
+        // The random number varies the interval.
         let next = Instant::now() + health.next_check(rand::random());
         let mut result = tokio::select! {
             result = probe.run() => result,

@@ -106,6 +106,7 @@ impl Probe {
     pub(super) async fn unaccepted(&self) -> BTreeSet<SocketCookie> {
         let server = self.server;
         let is_default = self.check == Check::Tcp { port: None, exchange: Exchange::default() };
+        // `has_backlog` is cheap, and spares most checks the walk below.
         if !is_default || !sock_diag::has_backlog(server.port()).unwrap_or(false) {
             return BTreeSet::new();
         }
@@ -227,7 +228,8 @@ enum UdpOutcome {
     Nothing,
 }
 
-/// The source address for a check of a joined machine's own server, if that server may be a container.
+/// The source address for a check of this machine's own server, if that server may be a container and the machine has
+/// *joined* a network, so that `dmux agent` carries its packets in tunnels.
 ///
 /// The kernel would choose the checked address, and the agent routes all packets from there into its tunnels, also those that
 /// are translated for a container.
@@ -251,7 +253,8 @@ async fn ask(
     let usual = ask_from(Ipv4Addr::UNSPECIFIED, to, question, within, &is_expected);
     let Some(source) = source_for_containers(to) else { return usual.await };
 
-    // Both sources are needed, because a plain server on all addresses answers the second one from the wrong address.
+    // Only a container needs `source`. A plain server that listens on all addresses would answer it from `source`
+    // instead of `to`, and the connected socket would not receive that. So both are tried.
     tokio::select! {
         outcome = usual => outcome,
         outcome @ Ok(UdpOutcome::Expected(_)) = ask_from(source, to, question, within, &is_expected) => outcome,

@@ -8,7 +8,13 @@
 //! ```
 //!
 //! A *site* is a gateway's machine, and a *visitor* a host outside the network. A visitor's *entrance* is the site
-//! through which it has come. Machines are known by their inner addresses.
+//! through which it has come. Machines are known by their *inner* addresses, which they use inside the tunnels. The
+//! tunnels end at the sites' *outer* addresses.
+//!
+//! The *relay* is the agent's loop. It passes packets between *hops*: this machine's kernel, the tunnels to other
+//! machines, and at a site also the gateway's switch and the public ports. The *map* lists the network's machines. It
+//! is *disputed* while a site that answers has another list of sites. A *direct member* is a server that has its
+//! group's address itself, and to which a switch tunnels the visitors' packets.
 
 mod flows;
 mod mtus;
@@ -95,6 +101,7 @@ pub(super) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Client {
     flow: Flow,
+    /// The header after UDP in its packets, which names their protocol and provider.
     shim: [u8; SHIM_LEN],
 }
 
@@ -174,7 +181,7 @@ impl Core {
         self.map = map;
     }
 
-    /// The next tick sends what is new in the orders.
+    /// The next tick sends what is new in the orders for tests of the public ports.
     pub fn order_tests(&mut self, orders: TestOrders) {
         self.port_tests.follow(&self.map, orders);
     }
@@ -202,6 +209,7 @@ impl Core {
     }
 
     fn on_probe(&mut self, now: Duration, machine: Ipv4Addr, probe: Probe) -> Verdict {
+        // A site that was silent answers again, perhaps over another path.
         if probe.is_answer && !self.sites.answers(now, machine) {
             self.mtus.restart(now, machine);
         }
@@ -242,6 +250,7 @@ impl Core {
         let flows = if destination == map.own { &mut self.own_flows } else { &mut self.visits };
         let entrance = answer.answered_flow().and_then(|flow| flows.entrance(now, flow));
 
+        // The nearest site may take no registrations. The registrar is the nearest one that does.
         let nearest = if destination == map.registration { self.sites.registrar } else { self.sites.nearest };
         let to = Route { map, from, nearest, entrance }.next_hop(destination)?;
 
@@ -288,7 +297,8 @@ impl Core {
         let Some(visit) = packet.tunnelled() else { return };
         let Some(site) = site_of_gateway(&self.map, packet.flow.source.ip()) else { return };
 
-        // With an even mark, a switch only hands back a segment that it was offered (p4src/arch/v1model/second_chance.p4).
+        // A switch offers the segment of an unknown connection to other switches, with an odd *mark* in the tunnel's
+        // header. With an even one, a switch only hands it back (p4src/arch/v1model/second_chance.p4).
         let [mark, _] = packet.identification.to_be_bytes();
         if mark != 0 && mark.is_multiple_of(2) {
             return;
@@ -341,6 +351,7 @@ impl Core {
     pub fn tick(&mut self, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
 
+        // If this tick is late, the delay does not count as the others' silence.
         self.sites.woke(now, self.next_tick);
         self.switch.woke(now, self.next_tick);
 

@@ -4,8 +4,8 @@
 //! the kernel has chosen its route. So these rules mark the answers to all connections that have come from dmux's devices,
 //! and another routing rule selects the mark.
 //!
-//! A visitor may have an address in the container's own network, as a container on the gateway does. The container would
-//! look for it on its bridge, so that visitor gets the bridge's address instead.
+//! A *visitor*, a client of the group, may have an address in the container's own network, as a container on the
+//! gateway does. The container would look for it on its bridge, so that visitor gets the bridge's address instead.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,6 +17,7 @@ use dmux_nftables::{Expression, Hook, Match, OwnedRule, Rule};
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::INNER_PREFIX;
 
+/// The start of the names of both tables. Each gets a random end.
 const TABLE: &str = "dmux-containers";
 /// It differs from the mark of answers, because other programs copy a connection's mark to packets of both directions.
 const CONNECTION_MARK: u32 = ANSWER_MARK + 1;
@@ -55,7 +56,7 @@ impl ContainerAnswers {
     }
 }
 
-/// The IPv4 networks on this machine's links.
+/// The IPv4 networks on this machine's links, except that of the agent's tunnels.
 fn local_networks() -> io::Result<Vec<Ipv4Prefix>> {
     let mut networks = Vec::new();
     for own in dmux_kernel::address::all()? {

@@ -8,7 +8,8 @@
 //!   the owner's rules, such as bans of visitors ──▶ dmux's rules (`openings`) ──▶ drop the rest
 //! ```
 //!
-//! The rules name only devices of dmux. The ports at the machine's public address stay the owner's business.
+//! The rules name only devices of dmux. The ports at the machine's public address stay the business of its *owner*, the
+//! administrator.
 
 mod allow_lists;
 mod containers;
@@ -173,6 +174,7 @@ fn read_chains(base: &Chain, chains: &mut Chains) -> io::Result<()> {
             continue;
         }
         let rules = base.rules_of(&name)?;
+        // A specific rule matches only certain addresses, ports, interfaces or states of connections.
         for rule in rules.iter().filter(|rule| !rule.is_specific) {
             if let Effect::Enter(next) = &rule.effect {
                 unread.push(next.clone());
@@ -209,6 +211,7 @@ fn reconcile(openings: &[Opening], faults: &mut BTreeSet<FirewallFault>) -> io::
 /// The rules that one chain should have.
 #[derive(Default)]
 struct Wanted<'a> {
+    /// The handle of the rule that follows them. `None`: the chain's end.
     before: Option<u64>,
     openings: Vec<&'a Opening>,
 }
@@ -231,6 +234,7 @@ fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<
     for (name, rules) in &chains {
         let wanted = wanted.remove(name).unwrap_or_default();
         match reconcile_chain(table, name, rules, &wanted) {
+            // A process has locked the table. If its rules name a device, the owner has presumably opened it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 for opening in wanted.openings.iter().filter(|opening| !opening.is_usually_open()) {
                     if !table.table_mentions(opening.device_prefix())? {

@@ -2,6 +2,9 @@
 //!
 //! Each rule matches one of dmux's devices, whose daemon has filtered the packets already. The rules use nothing else that
 //! iptables might not understand, because ufw and Docker refuse to work with a table that has such a rule.
+//!
+//! `DEVICE` is the agent's own, behind which the tunnels are. A *member*, a server in an anycast group, also has
+//! devices for its groups. *Visitors* are the clients of groups.
 
 use std::ffi::c_int;
 
@@ -36,6 +39,7 @@ enum Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Packets {
     All,
+    /// The rule does not test the version. It is only left out of IPv4 tables.
     Ipv6,
     Icmpv6,
 }
@@ -102,6 +106,7 @@ impl Opening {
     /// The encoded rule.
     pub fn rule(&self) -> Rule {
         let mut name = self.device_prefix().as_bytes().to_vec();
+        // The kernel compares only the given bytes, so a whole name needs its final zero.
         if !self.device.ends_with(WILDCARD) {
             name.push(0);
         }

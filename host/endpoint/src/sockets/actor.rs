@@ -1,8 +1,8 @@
 //! The task that serves the sockets of one protocol. The server starts it for each registration, and passes it the
 //! requests of programs.
 //!
-//! The protocol's control daemon decides each request. The actor checks the daemon's *grant* (an address, a queue, or
-//! both), and applies it to its table of sockets and to the kernel:
+//! The *control daemon*, the process that has registered the protocol, decides each request. The actor checks its
+//! *grant* (an address, a queue, or both), and applies it to its table of sockets and to the kernel:
 //!
 //! ```text
 //!  program ── request ──▶ on_request ── call ──▶ control daemon
@@ -301,12 +301,13 @@ impl Actor {
     fn on_closed(&mut self, closed: Closed) {
         match closed {
             Closed::Socket(cookie) => self.forget(cookie),
+            // Reports were lost, so any socket may have been closed.
             Closed::Unknown => self.forget_closed(self.table.ports().collect()),
         }
     }
 
-    /// Forgets those of the sockets with these ports that their programs have closed. A port is free once its socket
-    /// is.
+    /// Forgets those of the sockets with these ports that their programs have closed. The test is whether the port
+    /// can be bound again.
     fn forget_closed(&mut self, ports: Vec<u16>) {
         if ports.is_empty() {
             return;

@@ -18,7 +18,7 @@ use thiserror::Error;
 pub const MAX_FILTER: usize = 512;
 /// Maximum offset of a load. Above it are the kernel's extensions, which read more than the packet.
 const MAX_OFFSET: u32 = 0xffff;
-/// Bytes at the top of the stack that a filter uses: its scratch memory, and the result of a load.
+/// Bytes at the top of the stack that a filter uses: 64 of scratch memory, and 8 for the result of a load.
 pub(super) const STACK: i16 = 72;
 
 /// The registers of classic BPF, and the packet's length.
@@ -133,7 +133,7 @@ impl Filter {
     }
 
     /// Appends the filter. It continues after its end for a valid packet, and jumps to `invalid` for any other. R6 must
-    /// hold the context and R9 the length of the packet, which begins at `start`. Overwrites R7 and R8.
+    /// hold the context and R9 the length of the packet, which begins at `start`. Overwrites R0 to R5, R7 and R8.
     pub(super) fn emit(&self, code: &mut Assembler, start: u32, invalid: Label) {
         let valid = code.label();
         let labels: Vec<_> = self.0.iter().map(|_| code.label()).collect();
@@ -199,6 +199,7 @@ fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Opera
     let operator = bpf_op(code);
     let reads_packet = matches!(bpf_mode(code), BPF_ABS | BPF_IND);
     let is_comparison = matches!(operator, BPF_JEQ | BPF_JGT | BPF_JGE | BPF_JSET);
+    // `BPF_XOR` is the last operator of classic BPF.
     let is_binary_arithmetic = operator <= BPF_XOR && operator != BPF_NEG;
 
     // The meanings that `k` can have. A meaning's error only counts if the instruction uses that meaning.
@@ -210,6 +211,7 @@ fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Opera
     let operand = if is_immediate { immediate } else { X.into() };
     let target = |distance: u32| (at + 1).saturating_add(distance as usize);
 
+    // The bits beside the class are a size and a mode for loads, and an operator and a source for arithmetic and jumps.
     let operation = match (class, code & !class) {
         (BPF_LD, BPF_IMM) => Operation::Move(A, immediate),
         (BPF_LDX, BPF_IMM) => Operation::Move(X, immediate),

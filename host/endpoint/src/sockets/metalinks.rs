@@ -1,7 +1,8 @@
 //! The active metalinks of an endpoint, derived from its events. No IO, no clock.
 //!
-//! A metalink is the endpoint's link to one metanet across the access LAN. `dmux endpoint` passes each event to a
-//! [`MetalinkTracker`], and the result to `SocketService::set_metalinks`.
+//! A *metanet* is the network of one protocol, and a *metalink* the endpoint's link to it, through a gateway on the
+//! access LAN. `dmux endpoint` passes each event to a [`MetalinkTracker`], and the result to
+//! `SocketService::set_metalinks`.
 
 use std::collections::BTreeMap;
 
@@ -47,6 +48,7 @@ impl MetalinkTracker {
 
         let mut metalinks = BTreeMap::new();
         let Some(gateway) = &self.gateway else { return metalinks };
+        // Metalinks between an endpoint and its gateway are *provisioned* ones, and have a VLAN of their own.
         let vlan = Vlan { pcp: gateway.provisioned_pcp, dei: false, vid: gateway.provisioned_vid };
         for (&metanet, active) in &self.active {
             let metalink = Metalink {

@@ -13,8 +13,11 @@
 //!  at a socket:  Ethernet │ IPv4 │ UDP │ packet        between inner and outer:  Ethernet │ class │ packet
 //! ```
 //!
-//! Without a metalink, `to_metalink` and `from_metalink` are detached, and the relay takes their place at `outer`. Both
-//! conversions happen before a frame crosses the veth pair, because only there the kernel reads its EtherType again.
+//! A *metalink* is the protocol's link to the gateway. Its frames carry its number in a *substrate header* of 4 bytes.
+//! Without one, `to_metalink` and `from_metalink` are detached, and `relay` carries the packets at `outer` by UDP.
+//!
+//! Both conversions happen before a frame crosses the veth pair, because only there the kernel reads its
+//! EtherType again.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
@@ -157,7 +160,7 @@ pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     program.code.jump32(BPF_JNE, R0, i32::from(ipv4::UDP), ignored);
 
     // A program can enable IP options, fragments, segmentation and checksum offload on its socket. Each would let
-    // unchecked bytes out. The last two require a UDP checksum.
+    // unchecked bytes out. The last two require a UDP checksum, which the sockets have turned off.
     program.code.load(Size::U8, R0, (R10, IPHDR_VERSION_IHL));
     program.code.jump32(BPF_JNE, R0, i32::from(IPV4_WITHOUT_OPTIONS), rejected);
     program.code.load(Size::U16, R0, (R10, IPHDR_FRAG_OFF));
@@ -287,7 +290,7 @@ pub(super) fn deliver(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     headers.resize(SOCKET_HEADERS as usize, 0);
     program.set_headers(&headers);
 
-    // The length and the checksum of IPv4. The addresses are such that adding the length to the sum causes no carry.
+    // The length and the checksum of IPv4. The template's sum is 0xc615, so adding a length causes no carry.
     let ip_and_udp_len = (IPV4_LEN + UDP_LEN) as i32;
     program.length_plus(ip_and_udp_len);
     program.store_field(IPHDR_TOT_LEN);
@@ -391,7 +394,7 @@ impl Program {
         self.code.store(Size::U16, (R10, field), R0);
     }
 
-    /// Calls a helper with the context and these arguments.
+    /// Calls a helper with the context in R1, and these arguments from R2 on. The caller may have set later ones.
     fn call(&mut self, helper: Helper, arguments: &[i32]) {
         self.code.alu64(BPF_MOV, R1, R6);
         for (register, &argument) in [R2, R3, R4].into_iter().zip(arguments) {

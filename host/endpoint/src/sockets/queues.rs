@@ -11,8 +11,9 @@
 //!        └─ legacy traffic (what is left)
 //! ```
 //!
-//! A class without a rate of its own borrows from its nearest ancestor that has some left, and the kernel serves lower
-//! lenders first. So programs go before legacy traffic, also where the NIC is the bottleneck.
+//! A class without a rate of its own borrows from its nearest ancestor that has some left, and the kernel first
+//! serves those whose lender is deepest in the tree. Programs borrow from their queue or metalink, and legacy traffic
+//! from the link. So programs go first, also where the NIC is the bottleneck.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -105,6 +106,7 @@ impl Queues {
     /// Moves all classes to this interface, without the rates of the metalinks. They replace its default queueing
     /// discipline until this is dropped. Fails with [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
     pub(super) fn install(&mut self, interface: i32) -> io::Result<()> {
+        // Dropping the old queueing discipline removes it, which must happen first if the interface is the same.
         self.device = None;
         let device = Htb::install(interface, MAJOR, LEGACY)?;
 
@@ -119,6 +121,7 @@ impl Queues {
         let metalinks = self.children_of(&[LINK]);
         let queues = self.children_of(&metalinks);
         let programs = self.children_of(&queues);
+        // Metalinks and queues get their limits from `set_rate`. A program is limited only by its ancestors.
         for (classes, ceiling) in [(metalinks, NO_RATE), (queues, NO_RATE), (programs, UNLIMITED)] {
             for class in classes {
                 device.set_class(class, self.parents[&class], limits(NO_RATE, ceiling))?;

@@ -69,6 +69,7 @@ impl<G: Gateway> Membership<G> {
     ) -> Result<(), JoinError> {
         loop {
             let update = self.update(health.report()).await;
+            // The log is empty until the first status is reported.
             let is_refusal_fatal = log.is_empty() && self.first_refusal == FirstRefusal::Fails;
             match update.status {
                 Some(Status::Refused(why)) if is_refusal_fatal => return Err(JoinError::Refused(why)),
@@ -111,12 +112,14 @@ impl<G: Gateway> Membership<G> {
         match how {
             Stop::Leave => self.gateway.leave().await,
             Stop::KeepFlows => {
+                // A last lease without new flows keeps the existing ones while the daemon restarts.
                 let share = Share { backup: self.is_backup(), draining: true, stopping: true };
                 self.gateway.join(share).await.map(drop)
             }
         }
     }
 
+    /// Whether the server takes only the flows that no other member can: always, or while a file says that it is full.
     fn is_backup(&self) -> bool {
         self.server.config.backup || self.server.full_while.as_ref().is_some_and(|file| file.exists())
     }

@@ -2,6 +2,10 @@
 //!
 //! `Nearest` calls this for each join, renewal and leave. [`MemberCore`] builds the requests and reads the answers.
 //! With direct server return, [`DirectReturn`] also chooses the kind of each request, and with it the source address.
+//!
+//! A server with *direct return* answers clients from the group's address. It also joins from that address, to test
+//! that the network passes such packets. If no answer comes, a *standby request* from its own address shows whether the
+//! gateway is there at all.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -75,13 +79,16 @@ impl GatewaySocket {
         Self { socket, registration, gateway: Liveness::new(PATIENCE), started: Instant::now() }
     }
 
-    /// Sends a request until it is answered. Returns the duration of the lease.
+    /// Sends a request until it is answered. Returns the duration of the lease, which is zero after a leave.
+    ///
+    /// `direct` is only for joins: a server leaves from its own address.
     pub async fn request(
         &mut self,
         core: &mut MemberCore,
         request: MemberRequest,
         mut direct: Option<&mut GroupSource>,
     ) -> Result<Duration, JoinError> {
+        // The limit leaves room for the whole test of direct return. A silent gateway ends the loop earlier.
         for _ in 0..DirectReturn::MAX_REQUESTS {
             let is_standby = direct.as_ref().is_some_and(|direct| direct.path.is_standby());
             self.send(core, request, direct.as_deref()).await;
@@ -95,9 +102,11 @@ impl GatewaySocket {
             }
             match answer {
                 Some(Answer::Joined(lease)) => return Ok(lease),
+                // A refusal passes if its cause is temporary.
                 Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
                 Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
                 None if self.gateway.verdict(self.started.elapsed()) == Verdict::Dead => break,
+                // `Again` is an answer that needs another request, such as the gateway's challenge.
                 Some(Answer::Again) | None => {}
             }
         }
@@ -109,6 +118,7 @@ impl GatewaySocket {
     }
 
     /// Waits for the next renewal of an idle lease, or until the gateway shortens it. Cancel safe.
+    /// An *idle lease* is a long one, which the gateway shortens by answering the last request a second time.
     ///
     /// Renewals follow the wall clock, so that those of all groups of a machine go together and wake its link once.
     pub async fn idle(&self, core: &mut MemberCore, interval: Duration) {
@@ -135,7 +145,7 @@ impl GatewaySocket {
     }
 
     /// Waits for an answer; `None` if it is time to repeat the request. The wait follows the gateway's response times.
-    /// It has no upper limit for a standby request, whose timeout would start the search for a direct return again.
+    /// It has no upper limit for a standby request, whose timeout would start the test of direct return again.
     async fn await_answer(&mut self, core: &mut MemberCore, is_standby: bool) -> Option<Answer> {
         let asked = self.started.elapsed();
         let margin = self.gateway.response_time().margin(asked).max(REPEAT_AFTER.min);
@@ -143,9 +153,11 @@ impl GatewaySocket {
         let answer = timeout(wait, self.receive(core)).await.ok();
 
         let now = self.started.elapsed();
+        // On a slow link the answer may belong to an earlier copy of the request.
         let answered_request = if answer.is_some() { core.answered } else { None };
         match answered_request {
             Some(request) => self.gateway.answered(now, unix_now().saturating_sub(request.sent_at)),
+            // If this process has run late, the delay does not count as the gateway's silence.
             None => self.gateway.woke(now, asked + wait),
         }
         answer
