@@ -50,7 +50,7 @@ const MAX_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Interval of new keys. Later theft of a key does not reveal earlier packets.
 const REKEY_INTERVAL: Duration = Duration::from_secs(600);
 /// Time without an answer to a packet after which the router may be another one that does not support encryption.
-/// It grows with each handshake for this reason, because a stream may be unidirectional.
+/// It grows with each handshake that it causes, because a stream may be unidirectional.
 const ANSWER_TIMEOUT: Backoff = Backoff { min: Duration::from_secs(3), max: MAX_INTERVAL };
 
 /// Reason for a failure if a router answers in the clear, and ignores handshakes.
@@ -202,6 +202,7 @@ impl SecureClient {
 
         let Some(handshake) = &mut self.handshake else { return Vec::new() };
         let Some(mut messages) = handshake.transmit(now) else {
+            // The last transmission has timed out. An *ignored* handshake has seen only packets in the clear.
             if handshake.is_ignored() {
                 self.fail(now, true, Some(HandshakeError::Rejected(UNSUPPORTED.into())));
             } else {
@@ -212,6 +213,7 @@ impl SecureClient {
 
         // A router without encryption ignores the handshake, but returns a probe of zeros in the clear. That tells it
         // from a router that is down. The probe is needed only while the client sends no other packets in the clear.
+        // If encryption is required, it never sends any, and the probe goes with each retransmission.
         let needs_probe = if self.is_required { handshake.tries > 1 } else { self.current.is_some() };
         if needs_probe {
             messages.push(vec![0; MIN_MTU.into()]);
@@ -314,6 +316,7 @@ impl SecureClient {
                 *cookie = new_cookie;
                 handshake.due = now;
             }
+            // The router does not know this handshake: the hello reached another one, or came from another address.
             Step::Finish { .. } if new_cookie == NO_COOKIE => {
                 self.not_before = handshake.started + MIN_INTERVAL;
                 self.handshake = None;
@@ -405,6 +408,7 @@ impl SecureClient {
     }
 
     /// Ends a failed handshake. `error`: `None` if an answer is missing.
+    /// `is_answered_in_clear`: whether the router has shown that it serves packets in the clear.
     fn fail(&mut self, now: Duration, is_answered_in_clear: bool, error: Option<HandshakeError>) {
         self.handshake = None;
         if let Some(error) = &error

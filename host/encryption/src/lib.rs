@@ -10,7 +10,7 @@
 //!  client ── hello: ClientHello, once for each part of the answer ──▶ router
 //!         ◀── answer: ServerHello, Certificate, CertificateVerify, Finished, in two parts ──
 //!         ── finish: Finished ──▶
-//!         ◀── data: no packet ──
+//!         ◀── data without a packet, which confirms the session ──
 //!         ◀── data ──▶
 //! ```
 //!

@@ -18,7 +18,7 @@
 //! | 0xe7 | required | nothing |
 //!
 //! No IPv6 packet and no keepalive starts with these bytes. Zeros may follow each message except for data, because
-//! Ethernet pads short frames.
+//! Ethernet pads short frames. Packets of other protocols could look like messages, so only IPv6 is encrypted.
 
 /// Minimum length of a hello, and so the maximum length of its answer. It fits all paths.
 pub(super) const HELLO_LEN: usize = 1200;
@@ -69,7 +69,7 @@ pub(super) enum Message<'a> {
     Unknown { session: u32, counter: u32 },
     /// Asks whether the router requires encryption.
     Query,
-    /// The answer to a query. Other routers send none.
+    /// The answer to a query. A router that does not require encryption sends none.
     Required,
 }
 

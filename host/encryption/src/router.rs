@@ -2,6 +2,7 @@
 //!
 //! The router's sink passes each packet from a client to [`SecureRouter::received`], and packets for clients to
 //! [`SecureRouter::protect`]. An *origin* is a client's address and port, or its metalink, as the gateway reports it.
+//! A *metalink* is a client's virtual link on a gateway's LAN, and a *sink* is what the router does with packets.
 //!
 //! | attack | limit |
 //! | --- | --- |
@@ -12,7 +13,7 @@
 //! | sessions from one host, or from many | [limits](super::session_table) by source and in all |
 //! | replayed packets | replay window |
 //! | packets in the clear, or of the attacker's own session, from a client's address | each session has an [origin](session_origin) of its own, so they count as another client's |
-//! | packets of the attacker's own session from another client's address | a session is only used for packets to the address of its handshake |
+//! | packets of the attacker's own session from another client's address | only their direct answers go there |
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -207,6 +208,7 @@ impl SecureRouter {
     /// Handles a packet from a client.
     pub fn received<'a>(&'a mut self, now: Duration, from: Origin, packet: &'a [u8]) -> Received<'a> {
         if !is_message(packet) {
+            // A forged origin of a session would let a packet in the clear pass for a decrypted one.
             let is_accepted = !self.is_required && session_at(&from).is_none();
             if is_accepted {
                 return Received::Packet { packet, session: None };
@@ -232,7 +234,7 @@ impl SecureRouter {
         answer.map_or(Received::Dropped, Received::Answer)
     }
 
-    /// Decrypts a data message with the session that it names.
+    /// Decrypts a data message with the session that it names, from any origin, because clients move.
     fn open(&mut self, now: Duration, message: &[u8]) -> Received<'_> {
         let Some((id, counter)) = session_and_counter(message) else { return Received::Dropped };
         // The client may have reached another router before, or this one before its restart.
@@ -249,6 +251,7 @@ impl SecureRouter {
             Err(OpenError::Replayed) => Received::Dropped,
             Err(OpenError::Forged) => {
                 self.failed_decryptions += 1;
+                // The client may have a session with the same identifier at another router.
                 unknown()
             }
         }

@@ -12,8 +12,12 @@
 //! ```
 //!
 //! A *sink* is what the router does with its clients' packets. A client's *origin* is its address and port, or its
-//! metalink, as the gateway sees it. Its *return path* (`way` in released names) adds the gateway and the shim. *Peers*
+//! metalink, as the gateway sees it. Its *return path* (`way` in the code) adds the gateway and the shim. *Peers*
 //! are other protocol routers.
+//!
+//! A *gateway* is a P4 switch with its controller, which passes packets between clients and routers. The *shim* is the
+//! header before each tunnelled packet; it names the protocol and the *provider*, an organisation that runs routers. A
+//! *metalink* is a virtual link with a reserved rate between a gateway and a host on its LAN.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -76,7 +80,7 @@ const IPV6: ProtocolId = ProtocolId(41);
 /// Configuration of a router.
 #[derive(Debug, Clone, Copy)]
 pub struct RouterConfig {
-    /// The registration address and port.
+    /// The anycast address and port at which routers register.
     pub registration: SocketAddrV4,
     /// The router's own address and port.
     pub router: SocketAddrV4,

@@ -28,7 +28,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Updates the round-trip time after an answer. The first answer of another gateway does not count, because it may
-    /// include a query to the other controllers.
+    /// include a query to the other controllers. `moved` marks such an answer.
     pub(super) fn measure(&mut self, sample: Duration, moved: bool) {
         if moved {
             self.rtt = None;

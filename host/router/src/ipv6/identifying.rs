@@ -3,6 +3,10 @@
 //! The router sends an ICMPv6 request (`identification.rs`), and the source of the answer is the link-local address
 //! that identifies the client. Each method returns the request as the answer to a client's `packet`, or `None` if none
 //! may be sent. The packet's source may be forged, so requests that are longer than it have a rate limit.
+//!
+//! The *first hop* is the router's IPv6 state machine. A client's *origin* is its IPv4 address and port, or its
+//! metalink, and the client *moves* when that changes. `way` is the return path to an origin, and `subnet` is the
+//! number of a client's /64 in the router's prefix.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -23,7 +27,10 @@ impl FirstHop {
     }
 
     /// As [`identify`](Self::identify), for a packet from `source`. The request contains the /64 of `source`, which the
-    /// answer repeats, so the router need not store it. The number of the `attempt` selects the form of the request.
+    /// answer repeats, so the router need not store it. With it, the router learns which prefix the client uses.
+    ///
+    /// Every second `attempt` has an unknown IPv6 option in place of the echo request. The client's kernel answers that
+    /// with an ICMPv6 error, even if it ignores echo requests.
     pub(super) fn identify_sender(
         &mut self,
         now: Duration,
@@ -56,8 +63,8 @@ impl FirstHop {
         }
     }
 
-    /// Requests the identity of a known client to find out whether it answers at all. A client that does not may move
-    /// without identification, after a silence.
+    /// Requests the identity of a known client to find out whether it answers at all. One that does not could never
+    /// prove a move, so another origin may take over its subnet after a shorter silence.
     pub(super) fn test_identification(&mut self, now: Duration, subnet: u64, packet: &[u8]) -> Option<Vec<u8>> {
         let client = self.clients.get_mut(subnet)?;
         if client.has_answered || client.test_requests >= MAX_TEST_REQUESTS {

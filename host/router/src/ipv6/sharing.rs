@@ -4,6 +4,9 @@
 //! A packet for a client may arrive at any of these routers, so each needs the return paths of all clients. They also
 //! share their *reservations*: the subnets that belong to joined machines. Messages name a subnet by the upper half of
 //! its addresses.
+//!
+//! A *joined machine* is a member of the network that runs `dmux agent`; its IPv4 address proves which machine it is. A
+//! client's *identifier* is the lower half of its link-local address, and its `way` is its return path.
 
 use std::time::Duration;
 
@@ -51,6 +54,7 @@ impl FirstHop {
 
     /// Takes over the reservations of a peer, or of an earlier run.
     pub(super) fn learn_reservations(&mut self, reservations: &[Reservation]) {
+        // Without agents, no address proves that a client is the owner of a reservation.
         if !self.has_joined_clients {
             return;
         }

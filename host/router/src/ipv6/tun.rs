@@ -10,7 +10,14 @@
 //! ```
 //!
 //! *Peers* are the other routers with the same prefix. Packets are *held* while the client has not shown that it
-//! receives at its return path (`validation.rs`).
+//! receives at its return path (`validation.rs`). Until then the path is *limited*: it *admits* only a multiple of the
+//! bytes that have come from there, and the rest is held.
+//!
+//! A *joined machine* is a member of the network that runs the *agent*, `dmux agent`. The agent writes the *notice*, a
+//! file with the gateways' addresses and the removed machines. A *reservation* binds a subnet to a joined machine.
+//!
+//! A *payload* is the tunnel headers and one IPv6 packet. An `Outgoing` has one or more payloads in a row, each of
+//! `length` bytes except for the last.
 
 mod path_mtus;
 
@@ -50,7 +57,7 @@ pub struct TunSink {
     last_gateway: Option<SocketAddrV4>,
     /// Packets that leave before the next ones from the kernel.
     ready: VecDeque<Outgoing>,
-    /// Payloads that wait for the validation of their return path.
+    /// Payloads that wait for the validation of their return path. Their client may already be identified.
     held: UnidentifiedPackets,
     /// Only on a joined machine.
     files: Option<MachineFiles>,
@@ -93,7 +100,7 @@ impl TunSink {
     }
 
     /// Makes this the router of the joined machine with this directory: it reserves the subnets of joined machines, and
-    /// its filter closes the addresses of all gateways.
+    /// its filter keeps clients from the addresses of all gateways.
     #[doc(hidden)]
     pub fn run_on_joined_machine(&mut self, directory: &Path) -> io::Result<()> {
         let (files, reservations) = MachineFiles::open(directory)?;
@@ -124,6 +131,8 @@ impl TunSink {
     }
 
     /// Handles a packet from the `client` that the gateway has named. Returns the answer.
+    ///
+    /// `client` differs from the delivery's origin only for a decrypted packet, whose origin stands for its session.
     fn receive(&mut self, delivery: &Delivery<'_>, client: Origin) -> Option<Vec<u8>> {
         let now = self.started.elapsed();
         self.follow_notice();
@@ -134,6 +143,7 @@ impl TunSink {
 
         let verdict = self.first_hop.delivered_from(now, delivery, client);
         let mut filter_answer = None;
+        // These are earlier packets, which have waited for this one to identify their sender.
         for packet in &verdict.released {
             filter_answer = self.pass_to_kernel(now, packet).or(filter_answer);
         }
@@ -395,7 +405,8 @@ impl Batch {
         }
     }
 
-    /// Adds a further packet, with the headers of the first one.
+    /// Adds a further packet, with the headers of the first one. It fits the path, because no packet of a read is
+    /// longer than those before it.
     fn append(&mut self, packet: &[u8]) {
         if let Some(Outgoing { payloads, .. }) = &mut self.outgoing {
             payloads.extend_from_within(..TUNNEL_HEADERS_LEN);

@@ -3,6 +3,10 @@
 //! These packets have many senders, so no sender can queue them, and the gateway's meter passes them in bursts. TCP gets a
 //! fraction of the rate that way. Here they are delayed as a link of that rate would delay them. The acknowledgements then pace
 //! the senders, and the meter drops only what a link with a buffer of its burst would drop.
+//!
+//! A *metalink* is a virtual link with a reserved rate, here from the gateway to this router, which is its *endpoint*.
+//! The gateway's *meter* drops what exceeds that rate, and delays nothing. A packet's *lane* names its flow, and the
+//! flows of a queue take turns.
 
 use std::time::Duration;
 

@@ -1,7 +1,11 @@
 //! Queues for the metalinks that a router sends to. Pure; `daemon.rs` calls it.
 //!
 //! A gateway's meter drops what exceeds a metalink's rate, and most switches cannot queue for each metalink. So the router
-//! does. Packets to other clients, and to a metalink whose rate is not known, do not come here.
+//! does. Packets to other clients, and to a metalink whose rate is not known, are not queued.
+//!
+//! A *metalink* is a virtual link with a reserved rate between a gateway and a client on its LAN, the *endpoint*.
+//! Packets wait here *unfinished*, that is before their encryption, so that their flows can be told apart. A packet's
+//! *lane* names its flow, or marks it as a message of the router itself.
 //!
 //! ```text
 //!  sink ── packet ──▶ queue of its metalink ── at the rate ──▶ encryption ──▶ gateway's meter ──▶ endpoint
@@ -208,6 +212,7 @@ fn metalink_of(gateway: SocketAddrV4, content: Content, datagram: &[u8]) -> Opti
     let Datagram { shim, origin, .. } = Datagram::parse(datagram).ok()?;
     let client = match content {
         Content::Messages | Content::Data => origin?,
+        // Until the encryption, the origin header names the session, not the client.
         Content::ToEncrypt { client, .. } => client,
     };
     Metalink::of(gateway, shim.protocol, client)
@@ -216,6 +221,7 @@ fn metalink_of(gateway: SocketAddrV4, content: Content, datagram: &[u8]) -> Opti
 /// A datagram as its queue needs it: with the length that the gateway's meter will count, and with its lane. The
 /// router's own messages have a lane that precedes the data.
 fn to_queued_packet(metalink: Metalink, rate: Rate, content: Content, datagram: &[u8]) -> Packet {
+    // The meter also counts the bytes that the encryption will add.
     let growth = match content {
         Content::Messages | Content::Data => 0,
         Content::ToEncrypt { growth, .. } => growth,

@@ -4,6 +4,9 @@
 //! Clients reach the prefixes that the operator has allowed, and global addresses behind another router. They do not reach
 //! each other, this machine, its local networks, or the machines of gateways. The one exception is a port at which a
 //! gateway serves an anycast group (a load-balanced address and port), because that is open to the whole internet.
+//!
+//! Each gateway's *agent*, the daemon on its machine, reports the machine's addresses and the ports of groups. These
+//! reports are claims, which a compromised gateway can forge.
 
 use std::net::Ipv6Addr;
 
@@ -46,8 +49,8 @@ pub(super) struct Policy {
     pub allowed: Vec<Ipv6Prefix>,
     /// The machines of the network's gateways. Their firewalls may trust this machine's address, which clients can share.
     pub gateways: Vec<GatewayHost>,
-    /// Whether this machine is a gateway. Only then can a group's port be open on this machine or its local networks,
-    /// so that a compromised gateway cannot open those of other machines.
+    /// Whether this machine is a gateway. Only then may clients reach a group's port on this machine or its local
+    /// networks. Otherwise a gateway could expose any router's machine by claiming its address for a group.
     pub is_on_gateway: bool,
 }
 
