@@ -1,7 +1,11 @@
 //! What a gateway answers to a machine. Pure: the listener in `api/machines/` and the simulation both call it.
 //!
-//! A machine's *grants* are the roles that its tokens have given it. A *site* is a gateway, and its *issuer* is its
-//! pair of CAs.
+//! A *machine* is a computer that joins the network with a token, and is known by its key from then on. Its *agent* is
+//! the daemon that keeps its tunnels, and repeats the request from time to time. Its *grants* are the roles that its
+//! tokens have given it: gateway, router, member of a group, client, LAN endpoint or operator.
+//!
+//! A *site* is a gateway, so each site runs on a machine too. Its *issuer* is its pair of CAs: one for machines and one
+//! for controllers. An operator can undo the *revocation* of a machine's key, but not the *removal* of a machine.
 //!
 //! ```text
 //!  request with a token ──▶ decide_join ──▶ command for the cluster
@@ -23,7 +27,8 @@ use crate::peering::Token;
 
 /// Maximum error of the clock of a machine that joins, in seconds.
 const MAX_CLOCK_ERROR_S: u64 = 60;
-/// More groups than an agent opens ports for, so that it reports the excess.
+/// Maximum number of public groups in an answer. It exceeds the agent's `MAX_PUBLIC_PORTS`, so that the agent sees
+/// when there are too many, and reports it.
 const MAX_PUBLIC_GROUPS: usize = 1024;
 /// The start of the refusal of a removed machine, by which that machine knows it.
 pub(super) const REMOVED: &str = "this machine was removed from the network";
@@ -96,6 +101,7 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
 
     let at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let id = Token::invitation_of(&join.secret);
+    // `None` is a repeated join, which adds no grant.
     let Some(machine) = model.check_join(at, id, key, (public_key, &join.name))? else {
         return Ok(JoinStep::Done);
     };
@@ -113,6 +119,7 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
 
 /// Refuses a machine that could not work without IPv4, before its token is used up.
 pub fn check_family(applicant: &Applicant, request: &Request, new: &Machine) -> Result<(), Denial> {
+    // `host` is the address or name that a new gateway states for itself. It is not checked here.
     let has_shown_ipv4 = applicant.source.is_ipv4() || request.host.is_some();
     if !has_shown_ipv4 && new.grants.iter().any(needs_ipv4) {
         return Err(Denial::NeedsIpv4);
@@ -225,6 +232,7 @@ impl Responder {
             own: own.clone(),
             prefix: config.dmux_prefix,
             ipv6_prefix: Ipv6View(model).prefix(),
+            // The anycast address to which clients send. A machine learns only the first one.
             service: config.services.values().next().copied().unwrap_or(config.registration),
             registration: config.registration,
             certificate_lifetime_s: self.certificate_lifetime_s,
@@ -260,6 +268,8 @@ fn own_site(network: &Network) -> Option<&Site> {
 }
 
 /// The address or name in the certificate of a gateway's controller. Empty for other machines.
+///
+/// Once the gateway has published a host with its issuer, the cluster's record decides, whatever the request says.
 fn certified_host(network: &Network, request: &Request, source: IpAddr) -> String {
     if network.own.gateway().is_none() {
         return String::new();

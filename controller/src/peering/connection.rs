@@ -47,13 +47,13 @@ pub struct Connection {
     /// An accepted connection's place among those that wait for their first message. When all places are taken, a newer
     /// connection evicts it.
     pub(super) place: Option<Place>,
-    /// Counts the connections of a listener.
+    /// Never read: it is held so that an accepted connection counts against its listener's limit until it is dropped.
     pub(super) permit: Option<OwnedSemaphorePermit>,
     /// This cluster's certificate, on a dialled connection. A change is a renewal since the handshake.
     pub(super) identity: Option<watch::Receiver<Option<Identity>>>,
 }
 
-/// A failure that the next attempt, or another address, may not have.
+/// A failure that the next attempt, or another address, may not have. In the texts, "it" is the other side.
 pub(super) fn unavailable(why: impl std::fmt::Display) -> PeeringRefusal {
     Reason::Unavailable.because(why.to_string())
 }

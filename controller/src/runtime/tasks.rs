@@ -36,6 +36,10 @@
 //! | rules' task | keeps the kernel's routing rules |
 //! | watchers' task | turns changes of the replicated state into events for `dmux watch` |
 //! | peering | talks to other operators' clusters |
+//! | operator API, metrics | serve the gRPC calls and the machines that join; serve Prometheus |
+//! | BGP speaker | announces this gateway's prefixes, if `routing.announce` is set |
+//!
+//! A task gets `config`, the configuration at the start, for keys that no reload changes, and `current` for the others.
 
 use std::sync::Arc;
 
@@ -158,6 +162,7 @@ impl Spawner<'_> {
         let announcement = self.own_announcement();
         let render = move || {
             let config = current.borrow().clone();
+            // The certificates that this controller has loaded, and those that others have presented to it.
             let expiries = [expiries.read().clone(), status.certificates.lock().clone()].concat();
             metrics::scrape(&config, &store, &snapshot, &announcement, &expiries, clocks.borrow().own)
                 + &metrics::disk(&status, &store)
@@ -170,7 +175,8 @@ impl Spawner<'_> {
         self.spawn("metrics", dmux_metrics::serve_to(listener, is_allowed, render));
     }
 
-    /// The tasks that load replaced certificates, warn of expiring ones, and refuse revoked ones.
+    /// The tasks that load replaced certificates, warn of expiring ones, and refuse revoked ones. After a
+    /// revocation, `operator_recheck` makes the remote operator API check its open connections again.
     fn certificates(&mut self, renewal: CertificateRenewal, files: FileWatch, operator_recheck: Recheck) {
         let Shared { config, current, store, wall, expiries, .. } = self.shared;
         self.spawn("renewal of certificates", renewal.follow(files, current.subscribe()));
@@ -239,6 +245,7 @@ impl Spawner<'_> {
         };
 
         let ApiListeners { local, remote, issuer } = listeners;
+        // Controllers of earlier releases reach these services through the actor.
         let offered = self.handles.peer_services.clone();
         self.spawn("operator API", service.serve((local, remote, issuer), offered, registry, access, groups));
     }

@@ -81,6 +81,7 @@ impl ProvisionalRegistrations {
                 "no quorum: routers that register here are served by this gateway until the cluster records them"
             );
         }
+        // The registrar's replies then tell routers that this gateway has unrecorded registrations.
         registrar.set_provisional(true);
         replan(cx, registrar, [key].into());
         Some(reply)
@@ -98,7 +99,8 @@ impl ProvisionalRegistrations {
         self.is_stale |= cx.state.has_overlay();
     }
 
-    /// Brings the overlay up to date, and proposes the registrations if there is a quorum.
+    /// Brings the overlay up to date, and proposes the registrations if there is a quorum. `now` is the monotonic
+    /// clock.
     pub fn tick(&mut self, cx: &mut Context, registrar: &mut Registrar, now: Duration) -> Step {
         let is_proposing = !self.waiting.is_empty() && cx.store.has_quorum();
         if !self.is_stale && !is_proposing {
@@ -116,6 +118,7 @@ impl ProvisionalRegistrations {
         }
         if is_proposing {
             for command in cx.store.read(|replica| self.waiting.due(replica, now, at)) {
+                // The router's CA is recorded with it, if the version of the log's format (its level) allows that.
                 let command = registrar.with_authority(cx.store.read(|replica| replica.level()), command);
                 cx.propose_detached(command, "a provisional registration was not recorded; it is proposed again");
             }
@@ -130,18 +133,20 @@ impl ProvisionalRegistrations {
         let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });
         registrar.set_provisional(overlay.is_some());
         let before = std::mem::replace(&mut *cx.state.overlay(), overlay);
+        // The old overlay's keys include those that have been withdrawn, refused or recorded since.
         replan(cx, registrar, before.map(|overlay| overlay.provisional).unwrap_or_default());
     }
 }
 
 /// Turns an adoption into a complete `Register` command; `None` for other commands. An *adoption* moves a router here
 /// from another gateway. It names only the router, whose attributes in the cluster may change before the command can be
-/// proposed.
+/// proposed. An adoption that only a keepalive has caused stays as it is, because a keepalive has no attributes.
 fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command) -> Option<Command> {
     let (Command::Adopt { at, key, sequence, .. } | Command::AdoptExcused { at, key, sequence, .. }) = command else {
         return None;
     };
     let registration = cx.state.read(|model| registrar.requested(model, key))?;
+    // The pending request is another one than that behind this command.
     if registration.sequence != *sequence {
         return None;
     }
@@ -152,6 +157,7 @@ fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command
 /// overlay.
 fn replan(cx: &mut Context, registrar: &mut Registrar, keys: BTreeSet<RegistrationKey>) {
     registrar.recheck(keys.iter().copied());
+    // A choice is the gateway selected for a protocol and provider. `dmux watch` shows those that change.
     let choices_before = cx.choices_for_events();
     cx.replan(|planner, model| planner.update_with(model, keys));
     cx.publish_choices(choices_before);

@@ -83,6 +83,7 @@ impl GatewayRemoval<'_> {
         // No gateway has the id 0.
         let gateway = u16::try_from(request.gateway).map_or(GatewayId(0), GatewayId);
         let remove = Command::RemoveGateway { at: self.wall.unix_ms(), gateway };
+        // The audit log takes the first description. It has to name the removal, also if a check below refuses it.
         describe_command(self.store, &remove);
 
         up_to_date(self.store, self.within).await?;
@@ -112,6 +113,7 @@ impl GatewayRemoval<'_> {
             )));
         }
 
+        // The cluster refuses to remove an access link that still has metalinks.
         self.propose_concurrently(cleanup.registrations.into_iter().chain(cleanup.metalinks).collect()).await?;
         self.propose_concurrently(cleanup.access_links).await?;
         propose(self.store, remove, self.within).await?;
@@ -119,11 +121,13 @@ impl GatewayRemoval<'_> {
     }
 
     /// Whether a node reports that it runs another gateway than this one. Earlier releases could leave a node with two.
+    /// A node that does not answer counts as running this one.
     async fn runs_other_gateway(&self, node: NodeId, gateway: GatewayId) -> bool {
         if node == self.config.node {
             return self.config.gateway_id() != gateway;
         }
         let mut peer = DmuxClient::new(PeerChannel::at(self.store, node, ANSWER_WITHIN));
+        // Only the gateway's id is of interest: a local answer always has one entry, that of the node's own gateway.
         let answer = peer.get_announcements(GetRequest { local: true, ..GetRequest::default() }).await;
         answer.is_ok_and(|answer| answer.get_ref().announcements.iter().any(|own| own.gateway != u32::from(gateway.0)))
     }

@@ -4,6 +4,8 @@
 //! Settings hold for the whole cluster, but a switch may run a reduced or older program. The tables that a program has
 //! tell which features it supports.
 //!
+//! A *service* is a group or a protocol. `self.service` is something else: this controller's operator API.
+//!
 //! A group is a load-balanced address and port. Three tables stand for its features:
 //!
 //! | a program without | cannot |
@@ -26,7 +28,8 @@ use crate::internal::model::{Group, Model};
 use crate::problem::Problem;
 
 impl OwnChecks<'_> {
-    /// Adds a finding for each affected service. `outage` is the severity of a fault that fails clients.
+    /// Adds a finding for each affected service. `outage` is the severity of a fault that fails clients: critical,
+    /// or only a warning while this gateway gets no clients anyway.
     pub fn features(&mut self, model: &Model, outage: Severity) {
         let tables = &self.service.tables;
         let has_groups = tables.contains(&GroupTable::TABLE_ID);
@@ -37,6 +40,7 @@ impl OwnChecks<'_> {
         }
 
         let filtered: BTreeSet<_> = model.filters().keys().map(|(service, _)| *service).collect();
+        // The view adds IPv6 to the model, so these are the scopes of both families.
         let scoped: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(group, ..)| group).collect();
         let gateway = self.service.config.gateway_id();
         for Group { address, name, policy, .. } in model.groups_from(Bound::Unbounded) {
