@@ -1,5 +1,6 @@
 //! `dmux router`: a router of a new protocol.
 
+mod any_transport;
 mod built_in;
 mod forwarding;
 mod metalink;
@@ -22,7 +23,7 @@ use dmux_host_base::ping::ipv6_of;
 use dmux_host_base::retry_policy::RetryPolicy;
 use dmux_host_base::silence_reports::find_cause;
 use dmux_host_base::status::{self, Daemon};
-use dmux_host_base::transport::{FrameTransport, Transport};
+use dmux_host_base::transport::FrameTransport;
 use dmux_host_client::{DEFAULT_MTU, IPV6};
 use dmux_host_router::ipv6::{PEER_PORT, Peers, RouterPrefix, TunSink};
 use dmux_host_router::status::RouterMonitor;
@@ -36,6 +37,7 @@ use dmux_wire::internal::{INNER_PREFIX, Ipv6Prefix};
 use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId};
 use tokio::sync::watch;
 
+use self::any_transport::AnyTransport;
 use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_router};
 use crate::host_metrics::MetricsArgs;
@@ -238,13 +240,13 @@ pub(crate) async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
     if let (Some(link), Some(mac), Some(gateway_mac)) = (args.link, args.mac, args.gateway_mac) {
         let transport = FrameTransport::open(link, mac, gateway_mac, router)
             .with_context(|| format!("--link {link}: is the local address this machine's, and its port free?"))?;
-        serve(&args, own, transport).await
+        serve(&args, own, AnyTransport::Frames(transport)).await
     } else {
         let transport = bind(&args).await?;
         if args.metalinks.interface.is_none() {
-            return serve(&args, own, transport).await;
+            return serve(&args, own, transport.into()).await;
         }
-        metalink::around(&args, transport, async |transport| serve(&args, own, transport).await).await
+        metalink::around(&args, transport, async |transport| serve(&args, own, transport.into()).await).await
     }
 }
 
@@ -300,7 +302,7 @@ impl RouterState {
     }
 }
 
-async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -> anyhow::Result<()> {
+async fn serve(args: &RouterArgs, own: RouterState, transport: AnyTransport) -> anyhow::Result<()> {
     let router = SocketAddrV4::new(args.address, args.port);
     for protocol in &args.protocols {
         tracing::info!(%router, %protocol, registration = %args.reach.registration.first(), "registering");
@@ -362,7 +364,7 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
     Ok(())
 }
 
-async fn until_stopped(own: RouterState, transport: impl Transport, sink: impl Sink) -> anyhow::Result<Stats> {
+async fn until_stopped(own: RouterState, transport: AnyTransport, sink: impl Sink) -> anyhow::Result<Stats> {
     let stop = signals::terminated().context("signals cannot be waited for")?;
     let drain = signals::toggled().context("signals cannot be waited for")?;
     let sink = EncryptedSink::new(sink, own.encryption.map(|encryption| (encryption, own.renewed.clone())));

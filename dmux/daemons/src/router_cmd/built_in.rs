@@ -122,10 +122,12 @@ impl BuiltInRouter {
         });
         let served = async {
             if self.args.metalinks.interface.is_none() {
-                return until_stopped(self.state, transport, sink).await;
+                return until_stopped(self.state, transport.into(), sink).await;
             }
-            metalink::around(&self.args, transport, async |transport| until_stopped(self.state, transport, sink).await)
-                .await
+            metalink::around(&self.args, transport, async |transport| {
+                until_stopped(self.state, transport.into(), sink).await
+            })
+            .await
         };
         tokio::select! {
             stopped = served => stopped.map(drop),
