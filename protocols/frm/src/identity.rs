@@ -31,12 +31,12 @@ pub fn is_source(address: IpAddr) -> bool {
 
 /// The source addresses of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sources {
+pub struct SourceAddresses {
     pub ipv4: Ipv4Addr,
     pub ipv6: Ipv6Addr,
 }
 
-impl Sources {
+impl SourceAddresses {
     /// Whether an address is one of the two.
     pub fn contains(&self, address: IpAddr) -> bool {
         address == self.ipv4 || address == self.ipv6
@@ -73,7 +73,7 @@ pub struct Identity {
     key: SigningKey,
     /// The first number with which the key's hash has its zero bits.
     modifier: u64,
-    pub sources: Sources,
+    pub sources: SourceAddresses,
 }
 
 impl Identity {
@@ -82,7 +82,7 @@ impl Identity {
         let public_key = key.verifying_key().to_bytes();
         let mut modifier = 0;
         loop {
-            if let Some(sources) = Sources::of(&public_key, modifier) {
+            if let Some(sources) = SourceAddresses::of(&public_key, modifier) {
                 return Self { key, modifier, sources };
             }
             modifier += 1;
@@ -107,8 +107,8 @@ pub struct Proof {
 
 impl Proof {
     /// The addresses, if the proof is valid.
-    pub fn verify(&self, cookie: u64) -> Option<Sources> {
-        let sources = Sources::of(&self.public_key, self.modifier)?;
+    pub fn verify(&self, cookie: u64) -> Option<SourceAddresses> {
+        let sources = SourceAddresses::of(&self.public_key, self.modifier)?;
         let signature = Signature::from_components(self.signature[0], self.signature[1]);
         VerifyingKey::from_bytes(&self.public_key).ok()?.verify_strict(&signed(cookie), &signature).ok()?;
         Some(sources)
@@ -138,7 +138,7 @@ mod tests {
     /// Users write these addresses into their programs' configurations.
     #[test]
     fn the_addresses_of_a_key_never_change() {
-        let Sources { ipv4, ipv6 } = Identity::new(SigningKey::from_bytes(&[1; 32])).sources;
+        let SourceAddresses { ipv4, ipv6 } = Identity::new(SigningKey::from_bytes(&[1; 32])).sources;
         assert_eq!(format!("{ipv4} {ipv6}"), "245.132.128.80 fd9c:51e7:f43:b090:a04:f9c9:8402:3a61");
     }
 }

@@ -56,10 +56,9 @@ pub enum Change {
     /// The host now wants these sources, or no longer wants them.
     Allow = 5,
     Block = 6,
-    /// A report of IGMPv1.
-    OldestJoin,
-    /// A report of IGMPv2 or MLDv1.
-    OlderJoin,
+    /// The reports of earlier versions name no sources, so they ask for all.
+    Igmpv1Join,
+    Igmpv2OrMldv1Join,
 }
 
 /// A group record of a report.
@@ -93,11 +92,13 @@ pub fn records(packet: &Packet<'_>) -> Result<Vec<Record>, DropReason> {
 
     // A leave is a change to the mode INCLUDE without sources.
     let records = match (packet.source, message.first().copied()) {
-        (IpAddr::V4(_), Some(IGMPV1_REPORT)) => single_record::<IPV4>(Change::OldestJoin, message, IGMP_GROUP_AT),
-        (IpAddr::V4(_), Some(IGMPV2_REPORT)) => single_record::<IPV4>(Change::OlderJoin, message, IGMP_GROUP_AT),
+        (IpAddr::V4(_), Some(IGMPV1_REPORT)) => single_record::<IPV4>(Change::Igmpv1Join, message, IGMP_GROUP_AT),
+        (IpAddr::V4(_), Some(IGMPV2_REPORT)) => {
+            single_record::<IPV4>(Change::Igmpv2OrMldv1Join, message, IGMP_GROUP_AT)
+        }
         (IpAddr::V4(_), Some(IGMPV2_LEAVE)) => single_record::<IPV4>(Change::Include, message, IGMP_GROUP_AT),
         (IpAddr::V4(_), Some(IGMPV3_REPORT)) => group_records::<IPV4>(message),
-        (IpAddr::V6(_), Some(MLDV1_REPORT)) => single_record::<IPV6>(Change::OlderJoin, message, MLD_GROUP_AT),
+        (IpAddr::V6(_), Some(MLDV1_REPORT)) => single_record::<IPV6>(Change::Igmpv2OrMldv1Join, message, MLD_GROUP_AT),
         (IpAddr::V6(_), Some(MLDV1_DONE)) => single_record::<IPV6>(Change::Include, message, MLD_GROUP_AT),
         (IpAddr::V6(_), Some(MLDV2_REPORT)) => group_records::<IPV6>(message),
         _ => None,

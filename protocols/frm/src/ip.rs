@@ -77,6 +77,7 @@ impl Fragment<'_> {
                 header.packet(self.data).ok()
             }
             (IpAddr::V6(from), IpAddr::V6(to)) if has_fragment_header => {
+                // The fragment header: next header (1) │ reserved (1) │ offset and "more" flag (2) │ identification (4)
                 let offset_and_flag = (self.offset << 3 | u16::from(self.has_more)).to_be_bytes();
                 let payload = [&[UDP, 0][..], &offset_and_flag, &self.identification.to_be_bytes(), self.data].concat();
                 Some(ipv6(from, to, FRAGMENT, &payload))
@@ -180,9 +181,9 @@ impl<'a> Packet<'a> {
 
         // Only the first fragment has the UDP header. A checksum of 0 means that the sender has computed none.
         if original.offset == 0 {
-            let before = u16::from_be_bytes(data.get(UDP_CHECKSUM)?.try_into().ok()?);
-            if before != 0 {
-                let checksum = self.translated_checksum(&original, source, before);
+            let old_checksum = u16::from_be_bytes(data.get(UDP_CHECKSUM)?.try_into().ok()?);
+            if old_checksum != 0 {
+                let checksum = self.translated_checksum(&original, source, old_checksum);
                 data[UDP_CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
             }
         }
@@ -199,14 +200,15 @@ impl<'a> Packet<'a> {
             }
             let has_more = original.has_more || start + part.len() < data.len();
             let fragment = Fragment { offset, has_more, data: part, ..original };
-            let bytes = fragment.packet(source, self.destination, !fits)?;
+            let has_fragment_header = !fits;
+            let bytes = fragment.packet(source, self.destination, has_fragment_header)?;
             packets.push(Packet::parse(&bytes)?.with_ttl(ttl));
         }
         Some(packets)
     }
 
-    /// The UDP checksum for a new source address. `before` is the checksum in `first`, the datagram's first fragment.
-    fn translated_checksum(&self, first: &Fragment<'_>, source: IpAddr, before: u16) -> u16 {
+    /// The UDP checksum for a new source address. `first` is the datagram's first fragment, with `old_checksum`.
+    fn translated_checksum(&self, first: &Fragment<'_>, source: IpAddr, old_checksum: u16) -> u16 {
         let mut sum = Sum::default().bytes(&octets(source));
         if first.is_whole() {
             // A sender on a virtual LAN leaves the checksum of a whole datagram to its NIC, so it is computed anew.
@@ -215,12 +217,14 @@ impl<'a> Packet<'a> {
         } else {
             // The other fragments are unknown, so the old address is subtracted (RFC 1624). `finish` returns the
             // complement of a sum, and adding a complement subtracts.
-            sum = sum.word(Sum::default().bytes(&octets(self.source)).finish());
+            let minus_old_address = Sum::default().bytes(&octets(self.source)).finish();
+            sum = sum.word(minus_old_address);
         }
 
-        // Adding `!before` cancels the old checksum in a whole datagram, and brings in the old sum for a fragment. A
-        // result of 0 is sent as all ones (RFC 768).
-        match sum.word(!before).finish() {
+        // Both cases add the complement of the old checksum. A whole datagram was summed with that checksum in its
+        // header, which is subtracted so. For a fragment, the complement is the old sum of the whole datagram. A result
+        // of 0 is sent as all ones (RFC 768).
+        match sum.word(!old_checksum).finish() {
             0 => u16::MAX,
             checksum => checksum,
         }

@@ -31,6 +31,13 @@ pub struct SourceFilter {
     pub sources: BTreeSet<IpAddr>,
 }
 
+/// Whether a filter lists the wanted sources or the unwanted ones (RFC 3376 §3.1).
+#[derive(Debug, Clone, Copy)]
+enum Mode {
+    Include,
+    Exclude,
+}
+
 impl SourceFilter {
     /// Whether the host wants the packets of this source.
     pub fn accepts(&self, source: IpAddr) -> bool {
@@ -47,21 +54,25 @@ impl SourceFilter {
     /// The filter after a record of the host.
     fn after(&self, record: &Record) -> Self {
         let named = record.sources.iter().copied().collect();
-        // `IsInclude` and `IsExclude` answer a query, and `Include` and `Exclude` change the mode. `OlderJoin` and
-        // `OldestJoin` are reports of versions without sources, so they ask for all.
-        match (record.change, self.excludes) {
-            // `false` is the mode INCLUDE. In it, a record without sources is a leave. Other lists are added and
-            // replace nothing, because a host splits a long list over several reports.
-            (Change::Include, false) if record.sources.is_empty() => Self::default(),
-            (Change::IsInclude | Change::Include, false) => Self { excludes: false, sources: &self.sources | &named },
-            (Change::IsInclude | Change::Include, true) => Self { excludes: false, sources: named },
-            (Change::IsExclude | Change::Exclude | Change::OlderJoin | Change::OldestJoin, _) => {
+        let mode = if self.excludes { Mode::Exclude } else { Mode::Include };
+
+        // `IsInclude` and `IsExclude` answer a query, and `Include` and `Exclude` change the mode. The joins of earlier
+        // versions name no sources, so they exclude none.
+        match (record.change, mode) {
+            // In the mode INCLUDE, a record without sources is a leave. Other lists are added and replace nothing,
+            // because a host splits a long list over several reports.
+            (Change::Include, Mode::Include) if record.sources.is_empty() => Self::default(),
+            (Change::IsInclude | Change::Include, Mode::Include) => {
+                Self { excludes: false, sources: &self.sources | &named }
+            }
+            (Change::IsInclude | Change::Include, Mode::Exclude) => Self { excludes: false, sources: named },
+            (Change::IsExclude | Change::Exclude | Change::Igmpv2OrMldv1Join | Change::Igmpv1Join, _) => {
                 Self { excludes: true, sources: named }
             }
-            (Change::Allow, false) | (Change::Block, true) => {
+            (Change::Allow, Mode::Include) | (Change::Block, Mode::Exclude) => {
                 Self { excludes: self.excludes, sources: &self.sources | &named }
             }
-            (Change::Allow, true) | (Change::Block, false) => {
+            (Change::Allow, Mode::Exclude) | (Change::Block, Mode::Include) => {
                 Self { excludes: self.excludes, sources: &self.sources - &named }
             }
         }
@@ -92,17 +103,18 @@ impl Membership {
     /// Applies a record of the report with this sequence number. Returns the group's new filter, if it has changed.
     /// `room` is the number of entries that may be added at most.
     pub fn apply(&mut self, record: &Record, sequence: u64, room: usize) -> Result<Option<SourceFilter>, DropReason> {
-        let none = SourceFilter::default();
+        let not_joined = SourceFilter::default();
         let known = self.groups.get(&record.group);
         // A leave that the network has delayed must not undo a later join.
         if known.is_some_and(|group| sequence < group.sequence) {
             return Ok(None);
         }
 
-        let before = known.map_or(&none, |group| &group.filter);
+        let before = known.map_or(&not_joined, |group| &group.filter);
         let mut filter = before.after(record);
 
-        // An included source expires when the host's answers no longer name it.
+        // An included source expires when the host's answers no longer name it. If the host does not answer at all, the
+        // whole group expires instead.
         let mut unconfirmed = match known {
             Some(group) if !filter.excludes => group.unconfirmed.clone(),
             _ => BTreeMap::new(),
@@ -113,13 +125,14 @@ impl Membership {
         }
 
         let entries = self.entries - before.entries() + filter.entries();
-        if filter.sources.len() > MAX_SOURCES || entries > MAX_ENTRIES.min(self.entries.saturating_add(room)) {
+        let allowed_entries = MAX_ENTRIES.min(self.entries.saturating_add(room));
+        if filter.sources.len() > MAX_SOURCES || entries > allowed_entries {
             return Err(DropReason::TooManyGroups);
         }
 
         let changed = if filter == *before { None } else { Some(filter.clone()) };
         self.entries = entries;
-        if filter == none {
+        if filter == not_joined {
             self.groups.remove(&record.group);
         } else {
             self.groups.insert(record.group, Group { filter, sequence, unanswered: 0, unconfirmed });
@@ -127,8 +140,8 @@ impl Membership {
         Ok(changed)
     }
 
-    /// Notes a general query. Returns the groups that have expired.
-    pub fn queried(&mut self) -> Vec<IpAddr> {
+    /// Counts a general query as unanswered, until a report answers it. Removes and returns the expired groups.
+    pub fn age_by_one_query(&mut self) -> Vec<IpAddr> {
         for group in self.groups.values_mut() {
             group.unanswered += 1;
             if !group.filter.excludes {

@@ -19,7 +19,8 @@ pub const MAX_GROUPS: usize = 512;
 /// Time within which hosts answer.
 pub const RESPONSE_TIME: Duration = Duration::from_secs(1);
 const QUERY_INTERVAL: Duration = Duration::from_secs(QUERY_INTERVAL_S as u64);
-/// Time for which a report keeps a group or a source: the RFC's group membership interval.
+/// Time for which a report keeps a group or a source: the RFC's group membership interval. It lasts for three queries
+/// (the robustness), and the time to answer the last.
 const LIFETIME: Duration = Duration::from_secs(3 * QUERY_INTERVAL_S as u64 + 1);
 /// Time in which other members must answer after a leave: the RFC's last member query time.
 const LEAVE_TIME: Duration = Duration::from_secs(2);
@@ -47,13 +48,11 @@ impl Group {
 
         // Hosts of earlier versions name no sources, so newer hosts must not take any away from them (§7.3.2).
         match change {
-            // A report of IGMPv1.
-            Change::OldestJoin => {
+            Change::Igmpv1Join => {
                 self.igmpv1_host_until = renewed;
                 self.any_old_host_until = renewed;
             }
-            // A report of IGMPv2 or MLDv1.
-            Change::OlderJoin => self.any_old_host_until = renewed,
+            Change::Igmpv2OrMldv1Join => self.any_old_host_until = renewed,
             Change::Block if now < self.any_old_host_until => return,
             Change::Include if now < self.igmpv1_host_until => return,
             Change::Exclude if now < self.any_old_host_until => named = &[],
@@ -69,7 +68,7 @@ impl Group {
                     self.add_new_sources(named, group_timer);
                 }
             }
-            Change::IsExclude | Change::Exclude | Change::OlderJoin | Change::OldestJoin => {
+            Change::IsExclude | Change::Exclude | Change::Igmpv2OrMldv1Join | Change::Igmpv1Join => {
                 let source_timer = match self.excludes_until {
                     // No host has wanted the new sources so far, so they are excluded at once.
                     None => Duration::ZERO,
@@ -106,6 +105,7 @@ impl Group {
         for timer in timers {
             if *timer > now + LEAVE_TIME {
                 *timer = now + LEAVE_TIME;
+                // The query is sent now, and once more in case it is lost.
                 self.queries = vec![now + RESPONSE_TIME, now];
             }
         }
@@ -167,7 +167,7 @@ impl Querier {
     pub fn poll(&mut self, now: Duration) -> Vec<Option<IpAddr>> {
         let mut queries = Vec::new();
         if now >= self.query_at {
-            // The first queries are more frequent (RFC 3376 §8.6).
+            // The first queries are more frequent (RFC 3376 §8.6). `now` counts from the host's start.
             self.query_at = now + if now < QUERY_INTERVAL { QUERY_INTERVAL / 4 } else { QUERY_INTERVAL };
             queries.push(None);
         }
@@ -268,7 +268,7 @@ mod tests {
         for round in 0..10 {
             let now = round * QUERY_INTERVAL;
             lan.poll(now);
-            host.queried();
+            host.age_by_one_query();
             for part in [if round == 0 { &[1, 2, 4][..] } else { &[1, 2] }, &[3]] {
                 lan.apply(now, &record(IsInclude, part)).unwrap();
                 host.apply(&record(IsInclude, part), 1, 99).unwrap();
@@ -283,10 +283,10 @@ mod tests {
     #[test]
     fn newer_hosts_take_nothing_from_older_ones() {
         for (join, change, count) in [
-            (OlderJoin, Block, 6),
-            (OlderJoin, Exclude, 6),
-            (OlderJoin, Include, 1),
-            (OldestJoin, Include, 6),
+            (Igmpv2OrMldv1Join, Block, 6),
+            (Igmpv2OrMldv1Join, Exclude, 6),
+            (Igmpv2OrMldv1Join, Include, 1),
+            (Igmpv1Join, Include, 6),
             (Exclude, Block, 5),
         ] {
             let mut group = Group::default();

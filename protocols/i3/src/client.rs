@@ -3,7 +3,7 @@
 //! output.
 //!
 //! - A *trigger* makes the servers pass the packets for an identifier to this host. Servers forget a trigger when its
-//!   *lease* expires, so the client inserts it again and again.
+//!   *lease* expires, so the host inserts it again and again.
 //! - A *refresh* is the host's keepalive. The server answers each with a *cookie*, a number for the address at which it
 //!   reaches the host. Each request repeats the cookie, which proves that the host receives there.
 //! - If the answer says that the server does not know the host, the host *attaches* by signing the cookie. It then
@@ -19,7 +19,9 @@ use dmux_overlay::encoding::{decode, encode, padded};
 use ed25519_dalek::SigningKey;
 
 use crate::id::Id;
-use crate::message::{Error, MAX_TRIGGERS, Proof, REFRESH_LEN, Request, Target, ToHost, ToServer, check};
+use crate::message::{
+    Error, MAX_TRIGGERS, Proof, REFRESH_LEN, Request, Target, ToHost, ToServer, check as check_lengths,
+};
 
 /// Interval of refreshes, from which the servers learn that the host has moved.
 const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,10 +64,12 @@ struct Lease {
     target: Target,
     /// Time of the next insertion.
     send_at: Duration,
-    /// Time from an answer to the next renewal. After a change of the servers or the path it starts short, and doubles
-    /// with each answer. The first answer may belong to an insertion from before the change, and the trigger would then
-    /// be missing or stale for a whole interval.
-    interval: Duration,
+    /// Time from an answer to the next renewal, usually [`RENEWAL_INTERVAL`].
+    ///
+    /// An answer does not say which insertion it belongs to. So after a change of the servers or the path, a late
+    /// answer may confirm a trigger that is in fact missing. To mend that soon, the delay starts short after each
+    /// change, and doubles with each answer.
+    renewal_delay: Duration,
     /// Whether a server has answered an insertion.
     is_confirmed: bool,
 }
@@ -129,7 +133,7 @@ impl Client {
 
     /// Queues a packet for a *stack*: the identifiers that it visits in order.
     pub fn send(&mut self, now: Duration, stack: &[Id], data: &[u8]) -> Result<(), Error> {
-        check(stack, data)?;
+        check_lengths(stack, data)?;
         self.busy_until = now + STAYS_BUSY_FOR;
         self.request(Request::Send(stack.to_vec()), data);
         Ok(())
@@ -138,7 +142,7 @@ impl Client {
     /// Inserts a trigger, and keeps it until [`remove`](Self::remove). [`Event::Inserted`] has the result.
     pub fn insert(&mut self, now: Duration, id: Id, target: Target) -> Result<(), Error> {
         if let Target::Stack(ids) = &target {
-            check(ids, &[])?;
+            check_lengths(ids, &[])?;
         }
         if self.leases.len() >= MAX_TRIGGERS && !self.leases.contains_key(&id) {
             return Err(Error::TooManyTriggers);
@@ -148,7 +152,7 @@ impl Client {
         self.request(Request::Insert(id, target.clone()), &[]);
         self.leases.insert(
             id,
-            Lease { target, send_at: now + RETRY_INTERVAL, interval: RENEWAL_INTERVAL, is_confirmed: false },
+            Lease { target, send_at: now + RETRY_INTERVAL, renewal_delay: RENEWAL_INTERVAL, is_confirmed: false },
         );
         self.leases_at = self.leases_at.min(now + RETRY_INTERVAL);
         Ok(())
@@ -234,7 +238,7 @@ impl Client {
         if is_new_epoch || attaches {
             for lease in self.leases.values_mut() {
                 lease.send_at = now;
-                lease.interval = RETRY_INTERVAL;
+                lease.renewal_delay = RETRY_INTERVAL;
             }
             self.send_leases(now);
         }
@@ -243,8 +247,8 @@ impl Client {
     /// Only the first answer for a trigger is an event. A trigger whose renewal is refused is tried again.
     fn on_inserted(&mut self, now: Duration, id: Id, result: Result<(), Error>) -> Option<Event> {
         let lease = self.leases.get_mut(&id)?;
-        lease.send_at = now + lease.interval;
-        lease.interval = Backoff { min: RETRY_INTERVAL, max: RENEWAL_INTERVAL }.after(lease.interval);
+        lease.send_at = now + lease.renewal_delay;
+        lease.renewal_delay = Backoff { min: RETRY_INTERVAL, max: RENEWAL_INTERVAL }.after(lease.renewal_delay);
 
         if lease.is_confirmed {
             if let Err(error) = result {
@@ -254,6 +258,7 @@ impl Client {
         }
 
         lease.is_confirmed = true;
+        // The caller learns of a refused first insertion from the event, so that trigger is not tried again.
         if result.is_err() {
             self.leases.remove(&id);
         }

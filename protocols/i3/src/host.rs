@@ -45,12 +45,13 @@ pub struct Host {
 /// The part of a host that its tasks use.
 #[doc(hidden)]
 pub struct Shared {
+    /// The protocol's state. It is not `dmux client`.
     client: Mutex<Client>,
     /// Sends a message to the nearest server, through `dmux client`.
     transmit: Box<dyn Fn(Vec<u8>) + Send + Sync>,
-    /// The origin of the client's times.
+    /// The origin of the times that `client` gets.
     started: Instant,
-    /// Wakes the task of the timers when the client has become due earlier than that task sleeps.
+    /// Wakes the task of the timers when `client` has become due earlier than that task sleeps.
     wake_timers: Notify,
     /// The first bits of identifiers that the nearest server stores itself; `None` until a server has answered.
     locator: watch::Sender<Option<u32>>,
@@ -60,11 +61,11 @@ pub struct Shared {
 }
 
 impl Host {
-    /// A host behind `dmux client --protocol 257 --socket CLIENT --events`, which may start later. `secret` is an
+    /// A host behind `dmux client --protocol 257 --socket TUNNEL --events`, which may start later. `secret` is an
     /// Ed25519 private key: a random one, or a stored one for a lasting [`Name`].
-    pub async fn connect(client: SocketAddrV4, secret: [u8; 32]) -> io::Result<Self> {
+    pub async fn connect(tunnel: SocketAddrV4, secret: [u8; 32]) -> io::Result<Self> {
         let socket = bind(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)).await?;
-        socket.connect(SocketAddr::V4(client)).await?;
+        socket.connect(SocketAddr::V4(tunnel)).await?;
         Ok(Self::on(socket, SigningKey::from_bytes(&secret)))
     }
 
@@ -77,7 +78,7 @@ impl Host {
         host.tasks.spawn(async move {
             let mut buffer = vec![0; MAX_DATAGRAM];
             loop {
-                // The error is an ICMP "port unreachable" while the client does not run.
+                // The error is an ICMP "port unreachable" while `dmux client` does not run.
                 let Ok(length) = socket.recv(&mut buffer).await else { continue };
                 shared.receive_datagram(&buffer[..length]);
             }
@@ -85,7 +86,7 @@ impl Host {
         host
     }
 
-    /// A host with a client in this process.
+    /// A host whose tunnel runs in this process, where it does the work of `dmux client`.
     #[doc(hidden)]
     pub fn piped(mut pipe: Pipe, key: SigningKey) -> Self {
         let sender = pipe.sender.clone();
@@ -134,7 +135,7 @@ impl Host {
     /// waits until the identifier's server has answered, however long no server does.
     pub fn insert(&self, id: Id, target: Target) -> impl Future<Output = Result<(), Error>> + use<> {
         let (sender, answer) = oneshot::channel();
-        let requested = self.shared.with(|client, now| {
+        let requested = self.shared.update_and_send(|client, now| {
             client.insert(now, id, target)?;
             // This drops the sender of an earlier insertion, whose future then returns `Withdrawn`.
             self.shared.insertions.lock().insert(id, sender);
@@ -148,14 +149,14 @@ impl Host {
 
     /// Removes this host's trigger for an identifier.
     pub fn remove(&self, id: Id) {
-        self.shared.with(|client, _| client.remove(id));
+        self.shared.update_and_send(|client, _| client.remove(id));
         self.shared.insertions.lock().remove(&id);
     }
 
     /// Sends a packet to a stack of identifiers, usually of one. It may be lost, as all are before a server has
     /// answered.
     pub fn send(&self, stack: &[Id], data: &[u8]) -> Result<(), Error> {
-        self.shared.with(|client, now| client.send(now, stack, data))
+        self.shared.update_and_send(|client, now| client.send(now, stack, data))
     }
 
     /// Waits for a packet. Cancel safe; one task at a time may wait.
@@ -179,7 +180,7 @@ impl Host {
 
     /// Removes all triggers of this host.
     pub(crate) fn remove_all(&self) {
-        self.shared.with(|client, _| client.remove_all());
+        self.shared.update_and_send(|client, _| client.remove_all());
     }
 }
 
@@ -196,8 +197,9 @@ impl fmt::Debug for Host {
 }
 
 impl Shared {
-    /// Changes the client, sends its output, and wakes the task of the timers if they have become due earlier.
-    fn with<T>(&self, change: impl FnOnce(&mut Client, std::time::Duration) -> T) -> T {
+    /// Calls `change` with the protocol's state and the time. Then sends the messages that this has queued, and wakes
+    /// the task of the timers if they have become due earlier.
+    fn update_and_send<T>(&self, change: impl FnOnce(&mut Client, std::time::Duration) -> T) -> T {
         let mut client = self.client.lock();
         let due = client.due();
         let result = change(&mut client, self.started.elapsed());
@@ -213,7 +215,7 @@ impl Shared {
         match Message::parse(datagram) {
             Some(Message::Packet(message)) => self.receive(&message),
             Some(Message::Event(PathEvent::Connected | PathEvent::PathChanged)) => {
-                self.with(|client, _| client.path_changed())
+                self.update_and_send(|client, _| client.path_changed())
             }
             _ => {}
         }
@@ -221,7 +223,7 @@ impl Shared {
 
     /// Handles a message of the server.
     pub fn receive(&self, message: &[u8]) {
-        let (event, locator) = self.with(|client, now| (client.receive(now, message), client.locator()));
+        let (event, locator) = self.update_and_send(|client, now| (client.receive(now, message), client.locator()));
         match event {
             // A full queue loses the packet.
             Some(Event::Received(received)) => drop(self.received.try_send(received)),
@@ -244,7 +246,7 @@ impl Shared {
 
     async fn run_timers(self: Arc<Self>) {
         loop {
-            let due = self.with(|client, now| {
+            let due = self.update_and_send(|client, now| {
                 client.poll(now);
                 client.due()
             });

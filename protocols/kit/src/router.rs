@@ -50,6 +50,8 @@ const METALINK_FLAG: u8 = 1;
 /// The severities of a problem.
 const WARNING: u8 = 1;
 const CRITICAL: u8 = 2;
+/// What a problem has in the place where a request for copies has its number of paths.
+const NO_COPIES: u8 = 0;
 /// Peers in one datagram, which then has less than 8,000 bytes.
 const PEERS_PER_PAGE: usize = 32;
 
@@ -122,12 +124,14 @@ impl Problem {
     /// The datagram for `dmux router`. To earlier releases it is a request for no copies.
     pub fn datagram(&self) -> Vec<u8> {
         let severity = if self.affects_clients { CRITICAL } else { WARNING };
-        [&NO_PATH[..], &[0, severity], self.text.as_bytes()].concat()
+        [&NO_PATH[..], &[NO_COPIES, severity], self.text.as_bytes()].concat()
     }
 
     /// The problem in such a datagram.
     pub fn parse(datagram: &[u8]) -> Option<Self> {
-        let [0, severity @ (WARNING | CRITICAL), text @ ..] = datagram.strip_prefix(&NO_PATH)? else { return None };
+        let [NO_COPIES, severity @ (WARNING | CRITICAL), text @ ..] = datagram.strip_prefix(&NO_PATH)? else {
+            return None;
+        };
         Some(Self::new(String::from_utf8_lossy(text), *severity == CRITICAL))
     }
 }
@@ -147,7 +151,7 @@ pub struct Peer {
     pub distance_us: Option<u32>,
     /// Whether its gateway answers this router's.
     pub reachable: bool,
-    /// It gets no new clients.
+    /// It gets no new hosts.
     pub draining: bool,
     /// The Ed25519 key of its certificate.
     #[serde(with = "hex")]
@@ -187,6 +191,7 @@ impl Event {
     #[doc(hidden)]
     pub fn pages(protocol: u16, peers: &[Peer]) -> impl Iterator<Item = Self> {
         let total = peers.len();
+        // An empty list also has one page.
         (0..total.max(1)).step_by(PEERS_PER_PAGE).map(move |offset| {
             let peers = peers[offset..total.min(offset + PEERS_PER_PAGE)].to_vec();
             Self::Peers { protocol, offset, total, peers }
@@ -258,7 +263,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// Listens at the address of `dmux router --socket`. That router registers while the socket is open.
+    /// Listens at the address of `dmux router --socket`. That daemon probes the socket, and is registered at its
+    /// gateway only while the socket is open.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(address)?;
         Ok(Self { socket, daemon: None, buffer: vec![0; MAX_DATAGRAM], peers: PeerLists::default() })

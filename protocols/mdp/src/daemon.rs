@@ -16,15 +16,18 @@ use crate::{Address, DESTINATION, SOURCE, VERSION};
 
 /// Ports of sockets that ask for any.
 const EPHEMERAL_PORTS: RangeInclusive<u16> = 16_384..=u16::MAX;
-/// Ports of services, whose sockets and clients get three quarters of a full metalink.
+/// Ports of services. Sockets that bind or connect to one use a queue that gets three quarters of a full metalink.
 const SERVICE_PORTS: RangeInclusive<u16> = 1..=1023;
+/// Length of an address in the header: a host's number (4) and a port (2).
+const ADDRESS_LEN: u16 = 6;
 
 /// The description of MDP, with this name and protocol number.
 pub fn registration(name: &str, protocol: u16) -> Registration {
-    let address = |offset: usize| vec![Field { offset: offset as u16, length: 6 }];
+    let address = |offset: usize| vec![Field { offset: offset as u16, length: ADDRESS_LEN }];
     Registration {
         name: name.to_owned(),
         protocol,
+        // The network is open to all, and belongs to no provider.
         provider: None,
         source: address(SOURCE),
         destination: address(DESTINATION),
@@ -78,6 +81,7 @@ impl Ports {
     }
 }
 
+/// The endpoint's calls. `text` is an address as the application has written it.
 impl Protocol for Ports {
     fn bind(&mut self, socket: SocketId, text: &str) -> Result<Grant, Refusal> {
         // A socket whose address the endpoint has refused may be bound again, and must not keep its chosen port.

@@ -7,9 +7,9 @@
 //! on returning new cookies, in its *refreshes*.
 //!
 //! ```text
-//!  unknown ── valid cookie: `admit`, the protocol's own checks, `insert` ──▶ attached ◀─┐ `refresh`
-//!     ▲                                                                        │  └─────┘
-//!     └─────────────── `remove`, or `expire` after 10 s without a refresh ─────┘
+//!  unknown ── valid cookie: `count_attempt`, the protocol's own checks, `insert` ──▶ attached ◀─┐ `refresh`
+//!     ▲                                                                                │  └─────┘
+//!     └─────────────────── `remove`, or `expire` after 10 s without a refresh ─────────┘
 //! ```
 
 use std::collections::HashMap;
@@ -57,8 +57,8 @@ pub struct Attachment<State> {
 }
 
 impl<State> Attachment<State> {
-    /// Whether the host may send a packet of this length, at a rate in bit/s.
-    pub fn may_send(&mut self, now: Duration, length: usize, rate: u64) -> bool {
+    /// Whether the host may send a packet of this length, at a rate in bit/s. If so, the packet is counted.
+    pub fn admits_packet(&mut self, now: Duration, length: usize, rate: u64) -> bool {
         // The cost is the time that the packet takes at that rate.
         let bits = 8 * length.max(MIN_COST_BYTES) as u64;
         let cost = Duration::from_nanos(1_000_000_000 * bits / rate.max(1));
@@ -102,19 +102,19 @@ impl<State> Attachments<State> {
     }
 
     /// Whether this is a recent cookie of the path.
-    pub fn is_valid(&self, now: Duration, path: ReturnPath, cookie: u64) -> bool {
+    pub fn is_valid_cookie(&self, now: Duration, path: ReturnPath, cookie: u64) -> bool {
         self.cookies.check(now, &path.0, &cookie.to_be_bytes())
     }
 
     /// The host at a path, if the cookie is its own.
     pub fn get(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
-        let is_own = self.hosts.get(&path)?.cookie == cookie || self.is_valid(now, path, cookie);
+        let is_own = self.hosts.get(&path)?.cookie == cookie || self.is_valid_cookie(now, path, cookie);
         if is_own { self.hosts.get_mut(&path) } else { None }
     }
 
     /// As [`get`](Self::get) for a recent cookie, which keeps the host attached.
     pub fn refresh(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
-        if !self.is_valid(now, path, cookie) {
+        if !self.is_valid_cookie(now, path, cookie) {
             return None;
         }
         let host = self.hosts.get_mut(&path)?;
@@ -125,7 +125,7 @@ impl<State> Attachments<State> {
 
     /// Counts an attempt to attach against the rate limit of the host's address. Call it for a valid cookie, and before
     /// costly checks such as that of a signature.
-    pub fn admit(&mut self, now: Duration, path: ReturnPath) -> Result<(), Refusal> {
+    pub fn count_attempt(&mut self, now: Duration, path: ReturnPath) -> Result<(), Refusal> {
         if self.addresses.len() >= MAX_HOSTS && !self.addresses.contains_key(&path.address()) {
             return Err(Refusal::TooManyHosts);
         }

@@ -71,15 +71,16 @@ impl Keyring {
 
     /// Decrypts a datagram in place. `None` if it is forged, or its keys are forgotten.
     pub fn open<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Option<Opened<'a>> {
-        if let Some((counter, content)) = self.current.open(datagram) {
+        if let Some((counter, place)) = self.current.open(datagram) {
+            // The neighbour's first datagram in the new keys starts the last seconds of the previous ones.
             if let State::Replaced { forget_at, .. } = &mut self.state {
                 forget_at.get_or_insert(now + KEEP_PREVIOUS);
             }
-            return Some(Opened { counter, content: &datagram[content] });
+            return Some(Opened { counter, content: &datagram[place] });
         }
 
         // Keys of Noise leave a datagram unchanged if they cannot open it, so other keys can be tried.
-        let (counter, content) = match &self.state {
+        let (counter, place) = match &self.state {
             State::Answered(answered) => answered.keys.open(datagram)?,
             State::Replaced { previous, .. } => previous.open(datagram)?,
             State::Settled | State::Initiated(_) => return None,
@@ -90,12 +91,12 @@ impl Keyring {
             State::Answered(answered) => self.replace(now, answered.keys),
             other => self.state = other,
         }
-        Some(Opened { counter, content: &datagram[content] })
+        Some(Opened { counter, content: &datagram[place] })
     }
 
     /// Begins a replacement, or forgets the previous keys, if it is time. Only the router with the lower address, which
     /// has *precedence*, begins one.
-    pub fn tick(&mut self, now: Duration, handshake: &Handshake) {
+    pub fn run_timers(&mut self, now: Duration, handshake: &Handshake) {
         match self.state {
             State::Settled if handshake.has_precedence && now >= self.replace_at => {
                 if let Some(initiated) = handshake.initiate() {
@@ -107,8 +108,8 @@ impl Keyring {
         }
     }
 
-    /// The bytes to append to a keepalive.
-    pub fn message(&self) -> &[u8] {
+    /// The bytes to append to a keepalive: the initiation or the response that has had no effect yet, or nothing.
+    pub fn rekeying_message(&self) -> &[u8] {
         match &self.state {
             State::Initiated(initiated) => &initiated.initiation,
             State::Answered(answered) => &answered.response,
@@ -130,7 +131,7 @@ impl Keyring {
                 }
             }
             State::Initiated(initiated) => {
-                // An invalid response leaves the state `Settled`, so the next tick initiates anew.
+                // An invalid response leaves the state `Settled`, so `run_timers` initiates anew.
                 if let Some(keys) = initiated.finish(message) {
                     self.replace(now, keys);
                 }

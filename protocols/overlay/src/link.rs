@@ -32,11 +32,11 @@ const SUSPECT_AFTER_INTERVALS: u32 = 5;
 const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Minimum interval between rounds of updates, which bounds the exploration of paths after a failure (BGP's MRAI).
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Datagrams of a round, and updates in each: three of 380 bytes fit into 1,200.
-const ROUND_LEN: usize = 32;
+const FRAMES_PER_ROUND: usize = 32;
+/// A protocol must keep its updates to 380 bytes, so that a frame fits into a datagram of 1,200 bytes.
 const UPDATES_PER_FRAME: usize = 3;
 
-/// The sessions of one protocol.
+/// The settings that all sessions of one protocol share.
 #[derive(Debug, Clone, Copy)]
 pub struct Protocol {
     /// Part of all keys, because a certificate may be for several protocols.
@@ -95,6 +95,7 @@ pub struct Link<Update> {
 
 #[derive(Debug)]
 struct Session<Update> {
+    /// The session's keys, which are replaced regularly (*rekeying*).
     keys: Keyring,
     /// The counter of the last sent datagram. It runs on when the keys change.
     sent: u64,
@@ -147,7 +148,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 
     /// Takes the time at which the caller was `due` to run. If this process was stalled since then, that time does not
     /// count as the neighbour's silence.
-    pub fn woke(&mut self, now: Duration, due: Duration) {
+    pub fn discount_own_stall(&mut self, now: Duration, due: Duration) {
         self.liveness.woke(now, due);
     }
 
@@ -160,7 +161,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             if !Handshake::is_message(datagram) {
                 return Err(Rejection::NotANeighbour);
             }
-            // Even an authentic one may be a replay, so it only ends a session that is silent anyway.
+            // A handshake during a session suggests that the neighbour has restarted. But even an authentic message may
+            // be a replay, so it only ends a session that is silent anyway.
             let is_silent = self.liveness.verdict(now) != Verdict::Alive;
             if is_silent && self.handshake.receive(now, datagram).is_some() {
                 self.has_restarted = true;
@@ -186,7 +188,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
                 Received::Updates(updates)
             }
             Frame::Ack(expected) => {
-                session.keys.receive(now, &mut self.handshake, rest);
+                let rekeying_message = rest;
+                session.keys.receive(now, &mut self.handshake, rekeying_message);
                 while session.acknowledged < expected && session.unacknowledged.pop_front().is_some() {
                     session.acknowledged += 1;
                 }
@@ -200,6 +203,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         let Progress { answer, keys } = self.handshake.receive(now, datagram)?;
         let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
 
+        // Silence counts from the time at which the neighbour's first keepalive is due.
         self.liveness.asked(now + self.interval);
         let session = self.session.insert(Session {
             keys: Keyring::new(now, keys),
@@ -244,8 +248,10 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             }
         }
 
+        // Only reading `updates` shows whether there are any. Without any, the round is empty and sends nothing.
+        let may_have_updates = true;
         if let Some(session) = &mut self.session
-            && session.round_due(self.interval, true).is_some_and(|due| now >= due)
+            && session.round_due(self.interval, may_have_updates).is_some_and(|due| now >= due)
         {
             if session.unacknowledged.is_empty() {
                 session.begin_round(updates);
@@ -262,16 +268,16 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 impl<Update: Clone + Serialize> Session<Update> {
     /// An acknowledgement, with the keyring's message if the keys are being replaced.
     fn keepalive(&mut self, now: Duration, handshake: &Handshake) -> Option<Vec<u8>> {
-        self.keys.tick(now, handshake);
-        let message = self.keys.message().to_vec();
-        self.seal(&Frame::<Update>::Ack(self.expected), &message)
+        self.keys.run_timers(now, handshake);
+        let rekeying_message = self.keys.rekeying_message().to_vec();
+        self.seal(&Frame::<Update>::Ack(self.expected), &rekeying_message)
     }
 
     /// Puts as many updates into frames as one round takes.
     fn begin_round(&mut self, updates: impl Iterator<Item = Update>) {
-        let updates: Vec<_> = updates.take(ROUND_LEN * UPDATES_PER_FRAME).collect();
-        for (some, sequence) in updates.chunks(UPDATES_PER_FRAME).zip(self.acknowledged..) {
-            self.unacknowledged.push_back(Frame::Updates { sequence, updates: some.to_vec() });
+        let updates: Vec<_> = updates.take(FRAMES_PER_ROUND * UPDATES_PER_FRAME).collect();
+        for (chunk, sequence) in updates.chunks(UPDATES_PER_FRAME).zip(self.acknowledged..) {
+            self.unacknowledged.push_back(Frame::Updates { sequence, updates: chunk.to_vec() });
         }
     }
 
@@ -393,7 +399,7 @@ mod tests {
             if has_queued_datagram {
                 b.receive(after, &mut a.seal_packet(&(), b"old").unwrap()).unwrap();
             }
-            b.woke(after, NOW);
+            b.discount_own_stall(after, NOW);
             assert_eq!(b.verdict(after), Verdict::Alive);
             assert_eq!(b.verdict(after + 2 * DEAD_AFTER), Verdict::Dead);
         }

@@ -40,6 +40,9 @@ const HANDSHAKE_TIMEOUT: Backoff = Backoff { min: Duration::from_secs(2), max: D
 /// Mean interval of key exchanges with routers that call first, because anyone can forge their addresses.
 const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
 
+/// The value of `accepts_below` in [`Mesh::new`] for a mesh that has links only to the routers that it wants.
+pub const ONLY_WANTED: usize = 0;
+
 /// Datagrams for other routers.
 pub type Datagrams = Vec<(Ipv4Addr, Vec<u8>)>;
 
@@ -64,7 +67,8 @@ pub struct NeighbourStatus {
     pub received: u64,
 }
 
-/// The part of a protocol that the mesh tells of its sessions, and asks for updates.
+/// The part of a protocol that the mesh tells of its sessions, and asks for updates. It listens to the mesh's events,
+/// not on a socket.
 pub trait Listener {
     /// A message that reaches the neighbour once, and in order.
     type Update: Clone + Serialize + DeserializeOwned;
@@ -120,6 +124,7 @@ struct Neighbour<Update> {
 /// The links of one router. `Update` is the type of the messages that arrive reliably and in order.
 #[derive(Debug)]
 pub struct Mesh<Update> {
+    /// The protocol's name, and the interval of its keepalives.
     protocol: Protocol,
     own: Ipv4Addr,
     /// The key of this router's certificate, for the next sessions.
@@ -175,6 +180,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     /// A new link to a router. `None` unless it is certified with a valid key.
     fn new_neighbour(&mut self, now: Duration, address: Ipv4Addr) -> Option<Neighbour<Update>> {
         let Certified { public_key, failed_handshakes, .. } = *self.certified.get(&address)?;
+        // The nonce is never 0, which in a handshake's message stands for a nonce that is still unknown.
         let nonce = self.random.next_u64().max(1);
         let link = Link::new(now, self.protocol, (self.own, &self.key), (address, &public_key), nonce)?;
         let handshake_until = now + HANDSHAKE_TIMEOUT.nth(failed_handshakes);
@@ -207,7 +213,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
                 let forward_secrecy =
                     self.neighbours.get(&from).is_some_and(|known| !known.link.lacks_forward_secrecy());
                 tracing::info!(neighbour = %from, forward_secrecy, "the session with a neighbour is established");
-                listener.changed(from, true);
+                let is_established = true;
+                listener.changed(from, is_established);
                 self.output.push((from, answer));
             }
         }
@@ -220,9 +227,12 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     /// Handles the datagram of a router that calls first.
     fn accept<'a>(&mut self, now: Duration, from: Ipv4Addr, datagram: &'a mut [u8]) -> Option<Received<'a, Update>> {
         let may_call = self.neighbours.len() < self.accepts_below && self.certified.contains_key(&from);
-        if !may_call || !self.key_exchanges.admits(now, KEY_EXCHANGE_COST, self.protocol.interval) {
+        let burst = self.protocol.interval;
+        if !may_call || !self.key_exchanges.admits(now, KEY_EXCHANGE_COST, burst) {
             return None;
         }
+
+        // The new link is kept only if it takes the datagram as a part of its handshake.
         let mut neighbour = self.new_neighbour(now, from)?;
         let received = neighbour.link.receive(now, datagram).ok()?;
         self.neighbours.insert(from, neighbour);
@@ -275,8 +285,11 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         for (&address, Neighbour { link, .. }) in &mut self.neighbours {
             let updates = std::iter::from_fn(|| listener.next_update(address));
             // Only the link to a wanted neighbour begins a handshake. The others just answer.
-            let datagrams = link.poll(now, self.wanted.contains(&address), updates);
+            let wants_session = self.wanted.contains(&address);
+            let datagrams = link.poll(now, wants_session, updates);
             self.output.extend(datagrams.into_iter().map(|datagram| (address, datagram)));
+
+            // The next poll is when a link has something to send, or when its neighbour would become suspect or dead.
             self.due = self.due.min(link.due(listener.has_updates(address)));
             if let Some(due) = link.verdict_due(now) {
                 self.due = self.due.min(due);
@@ -288,7 +301,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     fn end_links(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
         for neighbour in self.neighbours.values_mut() {
             // If this poll is late, the delay does not count as the neighbour's silence.
-            neighbour.link.woke(now, self.due);
+            neighbour.link.discount_own_stall(now, self.due);
         }
 
         // A suspect neighbour is dropped only if something can take its place. Otherwise it is kept until it is dead.
@@ -296,6 +309,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         let has_alternative = listener.can_serve_alone() || self.neighbours.values().any(|other| is_alive(&other.link));
         let ending_verdict = if has_alternative { Verdict::Suspect } else { Verdict::Dead };
 
+        // A link in its handshake ends quietly. The end of a session has a cause, and the listener learns of it.
         self.neighbours.retain(|address, Neighbour { link, handshake_until, public_key, .. }| {
             let certified = self.certified.get_mut(address).filter(|known| known.public_key == *public_key);
             let cause = match certified {
@@ -318,7 +332,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
                 }
             };
             tracing::warn!(neighbour = %address, "the session with a neighbour has ended: {cause}");
-            listener.changed(*address, false);
+            let is_established = false;
+            listener.changed(*address, is_established);
             false
         });
     }

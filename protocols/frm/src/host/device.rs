@@ -19,7 +19,7 @@ use dmux_kernel::route::{LOCAL_TABLE, MAIN_TABLE, Protocol, Route};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::MTU;
-use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, Sources, is_source};
+use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, SourceAddresses, is_source};
 use crate::scope::Scope;
 
 /// The kernel gives each device a route for this prefix, with [`KERNEL_METRIC`]. On this device, a route with
@@ -35,13 +35,13 @@ const MARK: &str = "dmux client --multicast";
 pub struct Device {
     pub tun: AsyncDevice,
     name: String,
-    sources: Sources,
+    sources: SourceAddresses,
     scope: Scope,
 }
 
 impl Device {
     /// Creates the device, or takes over that of an earlier daemon. Requires CAP_NET_ADMIN.
-    pub fn create(name: &str, sources: Sources, scope: Scope) -> io::Result<Self> {
+    pub fn create(name: &str, sources: SourceAddresses, scope: Scope) -> io::Result<Self> {
         let exists = || io::Error::new(io::ErrorKind::AlreadyExists, "an interface with this name exists already");
         if let Some(index) = index_of(name)
             && !has_mark(index as u32)?

@@ -16,8 +16,8 @@
 //! last number. A router that misses one sets `queries` in its answer, and the host then makes the kernel report anew.
 //!
 //! Applications reach the tunnel through a TUN *device*. The *scope* is the set of groups that are tunnelled. The
-//! host's *sources* are its two addresses, which are derived from its key. With `--lan`, the host also sends and
-//! receives for the other machines on its LAN.
+//! host's two *source addresses* are derived from its key. With `--lan`, the host also sends and receives for the other
+//! machines on its LAN.
 
 pub mod daemon;
 mod device;
@@ -31,15 +31,16 @@ use dmux_overlay::count;
 use dmux_overlay::encoding::{decode, encode, padded};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{Identity, Sources};
+use crate::identity::{Identity, SourceAddresses};
 use crate::ip::Packet;
 use crate::membership::{MAX_ENTRIES, Membership, SourceFilter};
 use crate::message::{MIN_REFRESH_LEN, Request, ToHost, ToRouter};
 use crate::scope::{Scope, is_link_local};
 use crate::{DropReason, Drops, MTU, igmp};
 
-/// Interval of refreshes while they are answered, and otherwise.
+/// Interval of refreshes while they are answered, and once the router counts as lost.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which an unanswered refresh is repeated, until the router counts as lost.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval of requests to attach. Without it the host would sign many challenges, because the router answers
 /// each message of an unknown host with one.
@@ -72,7 +73,7 @@ pub enum State {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub state: State,
-    pub sources: Sources,
+    pub sources: SourceAddresses,
     pub groups: Vec<(IpAddr, SourceFilter)>,
     pub mtu: u16,
     /// Packets for groups.
@@ -178,7 +179,7 @@ impl Host {
     /// Handles a packet that the kernel has routed to the device.
     pub fn receive_from_kernel(&mut self, now: Duration, bytes: &[u8]) {
         let result = match Packet::parse(bytes) {
-            Some(packet) if igmp::is_control(&packet) => self.report(&packet, bytes),
+            Some(packet) if igmp::is_control(&packet) => self.pass_report(&packet, bytes),
             Some(packet) => self.send_packet(now, &packet, bytes),
             None => Err(DropReason::Malformed),
         };
@@ -189,7 +190,7 @@ impl Host {
     }
 
     /// Passes a report on tunnelled groups to the router, and applies it to the copy of the membership.
-    fn report(&mut self, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
+    fn pass_report(&mut self, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
         let mut records = igmp::records(packet)?;
         records.retain(|record| self.scope.contains(record.group));
         if !records.is_empty() {
@@ -197,10 +198,12 @@ impl Host {
             self.send(Request::Report { sequence: self.sequence }, bytes);
         }
 
+        // Only the router knows how much room its other hosts leave, so the copy assumes enough.
+        let room = usize::MAX;
         // All records are applied, and the first error counts.
         let mut result = Ok(());
         for record in &records {
-            let applied = self.membership.apply(record, self.sequence, usize::MAX);
+            let applied = self.membership.apply(record, self.sequence, room);
             result = result.and(applied.map(drop));
         }
         result
@@ -234,15 +237,17 @@ impl Host {
 
     /// Sends the packet of a machine on the LAN from this host's address, because routers accept no other.
     fn receive_from_lan(&mut self, now: Duration, packet: &Packet<'_>) {
-        if packet.ttl <= 1 && !self.scope.named.contains(&packet.destination) {
+        let passes_with_any_ttl = self.scope.named.contains(&packet.destination);
+        if packet.ttl <= 1 && !passes_with_any_ttl {
             return count(&mut self.dropped, Err(DropReason::TtlExpired));
         }
 
-        let Sources { ipv4, ipv6 } = self.identity.sources;
+        let SourceAddresses { ipv4, ipv6 } = self.identity.sources;
         let source = if packet.source.is_ipv4() { ipv4.into() } else { ipv6.into() };
         // A long packet becomes several fragments. The count of sent packets serves as their identification.
-        match packet.translated(source, packet.ttl.saturating_sub(1), self.mtu.into(), self.sent as u32) {
-            Some(parts) => parts.iter().for_each(|part| self.receive_from_kernel(now, part)),
+        let identification = self.sent as u32;
+        match packet.translated(source, packet.ttl.saturating_sub(1), self.mtu.into(), identification) {
+            Some(fragments) => fragments.iter().for_each(|fragment| self.receive_from_kernel(now, fragment)),
             None => count(&mut self.dropped, Err(DropReason::Malformed)),
         }
     }
@@ -261,7 +266,7 @@ impl Host {
             ToHost::Packet { instance } if Some(instance) == self.instance => return self.deliver(payload),
             ToHost::Challenge { refused, cookie } if self.is_own_cookie(refused) => self.on_challenge(now, cookie),
             ToHost::Full { cookie } if self.is_own_cookie(cookie) => {
-                self.answered(now, State::Refused);
+                self.on_answer(now, State::Refused);
                 self.warn(now, || "the router has no room for more hosts, or for more behind this address".into());
             }
             ToHost::Attached { answered, cookie, instance, queries, exceeded } if self.is_own_cookie(answered) => {
@@ -271,15 +276,16 @@ impl Host {
                 // After an outage the kernel is queried in any case, because reports were lost.
                 if queries || self.state != State::Attached {
                     // The copy ages as the router's list does: a group expires after several queries without a report.
-                    self.membership.queried();
+                    self.membership.age_by_one_query();
                     self.output.to_kernel.extend(igmp::queries());
                 }
-                if length == self.probe_len() {
+                let answers_mtu_probe = length == self.probe_len();
+                if answers_mtu_probe {
                     self.lost_probes = 0;
                     self.probe_at = now + PROBE_INTERVAL;
                 }
 
-                self.answered(now, State::Attached);
+                self.on_answer(now, State::Attached);
                 if let Some(limit) = exceeded {
                     self.warn(now, || exceeded_text(limit));
                 }
@@ -327,9 +333,9 @@ impl Host {
     }
 
     /// Notes an answer of the router, which leads to this state.
-    fn answered(&mut self, now: Duration, state: State) {
+    fn on_answer(&mut self, now: Duration, state: State) {
         if state == State::Attached && self.state != state {
-            let Sources { ipv4, ipv6 } = self.identity.sources;
+            let SourceAddresses { ipv4, ipv6 } = self.identity.sources;
             tracing::info!(%ipv4, %ipv6, "attached to a multicast router");
         }
         self.state = state;
@@ -354,6 +360,7 @@ impl Host {
 
     /// Sends a refresh, and an MTU probe if one is due.
     pub fn poll(&mut self, now: Duration) {
+        // The router is silent from the first refresh that it has not answered.
         let is_answered = self.liveness.silent_for(now).is_none();
         if !is_answered {
             // Time in which this process was stalled does not count as the router's silence.
@@ -378,6 +385,7 @@ impl Host {
             self.output.to_router.push(padded(&refresh, self.probe_len()));
         }
 
+        // The router's silence counts from now, unless an earlier refresh is still unanswered.
         self.liveness.asked(now);
         // An answer postpones the retry to the normal interval.
         self.refresh_at = now + if self.is_router_lost { REFRESH_INTERVAL } else { RETRY_INTERVAL };

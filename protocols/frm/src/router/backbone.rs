@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dmux_kit::router::Peer;
-use dmux_overlay::mesh::{Content, Listener, Mesh, Protocol};
+use dmux_overlay::mesh::{self, Content, Mesh, ONLY_WANTED};
 use ed25519_dalek::SigningKey;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -30,7 +30,7 @@ const NEAREST: usize = 3;
 /// Maximum number of cached trees.
 const MAX_TREES: usize = 1 << 16;
 /// The name in the sessions' keys, and the interval of their keepalives.
-const SESSIONS: Protocol = Protocol { name: "frm", interval: Duration::from_millis(250) };
+const SESSIONS: mesh::Protocol = mesh::Protocol { name: "frm", interval: Duration::from_millis(250) };
 
 /// The routes, and the trees that are made from them.
 #[derive(Debug)]
@@ -40,7 +40,8 @@ pub struct Routing {
     pub trees: HashMap<(IpAddr, IpAddr), Vec<(Domain, Tree)>>,
 }
 
-impl Listener for Routing {
+/// The mesh of sessions reports each neighbour that comes or goes, and fetches the route updates for each.
+impl mesh::Listener for Routing {
     type Update = Update;
 
     fn changed(&mut self, neighbour: Domain, is_established: bool) {
@@ -78,7 +79,7 @@ impl Backbone {
     pub fn new(own: Domain, key: SigningKey, configured: &[Domain], mut random: StdRng) -> Self {
         let is_configured = !configured.is_empty();
         let salt = random.next_u64();
-        let accepts_below = if is_configured { 0 } else { MAX_NEIGHBOURS };
+        let accepts_below = if is_configured { ONLY_WANTED } else { MAX_NEIGHBOURS };
         let mut mesh = Mesh::new(SESSIONS, own, key, accepts_below, random);
         mesh.wanted.extend(configured);
         Self { own, is_configured, mesh, routing: Routing { routes: Routes::new(own), trees: HashMap::new() }, salt }
@@ -93,6 +94,7 @@ impl Backbone {
 
         // Each router also calls the one with the next address. This ring connects distant groups of routers.
         let mut peers: Vec<_> = peers.iter().filter(|peer| peer.address != self.own).collect();
+        // Higher addresses sort first, so the successor of the highest address is the lowest.
         let successor = peers.iter().map(|peer| peer.address).min_by_key(|address| (*address < self.own, *address));
 
         peers.sort_by_key(|peer| (peer.distance_us.unwrap_or(u32::MAX), peer.address));
@@ -130,11 +132,18 @@ impl Backbone {
         }
 
         let trees = trees.entry((source, group)).or_insert_with(|| {
-            self.salt = dmux_wire::splitmix::finalise(self.salt);
             // Members have joined either the whole group, or only some of its sources.
-            let paths = routes.paths_to_members([Key::new(group, None), Key::new(group, Some(source))]);
-            // Salts are tried until no false positive takes a stray copy to the hosts of one of these domains.
-            tree::encode(paths, &routes.some_domains(tree::MAX_CHECKED), !self.salt)
+            let whole_group = Key::new(group, None);
+            let this_source = Key::new(group, Some(source));
+            let paths = routes.paths_to_members([whole_group, this_source]);
+
+            // Any random number will do as the first salt: the complement has no meaning of its own.
+            self.salt = dmux_wire::splitmix::finalise(self.salt);
+            let first_salt = !self.salt;
+
+            // Salts are tried until no false positive takes a stray copy to the hosts of one of the checked domains.
+            let checked_domains = routes.known_domains(tree::MAX_CHECKED);
+            tree::encode(paths, &checked_domains, first_salt)
         });
         for (neighbour, tree) in trees.iter() {
             self.mesh.send(*neighbour, tree, bytes);
@@ -144,6 +153,7 @@ impl Backbone {
     /// Sends a packet in transit to the neighbours in its tree. Returns whether there is one.
     pub fn forward(&mut self, from: Domain, tree: &Tree, bytes: &[u8]) -> bool {
         let others = self.mesh.established().filter(|neighbour| *neighbour != from);
+        // `towards` gives the header for a neighbour, or `None` if the edge to it is not in the tree.
         let next: Vec<_> = others.filter_map(|neighbour| Some((neighbour, tree.towards(neighbour)?))).collect();
         for (neighbour, tree) in &next {
             self.mesh.send(*neighbour, tree, bytes);

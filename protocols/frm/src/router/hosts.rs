@@ -19,10 +19,10 @@ use dmux_overlay::hosts::{Attachments, Messages, Refusal};
 
 use super::members::Members;
 use crate::DropReason;
-use crate::identity::{Proof, Sources};
+use crate::identity::{Proof, SourceAddresses};
 use crate::igmp::{self, QUERY_INTERVAL_S};
 use crate::ip::Packet;
-use crate::membership::{Membership, SourceFilter};
+use crate::membership::Membership;
 use crate::message::{Request, ToHost, ToRouter};
 use crate::scope::{MAX_NAMED_GROUPS, Scope};
 
@@ -35,7 +35,7 @@ const RECORD_BURST: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 struct Host {
     /// The only source addresses that it may send from. They are derived from the key that has signed its cookie.
-    sources: Sources,
+    addresses: SourceAddresses,
     /// The groups that it passes through its tunnel.
     scope: Scope,
     membership: Membership,
@@ -86,7 +86,7 @@ impl Hosts {
     ) -> Result<Option<Packet<'a>>, DropReason> {
         let (ToRouter { cookie, request }, payload) = decode(message)?;
         if let Request::Attach { proof, scope } = &request
-            && self.attached.is_valid(now, path, cookie)
+            && self.attached.is_valid_cookie(now, path, cookie)
         {
             let attached = self.attach(now, path, cookie, proof, scope);
             if attached == Err(DropReason::TooManyHosts) {
@@ -107,17 +107,18 @@ impl Hosts {
         };
 
         let result = match request {
-            Request::Packet if !attachment.may_send(now, payload.len(), self.rate) => Err(DropReason::SendingRate),
-            Request::Packet => attachment.state.check(payload).map(Some),
+            Request::Packet if !attachment.admits_packet(now, payload.len(), self.rate) => Err(DropReason::SendingRate),
+            Request::Packet => attachment.state.parse_packet(payload).map(Some),
             Request::Report { sequence } => {
-                attachment.state.report(now, path, sequence, payload, &mut self.members).map(|()| None)
+                attachment.state.apply_report(now, path, sequence, payload, &mut self.members).map(|()| None)
             }
             Request::Refresh { .. } | Request::Attach { .. } => {
-                let queries = attachment.state.refresh(now, path, &request, &mut self.members);
+                let queries = attachment.state.query_if_due(now, path, &request, &mut self.members);
                 let exceeded = attachment.state.exceeded.take();
                 let next = self.attached.cookie(now, path);
                 let attached =
                     ToHost::Attached { answered: cookie, cookie: next, instance: self.instance, queries, exceeded };
+                // The answer is as long as the refresh, so a host can probe the path's MTU with a long one.
                 self.answer(path, message, padded(&attached, message.len()));
                 return Ok(None);
             }
@@ -151,25 +152,26 @@ impl Hosts {
         scope: &Scope,
     ) -> Result<(), DropReason> {
         // The rate of attempts is limited first, because checking a signature is costly.
-        self.attached.admit(now, path).map_err(drop_reason)?;
+        self.attached.count_attempt(now, path).map_err(drop_reason)?;
         if scope.named.len() > MAX_NAMED_GROUPS {
             return Err(DropReason::Malformed);
         }
-        let sources = proof.verify(cookie).ok_or(DropReason::ForgedSource)?;
+        // The proof is the host's public key with its signature of the cookie. The key determines the addresses.
+        let addresses = proof.verify(cookie).ok_or(DropReason::ForgedSource)?;
 
         let known = self.attached.get(now, path, cookie);
-        if known.is_some_and(|host| host.state.sources == sources && host.state.scope == *scope) {
+        if known.is_some_and(|host| host.state.addresses == addresses && host.state.scope == *scope) {
             return Ok(());
         }
 
         // The host may have moved here, and a NAT may have given it the port of another host.
-        if let Some(&old_path) = self.paths.get(&sources.ipv6) {
+        if let Some(&old_path) = self.paths.get(&addresses.ipv6) {
             self.detach(old_path);
         }
         self.detach(path);
 
-        self.attached.insert(now, path, cookie, Host::new(now, sources, scope.clone())).map_err(drop_reason)?;
-        self.paths.insert(sources.ipv6, path);
+        self.attached.insert(now, path, cookie, Host::new(now, addresses, scope.clone())).map_err(drop_reason)?;
+        self.paths.insert(addresses.ipv6, path);
         Ok(())
     }
 
@@ -188,9 +190,9 @@ impl Hosts {
 
     /// Lets a detached host leave all its groups.
     fn forget(&mut self, path: ReturnPath, host: &Host) {
-        self.paths.remove(&host.sources.ipv6);
+        self.paths.remove(&host.addresses.ipv6);
         for (group, _) in host.membership.groups() {
-            self.members.set(path, group, SourceFilter::default());
+            self.members.leave(path, group);
         }
     }
 }
@@ -203,9 +205,9 @@ fn drop_reason(refusal: Refusal) -> DropReason {
 }
 
 impl Host {
-    fn new(now: Duration, sources: Sources, scope: Scope) -> Self {
+    fn new(now: Duration, addresses: SourceAddresses, scope: Scope) -> Self {
         Self {
-            sources,
+            addresses,
             scope,
             membership: Membership::default(),
             sequence: 0,
@@ -217,14 +219,14 @@ impl Host {
     }
 
     /// Parses a packet of this host, and checks its group and its source address.
-    fn check<'a>(&self, bytes: &'a [u8]) -> Result<Packet<'a>, DropReason> {
+    fn parse_packet<'a>(&self, bytes: &'a [u8]) -> Result<Packet<'a>, DropReason> {
         let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
         self.scope.check(packet.destination)?;
-        if self.sources.contains(packet.source) { Ok(packet) } else { Err(DropReason::ForgedSource) }
+        if self.addresses.contains(packet.source) { Ok(packet) } else { Err(DropReason::ForgedSource) }
     }
 
     /// Applies the report with this sequence number.
-    fn report(
+    fn apply_report(
         &mut self,
         now: Duration,
         path: ReturnPath,
@@ -234,25 +236,27 @@ impl Host {
     ) -> Result<(), DropReason> {
         let packet = Packet::parse(bytes).filter(igmp::is_control).ok_or(DropReason::Malformed)?;
         let records = igmp::records(&packet)?;
-        if !self.records.admits(now, RECORD_COST * records.len().max(1) as u32, RECORD_BURST) {
+        // An empty report costs as much as one record.
+        let cost = RECORD_COST * records.len().max(1) as u32;
+        if !self.records.admits(now, cost, RECORD_BURST) {
             return Err(DropReason::JoinRate);
         }
 
         // A gap in the sequence numbers shows that earlier reports were lost.
         self.lacks_reports = false;
-        self.expect_reports(now, sequence.saturating_sub(1));
+        self.note_missing_reports(now, sequence.saturating_sub(1));
         self.sequence = self.sequence.max(sequence);
 
         // All records are applied, and the first error counts.
         let mut result = Ok(());
         for record in &records {
-            result = result.and(self.apply(path, record, sequence, members));
+            result = result.and(self.apply_record(path, record, sequence, members));
         }
         result
     }
 
     /// Applies one record of a report to the host, and to the members of its group.
-    fn apply(
+    fn apply_record(
         &mut self,
         path: ReturnPath,
         record: &igmp::Record,
@@ -260,7 +264,7 @@ impl Host {
         members: &mut Members,
     ) -> Result<(), DropReason> {
         match self.scope.check(record.group) {
-            // Kernels report local groups together with the others.
+            // Kernels report the groups that stay on the host's LAN together with the tunnelled ones.
             Err(DropReason::LocalScope) => return Ok(()),
             checked => checked?,
         }
@@ -271,7 +275,7 @@ impl Host {
     }
 
     /// Queries the host at its next refresh if a report up to this sequence number is missing.
-    fn expect_reports(&mut self, now: Duration, sequence: u64) {
+    fn note_missing_reports(&mut self, now: Duration, sequence: u64) {
         if sequence > self.sequence {
             self.sequence = sequence;
             self.query_at = now;
@@ -281,17 +285,17 @@ impl Host {
 
     /// Handles a refresh, and returns whether its answer is to be a query. With each query, the host leaves the groups
     /// that it has not reported for several queries.
-    fn refresh(&mut self, now: Duration, path: ReturnPath, request: &Request, members: &mut Members) -> bool {
+    fn query_if_due(&mut self, now: Duration, path: ReturnPath, request: &Request, members: &mut Members) -> bool {
         if let Request::Refresh { sequence } = request {
-            self.expect_reports(now, *sequence);
+            self.note_missing_reports(now, *sequence);
         }
         if now < self.query_at {
             return false;
         }
 
-        self.query_at = now + Duration::from_secs(if self.lacks_reports { 0 } else { QUERY_INTERVAL_S.into() });
-        for group in self.membership.queried() {
-            members.set(path, group, SourceFilter::default());
+        self.query_at = if self.lacks_reports { now } else { now + Duration::from_secs(QUERY_INTERVAL_S.into()) };
+        for group in self.membership.age_by_one_query() {
+            members.leave(path, group);
         }
         true
     }

@@ -35,7 +35,7 @@ impl Members {
     }
 
     /// The number of groups with members.
-    pub fn groups(&self) -> usize {
+    pub fn group_count(&self) -> usize {
         self.groups.len()
     }
 
@@ -55,6 +55,11 @@ impl Members {
         let before = before.unwrap_or_default();
         self.entries -= before.entries();
         keys(group, &before).for_each(|key| self.filter.remove(key));
+    }
+
+    /// Lets a host leave a group.
+    pub fn leave(&mut self, path: ReturnPath, group: IpAddr) {
+        self.set(path, group, SourceFilter::default());
     }
 
     /// The hosts that want a packet, sorted.

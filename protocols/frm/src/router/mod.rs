@@ -88,9 +88,12 @@ impl Router {
     /// `seed` must be secret, and new at each start.
     pub fn new(config: Config, seed: [u8; 32]) -> Self {
         let mut random = StdRng::from_seed(seed);
+        let cookie_secret = random.random();
+        let instance = random.next_u32();
+        let filter_salt = random.next_u64();
         Self {
             address: config.address,
-            hosts: Hosts::new(random.random(), random.next_u32(), random.next_u64(), config.host_rate),
+            hosts: Hosts::new(cookie_secret, instance, filter_salt, config.host_rate),
             backbone: Backbone::new(config.address, config.key, &config.neighbours, random),
             from_hosts: 0,
             to_hosts: 0,
@@ -121,6 +124,7 @@ impl Router {
                 return Err(DropReason::NoMembers);
             }
         } else if !is_transit {
+            // The tree neither ends here nor goes on, so a false positive of its Bloom filter has brought the packet.
             return Err(DropReason::OffTree);
         }
         Ok(())
@@ -200,9 +204,9 @@ impl daemon::Router for Router {
         Status {
             address: self.address,
             hosts: self.hosts.count(),
-            groups: self.hosts.members.groups(),
+            groups: self.hosts.members.group_count(),
             neighbours: mesh.status(),
-            domains: routing.routes.domains(),
+            domains: routing.routes.domain_count(),
             route_bytes: routing.routes.bytes(),
             trees: routing.trees.len(),
             from_hosts: self.from_hosts,

@@ -84,7 +84,7 @@ impl Routes {
     /// Removes a neighbour, with its routes.
     pub fn remove_neighbour(&mut self, neighbour: Domain) {
         for domain in self.neighbours.remove(&neighbour).unwrap_or_default().received.into_keys() {
-            self.select(domain);
+            self.select_best(domain);
         }
     }
 
@@ -110,7 +110,7 @@ impl Routes {
             Err(reason) => Err(reason),
         };
 
-        self.select(domain);
+        self.select_best(domain);
         result
     }
 
@@ -130,6 +130,7 @@ impl Routes {
             }
             Update::Page { page, .. } if is_overfull(&page) => return Err(DropReason::FullFilter),
             Update::Page { domain, id, page } => {
+                // The id has no count if the filter would be too large, or the page's index is outside it.
                 id.page_count().ok_or(DropReason::Malformed)?;
                 route.filter.set(id, self.shared_page(domain, id, page));
             }
@@ -169,7 +170,7 @@ impl Routes {
     }
 
     /// Selects the shortest path to a domain, and among equally short ones that of the lowest neighbour.
-    fn select(&mut self, domain: Domain) {
+    fn select_best(&mut self, domain: Domain) {
         let paths = self.neighbours.values().filter_map(|neighbour| Some(&neighbour.received.get(&domain)?.path));
         match paths.filter_map(|path| Some((path.len(), *path.first()?))).min() {
             Some((_, neighbour)) => self.best.insert(domain, neighbour),
@@ -232,12 +233,15 @@ impl Routes {
         // first, because the neighbour is using the old one.
         let mut sent = sent.unwrap_or_default();
         let path = [&[self.own], &route.path[..]].concat();
-        let update = match route.filter.next_difference(&sent.filter) {
-            Some((id, page)) if sent.path.is_empty() || sent.path == path => {
+        let is_new_route = sent.path.is_empty();
+        let has_current_path = sent.path == path;
+        let differing_page = route.filter.next_difference(&sent.filter);
+        let update = match differing_page {
+            Some((id, page)) if is_new_route || has_current_path => {
                 sent.filter.set(id, page.clone());
                 Some(Update::Page { domain, id, page: Box::new(*page) })
             }
-            _ if sent.path == path => None,
+            _ if has_current_path => None,
             _ => {
                 sent.path.clone_from(&path);
                 Some(Update::Path { domain, path })
@@ -253,14 +257,13 @@ impl Routes {
         routes.filter(|route| keys.iter().any(|key| route.filter.contains(*key))).map(|route| &route.path[..]).collect()
     }
 
-    /// This domain and others, at most `most`. A new tree is checked for false positives that would lead to these
-    /// domains.
-    pub fn some_domains(&self, most: usize) -> Vec<Domain> {
+    /// This domain, and then those with a route in the order of their addresses: `most` in all, or fewer.
+    pub fn known_domains(&self, most: usize) -> Vec<Domain> {
         [self.own].into_iter().chain(self.best.keys().copied()).take(most).collect()
     }
 
     /// The number of other domains with a route.
-    pub fn domains(&self) -> usize {
+    pub fn domain_count(&self) -> usize {
         self.best.len()
     }
 

@@ -185,8 +185,21 @@ impl Admission {
     }
 }
 
-/// The settings of a connection in which the other end may open so many streams, and send so many unread bytes.
-fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
+/// What the other end of a connection may do.
+struct PeerLimits {
+    /// The streams that it may have open, of each kind: unidirectional and bidirectional.
+    streams: u32,
+    /// The unread bytes that it may send.
+    window: u32,
+}
+
+/// Until its admission, a dialler may open one stream for its ticket and one for data.
+const UNADMITTED_DIALLER: PeerLimits = PeerLimits { streams: 1, window: EARLY_WINDOW };
+/// A listener opens no streams.
+const DIALLED_LISTENER: PeerLimits = PeerLimits { streams: 0, window: WINDOW };
+
+/// The settings of a connection whose other end has these limits.
+fn transport(PeerLimits { streams, window }: PeerLimits) -> Arc<TransportConfig> {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(MAX_DATAGRAM);
     let mut config = TransportConfig::default();
@@ -197,7 +210,7 @@ fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
     config.max_concurrent_bidi_streams(streams.into()).max_concurrent_uni_streams(streams.into());
     config.stream_receive_window(STREAM_WINDOW.into()).receive_window(window.into());
     config.mtu_discovery_config(Some(discovery)).datagram_receive_buffer_size(None);
-    config.congestion_controller_factory(Arc::new(outages::Factory));
+    config.congestion_controller_factory(Arc::new(outages::ProbingCubicFactory));
     config.into()
 }
 
@@ -210,7 +223,9 @@ pub async fn is_taken(host: &Host) -> bool {
     const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
     /// A long header with a reserved version and a connection ID of 8 bytes. The padding supplies that ID, and the
     /// length that servers require.
-    const HEADER: [u8; 6] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a, 8];
+    const HEADER: [u8; 6] = [LONG_HEADER, 0x1a, 0x1a, 0x1a, 0x1a, CONNECTION_ID_LEN];
+    const LONG_HEADER: u8 = 0xc0;
+    const CONNECTION_ID_LEN: u8 = 8;
     const PADDING: [u8; 1200] = [0; _];
 
     let own = host.private_id().await;
@@ -245,7 +260,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Waits until a server answers. `key` identifies this end in TLS; that of a dialler's host may be another one.
+    /// Waits until an i3 server answers. `key` identifies this end in TLS; that of a dialler's host may be another one.
     pub async fn open(host: Host, key: SigningKey) -> io::Result<Self> {
         let socket = Socket::open(host).await;
         // With the same secret after a restart, a listener can reset its old connections at once (RFC 9000 §10.3).
@@ -260,8 +275,7 @@ impl Node {
     /// Inserts the public trigger of the host's name.
     pub async fn listen(&self, admission: Admission) -> io::Result<Listener> {
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&self.key)?));
-        // Until its admission, a dialler may open one stream for its ticket and one for data.
-        config.transport_config(transport(1, EARLY_WINDOW)).max_incoming(MAX_WAITING);
+        config.transport_config(transport(UNADMITTED_DIALLER)).max_incoming(MAX_WAITING);
         self.endpoint.set_server_config(Some(config));
         self.socket.host.insert(self.socket.host.name().id(), Target::Host).await.map_err(io::Error::other)?;
         Ok(Listener { endpoint: self.endpoint.clone(), admission: admission.into(), waiting: JoinSet::new() })
@@ -271,8 +285,7 @@ impl Node {
     pub async fn dial(&self, to: Address) -> Result<Connection, Failure> {
         *self.socket.dialled.lock() = Some(Dialled { name: to.name, private_trigger: None, is_absent: false });
         let mut config = quinn::ClientConfig::new(Arc::new(tls::client(&self.key, to.name)?));
-        // A listener opens no streams.
-        config.transport_config(transport(0, WINDOW));
+        config.transport_config(transport(DIALLED_LISTENER));
 
         // TLS sends no server name if that is an IP address.
         let connecting = self.endpoint.connect_with(config, address(to.name.id()), "::").map_err(io::Error::other)?;
@@ -280,7 +293,7 @@ impl Node {
             connected = connecting => connected?,
             failure = self.dial_timeout() => return Err(failure),
         };
-        tokio::spawn(outages::probe(connection.clone(), WINDOW));
+        tokio::spawn(outages::probe_while_unanswered(connection.clone(), WINDOW));
 
         // The stream is empty without a ticket. Dropping the stream finishes it.
         let mut ticket = connection.open_uni().await?;
@@ -307,7 +320,8 @@ impl Node {
 
     /// Closes all connections, and removes the triggers.
     pub async fn close(&self) {
-        self.endpoint.close(0_u32.into(), &[]);
+        const NO_ERROR: u32 = 0;
+        self.endpoint.close(NO_ERROR.into(), &[]);
         sleep(LINGER).await;
         self.socket.host.remove_all();
         sleep(LINGER).await;
@@ -366,6 +380,6 @@ async fn admit(incoming: Incoming, admission: Arc<Admission>) -> Option<(Name, C
 
     connection.set_max_concurrent_bi_streams(GRANTED_STREAMS.into());
     connection.set_receive_window(WINDOW.into());
-    tokio::spawn(outages::probe(connection.clone(), WINDOW));
+    tokio::spawn(outages::probe_while_unanswered(connection.clone(), WINDOW));
     Some((name, connection))
 }

@@ -2,8 +2,8 @@
 //! use this module.
 //!
 //! QUIC doubles the interval of its own probes without a bound (RFC 9002 §6.2.1), and a full congestion window holds
-//! back all other packets, keepalives included. So each connection has a task, [`probe`], that gives it something to
-//! send, and a congestion controller that lets this pass.
+//! back all other packets, keepalives included. So each connection has a task, [`probe_while_unanswered`], that gives
+//! it something to send, and a congestion controller that lets this pass.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const OPEN_WINDOW_AFTER: Duration = Duration::from_millis(400);
 
 /// Makes a connection with this receive window send something while it gets no answers.
-pub async fn probe(connection: quinn::Connection, mut window: u32) {
+pub async fn probe_while_unanswered(connection: quinn::Connection, mut window: u32) {
     let mut before = connection.stats();
     let mut is_unanswered = false;
     while timeout(PROBE_INTERVAL, connection.closed()).await.is_err() {
@@ -37,9 +37,9 @@ pub async fn probe(connection: quinn::Connection, mut window: u32) {
 }
 
 /// Makes the congestion controller of each connection.
-pub struct Factory;
+pub struct ProbingCubicFactory;
 
-impl ControllerFactory for Factory {
+impl ControllerFactory for ProbingCubicFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         Box::new(ProbingCubic { cubic: Cubic::new(Arc::default(), now, mtu), sent_at: now })
     }

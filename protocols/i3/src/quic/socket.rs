@@ -9,8 +9,10 @@
 //!  prefix of the sender's private trigger (16) │ QUIC datagram
 //! ```
 //!
-//! Answers go to that prefix, with the suffix 0. So only the first datagrams of a connection pass the public trigger.
-//! Triggers follow a host that moves, so QUIC notices no move of either host.
+//! An identifier is a prefix and a suffix of 16 bytes each. Only the prefix must match a trigger exactly, so answers go
+//! to the sender's prefix with the suffix 0. Thus only the first datagrams of a connection pass the public trigger.
+//!
+//! A trigger keeps its identifier when its host moves, so QUIC notices no move of either host.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -61,7 +63,8 @@ pub struct Socket {
 
 /// The address by which QUIC knows an identifier. The port means nothing.
 pub fn address(id: Id) -> SocketAddr {
-    (Ipv6Addr::from_bits(id.prefix), 1).into()
+    const ANY_PORT: u16 = 1;
+    (Ipv6Addr::from_bits(id.prefix), ANY_PORT).into()
 }
 
 /// The identifiers that get a datagram. A dialler sends to the listener's private trigger, and to its name while that
@@ -88,8 +91,9 @@ impl Socket {
         Arc::new(Self { host, own_triggers, dialled: Mutex::default() })
     }
 
-    /// A listener's private trigger, which is replaced when another server has become the nearest.
-    fn near_trigger(&self) -> Id {
+    /// Replaces a listener's private trigger if another server has become the nearest, and returns the current one.
+    /// Diallers follow, because each datagram names the trigger.
+    fn move_trigger_to_nearest(&self) -> Id {
         let mut triggers = self.own_triggers.lock();
         let PrivateTriggers { current, previous } = *triggers;
         // A locator is the first 32 bits of an identifier, which select its server. The host's selects the nearest.
@@ -112,7 +116,7 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let dialled = *self.dialled.lock();
         // A dialler keeps its trigger, because the listener's QUIC would take a new one for a migration.
-        let own = if dialled.is_some() { self.own_triggers.lock().current } else { self.near_trigger() };
+        let own = if dialled.is_some() { self.own_triggers.lock().current } else { self.move_trigger_to_nearest() };
         let ids = destinations(dialled, transmit.destination);
         for datagram in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
             let packet = [&own.prefix.to_be_bytes(), datagram].concat();

@@ -33,6 +33,9 @@ const TARGET_UNREACHABLE: u32 = 1;
 const ABORTED: u32 = 2;
 const UNKNOWN_PORT: u32 = 3;
 const LENGTH_LEN: usize = size_of::<u32>();
+/// After the data, a length of 0 marks their end, and a second one confirms that the other direction is written.
+const END_MARK: [u8; LENGTH_LEN] = [0; LENGTH_LEN];
+const CONFIRMATION: [u8; LENGTH_LEN] = [0; LENGTH_LEN];
 const BUFFER_LEN: usize = 256 << 10;
 /// When an application takes no more data, its own last data, such as an error message, get this long to pass.
 const LAST_DATA_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,7 +54,7 @@ enum Greeting {
 
 /// The state of the direction towards the local program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Output {
+enum OutputState {
     Open,
     /// All inward data are written, and the output is shut down.
     Written,
@@ -114,7 +117,7 @@ impl Stream {
     /// Waits until the listener has reached its target.
     pub async fn accepted(mut self) -> Result<Self, Failure> {
         if self.has_frames {
-            read::<1>(&mut self.receive).await?;
+            let [_greeting] = read(&mut self.receive).await?;
         }
         Ok(Self { greeting: Greeting::Done, ..self })
     }
@@ -144,7 +147,7 @@ impl Stream {
         ends_with_output: bool,
     ) -> Result<(), Failure> {
         let Self { ref mut send, ref mut receive, has_frames, greeting, .. } = self;
-        let (output_state, mut seen_output) = watch::channel(Output::Open);
+        let (output_state, mut seen_output) = watch::channel(OutputState::Open);
         let outward = async {
             if has_frames && greeting == Greeting::ToSend {
                 send.write_all(&[OPEN]).await.map_err(write_failure)?;
@@ -155,12 +158,12 @@ impl Stream {
         };
         let inward = async {
             if has_frames && greeting == Greeting::Awaited {
-                read::<1>(receive).await?;
+                let [_greeting] = read(receive).await?;
             }
             carry_inward(receive, output, has_frames, &output_state).await
         };
 
-        let result = both(outward, inward).await;
+        let result = join_directions(outward, inward).await;
         // Without frames, an early end would look like an orderly one.
         if result.is_err() && !has_frames {
             self.abort(ABORTED);
@@ -173,15 +176,15 @@ impl Stream {
 async fn end_outward(
     send: &mut SendStream,
     has_frames: bool,
-    output: &mut watch::Receiver<Output>,
+    output: &mut watch::Receiver<OutputState>,
 ) -> Result<(), Failure> {
-    if *output.borrow() == Output::Reset {
+    if *output.borrow() == OutputState::Reset {
         return Err(Failure::Closed);
     }
     if has_frames {
-        send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
-        written(Some(output)).await;
-        send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
+        send.write_all(&END_MARK).await.map_err(write_failure)?;
+        until_written(Some(output)).await;
+        send.write_all(&CONFIRMATION).await.map_err(write_failure)?;
     }
     finish(send).await
 }
@@ -191,18 +194,18 @@ async fn carry_inward(
     receive: &mut RecvStream,
     mut output: impl AsyncWrite + Unpin,
     has_frames: bool,
-    state: &watch::Sender<Output>,
+    state: &watch::Sender<OutputState>,
 ) -> Result<(), Failure> {
     let received = receive_data(receive, &mut output, has_frames).await;
     if matches!(&received, Err(Failure::Io(error)) if error.kind() == ErrorKind::ConnectionReset) {
-        state.send_replace(Output::Reset);
+        state.send_replace(OutputState::Reset);
     }
     received?;
 
     drop(output);
-    state.send_replace(Output::Written);
+    state.send_replace(OutputState::Written);
     if has_frames {
-        read::<LENGTH_LEN>(receive).await?;
+        let _confirmation = read::<LENGTH_LEN>(receive).await?;
     }
     Ok(())
 }
@@ -210,7 +213,7 @@ async fn carry_inward(
 /// Waits for both directions. [`Failure::Io`] comes from the local application, and all other failures from the other
 /// end. If a direction fails at its receiver, the opposite direction gets some time for that receiver's last data.
 /// The first failure is the result in any case.
-async fn both(
+async fn join_directions(
     outward: impl Future<Output = Result<(), Failure>>,
     inward: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
@@ -231,9 +234,9 @@ async fn both(
 }
 
 /// Waits until the inward data are written, or for ever without `output`.
-async fn written(output: Option<&mut watch::Receiver<Output>>) {
+async fn until_written(output: Option<&mut watch::Receiver<OutputState>>) {
     match output {
-        Some(output) => drop(output.wait_for(|state| *state == Output::Written).await),
+        Some(output) => drop(output.wait_for(|state| *state == OutputState::Written).await),
         None => std::future::pending().await,
     }
 }
@@ -243,14 +246,14 @@ async fn send_data(
     send: &mut SendStream,
     mut input: impl AsyncRead + Unpin,
     has_frames: bool,
-    mut ends_with: Option<&mut watch::Receiver<Output>>,
+    mut ends_with: Option<&mut watch::Receiver<OutputState>>,
 ) -> Result<(), Failure> {
     let mut frame = Vec::with_capacity(BUFFER_LEN);
     loop {
         frame.resize(LENGTH_LEN, 0);
         let length = tokio::select! {
             length = input.read_buf(&mut frame) => length?,
-            () = written(ends_with.as_deref_mut()) => 0,
+            () = until_written(ends_with.as_deref_mut()) => 0,
         };
         if length == 0 {
             return Ok(());
@@ -270,10 +273,12 @@ async fn receive_data(
     let mut buffer = vec![0; BUFFER_LEN];
     let mut frame_rest = 0;
     loop {
+        // A stream without frames is read as one endless frame.
         if frame_rest == 0 {
             frame_rest = if has_frames { u32::from_be_bytes(read(receive).await?) as usize } else { usize::MAX };
         }
-        if frame_rest == 0 {
+        let is_end_mark = frame_rest == 0;
+        if is_end_mark {
             break;
         }
 

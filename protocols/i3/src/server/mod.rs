@@ -32,7 +32,7 @@ use dmux_kit::router::{PATH_LEN, Peer, ReturnPath};
 use dmux_mechanisms::RateLimiter;
 use dmux_overlay::encoding::{decode, encode};
 use dmux_overlay::hosts::{Attachments, Messages};
-use dmux_overlay::mesh::{Content, Datagrams, Mesh, NeighbourStatus, Protocol};
+use dmux_overlay::mesh::{self, Content, Datagrams, Mesh, NeighbourStatus, ONLY_WANTED};
 use dmux_overlay::{count, daemon};
 use ed25519_dalek::SigningKey;
 use rand::rngs::StdRng;
@@ -40,13 +40,13 @@ use rand::{Rng, RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Id, Name};
-use crate::message::{Error, MAX_TRIGGERS, Proof, Request, Target, ToHost, ToServer, check};
+use crate::message::{Error, MAX_TRIGGERS, Proof, Request, Target, ToHost, ToServer, check as check_lengths};
 use placement::Placement;
 use triggers::{Destination, LEASE, Triggers};
 
 /// The sessions between servers. With this interval of keepalives, a silent server is given up after 0.6 s. A false
 /// alarm loses nothing, because the second server has the triggers.
-const SESSIONS: Protocol = Protocol { name: "i3", interval: Duration::from_millis(100) };
+const SESSIONS: mesh::Protocol = mesh::Protocol { name: "i3", interval: Duration::from_millis(100) };
 /// Maximum number of servers, because each has a session with all others.
 const MAX_SERVERS: usize = 256;
 /// Maximum number of triggers with stacks that a packet passes in a row, and of the copies that they make of it.
@@ -125,7 +125,7 @@ pub struct Server {
     /// Maximum sending rate of a host, bit/s.
     host_rate: u64,
     hosts: Attachments<Host>,
-    /// The sessions with all other servers.
+    /// The sessions with all other servers. Orders travel as their packets, which may be lost.
     mesh: Mesh<()>,
     /// Selects the servers of each identifier.
     placement: Placement,
@@ -147,13 +147,15 @@ impl Server {
     /// `key` is that of the server's certificate. `seed` must be secret, and new at each start.
     pub fn new(address: Ipv4Addr, key: SigningKey, host_rate: u64, seed: [u8; 32]) -> Self {
         let mut random = StdRng::from_seed(seed);
+        let cookie_secret = random.random();
+        let first_epoch = random.next_u32();
         Self {
             address,
             host_rate,
-            hosts: Attachments::new(random.random()),
-            placement: Placement::new(address, random.next_u32()),
-            // The 0 refuses callers that are not wanted, because each server itself calls all others.
-            mesh: Mesh::new(SESSIONS, address, key, 0, random),
+            hosts: Attachments::new(cookie_secret),
+            placement: Placement::new(address, first_epoch),
+            // Each server wants all others as neighbours, so it need not accept further callers.
+            mesh: Mesh::new(SESSIONS, address, key, ONLY_WANTED, random),
             triggers: Triggers::default(),
             expire_at: Duration::ZERO,
             from_hosts: 0,
@@ -168,7 +170,7 @@ impl Server {
         let (ToServer { cookie, request }, payload) = decode(message)?;
         let origin = Origin { path: path.0, cookie };
         if let Request::Attach(proof) = &request
-            && self.hosts.is_valid(now, path, cookie)
+            && self.hosts.is_valid_cookie(now, path, cookie)
         {
             let attached = self.attach(now, path, cookie, proof);
             if attached == Err(Error::TooManyHosts) {
@@ -184,21 +186,22 @@ impl Server {
             return Ok(());
         }
         let Some(host) = self.hosts.get(now, path, cookie) else {
-            self.send_cookie(now, origin, false, message.len());
+            let is_attached = false;
+            self.send_cookie(now, origin, is_attached, message.len());
             return Err(Error::NotAttached);
         };
 
         let owner = host.state.name;
         match request {
             Request::Send(stack) => {
-                check(&stack, payload)?;
-                if !host.may_send(now, payload.len(), self.host_rate) {
+                check_lengths(&stack, payload)?;
+                if !host.admits_packet(now, payload.len(), self.host_rate) {
                     return Err(Error::SendingRate);
                 }
                 self.from_hosts += 1;
                 self.forward(now, Forward { stack, chain: 0, branches: MAX_BRANCHES, origin: Some(origin) }, payload)
             }
-            Request::Insert(id, target) => match host.state.insert(now, path, id, target) {
+            Request::Insert(id, target) => match host.state.record_trigger(now, path, id, target) {
                 Ok(destination) => self.insert_trigger(now, id, owner, destination, origin),
                 // This gets no answer, so that the host repeats the insertion.
                 Err(Error::InsertionRate) => Err(Error::InsertionRate),
@@ -208,7 +211,7 @@ impl Server {
                 }
             },
             Request::Remove(id) => {
-                host.state.admit(now)?;
+                host.state.count_change(now)?;
                 host.state.triggers.remove(&id);
                 self.remove_trigger(now, id, owner)
             }
@@ -229,7 +232,7 @@ impl Server {
 
     /// Attaches a host whose cookie is valid. A repeated request changes nothing.
     fn attach(&mut self, now: Duration, path: ReturnPath, cookie: u64, proof: &Proof) -> Result<(), Error> {
-        self.hosts.admit(now, path)?;
+        self.hosts.count_attempt(now, path)?;
         let name = proof.verify(cookie)?;
         if self.hosts.get(now, path, cookie).is_some_and(|host| host.state.name == name) {
             return Ok(());
@@ -278,8 +281,8 @@ impl Server {
 
     /// Passes a packet to the server of its first identifier.
     fn forward(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
-        check(&packet.stack, payload)?;
-        // `check` has refused an empty stack.
+        check_lengths(&packet.stack, payload)?;
+        // `check_lengths` has refused an empty stack.
         let server = self.placement.first(packet.stack[0].locator());
         self.pass(now, server, Order::Forward(packet), payload)
     }
@@ -298,7 +301,7 @@ impl Server {
     fn execute(&mut self, now: Duration, order: Order, payload: &[u8]) -> Result<(), Error> {
         match order {
             Order::Forward(packet) => {
-                check(&packet.stack, payload)?;
+                check_lengths(&packet.stack, payload)?;
                 self.match_triggers(now, Forward { branches: packet.branches.min(MAX_BRANCHES), ..packet }, payload)
             }
             Order::Insert { id, owner, destination, origin } => {
@@ -317,6 +320,7 @@ impl Server {
 
     /// Sends a packet to the destinations of the triggers for its first identifier.
     fn match_triggers(&mut self, now: Duration, packet: Forward, payload: &[u8]) -> Result<(), Error> {
+        // `TooLong` is also the error for an empty stack.
         let Some((&id, rest)) = packet.stack.split_first() else { return Err(Error::TooLong) };
         let mut paths = Vec::new();
         let mut stacks = Vec::new();
@@ -358,14 +362,14 @@ impl Server {
         stacks.sort_unstable();
         stacks.dedup();
         // The copies share the branches, so that no tree of triggers multiplies a packet without bounds.
-        let share = (usize::from(packet.branches) / stacks.len().max(1)).max(1) as u8;
+        let branches_per_copy = (usize::from(packet.branches) / stacks.len().max(1)).max(1) as u8;
 
         let mut result = Ok(());
         for (number, stack) in stacks.into_iter().enumerate() {
             if packet.chain >= MAX_CHAIN || number >= packet.branches.into() {
                 return result.and(Err(Error::ChainTooLong));
             }
-            let copy = Forward { stack, chain: packet.chain + 1, branches: share, origin: None };
+            let copy = Forward { stack, chain: packet.chain + 1, branches: branches_per_copy, origin: None };
             result = result.and(self.forward(now, copy, payload));
         }
         result
@@ -374,20 +378,27 @@ impl Server {
 
 impl Host {
     /// Counts an insertion or a removal against the host's rate limit.
-    fn admit(&mut self, now: Duration) -> Result<(), Error> {
+    fn count_change(&mut self, now: Duration) -> Result<(), Error> {
         if self.insertions.admits(now, INSERTION_COST, INSERTION_BURST) { Ok(()) } else { Err(Error::InsertionRate) }
     }
 
-    /// Checks and counts a trigger of this host.
-    fn insert(&mut self, now: Duration, path: ReturnPath, id: Id, target: Target) -> Result<Destination, Error> {
-        self.admit(now)?;
+    /// Checks a trigger of this host, and counts it towards the host's limits. Returns where its packets are to go.
+    fn record_trigger(
+        &mut self,
+        now: Duration,
+        path: ReturnPath,
+        id: Id,
+        target: Target,
+    ) -> Result<Destination, Error> {
+        self.count_change(now)?;
+        // An identifier that begins with a name, the hash of a key, is reserved for the host with that key.
         if !id.may_be_inserted_by(self.name) {
             return Err(Error::NotTheOwner);
         }
         let destination = match target {
             Target::Host => Destination::Path(path.0),
             Target::Stack(ids) => {
-                check(&ids, &[])?;
+                check_lengths(&ids, &[])?;
                 Destination::Stack(ids.into())
             }
         };
@@ -422,8 +433,9 @@ impl daemon::Router for Server {
 
     fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
         self.mesh.set_peers(now, peers);
-        // A server whose registration has just ended is no longer called. But the mesh keeps its session for a while,
-        // so it keeps its share of the identifiers.
+
+        // Only registered servers are called. The placement follows the sessions, not this list: a server whose
+        // registration has just ended keeps its session for a while, and with it its identifiers.
         let mut all: Vec<_> = peers.iter().map(|peer| peer.address).filter(|peer| *peer != self.address).collect();
         all.sort_unstable();
         self.mesh.wanted = all.into_iter().take(MAX_SERVERS).collect();

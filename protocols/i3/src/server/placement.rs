@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use dmux_overlay::mesh::Listener;
+use dmux_overlay::mesh::Listener as SessionListener;
 use dmux_wire::splitmix::finalise;
 
 /// This server, and those with which it has a session.
@@ -48,7 +48,7 @@ impl Placement {
     }
 }
 
-impl Listener for Placement {
+impl SessionListener for Placement {
     type Update = ();
 
     /// The share of a lost server passes to the remaining ones, even if only this one remains.

@@ -19,6 +19,8 @@ use super::{HELLO, Keys, Progress};
 
 /// Length of a hello without its HMAC.
 const HELLO_LEN: usize = 1 + 8 + 8;
+/// What a hello echoes while the neighbour's nonce is unknown.
+pub const UNKNOWN_NONCE: u64 = 0;
 /// The bits that routers with Noise set in their nonces, and refuse in those of others. The HMAC covers them, so
 /// nobody can force this handshake on two such routers (as in RFC 8446 §4.1.3).
 const HAS_NOISE: u64 = 0xfff << 52;
@@ -63,7 +65,7 @@ impl Earlier {
         Some(Progress { answer, keys: Some(keys) })
     }
 
-    /// A hello that echoes the neighbour's nonce, or 0 while that is unknown.
+    /// A hello that echoes the neighbour's nonce, or [`UNKNOWN_NONCE`].
     pub fn hello(&self, echoed: u64) -> Option<Vec<u8>> {
         let hello = [&[HELLO][..], &self.nonce.to_be_bytes(), &echoed.to_be_bytes()].concat();
         let tag = hmac::sign(&self.hello_key(self.own)?, &hello);

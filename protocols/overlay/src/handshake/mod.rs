@@ -23,7 +23,7 @@ use ed25519_dalek::{SigningKey, VerifyingKey};
 use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
-use earlier::Earlier;
+use earlier::{Earlier, UNKNOWN_NONCE};
 
 const NOISE: &str = "Noise_KK_25519_AESGCM_SHA256";
 /// The first byte of each datagram.
@@ -92,6 +92,13 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
+/// This router's part in one Noise handshake.
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    Initiator,
+    Responder,
+}
+
 /// A handshake that waits for its response.
 #[derive(Debug)]
 pub struct Initiated {
@@ -105,7 +112,7 @@ impl Initiated {
     /// session.
     pub fn finish(mut self, response: &[u8]) -> Option<Keys> {
         self.state.read_message(response.strip_prefix(&[RESPONSE])?, &mut [0; TAG_LEN]).ok()?;
-        keys(self.state)
+        finished_keys(self.state)
     }
 }
 
@@ -167,19 +174,22 @@ impl Handshake {
         })
     }
 
-    fn start(&self, initiates: bool) -> Result<HandshakeState, snow::Error> {
+    fn start(&self, role: Role) -> Result<HandshakeState, snow::Error> {
         let key = self.key.to_scalar_bytes();
         let builder = Builder::new(NOISE.parse()?)
             .prologue(self.context.as_bytes())?
             .local_private_key(&key)?
             .remote_public_key(&self.neighbours_key)?;
-        if initiates { builder.build_initiator() } else { builder.build_responder() }
+        match role {
+            Role::Initiator => builder.build_initiator(),
+            Role::Responder => builder.build_responder(),
+        }
     }
 
     /// Begins a handshake with a new ephemeral key.
     pub fn initiate(&self) -> Option<Initiated> {
-        let mut state = self.start(true).ok()?;
-        let initiation = message(INITIATION, &mut state)?;
+        let mut state = self.start(Role::Initiator).ok()?;
+        let initiation = next_message(INITIATION, &mut state)?;
         Some(Initiated { state, initiation })
     }
 
@@ -189,10 +199,10 @@ impl Handshake {
             return None;
         }
 
-        let mut state = self.start(false).ok()?;
+        let mut state = self.start(Role::Responder).ok()?;
         state.read_message(initiation.strip_prefix(&[INITIATION])?, &mut [0; TAG_LEN]).ok()?;
-        let response = message(RESPONSE, &mut state)?;
-        Some(Answered { initiation: initiation.to_vec(), response, keys: keys(state)? })
+        let response = next_message(RESPONSE, &mut state)?;
+        Some(Answered { initiation: initiation.to_vec(), response, keys: finished_keys(state)? })
     }
 
     /// The datagrams that begin a session: the initiation of Noise, and the hello of the earlier handshake.
@@ -200,7 +210,7 @@ impl Handshake {
         if self.initiated.is_none() {
             self.initiated = self.initiate();
         }
-        Some([self.initiated.as_ref()?.initiation.clone(), self.earlier.hello(0)?])
+        Some([self.initiated.as_ref()?.initiation.clone(), self.earlier.hello(UNKNOWN_NONCE)?])
     }
 
     /// Handles a datagram while there is no session. `None` if it is refused.
@@ -222,7 +232,7 @@ impl Handshake {
                 }
                 // The initiation is kept until a response is authentic.
                 self.initiated.as_mut()?.state.read_message(body, &mut [0; TAG_LEN]).ok()?;
-                Some(Progress { answer: None, keys: keys(self.initiated.take()?.state) })
+                Some(Progress { answer: None, keys: finished_keys(self.initiated.take()?.state) })
             }
             SEALED => {
                 // It only proves that the initiator has the keys. Its content is dropped.
@@ -260,13 +270,13 @@ impl Handshake {
 }
 
 /// The next message of a handshake, after the byte for its kind.
-fn message(kind: u8, state: &mut HandshakeState) -> Option<Vec<u8>> {
+fn next_message(kind: u8, state: &mut HandshakeState) -> Option<Vec<u8>> {
     let mut message = vec![kind; 1 + MESSAGE_LEN];
     state.write_message(&[], &mut message[1..]).ok()?;
     Some(message)
 }
 
 /// The keys of a finished handshake.
-fn keys(state: HandshakeState) -> Option<Keys> {
+fn finished_keys(state: HandshakeState) -> Option<Keys> {
     Some(Keys::Noise(state.into_stateless_transport_mode().ok()?.into()))
 }
