@@ -94,7 +94,11 @@ pub fn path(number: usize) -> ReturnPath {
 impl Simulation {
     /// Domains with these links. Without any, the routers select their neighbours.
     pub fn new(domains: usize, links: &[(usize, usize)], seed: u64) -> Self {
-        let peer = |domain| Peer::new(address(domain), 1, 2, 1, key(domain).verifying_key().to_bytes());
+        // These parts of a peer mean nothing in the simulation.
+        const PORT: u16 = 1;
+        const PROVIDER: u32 = 2;
+        const GATEWAY: u16 = 1;
+        let peer = |domain| Peer::new(address(domain), PORT, PROVIDER, GATEWAY, key(domain).verifying_key().to_bytes());
         let mut simulation = Self {
             now: Duration::ZERO,
             routers: (0..domains).map(|_| None).collect(),
@@ -127,6 +131,7 @@ impl Simulation {
         self.hosts.push(SimulatedHost {
             host: Host::new(identity.clone(), scope, self.random.random()),
             domain,
+            // Each host gets a public IP address of its own.
             path: path(number << 16),
             source: identity.sources.ipv4,
             joined: BTreeMap::new(),

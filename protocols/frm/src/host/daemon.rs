@@ -31,7 +31,7 @@ const CONFIGURE_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Daemon {
     host: Host,
     /// The way to `dmux client`, which runs the tunnel.
-    client: Pipe,
+    tunnel: Pipe,
     /// Declared before the device, so that the LAN's groups are left before the device is dropped.
     lan: Option<Lan>,
     device: Device,
@@ -46,11 +46,11 @@ pub struct Daemon {
 
 impl Daemon {
     /// Creates the device with this name.
-    pub fn open(name: &str, identity: Identity, scope: Scope, client: Pipe) -> io::Result<Self> {
+    pub fn open(name: &str, identity: Identity, scope: Scope, tunnel: Pipe) -> io::Result<Self> {
         Ok(Self {
             device: Device::create(name, identity.sources, scope.clone())?,
             host: Host::new(identity, scope, rand::random()),
-            client,
+            tunnel,
             lan: None,
             mtu: MTU,
             configure_at: CONFIGURE_INTERVAL,
@@ -69,15 +69,15 @@ impl Daemon {
     pub async fn step(&mut self) -> io::Result<()> {
         let due = self.lan.as_ref().map_or(Duration::MAX, |lan| lan.poll_at).min(self.host.due());
         let first_datagram = tokio::select! {
-            datagram = self.client.receive() => Some(datagram),
+            datagram = self.tunnel.receive() => Some(datagram),
             _ = self.device.tun.readable() => None,
             Some(()) = async { self.lan.as_ref()?.readable().await.ok() } => None,
             () = sleep_until(self.started + due) => None,
         };
 
-        // Each source gets its turn, whichever has ended the wait.
+        // Each input gets its turn, whichever has ended the wait.
         let now = self.started.elapsed();
-        self.read_client(now, first_datagram);
+        self.read_tunnel(now, first_datagram);
         self.read_device(now)?;
         self.step_lan(now)?;
         if now >= self.host.due() {
@@ -92,9 +92,9 @@ impl Daemon {
     }
 
     /// Handles a batch of datagrams from `dmux client`. `first` has been taken from the pipe already.
-    fn read_client(&mut self, now: Duration, mut first: Option<Vec<u8>>) {
+    fn read_tunnel(&mut self, now: Duration, mut first: Option<Vec<u8>>) {
         for _ in 0..MAX_BATCH {
-            let Some(datagram) = first.take().or_else(|| self.client.try_receive()) else { break };
+            let Some(datagram) = first.take().or_else(|| self.tunnel.try_receive()) else { break };
             match Message::parse(&datagram) {
                 Some(Message::Packet(message)) => self.host.receive_from_router(now, &message),
                 Some(Message::Event(Event::Connected | Event::PathChanged)) => self.host.path_changed(now),
@@ -123,6 +123,7 @@ impl Daemon {
     fn step_lan(&mut self, now: Duration) -> io::Result<()> {
         let Some(lan) = &mut self.lan else { return Ok(()) };
         for _ in 0..MAX_BATCH {
+            // An error usually means that no frame waits.
             if lan.receive(now, &mut self.buffer, &mut self.host).is_err() {
                 break;
             }
@@ -152,7 +153,7 @@ impl Daemon {
 
     /// Sends all that the host has queued.
     fn flush(&mut self) {
-        self.host.output.to_router.drain(..).for_each(|message| self.client.send(message));
+        self.host.output.to_router.drain(..).for_each(|message| self.tunnel.send(message));
         for packet in self.host.output.to_kernel.drain(..) {
             log_loss(self.device.tun.try_send(&packet));
             if let Some(lan) = &self.lan {

@@ -31,17 +31,22 @@ const LAST_RESORT_METRIC: u32 = 4096;
 /// The device's alias (`ip link set alias`), by which the next daemon recognises that it may take the device over.
 const MARK: &str = "dmux client --multicast";
 
+/// The arguments of the device's ioctls.
+const ROOT_UID: libc::c_ulong = 0;
+const PERSISTENT: libc::c_ulong = 1;
+const NOT_PERSISTENT: libc::c_ulong = 0;
+
 /// An open device. Dropping it removes the device, or only its routes if applications are still members.
 pub struct Device {
     pub tun: AsyncDevice,
     name: String,
-    sources: SourceAddresses,
+    addresses: SourceAddresses,
     scope: Scope,
 }
 
 impl Device {
     /// Creates the device, or takes over that of an earlier daemon. Requires CAP_NET_ADMIN.
-    pub fn create(name: &str, sources: SourceAddresses, scope: Scope) -> io::Result<Self> {
+    pub fn create(name: &str, addresses: SourceAddresses, scope: Scope) -> io::Result<Self> {
         let exists = || io::Error::new(io::ErrorKind::AlreadyExists, "an interface with this name exists already");
         if let Some(index) = index_of(name)
             && !has_mark(index as u32)?
@@ -52,16 +57,16 @@ impl Device {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => return Err(exists()),
             opened => opened?,
         };
-        let device = Self { tun, name: name.to_owned(), sources, scope };
+        let device = Self { tun, name: name.to_owned(), addresses, scope };
 
         link::set_alias(&Netlink::for_routing()?, device.tun.if_index()?, MARK)?;
         // Any user may open a device without an owner, so root becomes the owner.
-        device.control(libc::TUNSETOWNER, 0)?;
-        device.control(libc::TUNSETPERSIST, 1)?;
+        device.control(libc::TUNSETOWNER, ROOT_UID)?;
+        device.control(libc::TUNSETPERSIST, PERSISTENT)?;
 
         // The last process may have had other options.
         device.remove_routes()?;
-        device.remove_other_sources()?;
+        device.remove_other_addresses()?;
         device.configure()?;
         Ok(device)
     }
@@ -99,12 +104,12 @@ impl Device {
     }
 
     /// Removes the source addresses that an earlier daemon with another key has left on the device.
-    fn remove_other_sources(&self) -> io::Result<()> {
+    fn remove_other_addresses(&self) -> io::Result<()> {
         let index = self.tun.if_index()?;
         let socket = Netlink::for_routing()?;
         for listed in dmux_kernel::address::all()? {
-            let is_other_source = is_source(listed.address) && !self.sources.contains(listed.address);
-            if listed.interface == index && is_other_source {
+            let is_of_other_key = is_source(listed.address) && !self.addresses.contains(listed.address);
+            if listed.interface == index && is_of_other_key {
                 Assignment::new(Prefix::new(listed.address, listed.prefix_length), index).remove(&socket)?;
             }
         }
@@ -130,8 +135,11 @@ impl Device {
         let has_ipv6 = setting.is_ok_and(|value| value.trim() == "0");
         let socket = Netlink::for_routing()?;
 
-        // The prefixes give routes to all sources, which a strict `rp_filter` requires.
-        add_address(&socket, Prefix::new(self.sources.ipv4, IPV4_SOURCES.1), index)?;
+        // Each address gets the prefix that the source addresses of all hosts share. That gives a route to each sender,
+        // which a strict `rp_filter` requires.
+        let (_, ipv4_prefix_len) = IPV4_SOURCES;
+        let (_, ipv6_prefix_len) = IPV6_SOURCES;
+        add_address(&socket, Prefix::new(self.addresses.ipv4, ipv4_prefix_len), index)?;
         for (group, length) in self.scope.prefixes() {
             if has_ipv6 || group.is_ipv4() {
                 add_route(&socket, route(Prefix::new(group, length), KERNEL_METRIC, index))?;
@@ -139,7 +147,7 @@ impl Device {
         }
 
         if has_ipv6 {
-            add_address(&socket, Prefix::new(self.sources.ipv6, IPV6_SOURCES.1), index)?;
+            add_address(&socket, Prefix::new(self.addresses.ipv6, ipv6_prefix_len), index)?;
             // MLD's queries need a route for all groups. With the kernel's metric, that route would also take the local
             // groups of a LAN that comes up later.
             add_route(&socket, route(ALL_IPV6_GROUPS, LAST_RESORT_METRIC, index))?;
@@ -153,7 +161,8 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        let released = if self.has_members() { self.remove_routes() } else { self.control(libc::TUNSETPERSIST, 0) };
+        let released =
+            if self.has_members() { self.remove_routes() } else { self.control(libc::TUNSETPERSIST, NOT_PERSISTENT) };
         if let Err(error) = released {
             tracing::warn!(%error, "the device cannot be released: run `ip link del {}`", self.name);
         }

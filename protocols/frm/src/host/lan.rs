@@ -38,6 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A socket filter for the multicast frames of other machines, without those of VLANs.
 fn multicast_frames() -> [SockFilter; 6] {
     let keep_bytes = |length| SockFilter::new(libc::BPF_RET as u16, 0, 0, length);
+    // A frame that fails a check skips to the last instruction, which drops it.
     [
         load_ancillary(libc::SKF_AD_PKTTYPE),
         skip_unless(libc::PACKET_MULTICAST.into(), 3),
@@ -168,13 +169,15 @@ impl Lan {
         log_loss(self.socket.get_ref().send(&frame));
     }
 
-    /// Sends a query from the interface's own address, which shows the LAN's switches where its router is.
+    /// Sends a query from the interface's own address, which shows the LAN's switches where its router is. Without
+    /// a `group` it is a general query.
     fn query(&self, to: IpAddr, group: Option<IpAddr>) -> io::Result<()> {
         // Connecting a UDP socket sends nothing, and makes the kernel select the interface's address.
         let socket = socket_for(to)?;
         socket.bind_device(Some(self.name.as_bytes()))?;
         let all: IpAddr = if to.is_ipv4() { igmp::ALL_SYSTEMS.into() } else { igmp::ALL_NODES.into() };
-        socket.connect(&SocketAddr::new(all, 1).into())?;
+        let any_port = 1;
+        socket.connect(&SocketAddr::new(all, any_port).into())?;
         let from = std::net::UdpSocket::from(socket).local_addr()?.ip();
 
         self.send(to, &igmp::query(from, group, RESPONSE_TIME.as_millis() as u16));
@@ -194,6 +197,7 @@ impl Lan {
             }
         }
 
+        // A group is left by dropping its socket. One whose wanted sources have changed gets a new socket.
         let groups = self.querier.groups(now);
         self.joined.retain(|group, _| groups.contains_key(group));
         for (group, wanted) in groups {

@@ -43,7 +43,7 @@ pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
         rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .map_err(io::Error::other)?
-        .with_client_cert_verifier(Arc::new(Verifier(Expected(None))))
+        .with_client_cert_verifier(Arc::new(Verifier(Expected::AnyDialler)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(key)?)));
     config.alpn_protocols = ALPN.map(Vec::from).into();
     config.send_tls13_tickets = 0;
@@ -57,7 +57,7 @@ pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> 
     let mut config = builder
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier(Expected(Some(listener)))))
+        .with_custom_certificate_verifier(Arc::new(Verifier(Expected::Listener(listener))))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(key)?)));
     config.alpn_protocols = ALPN.map(Vec::from).into();
     config.resumption = Resumption::disabled();
@@ -82,18 +82,21 @@ fn public_key(der: &[u8]) -> Result<&[u8; 32], Error> {
     der.strip_prefix(&PUBLIC_KEY_PREFIX).and_then(|key| key.try_into().ok()).ok_or(CertificateError::BadEncoding.into())
 }
 
-/// The name of the expected listener, or `None` for any dialler.
-struct Expected(Option<Name>);
+/// The keys that the other end may have.
+enum Expected {
+    AnyDialler,
+    Listener(Name),
+}
 
 impl Trust for Expected {
     const HAS_RAW_KEYS: bool = true;
 
     fn verify_chain(&self, key: &[u8], _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), Error> {
         let name = Name::of(public_key(key)?);
-        if self.0.is_none_or(|expected| expected == name) {
-            Ok(())
-        } else {
-            Err(CertificateError::NotValidForName.into())
+        match self {
+            Self::AnyDialler => Ok(()),
+            Self::Listener(expected) if *expected == name => Ok(()),
+            Self::Listener(_) => Err(CertificateError::NotValidForName.into()),
         }
     }
 
