@@ -1,7 +1,7 @@
 //! The local end of a client's tunnel, at which this machine's applications send and receive: a TUN device, or a socket
 //! for one application. The run loop reads and writes both kinds through [`LocalEnd`].
 
-pub(crate) mod program;
+pub(crate) mod application;
 mod shared_socket;
 
 use std::io;
@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
 use dmux_wire::ProtocolId;
 
-use self::program::{Port, Program};
+use self::application::{Port, Program};
 use self::shared_socket::SharedSocket;
 use super::ipv6::{Ipv6Client, ipv6_prefix};
 use super::routes::IpPrefix;

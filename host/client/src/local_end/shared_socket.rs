@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at};
 
 use super::LocalEnd;
-use super::program::{Port, Program};
+use super::application::{Port, Program};
 use crate::{Programs, Tunnel, TunnelConfig};
 
 /// Maximum number of further applications.

@@ -1,5 +1,5 @@
 //! The application of `dmux client --socket`, which exchanges packets of its own protocol with the client, one in each
-//! datagram. [`Program`] is the client's state for it, and `program/tunnel.rs` connects that to the run loop.
+//! datagram. [`Program`] is the client's state for it, and `application/tunnel.rs` connects that to the run loop.
 //!
 //! The router answers on the path of the last packet, so it must hear from the client after each change of the path:
 //!
