@@ -1,9 +1,9 @@
-//! Detection of a metalink that carries nothing any more, long before its lease ends. `lan/checks.rs` keeps an
-//! [`AnswerTimeout`] for each metalink.
+//! Detects that a *metalink*, a leased link to the gateway, carries nothing any more, long before its lease ends.
+//! `lan/checks.rs` keeps an [`AnswerTimeout`] for each metalink.
 //!
 //! Packets without an answer only start a check, because a stream may be unidirectional: the endpoint renews the lease.
-//! If the gateway does not answer that, only its controller may be away, so the daemon is asked to make its router
-//! answer.
+//! The gateway's *controller* answers renewals, and its *switch* forwards packets even without it. So if the check is
+//! not answered, the daemon is asked to *probe*: to send a packet that its router, beyond the gateway, answers.
 //!
 //! ```text
 //!          check             no answer              no answer
@@ -36,26 +36,26 @@ fn patience(false_alarms: u32) -> Patience {
 #[derive(Debug, Clone)]
 pub(super) struct AnswerTimeout {
     /// Suspect while the router is probed, and dead while the metalink is silent.
-    metalink: Liveness,
+    liveness: Liveness,
     /// The verdict at the last call of [`Self::advance`].
     verdict: Verdict,
     /// The time at which the verdict changes.
     verdict_due: Option<Duration>,
     /// Time of the first packet that was sent after the last received one, and after the last check.
-    since: Option<Duration>,
-    /// Time from `since` to the next check. It grows with each check, until a packet arrives.
+    unanswered_since: Option<Duration>,
+    /// Time from `unanswered_since` to the next check. It grows with each check, until a packet arrives.
     interval: Duration,
-    /// Silences that a packet has ended since the gateway last answered.
+    /// How often a packet has arrived on a metalink that counted as silent, since the gateway last answered.
     false_alarms: u32,
 }
 
 impl Default for AnswerTimeout {
     fn default() -> Self {
         Self {
-            metalink: Liveness::new(patience(0)),
+            liveness: Liveness::new(patience(0)),
             verdict: Verdict::Alive,
             verdict_due: None,
-            since: None,
+            unanswered_since: None,
             interval: CHECK_INTERVAL.min,
             false_alarms: 0,
         }
@@ -65,11 +65,11 @@ impl Default for AnswerTimeout {
 impl AnswerTimeout {
     /// Records a sent packet. A check follows unless something comes back in time.
     pub(super) fn sent(&mut self, now: Duration) {
-        self.since.get_or_insert(now);
+        self.unanswered_since.get_or_insert(now);
     }
 
     /// Schedules a check at the longest interval, for packets that the endpoint does not see.
-    pub(super) fn may_have_sent(&mut self, now: Duration) {
+    pub(super) fn schedule_periodic_check(&mut self, now: Duration) {
         self.interval = CHECK_INTERVAL.max;
         self.sent(now);
     }
@@ -77,42 +77,45 @@ impl AnswerTimeout {
     /// Records a received packet. It shows that the switch forwards, even while its controller is away.
     pub(super) fn received(&mut self) {
         let false_alarms = if self.is_silent() { self.false_alarms.saturating_add(1) } else { self.false_alarms };
-        self.metalink.suspend();
-        *self = Self { false_alarms, metalink: self.metalink, ..Self::default() };
+        self.liveness.suspend();
+        *self = Self { false_alarms, liveness: self.liveness, ..Self::default() };
     }
 
     /// Time of the next check.
-    pub(super) fn due(&self) -> Option<Duration> {
-        Some(self.since? + self.interval)
+    pub(super) fn next_check(&self) -> Option<Duration> {
+        Some(self.unanswered_since? + self.interval)
     }
 
     /// Time of the next check, or of the next call of [`advance`](Self::advance).
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.verdict_due.into_iter().chain(self.due()).min()
+        self.verdict_due.into_iter().chain(self.next_check()).min()
     }
 
     /// Records the start of a check.
-    pub(super) fn checked(&mut self, now: Duration) {
-        self.since = None;
+    pub(super) fn begin_check(&mut self, now: Duration) {
+        self.unanswered_since = None;
         self.interval = CHECK_INTERVAL.after(self.interval);
-        self.metalink.patience = patience(self.false_alarms);
-        self.metalink.asked(now);
-        self.verdict_due = self.metalink.deadline(now);
+        self.liveness.patience = patience(self.false_alarms);
+        self.liveness.asked(now);
+        self.verdict_due = self.liveness.deadline(now);
     }
 
-    /// Follows a check. `is_unanswered`: the gateway owes the answer to a renewal. Returns whether to probe the router,
-    /// which is also due after a silence, because the router may have been given up meanwhile.
+    /// Updates the verdict. `is_unanswered`: the gateway owes the answer to a renewal.
+    ///
+    /// Returns whether to probe the router: when a check has timed out, and also when a silence ends, because the
+    /// daemon may have given its router up meanwhile.
     pub(super) fn advance(&mut self, now: Duration, is_unanswered: bool) -> bool {
         if is_unanswered {
-            self.metalink.woke(now, self.verdict_due.unwrap_or(now));
+            // If this call is late, as after a pause of the process, the delay is not held against the metalink.
+            self.liveness.woke(now, self.verdict_due.unwrap_or(now));
         } else {
             self.false_alarms = 0;
-            self.metalink.answered_any(now);
+            self.liveness.answered_any(now);
         }
 
         let before = self.verdict;
-        self.verdict = self.metalink.verdict(now);
-        self.verdict_due = self.metalink.deadline(now);
+        self.verdict = self.liveness.verdict(now);
+        self.verdict_due = self.liveness.deadline(now);
 
         let has_timed_out = before == Verdict::Alive && matches!(self.verdict, Verdict::Suspect | Verdict::Dead);
         let has_recovered = before == Verdict::Dead && self.verdict == Verdict::Alive;
@@ -137,8 +140,8 @@ mod tests {
         for tenth in 0..1000 {
             let now = tenth * SECOND / 10;
             event(timeout, now);
-            if timeout.due().is_some_and(|due| due <= now) {
-                timeout.checked(now);
+            if timeout.next_check().is_some_and(|due| due <= now) {
+                timeout.begin_check(now);
                 checks.push(tenth);
             }
         }
@@ -148,22 +151,22 @@ mod tests {
     #[test]
     fn checks_of_a_silent_metalink_back_off() {
         let mut timeout = AnswerTimeout::default();
-        assert_eq!(timeout.due(), None, "nothing was sent");
+        assert_eq!(timeout.next_check(), None, "nothing was sent");
         assert_eq!(checks(&mut timeout, AnswerTimeout::sent), [3, 10, 23, 48, 97, 194, 387, 588, 789, 990]);
         timeout.received();
         timeout.sent(101 * SECOND);
-        assert_eq!(timeout.due(), Some(Duration::from_millis(101_300)));
+        assert_eq!(timeout.next_check(), Some(Duration::from_millis(101_300)));
     }
 
     #[test]
     fn a_metalink_whose_packets_the_kernel_moves_is_checked_every_twenty_seconds() {
-        assert_eq!(checks(&mut AnswerTimeout::default(), AnswerTimeout::may_have_sent), [200, 401, 602, 803]);
+        assert_eq!(checks(&mut AnswerTimeout::default(), AnswerTimeout::schedule_periodic_check), [200, 401, 602, 803]);
     }
 
     /// A metalink whose check the gateway has not answered in time.
     fn probing() -> AnswerTimeout {
         let mut timeout = AnswerTimeout::default();
-        timeout.checked(SECOND);
+        timeout.begin_check(SECOND);
         assert!(!timeout.advance(SECOND, true));
         assert_eq!(timeout.deadline(), Some(SECOND + CHECK_TIMEOUT));
         assert!(timeout.advance(SECOND + CHECK_TIMEOUT, true), "the router is probed");
@@ -185,7 +188,7 @@ mod tests {
         timeout.advance(timeout.deadline().unwrap(), true);
         assert!(timeout.is_silent());
 
-        timeout.checked(2 * SECOND);
+        timeout.begin_check(2 * SECOND);
         timeout.advance(2 * SECOND, true);
         assert!(timeout.is_silent(), "another check changes nothing");
 
@@ -200,7 +203,7 @@ mod tests {
         let mut was_silent = Vec::new();
         for round in 1..=5 {
             let checked = 10 * round * SECOND;
-            timeout.checked(checked);
+            timeout.begin_check(checked);
             while let Some(deadline) = timeout.deadline().filter(|deadline| *deadline <= checked + ROUND_TRIP) {
                 timeout.advance(deadline, true);
             }

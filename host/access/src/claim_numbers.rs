@@ -1,9 +1,16 @@
-//! The numbers of a connection's *claims*, its requests for a metalink (`connection.rs`).
+//! The numbers of *claims*. A claim is the `Connect` message by which an endpoint asks a gateway for a *metalink*, a
+//! link with a reserved rate. `connection.rs` takes a number for each claim, and reports the gateway's decision.
 //!
 //! The gateway refuses a number that is not higher than the last one, so that a late or replayed claim has no effect.
 //!
-//! The number is also a secret, because other hosts do not know the microsecond from which it stems. An endpoint that
-//! moves to another port claims with its *successor*, and the gateway then releases the metalink at the old port.
+//! | the claim is | its number |
+//! | --- | --- |
+//! | a repetition of an undecided one | the same again |
+//! | the first after a granted one | the granted number plus one, its *successor* |
+//! | any other | the Unix time in µs, which rises across restarts, or more if that has been used |
+//!
+//! Other hosts cannot guess the microsecond, so the successor proves that a claim comes from the holder of the last
+//! metalink. If it arrives at another port, the endpoint has moved, and the gateway releases the old metalink.
 
 use std::time::Duration;
 
@@ -12,19 +19,18 @@ use std::time::Duration;
 pub(super) struct ClaimNumbers {
     /// Number of the pending claim. Repetitions keep it until the gateway decides.
     pending: Option<u64>,
-    /// The highest number that was used, also by an earlier run if the gateway has said so (`skip_to`).
+    /// The highest number that was used: by this process, or by an earlier one as [`Self::skip_to`] has learned.
     highest: u64,
-    /// The number after that of the last metalink. It proves to the gateway that the endpoint has moved to another
-    /// port.
+    /// The number of the last granted claim plus one; `None` after a refusal. It is used exactly, whatever `highest`
+    /// is, because any other number would prove nothing.
     successor: Option<u64>,
 }
 
 impl ClaimNumbers {
-    /// The number of the pending claim, which is chosen now if there is none. Without a successor it is the Unix time
-    /// in µs, so that it rises across restarts.
-    pub(super) fn pending(&mut self, unix: Duration) -> u64 {
-        let time = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
-        let next = self.successor.unwrap_or(time.max(self.highest.saturating_add(1)));
+    /// Returns the number of the pending claim. If there is none, chooses a new number, which is pending from now on.
+    pub(super) fn choose_or_repeat(&mut self, unix: Duration) -> u64 {
+        let micros = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
+        let next = self.successor.unwrap_or(micros.max(self.highest.saturating_add(1)));
         let number = *self.pending.get_or_insert(next);
 
         self.highest = self.highest.max(number);

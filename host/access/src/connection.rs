@@ -5,16 +5,22 @@
 //!
 //! ```text
 //!            ── a request is due ──▶
-//!  Resting                             Requesting(Connect, Renew or Release) ── released ──▶ Over
+//!  Resting                             Requesting(Claim, Renew or Release) ── released ──▶ Over
 //!            ◀───── the answer ──────
 //! ```
 //!
-//! A *claim* is a `Connect` request. A *check* is an early renewal, which shows whether the gateway still has the
-//! metalink. A metalink *yields* when the gateway needs its capacity for a long-term claim: it lasts until its lease
-//! ends, but is not renewed.
+//! | term | meaning |
+//! | --- | --- |
+//! | gateway | a *switch*, which forwards frames, and a *controller*, which answers requests |
+//! | attachment | the controller's record of the endpoint, without which it grants no requests |
+//! | MLI | the number by which frames and requests name a metalink |
+//! | check | an early renewal, which shows whether the gateway still has the metalink |
+//! | to yield | the gateway needs the capacity for another claim: the metalink lasts its lease, but is not renewed |
 //!
-//! A gateway is a *switch*, which forwards frames, and a *controller*, which answers requests. So a metalink may work
-//! while its renewals are unanswered. Requests need an *attachment*, the gateway's record of the endpoint.
+//! The switch forwards without its controller, so a metalink may work while its renewals are unanswered.
+//!
+//! Beside its [`Step`], a connection has three further pieces of state: `held` is the metalink, if there is one;
+//! `is_leaving` makes the next request a release; and [`Doubt`] decides what follows if a renewal finds no metalink.
 
 mod answers;
 
@@ -27,14 +33,14 @@ use super::claim_numbers::ClaimNumbers;
 use super::request::{MAX_TRANSMISSIONS, RandomSource, Request};
 use super::{Action, ActiveMetalink, EndReason, Event, MetalinkRequest, Now, RetryPolicy, frames};
 
-/// An unanswered renewal is repeated at least every (remaining lease) / `RENEWALS`.
-const RENEWALS: u32 = 12;
-/// Minimum interval between renewals, however short the lease is, and however often the gateway announces changes.
-const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// The remaining lease divided by this is the longest pause between attempts to renew it, so that many attempts fit.
+const RENEWAL_RETRY_DIVISOR: u32 = 12;
+/// Minimum interval between requests, however short the lease is, and however often the gateway announces changes.
+const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Unanswered transmissions of a check after which the gateway counts as lost.
 const CHECK_TRANSMISSIONS: u32 = 2;
-/// While a renewal is unanswered, `keep` holds the end of a working metalink this far in the future.
-const GRACE: Duration = Duration::from_secs(10);
+/// While a renewal is unanswered, the endpoint keeps the end of a working metalink's lease this far in the future.
+const LEASE_EXTENSION: Duration = Duration::from_secs(10);
 
 /// Time, gateway and output of one step of a connection.
 pub(super) struct StepContext<'a> {
@@ -69,7 +75,8 @@ pub(super) enum GatewayState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequestKind {
-    Connect,
+    /// Asks for a new metalink. On the wire, this is a `Connect` message.
+    Claim,
     Renew,
     Release,
 }
@@ -90,7 +97,7 @@ enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     None,
-    /// Packets have stayed without an answer.
+    /// A check is under way, because packets have stayed without an answer, or the endpoint may have moved.
     Checking,
     /// The endpoint had to attach again.
     Reattached,
@@ -101,8 +108,8 @@ enum Doubt {
 /// A metalink of the endpoint's previous MAC address, whose lease still holds capacity.
 #[derive(Debug)]
 struct Abandoned {
-    /// The frame that releases it. It is sent only if the gateway has no room for a new claim.
-    release: Vec<u8>,
+    /// The frame that releases it. `answers.rs` sends it only if the gateway has no room for a new claim.
+    release_frame: Vec<u8>,
     /// End of its lease.
     until: Duration,
 }
@@ -110,19 +117,20 @@ struct Abandoned {
 /// A requested metalink, whether or not the gateway has granted it.
 #[derive(Debug)]
 pub(super) struct Connection {
+    /// The metanet, rate and kind of lease that each claim asks for.
     wanted: MetalinkRequest,
     /// The metalink, while the connection has one.
     held: Option<ActiveMetalink>,
     step: Step,
-    claims: ClaimNumbers,
+    claim_numbers: ClaimNumbers,
     abandoned: Option<Abandoned>,
     /// Time at which the last renewal was first sent.
     last_renewal: Duration,
     /// Consecutive refusals for temporary reasons, for the back-off.
-    failures: u32,
+    temporary_refusals: u32,
     /// Consecutive refusals whose cause the endpoint has tried to remove, by a higher claim number or by releasing
     /// `abandoned`. After a few, it reports them instead.
-    remedies: u32,
+    remedy_attempts: u32,
     /// Whether the endpoint is stopping, so that the connection releases its metalink and claims no other.
     is_leaving: bool,
     doubt: Doubt,
@@ -135,11 +143,11 @@ impl Connection {
             wanted,
             held: None,
             step: Step::Resting { until: Duration::ZERO },
-            claims: ClaimNumbers::default(),
+            claim_numbers: ClaimNumbers::default(),
             abandoned: None,
             last_renewal: Duration::ZERO,
-            failures: 0,
-            remedies: 0,
+            temporary_refusals: 0,
+            remedy_attempts: 0,
             is_leaving: false,
             doubt: Doubt::None,
         }
@@ -171,7 +179,7 @@ impl Connection {
     }
 
     fn is_claiming(&self) -> bool {
-        matches!(self.step, Step::Requesting(RequestKind::Connect, _))
+        matches!(self.step, Step::Requesting(RequestKind::Claim, _))
     }
 
     /// Time of the next request or repetition.
@@ -197,13 +205,13 @@ impl Connection {
     }
 
     /// Renews the metalink as soon as possible, because the gateway may have dropped it.
-    pub(super) fn check(&mut self, now: Duration) {
+    pub(super) fn begin_check(&mut self, now: Duration) {
         if self.is_leaving || self.held.is_none_or(|held| held.yields) {
             return;
         }
 
         if let Step::Resting { until } = &mut self.step {
-            let earliest = now.max(self.last_renewal + MIN_PAUSE);
+            let earliest = now.max(self.last_renewal + MIN_REQUEST_INTERVAL);
             *until = earliest.min(*until);
         }
         if self.doubt == Doubt::None {
@@ -211,7 +219,7 @@ impl Connection {
         }
     }
 
-    /// Whether packets wait for the outcome of a check.
+    /// Whether the connection has a metalink that may no longer work, until a renewal is answered.
     fn is_checking(&self) -> bool {
         matches!(self.doubt, Doubt::Checking | Doubt::Overdue) && self.held.is_some()
     }
@@ -223,12 +231,12 @@ impl Connection {
 
     /// Keeps the metalink beyond its lease if its renewal is unanswered. Only a controller removes a metalink from the
     /// switch, and the switch accepts a metalink's frames only from its owner, so this harms no other endpoint.
-    pub(super) fn keep(&mut self, now: Duration) {
+    pub(super) fn extend_unanswered_lease(&mut self, now: Duration) {
         let is_unanswered = self.awaits_renewal() && self.unanswered().is_some();
         let Some(held) = &mut self.held else { return };
-        let ends_soon = (now..now + GRACE).contains(&held.until);
+        let ends_soon = (now..now + LEASE_EXTENSION).contains(&held.until);
         if is_unanswered && ends_soon && !held.yields {
-            held.until = now + GRACE;
+            held.until = now + LEASE_EXTENSION;
             self.doubt = Doubt::Overdue;
         }
     }
@@ -244,20 +252,20 @@ impl Connection {
         }
     }
 
-    /// Restarts the back-off, and allows new remedies.
+    /// Resets both counts of consecutive refusals.
     fn forget_refusals(&mut self) {
-        self.failures = 0;
-        self.remedies = 0;
+        self.temporary_refusals = 0;
+        self.remedy_attempts = 0;
     }
 
     /// Drops the metalink, because the endpoint gives up the MAC address of `context`.
     pub(super) fn abandon(&mut self, context: &mut StepContext<'_>) {
         if let Some(held) = &self.held {
             let kind = Kind::Release(Release { mli: held.mli });
-            let release = frames::request(context.gateway, context.mac, context.random.nonce(), &kind);
-            self.abandoned = Some(Abandoned { release, until: held.until });
+            let release_frame = frames::request(context.gateway, context.mac, context.random.nonce(), &kind);
+            self.abandoned = Some(Abandoned { release_frame, until: held.until });
         }
-        self.moved(context.now, context.out);
+        self.end_after_move(context.now, context.out);
     }
 
     /// Ends the metalink if its lease has expired.
@@ -269,17 +277,17 @@ impl Connection {
     }
 
     /// Drops the metalink, because the endpoint has moved to another gateway or port.
-    pub(super) fn moved(&mut self, now: Now, out: &mut Vec<Action>) {
+    pub(super) fn end_after_move(&mut self, now: Now, out: &mut Vec<Action>) {
         self.end_metalink(EndReason::Moved, now.mono, out);
     }
 
-    /// Ends the metalink. Unless the endpoint is leaving, it connects again, not before `again`.
-    fn end_metalink(&mut self, why: EndReason, again: Duration, out: &mut Vec<Action>) {
+    /// Ends the metalink. Unless the endpoint is leaving, it claims another at `next_claim`.
+    fn end_metalink(&mut self, why: EndReason, next_claim: Duration, out: &mut Vec<Action>) {
         if let Some(held) = self.held.take() {
             out.push(Action::Tell(Event::Gone { held, why }));
         }
         self.doubt = Doubt::None;
-        self.step = if self.is_leaving { Step::Over } else { Step::Resting { until: again } };
+        self.step = if self.is_leaving { Step::Over } else { Step::Resting { until: next_claim } };
     }
 
     /// Sends or repeats the request that is due. Returns `Silent` if it has been repeated too often.
@@ -290,7 +298,8 @@ impl Connection {
             Step::Requesting(_, request) if request.due <= now => {
                 request.repeat(now, context.timers, context.random, context.out);
 
-                // A switch that has forgotten the endpoint drops its renewals, so only a discovery gets an answer.
+                // `Silent` makes the core look for the gateway again. A check gives up sooner, because a switch that
+                // has forgotten the endpoint drops its renewals, so repeating them is of no use.
                 let transmissions = request.transmissions;
                 let limit = if self.is_checking() { CHECK_TRANSMISSIONS } else { MAX_TRANSMISSIONS };
                 if transmissions > limit {
@@ -305,7 +314,8 @@ impl Connection {
     /// Sends the pending request again, because the gateway has a fresh attachment of the endpoint.
     pub(super) fn resend(&mut self, context: &mut StepContext<'_>) {
         if let Step::Requesting(kind, _) = self.step {
-            // `Overdue` stays, so that a missing metalink is reported as expired, not as revoked.
+            // A gateway that had lost the attachment may have lost the metalink, too. `Overdue` stays, so that a
+            // missing metalink is reported as expired, not as revoked.
             if self.doubt != Doubt::Overdue {
                 self.doubt = Doubt::Reattached;
             }
@@ -326,7 +336,7 @@ impl Connection {
     fn request_next(&mut self, context: &mut StepContext<'_>) {
         match &self.held {
             None if self.is_leaving => self.step = Step::Over,
-            None => self.send(context, RequestKind::Connect),
+            None => self.send(context, RequestKind::Claim),
             Some(_) if self.is_leaving => self.send(context, RequestKind::Release),
             Some(held) if held.yields => self.step = Step::Resting { until: held.until },
             Some(_) => self.send(context, RequestKind::Renew),
@@ -339,8 +349,8 @@ impl Connection {
         // Only a claim is sent without a metalink, and it names no MLI.
         let mli = self.held.as_ref().map_or(0, |held| held.mli);
         let message = match kind {
-            RequestKind::Connect => {
-                let number = self.claims.pending(context.now.unix);
+            RequestKind::Claim => {
+                let number = self.claim_numbers.choose_or_repeat(context.now.unix);
                 let MetalinkRequest { metanet, rate, lease } = self.wanted;
                 Kind::Connect(Connect { metanet, rate, lease, request: number })
             }
@@ -352,7 +362,9 @@ impl Connection {
         };
 
         let max_interval = match (&self.held, kind) {
-            (Some(held), RequestKind::Renew) => (held.until.saturating_sub(now) / RENEWALS).max(MIN_PAUSE),
+            (Some(held), RequestKind::Renew) => {
+                (held.until.saturating_sub(now) / RENEWAL_RETRY_DIVISOR).max(MIN_REQUEST_INTERVAL)
+            }
             _ => context.timers.max_retry,
         };
 

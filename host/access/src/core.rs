@@ -10,6 +10,9 @@
 //!                     └────── Waiting ◀── refused ──┴─────────────────────────┘
 //! ```
 //!
+//! A *metanet* is a virtual network, and its packets are *metaframes*. The *MLI* in a frame says what it carries:
+//! discovery and attachment (0), the connections' requests (the gateway's *control MLI*), or a metalink's metaframes.
+//!
 //! A metalink outlasts the attachment, so it is renewed in all of these states. `core/attachment.rs` has the steps of
 //! discovery and attachment, and `core/changes.rs` the reactions to changes of the host.
 
@@ -40,18 +43,19 @@ pub struct EndpointCore {
     /// One for each configured metanet. A connection's number is its position here.
     connections: Vec<Connection>,
     /// Consecutive failed discoveries and attachments.
-    failures: u32,
+    failed_attempts: u32,
     /// Time of the gateway's last answer on the control MLI.
     last_answer: Duration,
     /// Silence after which the gateway drops the attachment of an endpoint without metalinks.
-    idle_after: Duration,
+    attachment_idle_timeout: Duration,
     /// Deadline for the answers to releases; `None` until [`Self::stop`].
     release_deadline: Option<Duration>,
     /// End of the frequent discoveries after a change of the port.
-    urgent_until: Duration,
+    frequent_discovery_until: Duration,
     /// The longest metaframe that the endpoint's interface sends.
     port_mtu: u16,
-    /// Whether the endpoint is a protocol router, whose metaframes begin with a shim and an origin header.
+    /// Whether the endpoint is a protocol router, a daemon that serves other hosts. Its metaframes begin with two
+    /// further headers: the *shim* names their protocol, and the origin header their client.
     pub(crate) is_router: bool,
 }
 
@@ -82,11 +86,11 @@ impl EndpointCore {
             state: State::Idle,
             gateway: None,
             connections,
-            failures: 0,
+            failed_attempts: 0,
             last_answer: Duration::ZERO,
-            idle_after: Duration::ZERO,
+            attachment_idle_timeout: Duration::ZERO,
             release_deadline: None,
-            urgent_until: Duration::ZERO,
+            frequent_discovery_until: Duration::ZERO,
             port_mtu: u16::MAX,
             is_router: false,
         }
@@ -243,6 +247,7 @@ impl EndpointCore {
         }
 
         // The nonce proves that the answer's sender has seen the request.
+        // The state stays `None` if no connection awaits it.
         let mut gateway_state = None;
         self.for_each_connection(now, out, |connection, context| {
             if connection.awaits(decoded.nonce) {
@@ -307,14 +312,14 @@ impl EndpointCore {
     /// Renews the metalinks at the next [`tick`](Self::tick), because nothing was received by them for a while.
     pub fn check(&mut self, now: Now) {
         for connection in &mut self.connections {
-            connection.check(now.mono);
+            connection.begin_check(now.mono);
         }
     }
 
     /// As [`check`](Self::check), for the metalink of connection `n` only.
-    pub(super) fn check_one(&mut self, now: Duration, n: usize) {
+    pub(super) fn begin_check(&mut self, now: Duration, n: usize) {
         if let Some(connection) = self.connections.get_mut(n) {
-            connection.check(now);
+            connection.begin_check(now);
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) struct Incoming<'a> {
     pub(super) vid: Option<u16>,
     /// MLI of the metalink.
     pub(super) mli: u32,
-    /// A shim follows, as between a gateway and a router.
+    /// Whether the payload begins with a shim, the header that names its protocol between a gateway and a router.
     pub(super) has_shim: bool,
     /// Bytes after the substrate header.
     pub(super) payload: &'a [u8],

@@ -1,5 +1,6 @@
 //! A network interface as endpoints use it on an access LAN: a packet socket (packet(7)) for *substrate frames*, those
-//! with the EtherType of dmux's metalinks. [`AccessPort`](crate::AccessPort) wraps it.
+//! with dmux's EtherType. They carry either the control messages between an endpoint and its gateway, or the packets of
+//! *metalinks*, the links that the gateway grants. [`AccessPort`](crate::AccessPort) wraps it.
 //!
 //! This file opens the socket, and keeps it bound while the interface comes and goes. `interface/filter.rs` selects the
 //! frames, `interface/recvmsg.rs` reads them, and `interface/state.rs` asks the kernel about the link.
@@ -46,7 +47,7 @@ pub struct Interface {
     /// `None` while there is no such interface.
     state: Option<LinkState>,
     /// `None` if the process may not use netlink. The interface is then assumed to work, and is not followed.
-    links: Option<LinkWatch>,
+    link_watch: Option<LinkWatch>,
 }
 
 /// The netlink sockets by which an [`Interface`] follows its link.
@@ -89,7 +90,7 @@ impl Interface {
             opened => return opened,
         };
         let is_valid_name = (1..libc::IFNAMSIZ).contains(&name.len());
-        if !is_valid_name || interface.links.is_none() {
+        if !is_valid_name || interface.link_watch.is_none() {
             return Err(no_such_interface(name));
         }
 
@@ -107,7 +108,7 @@ impl Interface {
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
             .map_err(|error| failed(name, "cannot poll the socket", io::Error::other(error.to_string())))?;
-        Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, links: LinkWatch::open() })
+        Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, link_watch: LinkWatch::open() })
     }
 
     /// Binds the socket to the interface with this index.
@@ -135,16 +136,16 @@ impl Interface {
 
     /// The present state of the interface with this name, or of the bound one if that was only renamed.
     fn query(&self) -> Option<LinkState> {
-        let links = self.links.as_ref()?;
+        let watch = self.link_watch.as_ref()?;
         let index = index_of(&self.name).or_else(|| self.bound_index())?;
-        LinkState::of(&links.queries, index)
+        LinkState::of(&watch.queries, index)
     }
 
     /// Waits until there is something to [`refresh`](Self::refresh). Cancel safe.
     pub(crate) async fn changed(&self) {
-        let Some(links) = &self.links else { return std::future::pending().await };
+        let Some(watch) = &self.link_watch else { return std::future::pending().await };
         loop {
-            links.notifications.next().await;
+            watch.notifications.next().await;
             let state = self.query();
             let is_unbound = state.is_some() && self.bound_index().is_none();
             if state != self.state || is_unbound {

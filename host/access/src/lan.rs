@@ -12,6 +12,8 @@
 //! A *connection* is the state for one configured metanet, and `n` is its position in the configuration. Its packets,
 //! the *metaframes*, travel over a *metalink* while the gateway grants one. `lan/checks.rs` notices when that stops
 //! working.
+//!
+//! The core does no IO. Its methods return [`Action`]s, frames and events, which `perform` sends and reports.
 
 mod checks;
 
@@ -27,7 +29,7 @@ use tokio::time::sleep;
 
 use super::answer_timeout::AnswerTimeout;
 use super::boot_clock::BootInstant;
-use super::problem::{MetalinkProblem, Refusals};
+use super::problem::{MetalinkProblem, ReportedProblems};
 use super::{AccessPort, Action, ActiveMetalink, EndpointCore, Event, NotSent, Now};
 use crate::queue::{FairQueue, Lane, Packet, frame_len};
 
@@ -41,7 +43,8 @@ const MIN_SLEEP: Duration = Duration::from_secs(3);
 pub enum Checks {
     /// When sent packets stay without an answer.
     WhenUnanswered,
-    /// The same, but packets have no other path, so a metalink never counts as silent.
+    /// The same, but packets have no other path, such as a client's UDP tunnel. So they stay on a metalink even if
+    /// nothing answers.
     WithoutTunnel,
     /// The kernel moves the packets, so the endpoint sees no answers.
     Periodic,
@@ -72,12 +75,12 @@ pub struct Lan {
     checks: Checks,
     /// Detects a metalink that carries nothing, by connection.
     answer_timeouts: Vec<AnswerTimeout>,
-    /// Whether the user should make its router answer, to learn whether the metalinks work.
-    should_probe: bool,
+    /// Whether the daemon should make its router answer, to learn whether the metalinks work.
+    needs_router_probe: bool,
     /// Whether the interface or its address has changed since [`Self::take_new_interface`].
     has_new_interface: bool,
     /// The reasons for missing metalinks, for [`Self::problem`].
-    refusals: Refusals,
+    problems: ReportedProblems,
     /// Time of the last call of [`Self::proceed`].
     last_step: Duration,
     /// The origin of the clock of the leases.
@@ -101,9 +104,9 @@ impl Lan {
             queues: (0..connections).map(|_| FairQueue::default()).collect(),
             checks,
             answer_timeouts: vec![AnswerTimeout::default(); connections],
-            should_probe: false,
+            needs_router_probe: false,
             has_new_interface: false,
-            refusals: Refusals::default(),
+            problems: ReportedProblems::default(),
             last_step: Duration::ZERO,
             started: BootInstant::now(),
             buffer: vec![0; MAX_FRAME],
@@ -112,7 +115,8 @@ impl Lan {
         }
     }
 
-    /// The LAN of a protocol router: its metaframes begin with a shim and an origin header, and it has no tunnel.
+    /// The LAN of a protocol router: its metaframes begin with two further headers, which name their protocol and
+    /// their client, and it has no other path.
     pub fn of_router(mut core: EndpointCore, port: AccessPort) -> Self {
         core.is_router = true;
         Self::new(core, port, Checks::WithoutTunnel)
@@ -187,7 +191,7 @@ impl Lan {
         self.perform(actions, tell).await?;
 
         let now = self.started.elapsed();
-        self.check_due(now);
+        self.begin_due_checks(now);
         self.advance_checks(now);
 
         // Deadlines are checked after each frame, because under load there may be no idle moment.
@@ -242,7 +246,7 @@ impl Lan {
 
     /// Adopts a change of the interface.
     fn follow_port(&mut self) -> Vec<Action> {
-        let has_own_address = self.port.has_address(self.core.mac());
+        let uses_interface_mac = self.port.has_address(self.core.mac());
         let is_rebound = self.port.refresh();
         if is_rebound {
             self.has_new_interface = true;
@@ -251,15 +255,16 @@ impl Lan {
 
         // An endpoint that uses the interface's own MAC address changes it with the interface.
         if let Some(state) = self.port.state()
-            && has_own_address
+            && uses_interface_mac
             && state.mac != self.core.mac()
         {
             self.has_new_interface = true;
             return self.core.change_mac(self.now(), state.mac);
         }
 
+        // Without a carrier, no gateway can be found. The checks stay open until it answers again.
         if !self.port.has_carrier() {
-            self.check_all();
+            self.begin_all_checks();
             return Vec::new();
         }
         self.reconnect()
@@ -267,7 +272,7 @@ impl Lan {
 
     /// Discovers the gateway and renews all metalinks, because the host may be on another LAN or at another port.
     fn reconnect(&mut self) -> Vec<Action> {
-        self.check_all();
+        self.begin_all_checks();
         self.core.reconnect(self.now())
     }
 
@@ -282,12 +287,12 @@ impl Lan {
         if let Some(fault) = self.port.fault() {
             return Some(MetalinkProblem::Interface(fault));
         }
-        self.refusals.problem(&self.core, n, self.answer_timeouts.get(n)?.is_silent())
+        self.problems.problem(&self.core, n, self.answer_timeouts.get(n)?.is_silent())
     }
 
-    /// Whether the user should send a packet that its router answers. True once for each occasion.
+    /// Whether the daemon should send a packet that its router answers. True once for each occasion.
     pub fn take_probe(&mut self) -> bool {
-        std::mem::take(&mut self.should_probe)
+        std::mem::take(&mut self.needs_router_probe)
     }
 
     /// The interface's index and the endpoint's address, once after each change.
@@ -348,7 +353,7 @@ impl Lan {
             match action {
                 Action::Send(frame) => self.port.send(&frame).await?,
                 Action::Tell(event) => {
-                    self.refusals.on(&event);
+                    self.problems.record(&event);
                     tell(now, &event);
                 }
             }

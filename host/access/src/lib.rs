@@ -11,6 +11,8 @@
 //! | lease | *long-term*, or *short-term*: one that is no longer renewed when a long-term one needs the capacity |
 //! | MLI | the number that names a metalink in a frame's *substrate header*; requests use the *control MLI* |
 //! | attachment | the gateway's record of an endpoint, which requests for metalinks need |
+//! | claim | a request for a new metalink; its message is `Connect` |
+//! | provider | the organisation that runs a metanet; several may offer the same protocol |
 //! | connection | the endpoint's state for one metanet, with or without a metalink |
 //!
 //! ```text

@@ -1,5 +1,5 @@
-//! A metanet on the multipoint VLAN: the hosts of a LAN exchange its packets directly, best effort and without a lease
-//! ("Network Access in a Diversified Internet", §3.2).
+//! A *metanet* (a virtual network) on the multipoint VLAN: the hosts of a LAN exchange its packets directly, best
+//! effort and without a lease ("Network Access in a Diversified Internet", §3.2).
 //!
 //! The gateway only names the *channel*, in its answer to a discovery: the VLAN, and the number (MLI) that all hosts of
 //! the metanet put into their frames. [`run`] asks for that, and relays between the channel and a local application.
@@ -22,11 +22,11 @@ use super::AccessPort;
 use super::frames::{self, Incoming};
 
 /// Pause before the discovery that asks for the next page of the gateway's metanets.
-const NEXT_PAGE: Duration = Duration::from_millis(100);
+const NEXT_PAGE_PAUSE: Duration = Duration::from_millis(100);
 /// Interval of discoveries without a channel.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of discoveries with a channel, which the gateway may change.
-const REFRESH: Duration = Duration::from_secs(20);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The place of a metanet on the multipoint VLAN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl ChannelSearch {
     /// Returns the frame of a new discovery, and schedules the next one.
     fn discover(&mut self, own: MacAddr) -> Vec<u8> {
         self.nonce = rand::random();
-        let interval = if self.channel.is_some() { REFRESH } else { RETRY };
+        let interval = if self.channel.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.due = Instant::now() + interval;
 
         let discover = Kind::Discover(Discover { after: self.page_after.take() });
@@ -113,7 +113,7 @@ impl ChannelSearch {
             // The next page may have the metanet.
             if let Some(last) = offer.metanets.last() {
                 self.page_after = Some(last.id);
-                self.due = Instant::now() + NEXT_PAGE;
+                self.due = Instant::now() + NEXT_PAGE_PAUSE;
             }
             return false;
         }
@@ -139,12 +139,12 @@ pub async fn run(
     mut port: AccessPort,
     mut own: MacAddr,
     metanet: MetanetId,
-    program: FrameLink,
+    application: FrameLink,
     mut report: impl FnMut(Option<Channel>),
 ) -> io::Result<Infallible> {
     let mut search = ChannelSearch::new(metanet);
     let mut from_lan = vec![0; MAX_FRAME];
-    let mut from_program = vec![0; MAX_FRAME];
+    let mut from_application = vec![0; MAX_FRAME];
 
     loop {
         let channel = search.channel;
@@ -152,17 +152,17 @@ pub async fn run(
             () = sleep_until(search.due) => port.send(&search.discover(own)).await?,
             () = port.changed() => {
                 // A host that uses the interface's own MAC address changes it with the interface.
-                let has_own_address = port.has_address(own);
+                let uses_interface_mac = port.has_address(own);
                 port.refresh();
                 if let Some(state) = port.state()
-                    && has_own_address
+                    && uses_interface_mac
                 {
                     own = state.mac;
                 }
                 search.due = Instant::now();
             }
-            length = program.receive(&mut from_program) => {
-                let datagram = &from_program[..length?];
+            length = application.receive(&mut from_application) => {
+                let datagram = &from_application[..length?];
                 match channel.and_then(|channel| channel.frame(own, datagram)) {
                     Some(frame) => port.send(&frame).await?,
                     None => tracing::debug!(length = datagram.len(), ?channel, "a datagram of the program is dropped"),
@@ -171,7 +171,7 @@ pub async fn run(
             length = port.receive(&mut from_lan) => {
                 let frame = &from_lan[..length?];
                 if let Some(datagram) = channel.and_then(|channel| channel.datagram(own, frame)) {
-                    program.send(&datagram).await?;
+                    application.send(&datagram).await?;
                 }
 
                 if let Some(offer) = search.parse_offer(own, frame)

@@ -78,7 +78,7 @@ impl AccessPort {
         }
     }
 
-    /// Whether this is the interface's own address. If the endpoint uses that, it follows when the address changes.
+    /// Whether `mac` is the interface's address, as of the last [`refresh`](Self::refresh).
     pub(super) fn has_address(&self, mac: MacAddr) -> bool {
         self.interface().is_some_and(|interface| interface.mac() == mac)
     }

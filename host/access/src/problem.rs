@@ -1,7 +1,10 @@
 //! The reason why a connection has no working metalink, for `dmux client status`.
 //!
-//! `lan.rs` shows each event of the core to [`Refusals`], which remembers the last bad news. When the status is
+//! `lan.rs` shows each event of the core to [`ReportedProblems`], which remembers the last bad news. When the status is
 //! requested, it combines that with the core's present state.
+//!
+//! The endpoint first *attaches* to a gateway. Then each *connection* claims a *metalink*, a leased link, to one
+//! *metanet*, a virtual network. Either step may be refused.
 
 use std::collections::BTreeMap;
 
@@ -36,14 +39,14 @@ pub enum MetalinkProblem {
 
 /// The last reported problem of the attachment and of each metanet, until a later event ends it.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(super) struct ReportedProblems {
     attachment: Option<MetalinkProblem>,
     metanets: BTreeMap<MetanetId, MetalinkProblem>,
 }
 
-impl Refusals {
+impl ReportedProblems {
     /// Records the problem that an event reports, or forgets the one that it ends.
-    pub(super) fn on(&mut self, event: &Event) {
+    pub(super) fn record(&mut self, event: &Event) {
         match event {
             Event::Found(_) | Event::Attached { .. } | Event::Lost => self.attachment = None,
             Event::NoCertificate => self.attachment = Some(MetalinkProblem::NoCertificate),
@@ -73,7 +76,7 @@ impl Refusals {
             return self.attachment.clone();
         }
 
-        let refusal = self.metanets.get(&core.metanets().nth(n)?).cloned();
+        let reported = self.metanets.get(&core.metanets().nth(n)?).cloned();
         let is_unanswered = core.unanswered(n).is_some();
         // `core.gateway()` is `None` unless the endpoint is attached.
         match (core.held(n), core.gateway()) {
@@ -81,7 +84,7 @@ impl Refusals {
             (Some(_), _) if is_unanswered => Some(MetalinkProblem::NotRenewed),
             (None, None) => Some(MetalinkProblem::NoGateway),
             (None, Some(gateway)) if is_unanswered => Some(MetalinkProblem::NoAnswerInVlan(gateway.provisioned_vid)),
-            _ => refusal,
+            _ => reported,
         }
     }
 }

@@ -9,7 +9,10 @@
 //! | `Refused` | any request | depends on the code; mostly the request is repeated after a pause |
 //! | `Notice` | no request | the metalink is renewed at once, to learn what has changed |
 //!
+//! A *metalink* is a leased link with a reserved rate to a *metanet*, a virtual network. Its number is its *MLI*.
 //! A metalink that *yields* makes room for a long-term claim: it lasts until its lease ends, but is not renewed.
+//!
+//! The handlers schedule the next request by setting the connection's [`Step`] to `Resting` until that time.
 
 use std::time::Duration;
 
@@ -17,19 +20,21 @@ use dmux_host_base::retry_policy::{backed_off, printable};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::{Connected, Kind, Notice, Refused};
 
-use super::{Connection, Doubt, GatewayState, MIN_PAUSE, RENEWALS, RequestKind, Step, StepContext};
+use super::{
+    Connection, Doubt, GatewayState, MIN_REQUEST_INTERVAL, RENEWAL_RETRY_DIVISOR, RequestKind, Step, StepContext,
+};
 use crate::{Action, ActiveMetalink, EndReason, Event, Now};
 
 /// Maximum accepted lease. A longer one is renewed earlier than the gateway requires.
 const MAX_LEASE: Duration = Duration::from_secs(31 * 86_400);
-/// The first renewal is due after lease / `RENEW_AFTER` (as in RFC 2131, §4.4.5).
-const RENEW_AFTER: u32 = 2;
+/// The lease divided by this is the time until its renewal is due (as in RFC 2131, §4.4.5).
+const FIRST_RENEWAL_DIVISOR: u32 = 2;
 /// Maximum wait for a metanet owner's decision before the request is repeated.
 const MAX_PENDING: Duration = Duration::from_secs(60);
 /// Maximum accepted `retry_after` of a refusal.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Consecutive refusals after which the endpoint no longer removes their cause by itself, and reports them.
-const MAX_REMEDIES: u32 = 3;
+const MAX_REMEDY_ATTEMPTS: u32 = 3;
 
 impl Connection {
     /// Handles the answer to the pending request. Other messages are ignored and leave it pending.
@@ -39,10 +44,10 @@ impl Connection {
         let first_sent = request.first_sent;
 
         match (requested, kind) {
-            (RequestKind::Connect | RequestKind::Renew, Kind::Connected(connected)) => {
+            (RequestKind::Claim | RequestKind::Renew, Kind::Connected(connected)) => {
                 self.on_connected(context, first_sent, connected);
             }
-            (RequestKind::Connect, Kind::Pending(pending)) => self.on_pending(context, pending.retry_after_ms),
+            (RequestKind::Claim, Kind::Pending(pending)) => self.on_pending(context, pending.retry_after_ms),
             (RequestKind::Release, Kind::Released(_)) => {
                 self.end_metalink(EndReason::Released, context.now.mono, context.out);
             }
@@ -69,13 +74,13 @@ impl Connection {
         let old = self.held.replace(held);
         report_grant(context, old, held);
 
-        self.claims.granted(connected.request);
+        self.claim_numbers.granted(connected.request);
         self.abandoned = None;
         self.forget_refusals();
         self.doubt = Doubt::None;
 
-        let renewal_due = first_sent + context.random.jittered(lease_time / RENEW_AFTER);
-        self.step = Step::Resting { until: renewal_due.max(context.now.mono + MIN_PAUSE) };
+        let renewal_due = first_sent + context.random.jittered(lease_time / FIRST_RENEWAL_DIVISOR);
+        self.step = Step::Resting { until: renewal_due.max(context.now.mono + MIN_REQUEST_INTERVAL) };
         // Such a metalink is not renewed: it is released, or kept until its lease ends.
         if self.is_leaving || held.yields {
             self.request_next(context);
@@ -102,12 +107,12 @@ impl Connection {
             (RequestKind::Renew, RefusalCode::Yields) => self.start_yielding(context),
             (RequestKind::Renew, RefusalCode::NoSuchMetalink) => self.on_metalink_missing(context, refused, doubt),
             // These are no decisions. The claim may still have been granted, so it is repeated with the same number.
-            (RequestKind::Connect, RefusalCode::Busy | RefusalCode::ClusterUnavailable) => {
+            (RequestKind::Claim, RefusalCode::Busy | RefusalCode::ClusterUnavailable) => {
                 self.report_and_retry(context, refused);
             }
-            (RequestKind::Connect, _) => {
-                self.claims.refused();
-                match self.remedy(context, refused) {
+            (RequestKind::Claim, _) => {
+                self.claim_numbers.refused();
+                match self.try_remedy(context, refused) {
                     Some(pause) => self.step = Step::Resting { until: context.now.mono + pause },
                     None => self.report_and_retry(context, refused),
                 }
@@ -129,17 +134,17 @@ impl Connection {
 
     /// Ends a metalink that the gateway no longer has. `doubt` holds the earlier signs that it has only forgotten it.
     fn on_metalink_missing(&mut self, context: &mut StepContext<'_>, refused: &Refused, doubt: Doubt) {
-        let retry_after = self.pause_after(context, refused);
+        let retry_after = self.back_off(context, refused);
         // Without such signs, an operator has removed the metalink, and the pause keeps the endpoint from undoing that
         // at once.
-        let pause = if doubt == Doubt::None { retry_after } else { MIN_PAUSE };
+        let pause = if doubt == Doubt::None { retry_after } else { MIN_REQUEST_INTERVAL };
         let why = if doubt == Doubt::Overdue { EndReason::LeaseEnded } else { EndReason::Revoked };
         self.end_metalink(why, context.now.mono + pause, context.out);
     }
 
     /// Reports a refusal, and schedules the next request.
     fn report_and_retry(&mut self, context: &mut StepContext<'_>, refused: &Refused) {
-        let retry_after = self.pause_after(context, refused);
+        let retry_after = self.back_off(context, refused);
         context.report(Event::Refused {
             metanet: Some(self.metanet()),
             code: refused.code,
@@ -152,32 +157,32 @@ impl Connection {
 
     /// Removes the cause of a refused claim, if that lies in the endpoint's own past. Returns the pause before the next
     /// claim.
-    fn remedy(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
-        if self.remedies >= MAX_REMEDIES {
+    fn try_remedy(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
+        if self.remedy_attempts >= MAX_REMEDY_ATTEMPTS {
             return None;
         }
 
         let pause = match (refused.code, &self.abandoned) {
             (RefusalCode::Replayed, _) => {
                 // With this code, `fits` is the lowest number of a claim that the gateway accepts.
-                self.claims.skip_to(refused.fits);
-                MIN_PAUSE
+                self.claim_numbers.skip_to(refused.fits);
+                MIN_REQUEST_INTERVAL
             }
             // The metalink of the endpoint's previous MAC address holds capacity. It is released only now that the
             // capacity is needed, because another host may use the old NIC by now.
             (RefusalCode::NoRoom, Some(abandoned)) if context.now.mono < abandoned.until => {
-                context.out.push(Action::Send(abandoned.release.clone()));
+                context.out.push(Action::Send(abandoned.release_frame.clone()));
                 context.timers.first_retry
             }
             _ => return None,
         };
-        self.remedies += 1;
+        self.remedy_attempts += 1;
         Some(pause)
     }
 
     /// Counts a refusal, and returns the pause before the next request. The gateway may demand a pause, and refuses
     /// earlier requests, too.
-    fn pause_after(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Duration {
+    fn back_off(&mut self, context: &mut StepContext<'_>, refused: &Refused) -> Duration {
         let timers = context.timers;
         let demanded = Duration::from_millis(refused.retry_after_ms.into()).min(MAX_RETRY_AFTER);
         let is_temporary = matches!(
@@ -192,14 +197,14 @@ impl Connection {
             return demanded.max(timers.first_retry);
         }
 
-        let backoff = context.random.jittered(backed_off(timers, self.failures));
-        self.failures = self.failures.saturating_add(1);
+        let backoff = context.random.jittered(backed_off(timers, self.temporary_refusals));
+        self.temporary_refusals = self.temporary_refusals.saturating_add(1);
         // Renewals continue even if the gateway is busy, because the lease still expires.
         let longest = match &self.held {
-            Some(held) => held.until.saturating_sub(context.now.mono) / RENEWALS,
+            Some(held) => held.until.saturating_sub(context.now.mono) / RENEWAL_RETRY_DIVISOR,
             None => timers.refused_retry,
         };
-        backoff.max(demanded).min(longest).max(MIN_PAUSE)
+        backoff.max(demanded).min(longest).max(MIN_REQUEST_INTERVAL)
     }
 
     /// Handles a notice. It is only a hint, because it may be late or out of order: only the answer to a renewal
@@ -211,12 +216,12 @@ impl Connection {
             out.push(Action::Tell(Event::Adjusted(*held)));
         }
 
-        // The notice explains why packets stay without an answer.
+        // The notice explains why packets stay without an answer, so they are no sign of a forgotten metalink.
         if self.doubt == Doubt::Checking {
             self.doubt = Doubt::None;
         }
         if !self.is_leaving && !held.yields {
-            self.step = Step::Resting { until: now.mono.max(self.last_renewal + MIN_PAUSE) };
+            self.step = Step::Resting { until: now.mono.max(self.last_renewal + MIN_REQUEST_INTERVAL) };
         }
     }
 }

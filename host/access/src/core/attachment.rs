@@ -13,6 +13,15 @@
 //!
 //! The *cookie* proves that the endpoint receives frames at its port and address. A *metalink* is a link with a
 //! reserved rate, and its packets are *metaframes*. An *MLI* is the link number in a frame; these messages use MLI 0.
+//!
+//! | [`State`] | ends by | next state |
+//! | --- | --- | --- |
+//! | `Discovering` | an offer | `Attaching`, or `Waiting` if the endpoint lacks a required certificate |
+//! | `Attaching` | `Attached`, `Refused`, or no answer | `Attached`, `Waiting`, or `Discovering` |
+//! | `Attached` | the gateway's word that it has no attachment, or a long idle time | `Waiting`, or `Discovering` |
+//! | `Waiting` | its time | `Discovering` |
+//!
+//! A [`Connection`] requests and renews one metalink. An answer to it also proves that the endpoint is attached.
 
 use std::time::Duration;
 
@@ -32,7 +41,7 @@ use crate::{Action, Event, Now};
 /// Maximum accepted `retry_after` of a refused attachment.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Maximum pause between discoveries while the endpoint has a metalink, or has just been plugged in.
-const MAX_URGENT_RETRY: Duration = Duration::from_secs(1);
+const FREQUENT_DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl EndpointCore {
     /// Begins a new discovery.
@@ -44,29 +53,29 @@ impl EndpointCore {
 
     /// Repeats the pending discovery or attachment, or begins a new discovery, if that is due.
     pub(super) fn tick_attachment(&mut self, now: Now, out: &mut Vec<Action>) {
-        let has_expired = self.has_attachment_expired(now.mono);
+        let needs_new_attachment = self.needs_new_attachment(now.mono);
         match &mut self.state {
             State::Waiting { until } if *until <= now.mono => self.discover(now, out),
             State::Attaching(request) if request.due <= now.mono && request.transmissions >= MAX_TRANSMISSIONS => {
-                self.failures = self.failures.saturating_add(1);
+                self.failed_attempts = self.failed_attempts.saturating_add(1);
                 self.discover(now, out);
             }
             State::Discovering(request) | State::Attaching(request) if request.due <= now.mono => {
                 request.repeat(now.mono, &self.config.timers, &mut self.random, out);
             }
-            State::Attached if has_expired => self.discover(now, out),
+            State::Attached if needs_new_attachment => self.discover(now, out),
             _ => {}
         }
     }
 
-    /// Whether a request is due, and the gateway has received nothing for so long that it has dropped the attachment.
-    /// Until a request is due, the endpoint has no use for a new one.
-    fn has_attachment_expired(&self, now: Duration) -> bool {
+    /// Whether a connection wants to send a request, but the endpoint has been idle for so long that the gateway has
+    /// dropped its attachment. An idle endpoint does not attach again earlier, because that would only expire, too.
+    fn needs_new_attachment(&self, now: Duration) -> bool {
         if self.has_metalink() || self.is_leaving() {
             return false;
         }
         let is_request_due = self.connections.iter().filter_map(Connection::due).any(|due| due <= now);
-        is_request_due && now.saturating_sub(self.last_answer) >= self.idle_after
+        is_request_due && now.saturating_sub(self.last_answer) >= self.attachment_idle_timeout
     }
 
     /// Handles a message on the MLI of discovery. Only the answer to the pending request has an effect.
@@ -80,12 +89,13 @@ impl EndpointCore {
 
         match (&self.state, kind) {
             (State::Discovering(_), Kind::Offer(mut offer)) if offer.gateway_mac == incoming.src => {
-                // The offer on the wire has a second MTU, for which `Offer` has no field.
-                offer.mtu = self.usable_mtu(offer.mtu, routed_mtu(incoming.payload));
+                // The decoded `Offer` has no field for the second MTU, so that is read from the message's bytes.
+                let mtu_to_router = routed_mtu(incoming.payload);
+                offer.mtu = self.usable_mtu(offer.mtu, mtu_to_router);
                 self.on_offer(now, offer, out);
             }
             (State::Attaching(_), Kind::Attached(attached)) => {
-                self.idle_after = Duration::from_millis(attached.idle_after_ms.into());
+                self.attachment_idle_timeout = Duration::from_millis(attached.idle_after_ms.into());
                 self.on_attached(now, out);
             }
             (State::Attaching(_), Kind::Refused(refused)) => self.on_attachment_refused(now, &refused, out),
@@ -93,13 +103,14 @@ impl EndpointCore {
         }
     }
 
-    /// The longest metaframe that arrives, given the sizes in an offer: for the LAN, and for the way on to a protocol
-    /// router. The switch drops longer ones without a message. The second is for hosts only, whose metaframes get
-    /// further headers from the gateway.
-    fn usable_mtu(&self, on_lan: u16, routed: Option<u16>) -> u16 {
-        let mtu = on_lan.min(self.port_mtu);
-        match routed {
-            Some(routed) if !self.is_router => mtu.min(routed),
+    /// The longest metaframe that the gateway forwards; it drops longer ones without a message.
+    ///
+    /// The gateway adds headers to a host's metaframes when it passes them on to a *protocol router*, the daemon that
+    /// serves their protocol. So `mtu_to_router` limits hosts, but not an endpoint that is such a router itself.
+    fn usable_mtu(&self, mtu_on_lan: u16, mtu_to_router: Option<u16>) -> u16 {
+        let mtu = mtu_on_lan.min(self.port_mtu);
+        match mtu_to_router {
+            Some(mtu_to_router) if !self.is_router => mtu.min(mtu_to_router),
             _ => mtu,
         }
     }
@@ -111,7 +122,7 @@ impl EndpointCore {
             && (old.gateway != offer.gateway || old.gateway_mac != offer.gateway_mac)
         {
             for connection in &mut self.connections {
-                connection.moved(now, out);
+                connection.end_after_move(now, out);
             }
         }
         out.push(Action::Tell(Event::Found(offer.clone())));
@@ -174,7 +185,7 @@ impl EndpointCore {
 
     /// Handles an answer to a connection's request. It proves the attachment, so no discovery is needed.
     pub(super) fn on_attachment_confirmed(&mut self, now: Now, out: &mut Vec<Action>) {
-        self.failures = 0;
+        self.failed_attempts = 0;
         self.last_answer = now.mono;
         if !self.is_attached() {
             self.set_attached(out);
@@ -206,16 +217,16 @@ impl EndpointCore {
 
     /// Counts a failed attempt, and returns the pause before the next one.
     fn next_backoff(&mut self) -> Duration {
-        let pause = backed_off(&self.config.timers, self.failures);
-        self.failures = self.failures.saturating_add(1);
+        let pause = backed_off(&self.config.timers, self.failed_attempts);
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
         self.random.jittered(pause)
     }
 
     /// Sends a discovery or an attachment for the first time.
     fn send_request(&mut self, nonce: u64, frame: Vec<u8>, now: Now, out: &mut Vec<Action>) -> Request {
         let timers = &self.config.timers;
-        let is_urgent = self.has_metalink() || now.mono < self.urgent_until;
-        let max_interval = if is_urgent { timers.max_retry.min(MAX_URGENT_RETRY) } else { timers.max_retry };
+        let is_urgent = self.has_metalink() || now.mono < self.frequent_discovery_until;
+        let max_interval = if is_urgent { timers.max_retry.min(FREQUENT_DISCOVERY_INTERVAL) } else { timers.max_retry };
         Request::send(nonce, frame, now.mono, max_interval, timers, &mut self.random, out)
     }
 }

@@ -1,5 +1,8 @@
 //! The reactions of an [`EndpointCore`] to changes that `lan.rs` observes: the host is plugged in, wakes up or gets
 //! another NIC, or the gateway's controller stops answering while its switch still forwards.
+//!
+//! A *metalink* is a leased link to the gateway, and its packets are *metaframes*. Each [`Connection`] holds at most
+//! one, and `n` is a connection's index. A *discovery* is the broadcast by which the endpoint finds its gateway.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use super::{Action, Connection, EndpointCore, Now, State};
 
 /// Duration of the frequent discoveries after a change. A port of an Ethernet switch with the spanning tree protocol
 /// forwards after 30 to 50 s.
-const URGENT_FOR: Duration = Duration::from_secs(60);
+const FREQUENT_DISCOVERY_TIME: Duration = Duration::from_secs(60);
 
 impl EndpointCore {
     /// The endpoint's present MAC address.
@@ -27,8 +30,8 @@ impl EndpointCore {
 
         self.expire_leases(now, &mut out);
 
-        self.failures = 0;
-        self.urgent_until = now.mono + URGENT_FOR;
+        self.failed_attempts = 0;
+        self.frequent_discovery_until = now.mono + FREQUENT_DISCOVERY_TIME;
         self.discover(now, &mut out);
         self.for_each_connection(now, &mut out, Connection::reconnect);
         out
@@ -57,11 +60,12 @@ impl EndpointCore {
 
     /// Keeps the metalink of connection `n` for some more seconds if no controller answers its renewal. The caller must
     /// repeat this as long as the metalink is of use.
-    pub(crate) fn keep(&mut self, now: Duration, n: usize) {
-        // A controller that refuses the attachment is there, and ends the lease.
+    pub(crate) fn extend_unanswered_lease(&mut self, now: Duration, n: usize) {
+        // The endpoint waits only after an answer that keeps it from attaching. So a controller is there, and will end
+        // the lease.
         let is_refused = matches!(self.state, State::Waiting { .. });
         if !is_refused && let Some(connection) = self.connections.get_mut(n) {
-            connection.keep(now);
+            connection.extend_unanswered_lease(now);
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn receive(socket: &Socket, buffer: &mut [u8]) -> io::Result<usize> {
     let tag = stripped_vlan_tag(control.get(..control_len).unwrap_or(&control));
 
     // The kernel segments IP packets only, and a metalink's frames have an EtherType of their own. So a missing
-    // checksum is the only offload in them.
+    // checksum is the only offload in them. Its offsets refer to the frame without the tag, so it is completed first.
     if let Ok(Offload { checksum: Some(checksum), .. }) = Offload::parse(&offload_header)
         && let Err(error) = checksum.complete(&mut buffer[..length])
     {

@@ -1,14 +1,16 @@
-//! The steps by which a [`Lan`] notices that a metalink carries nothing, long before its lease ends.
+//! The steps by which a [`Lan`] notices that a *metalink*, a leased link to the gateway, carries nothing any more, long
+//! before its lease ends. `lan.rs` calls them after each wait.
 //!
-//! A *check* is an early renewal of the lease. One begins when sent packets stay without an answer, or when the port
-//! changes. If the gateway does not answer it, the daemon is asked to make its router answer. If that fails, too, the
-//! metalink is *silent*, and the daemon should use its tunnel. Each connection has an [`AnswerTimeout`] with the timers
-//! for this.
+//! 1. When sent packets stay without an answer, or the port changes, a *check* begins: an early renewal of the lease.
+//! 2. If the gateway does not answer that, the daemon that owns the `Lan` is asked for a *router probe*: a packet over
+//!    the metalink that its router answers.
+//! 3. If nothing comes back either, the metalink is *silent*, and the daemon should use its other path, a UDP *tunnel*.
 //!
 //! With [`Checks::Periodic`], the kernel moves the packets, and this process sees none of them. So checks are periodic,
 //! and each one *samples*: the socket receives copies of the metalinks' frames until the first has come.
 //!
-//! A *connection* is the state for one requested metalink, and `n` is its index.
+//! A *connection* is the state for one requested metalink, and `n` is its index. Each has an [`AnswerTimeout`] with the
+//! timers of these steps. `Lan::core` is the state machine that sends the renewals.
 
 use std::time::Duration;
 
@@ -27,11 +29,11 @@ impl Lan {
         for timeout in &mut self.answer_timeouts {
             timeout.received();
         }
-        self.sample_metalinks(false);
+        self.set_sampling(false);
     }
 
     /// Begins or ends to receive copies of the frames that the kernel moves.
-    fn sample_metalinks(&self, is_on: bool) {
+    fn set_sampling(&self, is_on: bool) {
         if let Some(interface) = self.port.interface()
             && let Err(error) = interface.sample_metalinks(is_on)
         {
@@ -42,49 +44,51 @@ impl Lan {
     /// Advances the checks, and keeps the metalinks that are of use although no controller renews them.
     pub(super) fn advance_checks(&mut self, now: Duration) {
         for n in 0..self.answer_timeouts.len() {
-            // A lease that yields to another claim is not renewed, so only a packet can answer its check.
-            let is_unanswered = self.core.awaits_renewal(n) || self.held(n).is_some_and(|held| held.yields);
+            // A metalink yields when the gateway needs its capacity. It is not renewed then, so only a packet can
+            // answer its check.
+            let is_yielding = self.held(n).is_some_and(|held| held.yields);
+            let is_unanswered = self.core.awaits_renewal(n) || is_yielding;
             let needs_probe = self.answer_timeouts[n].advance(now, is_unanswered);
             if needs_probe {
-                self.should_probe = true;
+                self.needs_router_probe = true;
             }
 
             // Only the gateway's controller renews leases, and its switch forwards without it. So a metalink that still
             // works outlasts its lease.
             if self.port.has_carrier() && !self.is_silent(n) {
-                self.core.keep(now, n);
+                self.core.extend_unanswered_lease(now, n);
             }
         }
     }
 
     /// Begins a check of each metalink.
-    pub(super) fn check_all(&mut self) {
-        self.check(|_| true);
+    pub(super) fn begin_all_checks(&mut self) {
+        self.begin_checks(|_| true);
     }
 
     /// Begins the checks that are due.
-    pub(super) fn check_due(&mut self, now: Duration) {
-        self.check(|timeout| timeout.due().is_some_and(|due| due <= now));
+    pub(super) fn begin_due_checks(&mut self, now: Duration) {
+        self.begin_checks(|timeout| timeout.next_check().is_some_and(|due| due <= now));
     }
 
     /// Renews the metalinks for which `is_due` holds at the core's next tick, to learn whether the gateway answers.
-    fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
+    fn begin_checks(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
         let now = self.started.elapsed();
         let mut has_begun = false;
         for (n, timeout) in self.answer_timeouts.iter_mut().enumerate() {
             if is_due(timeout) {
-                timeout.checked(now);
-                self.core.check_one(now, n);
+                timeout.begin_check(now);
+                self.core.begin_check(now, n);
                 has_begun = true;
             }
             if self.checks == Checks::Periodic {
-                // No sent packet is seen that would schedule the next check.
-                timeout.may_have_sent(now);
+                // In the other modes, the next sent packet schedules the next check.
+                timeout.schedule_periodic_check(now);
             }
         }
 
         if has_begun && self.checks == Checks::Periodic {
-            self.sample_metalinks(true);
+            self.set_sampling(true);
         }
     }
 

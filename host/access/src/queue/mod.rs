@@ -1,4 +1,5 @@
-//! The queue in front of a metalink: short, fair, and drained at the metalink's rate. Pure.
+//! The queue in front of a *metalink*, a link with a reserved rate between a host and a gateway. It is short, fair, and
+//! drained at that rate. It does no IO, and gets the time from its caller.
 //!
 //! Endpoints have one for the packets that they send (`lan.rs`), and protocol routers have one for each metalink that
 //! they send to (`host/router/src/pacing/`). So the gateway's meters, which can only drop, see no excess from either
@@ -10,7 +11,8 @@
 //!            └─ flows with a backlog, in turn ─ CoDel ─┴─ then ────┘
 //! ```
 //!
-//! The scheduling of flows is that of FQ-CoDel (RFC 8290).
+//! The scheduling of flows is that of FQ-CoDel (RFC 8290). *Own* messages are those of dmux itself, such as keepalives
+//! and handshakes; all other packets are *data*.
 
 mod codel;
 mod pacer;
@@ -28,7 +30,7 @@ const FULL_FRAME: usize = 1518;
 /// Bytes that a flow may send in its turn.
 const QUANTUM: isize = FULL_FRAME as isize;
 /// Delay that a flow may keep up. It is more than CoDel's usual 5 ms, so that CUBIC still fills the link after a loss.
-const TARGET: Duration = Duration::from_millis(15);
+const TARGET_DELAY: Duration = Duration::from_millis(15);
 /// On slow links the target is the time of this many bytes, because TCP needs several packets in flight to repair a
 /// loss.
 const MIN_TARGET_BYTES: usize = 4 * FULL_FRAME;
@@ -101,7 +103,7 @@ impl FairQueue {
         };
 
         self.data_bytes += packet.frame_len;
-        self.flow(flow).waiting.push(now, packet);
+        self.flow_or_new(flow).waiting.push(now, packet);
         self.shrink_to(self.pacer.bytes_in(MAX_DELAY).clamp(MIN_BACKLOG, MAX_BACKLOG));
     }
 
@@ -113,7 +115,7 @@ impl FairQueue {
     }
 
     /// The flow with this identifier, which is created if necessary.
-    fn flow(&mut self, id: FlowId) -> &mut Flow {
+    fn flow_or_new(&mut self, id: FlowId) -> &mut Flow {
         let has_room = self.flows.len() < MAX_FLOWS || self.flows.contains_key(&id);
         let id = if has_room { id } else { FlowId::SHARED };
         self.flows.entry(id).or_insert_with(|| {
@@ -132,6 +134,7 @@ impl FairQueue {
                 return;
             }
 
+            // A flow loses at most half of its packets before the longest one is looked up again.
             let half = longest.waiting.packets.len().div_ceil(2);
             for _ in 0..batch.min(half) {
                 let Some((_, packet)) = longest.waiting.pop() else { break };
@@ -157,7 +160,7 @@ impl FairQueue {
 
     /// The packet of the flow whose turn it is (RFC 8290 §4.2).
     fn next_of_flows(&mut self, now: Duration) -> Option<Packet> {
-        let target = TARGET.max(self.pacer.time_of(MIN_TARGET_BYTES));
+        let target = TARGET_DELAY.max(self.pacer.time_of(MIN_TARGET_BYTES));
         loop {
             let is_new = !self.new_flows.is_empty();
             let list = if is_new { &mut self.new_flows } else { &mut self.old_flows };
@@ -185,6 +188,7 @@ impl FairQueue {
 
             // A flow's last packet has waited for other flows, so its sender has nothing to reduce.
             let is_late = now.saturating_sub(arrived) > target && flow.waiting.bytes > 0;
+            // The sender learns of congestion by an ECN mark, or by the loss of a packet that cannot carry one.
             if flow.codel.judge(now, is_late) == Verdict::Congested && !packet.mark_congestion() {
                 self.dropped += 1;
                 continue;

@@ -7,7 +7,7 @@ use dmux_wire::{MLI_DISCOVERY, Substrate};
 use super::conversation::{connected, exchange, read};
 use super::gateway::{GATEWAY_MAC, Gateway, VID};
 use super::*;
-use crate::problem::Refusals;
+use crate::problem::ReportedProblems;
 
 const LEASE: Duration = Duration::from_secs(60);
 const SECOND: Duration = Duration::from_secs(1);
@@ -111,7 +111,7 @@ fn keep_without_controller(endpoint: &mut EndpointCore, end: Duration) -> Durati
     let mut now = SECOND;
     while now < end {
         now += SECOND;
-        endpoint.keep(now, 0);
+        endpoint.extend_unanswered_lease(now, 0);
         endpoint.tick(at(now));
     }
     now
@@ -151,7 +151,7 @@ fn a_metalink_is_not_kept_against_a_controller_that_refuses_the_endpoint() {
     gateway.authenticate = Some(ed25519_dalek::SigningKey::from_bytes(&[3; 32]).verifying_key());
 
     for now in (2..120).map(|seconds| seconds * SECOND) {
-        endpoint.keep(now, 0);
+        endpoint.extend_unanswered_lease(now, 0);
         let actions = endpoint.tick(at(now));
         exchange(&mut endpoint, &mut gateway, now, actions);
     }
@@ -192,11 +192,11 @@ fn a_host_sends_only_what_reaches_a_router_and_fits_its_interface() {
 /// The problem of an endpoint after a second at this gateway, which receives the messages that `passes` selects.
 fn problem_at(mut gateway: Gateway, passes: fn(&Kind) -> bool) -> Option<MetalinkProblem> {
     let mut endpoint = endpoint(&[wanted(41, 1000)], 1);
-    let mut refusals = Refusals::default();
+    let mut refusals = ReportedProblems::default();
     let mut actions = endpoint.start(at(SECOND));
     for tenth in 10..20 {
         let now = tenth * SECOND / 10;
-        events_of(&actions).iter().for_each(|event| refusals.on(event));
+        events_of(&actions).iter().for_each(|event| refusals.record(event));
         let frames = sent(&actions).into_iter().filter(|frame| passes(&read(frame).3));
         let answers: Vec<_> = frames.filter_map(|frame| gateway.frame(now, &frame)).collect();
 
