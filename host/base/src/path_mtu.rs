@@ -14,8 +14,9 @@
 //!                                     └───────────────── it is lost ────────────────────────────┘
 //! ```
 //!
-//! At each [`due`](PathMtuDiscovery::due) time, the caller reads the result with [`passes`](PathMtuDiscovery::passes) and
-//! [`report`](PathMtuDiscovery::report), and then sends the probes that [`lengths`](PathMtuDiscovery::lengths) names.
+//! At each [`due`](PathMtuDiscovery::due) time, the caller reads the result with
+//! [`found_mtu`](PathMtuDiscovery::found_mtu) and [`report`](PathMtuDiscovery::report), and then sends the probes that
+//! [`take_due_lengths`](PathMtuDiscovery::take_due_lengths) names.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -101,7 +102,7 @@ impl PathMtuDiscovery {
         }
     }
 
-    /// Time of the next call of [`lengths`](Self::lengths).
+    /// Time of the next call of [`take_due_lengths`](Self::take_due_lengths).
     pub fn due(&self) -> Duration {
         self.due
     }
@@ -137,8 +138,8 @@ impl PathMtuDiscovery {
         }
     }
 
-    /// Lengths to probe now, the longest first; empty if none is due or the round is over.
-    pub fn lengths(&mut self, now: Duration) -> Vec<u16> {
+    /// Lengths to probe now, the longest first; empty if none is due or the round is over. Rounds begin and end here.
+    pub fn take_due_lengths(&mut self, now: Duration) -> Vec<u16> {
         if now < self.due {
             return Vec::new();
         }
@@ -233,7 +234,7 @@ impl PathMtuDiscovery {
     }
 
     /// The path MTU, once it is known: the longest probe has returned, or the timeout has passed.
-    pub fn passes(&self, now: Duration) -> Option<u16> {
+    pub fn found_mtu(&self, now: Duration) -> Option<u16> {
         if self.longest_returned == 0 {
             return None;
         }
@@ -246,10 +247,10 @@ impl PathMtuDiscovery {
     }
 
     /// A report for the router, if the path MTU is known and smaller than the device's, or was. `own`: the device's
-    /// link-local address, by which the router identifies the client. Must be called before [`lengths`](Self::lengths),
-    /// each time: the repetitions replace lost reports.
+    /// link-local address, by which the router identifies the client. Must be called before
+    /// [`take_due_lengths`](Self::take_due_lengths), each time: the repetitions replace lost reports.
     pub fn report(&mut self, now: Duration, own: Ipv6Addr) -> Option<Vec<u8>> {
-        let mtu = self.passes(now)?;
+        let mtu = self.found_mtu(now)?;
         let is_smaller = mtu < self.mtu;
         if !is_smaller && !self.is_reported {
             return None;
@@ -269,8 +270,8 @@ mod tests {
         let (mut takes, mut sent) = (Vec::new(), Vec::new());
         for n in 0.. {
             *now = (*now).max(path.due());
-            takes.extend(path.passes(*now));
-            let lengths = path.lengths(*now);
+            takes.extend(path.found_mtu(*now));
+            let lengths = path.take_due_lengths(*now);
             if lengths.is_empty() {
                 takes.dedup();
                 return (takes, sent);
@@ -279,7 +280,7 @@ mod tests {
                 sent.push(length);
                 if length <= passes && !(loses_first && n == 0) {
                     path.returned(length.into());
-                    takes.extend(path.passes(*now));
+                    takes.extend(path.found_mtu(*now));
                 }
             }
         }
@@ -305,7 +306,7 @@ mod tests {
         round(&mut path, &mut now, 0, false);
         assert_eq!(path.due(), now + 2 * RETRY_INTERVAL.min);
         path.returned(1457);
-        assert_eq!(path.passes(now), None, "it was never sent");
+        assert_eq!(path.found_mtu(now), None, "it was never sent");
     }
 
     #[test]
@@ -317,7 +318,7 @@ mod tests {
         assert_eq!(path.due(), now + ACTIVE_INTERVAL);
         // The last packet of the stream arrives during a round.
         now = path.due();
-        path.lengths(now);
+        path.take_due_lengths(now);
         path.returned(1456);
         path.carried(now, 1456);
         path.carried(now, 100);
@@ -333,8 +334,8 @@ mod tests {
         let mut now = Duration::from_secs(1);
         let mut path = PathMtuDiscovery::new(1456);
         round(&mut path, &mut now, 1456, false);
-        assert_eq!(path.lengths(path.due()), [1456]);
-        assert!(path.lengths(path.due()).contains(&1200));
+        assert_eq!(path.take_due_lengths(path.due()), [1456]);
+        assert!(path.take_due_lengths(path.due()).contains(&1200));
         path.returned(1200);
         assert_eq!(round(&mut path, &mut now, 1456, false).0, [1456]);
     }
@@ -343,7 +344,7 @@ mod tests {
     fn probes_on_a_slow_line_wait_for_their_round_trip() {
         let mut path = PathMtuDiscovery::new(1456);
         path.set_round_trip(Duration::from_millis(1200));
-        path.lengths(Duration::ZERO);
+        path.take_due_lengths(Duration::ZERO);
         assert_eq!(path.due(), Duration::from_millis(1400));
     }
 
@@ -353,31 +354,31 @@ mod tests {
         let mut path = PathMtuDiscovery::new(1456);
         round(&mut path, &mut now, 1456, false);
         path.restart(now);
-        assert_eq!(path.lengths(now), [1456, 1448, 1420, 1380, 1280, 1244, 1200]);
+        assert_eq!(path.take_due_lengths(now), [1456, 1448, 1420, 1380, 1280, 1244, 1200]);
         path.returned(1420);
-        assert_eq!(path.passes(now), None, "a longer one may return yet");
+        assert_eq!(path.found_mtu(now), None, "a longer one may return yet");
         now += PROBE_TIMEOUTS[0];
-        assert_eq!(path.passes(now), Some(1420));
+        assert_eq!(path.found_mtu(now), Some(1420));
     }
 
     #[test]
     fn the_kernel_path_mtu_is_probed_first() {
         let mut now = Duration::from_secs(1);
         let mut path = PathMtuDiscovery::new(1456);
-        path.lengths(now);
+        path.take_due_lengths(now);
         path.refused(now, 1364);
         path.returned(1280);
         assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364]));
         // The kernel learns of a smaller one after a longer probe has returned.
         path.restart(now);
-        path.lengths(now);
+        path.take_due_lengths(now);
         path.returned(1456);
         path.refused(now, 1364);
-        assert_eq!(path.passes(now), None);
+        assert_eq!(path.found_mtu(now), None);
         assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364, 1280, 1244, 1200]));
         // The next round starts with the device's MTU, which the kernel refuses again.
         now = path.due();
-        assert_eq!(path.lengths(now), [1456, 1448, 1420, 1380, 1364]);
+        assert_eq!(path.take_due_lengths(now), [1456, 1448, 1420, 1380, 1364]);
         path.refused(now, 1364);
         assert_eq!(round(&mut path, &mut now, 1364, false), (vec![1364], vec![1364]));
     }
@@ -393,7 +394,7 @@ mod tests {
                 let now = path.due();
                 let report = path.report(now, own);
                 reported.extend(report.map(|report| packet_too_big::parse_report(&report).expect("a report")));
-                for length in path.lengths(now) {
+                for length in path.take_due_lengths(now) {
                     if length <= passes {
                         path.returned(length.into());
                     }

@@ -1,29 +1,33 @@
-//! The packets that the client sends on its own account, when the run loop finds them due: router solicitations and
-//! answers to the IPv6 router's identification requests, and probes of the path MTU.
+//! The packets that the client sends on its own account, when the run loop finds them due.
 //!
-//! A *probe* is a padded packet that the router echoes. The longest probe that returns gives the path MTU. Probes
-//! go out in *rounds*: a first transmission, and repetitions if the result is still open.
+//! - With IPv6: router solicitations, and answers to the echo requests by which the router identifies its clients.
+//!   `ipv6.rs` decides on both.
+//! - *Probes* of the path MTU: padded packets that the router echoes. The longest one that returns gives the MTU. They
+//!   go out in *rounds*: a first transmission, and repetitions while the result is open. `Tunnel::path_mtu` times them.
+//!
+//! The *local end* is the TUN device or the socket of this host's applications. The status monitor is told of each
+//! packet that expects an answer, and derives the round-trip time and the loss for `dmux client status`.
 
 use std::io;
 use std::time::Duration;
 
-use dmux_host_base::narrow;
+use dmux_host_base::narrow::probe as marked_probe;
 
 use super::Tunnel;
 
 impl Tunnel {
-    /// Sends router solicitations and answers to the router that are due. Returns whether the router has become
-    /// unreachable.
+    /// Sends the packets for the IPv6 router that are due. Returns whether the router has just become unreachable,
+    /// because the earlier solicitations were not answered.
     pub(super) async fn send_control_packets(&mut self) -> io::Result<bool> {
         let Some(ipv6) = &mut self.ipv6 else { return Ok(false) };
         let was_reachable = ipv6.is_reachable();
         let now = self.started.elapsed();
         if ipv6.is_solicitation_due(now) {
-            self.monitor.solicited(now);
+            self.status_monitor.expect_answer(now);
         }
 
         // If the router is lost now, the applications' pending connections get ICMPv6 errors.
-        let packets = ipv6.control_packets(now, |icmp_error| self.local_end.send(icmp_error));
+        let packets = ipv6.take_control_packets(now, |icmp_error| self.local_end.send(icmp_error));
         let has_lost_router = was_reachable && !ipv6.is_reachable();
         self.local_end.flush();
 
@@ -49,7 +53,7 @@ impl Tunnel {
         for length in self.take_due_probes(now) {
             // IPv6 routers echo packets of zeros. In other protocols, those could be data, so their probes have a
             // marker.
-            let probe = if self.ipv6.is_some() { vec![0; length.into()] } else { narrow::probe(length.into()) };
+            let probe = if self.ipv6.is_some() { vec![0; length.into()] } else { marked_probe(length.into()) };
             self.send_control(&probe).await?;
         }
         Ok(())
@@ -58,18 +62,19 @@ impl Tunnel {
     /// Returns the lengths of the probes that are due, and records them as sent.
     fn take_due_probes(&mut self, now: Duration) -> Vec<u16> {
         let Some(path_mtu) = &mut self.path_mtu else { return Vec::new() };
-        path_mtu.set_round_trip(self.monitor.round_trip());
-        // This is read first, because `lengths` begins and ends rounds.
+        path_mtu.set_round_trip(self.status_monitor.round_trip());
+        // This is read first, because taking the lengths may begin or end a round.
         let is_repetition = path_mtu.is_probing();
-        let lengths = path_mtu.lengths(now);
+        let lengths = path_mtu.take_due_lengths(now);
 
+        // The monitor keeps repetitions apart, because the answers to the first transmission may still come.
         if is_repetition {
-            self.monitor.repeated(now, &lengths);
+            self.status_monitor.on_probes_repeated(now, &lengths);
         } else {
-            self.monitor.probed(now, &lengths);
-            // If nothing comes back, a solicitation finds out whether the router is still there.
+            self.status_monitor.on_probes_sent(now, &lengths);
+            // A round begins. If nothing comes back, a solicitation finds out whether the router is still there.
             if let Some(ipv6) = &mut self.ipv6 {
-                ipv6.probed(now);
+                ipv6.expect_answer(now);
             }
         }
         lengths
@@ -78,9 +83,9 @@ impl Tunnel {
     /// Limits the applications' packets to the path MTU, once the probes have found it.
     pub(super) fn adopt_path_mtu(&mut self) {
         let Some(path_mtu) = &self.path_mtu else { return };
-        if let Some(mtu) = path_mtu.passes(self.started.elapsed()) {
+        if let Some(mtu) = path_mtu.found_mtu(self.started.elapsed()) {
             self.local_end.reduce_mtu(mtu.into());
-            self.monitor.fits_path();
+            self.status_monitor.on_path_mtu_adopted();
         }
     }
 }

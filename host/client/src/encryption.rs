@@ -2,6 +2,12 @@
 //! what the run loop does when it begins or ends.
 //!
 //! The session itself is a [`SecureClient`]. `send.rs` and `receive.rs` pass each packet through it.
+//!
+//! | `Tunnel::encryption` | packets |
+//! | --- | --- |
+//! | `None` | in the clear; a silent router is asked whether it requires encryption |
+//! | without keys | in the clear, or dropped if this client requires encryption |
+//! | *active*, with the keys of a handshake | encrypted |
 
 use std::io;
 use std::sync::Arc;
@@ -17,8 +23,8 @@ pub struct ClientEncryption(SecureClient);
 
 impl ClientEncryption {
     /// Packets that cannot be encrypted are sent in the clear, unless encryption `is_required`. `check` accepts a
-    /// router's certificate; without it any router is accepted. `first_id` identifies the first handshake, and must be
-    /// random.
+    /// router's certificate; without it any router is accepted. `first_id` is the identifier in the messages of the
+    /// first handshake, and must be random.
     pub fn new(is_required: bool, check: Option<Arc<CheckChain>>, first_id: u64) -> Result<Self, HandshakeError> {
         SecureClient::new(is_required, check, first_id).map(Self)
     }
@@ -43,7 +49,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Agrees on new keys, because the client has another address or uses another path.
+    /// Schedules a handshake for new keys, because the client has another address or uses another path.
     pub(super) fn renew_encryption(&mut self) {
         if let Some(encryption) = &mut self.encryption {
             encryption.path_changed(self.started.elapsed());
@@ -59,10 +65,10 @@ impl Tunnel {
             }
             Some(_) => None,
             // This client does not encrypt, but its router may have answered that it must.
-            None => self.requirement.problem(now).map(str::to_owned),
+            None => self.encryption_requirement.problem(now).map(str::to_owned),
         };
-        self.monitor.set_encryption(status);
-        self.monitor.set_encryption_problem(problem);
+        self.status_monitor.set_encryption(status);
+        self.status_monitor.set_encryption_problem(problem);
     }
 
     /// Follows the changes of the session since the last call. Returns whether encryption has begun or ended, which
@@ -70,12 +76,12 @@ impl Tunnel {
     pub(super) fn take_encryption_change(&mut self) -> bool {
         let Some(encryption) = &mut self.encryption else { return false };
 
-        // The router queues packets with new keys until it has identified the client, for example by a solicitation.
+        // The router holds back packets with new keys until it knows which client has sent them. A router solicitation
+        // tells it that.
         if encryption.take_new_keys()
             && let Some(ipv6) = &mut self.ipv6
         {
-            // As on a new path, a solicitation is due at once.
-            ipv6.path_changed(self.started.elapsed());
+            ipv6.rediscover_router(self.started.elapsed());
         }
 
         let Some(is_encrypted) = encryption.take_change() else { return false };

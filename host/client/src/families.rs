@@ -3,6 +3,8 @@
 //! A client begins with IPv4, whose shorter header leaves more room. It changes the family when it has no route, or
 //! when nothing comes back (`paths.rs`). On a network with only IPv6, it reaches an IPv4 service through the network's
 //! NAT64.
+//!
+//! The *service* is the dmux network. It may have several addresses of one family, at different *sites* (locations).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -68,7 +70,7 @@ impl Tunnel {
     }
 
     /// Whether the tunnel's own datagrams cannot leave this host.
-    pub(super) fn has_lost_its_route(&self) -> bool {
+    pub(super) fn lacks_route_to_service(&self) -> bool {
         !has_route(self.service) || self.is_routed_into_tunnel(self.service)
     }
 
@@ -94,7 +96,7 @@ impl Tunnel {
 
     /// Whether this host has IPv6 by another interface than the tunnel's device.
     fn has_ipv6_uplink(&self) -> bool {
-        Ipv6Uplink::find().is_some_and(|uplink| self.monitor.device() != Some(&uplink.interface))
+        Ipv6Uplink::find().is_some_and(|uplink| self.status_monitor.device() != Some(&uplink.interface))
     }
 
     /// Whether the route to an IPv6 address leads into this tunnel itself.
@@ -104,18 +106,18 @@ impl Tunnel {
         }
         let Ok(netlink) = Netlink::for_routing() else { return false };
         let Some(uplink) = Uplink::to(&netlink, service.ip()) else { return false };
-        self.monitor.device() == Some(&uplink.link.name)
+        self.status_monitor.device() == Some(&uplink.link.name)
     }
 
     /// Sends to the nearest of these addresses from now on, from a new socket of their family.
     async fn use_nearest_of(&mut self, services: Vec<SocketAddr>) -> io::Result<()> {
-        *self.nearest = nearest::follow(services).await?;
-        let service = *self.nearest.borrow();
+        *self.nearest_site = nearest::follow(services).await?;
+        let service = *self.nearest_site.borrow();
 
         self.transport.rebind(service).await?;
-        self.network = NetworkMonitor::open(service.ip()).ok();
+        self.network_monitor = NetworkMonitor::open(service.ip()).ok();
         self.service = service;
-        self.monitor.set_service(service);
+        self.status_monitor.set_service(service);
         Ok(())
     }
 }

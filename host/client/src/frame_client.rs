@@ -1,4 +1,5 @@
-//! A client on a frame link: sends packets of an IPvN protocol to the service address and receives the answers.
+//! A client on a frame link: sends packets of any network protocol (*IPvN*) by UDP to the *service address* of a dmux
+//! network, and receives the answers. A header before each packet, the *shim*, names its protocol and provider.
 //!
 //! It serves labs and `dmux ping`. A *frame link* carries Ethernet frames in UDP datagrams to a port of a software
 //! switch, so this client needs no interface and no privilege. It builds each frame itself, and can play many hosts at

@@ -67,7 +67,7 @@ impl Protocol {
 }
 
 impl OpenPorts {
-    /// Whether the ports are those of another host, behind this one.
+    /// Whether the ports are those of a host of the LAN behind this one.
     pub fn are_on_lan(&self) -> bool {
         self.host.is_some()
     }

@@ -10,6 +10,9 @@
 //!                   │                            ▲ routes only while reachable
 //!                   └─▶ any packet ─────▶ Reachability ──▶ solicitations; errors for PendingHandshakes
 //! ```
+//!
+//! The *device* is the tunnel's TUN device. Besides advertisements, the router sends *identification requests*: echo
+//! requests whose answer tells it which client is at the other end of a path. The client answers them itself.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
@@ -40,7 +43,7 @@ pub(super) struct Ipv6Client {
     link_local: Ipv6Addr,
     configuration: Autoconfiguration,
     reachability: Reachability,
-    handshakes: PendingHandshakes,
+    tcp_handshakes: PendingHandshakes,
     kernel: KernelConfig,
     /// Packets for the router that are due at once: answers to its identification requests, and offers of ECN.
     outgoing: Vec<Vec<u8>>,
@@ -79,7 +82,7 @@ impl Ipv6Client {
             link_local: link_local.unwrap_or_else(|| stable_address(secret, LINK_LOCAL)),
             configuration: Autoconfiguration::new(secret, prefixes),
             reachability: Reachability::new(Duration::ZERO),
-            handshakes: PendingHandshakes::default(),
+            tcp_handshakes: PendingHandshakes::default(),
             kernel: KernelConfig::open(&config.name, index, config.mtu)?,
             outgoing: Vec::new(),
             has_duplicate: false,
@@ -93,7 +96,7 @@ impl Ipv6Client {
         self.configuration.without_default_route();
     }
 
-    /// Also gives the interface of a LAN an address from the client's /64.
+    /// Also gives the interface of a LAN behind this host an address from the client's /64.
     pub(super) fn with_lan(&mut self, interface: &str) {
         self.kernel.with_lan(interface);
     }
@@ -113,12 +116,12 @@ impl Ipv6Client {
         self.reachability.received_at()
     }
 
-    /// Time of the next call of [`control_packets`](Self::control_packets).
+    /// Time of the next call of [`take_control_packets`](Self::take_control_packets).
     pub(super) fn due(&self) -> Duration {
         if self.outgoing.is_empty() { self.reachability.due() } else { Duration::ZERO }
     }
 
-    /// Whether [`control_packets`](Self::control_packets) has a solicitation now.
+    /// Whether [`take_control_packets`](Self::take_control_packets) has a solicitation now.
     pub(super) fn is_solicitation_due(&self, now: Duration) -> bool {
         now >= self.reachability.due()
     }
@@ -126,7 +129,7 @@ impl Ipv6Client {
     /// Handles a packet of the host's applications.
     pub(super) fn sent(&mut self, now: Duration, packet: &[u8]) {
         self.reachability.sent(now);
-        self.handshakes.sent(packet);
+        self.tcp_handshakes.sent(packet);
     }
 
     /// The ECN field for the datagram that carries a packet to the router.
@@ -135,7 +138,7 @@ impl Ipv6Client {
     }
 
     /// Handles the start of a round of MTU probes, which the router should answer, too.
-    pub(super) fn probed(&mut self, now: Duration) {
+    pub(super) fn expect_answer(&mut self, now: Duration) {
         self.reachability.sent(now);
     }
 
@@ -151,7 +154,8 @@ impl Ipv6Client {
         if is_served {
             has_become_reachable = self.reachability.received(now, is_from_router);
         }
-        self.handshakes.clear();
+        // Packets come back, so no TCP handshake is stuck behind a lost router.
+        self.tcp_handshakes.clear();
         if has_become_reachable {
             tracing::info!("a router answers");
         }
@@ -162,7 +166,8 @@ impl Ipv6Client {
             None => {}
         }
         if has_become_reachable || is_advertisement {
-            self.kernel.apply(&self.configuration.update_routes(now, true));
+            let is_reachable = true;
+            self.kernel.apply(&self.configuration.update_routes(now, is_reachable));
         }
         !is_from_router
     }
@@ -191,14 +196,14 @@ impl Ipv6Client {
         }
     }
 
-    /// Restores addresses and routes that are missing in the kernel. `removes_routes` is true if the kernel has
-    /// reported the removal of a route.
-    pub(super) fn restore(&self, now: Duration, removes_routes: bool) {
-        self.kernel.restore(&self.configuration.current(now), removes_routes);
+    /// Restores addresses and routes that are missing in the kernel. `may_have_lost_route`: some route of this host may
+    /// have been removed.
+    pub(super) fn restore(&self, now: Duration, may_have_lost_route: bool) {
+        self.kernel.restore(&self.configuration.current(now), may_have_lost_route);
     }
 
-    /// Looks for the router at once, because the path to it has changed.
-    pub(super) fn path_changed(&mut self, now: Duration) {
+    /// Makes a solicitation due at once, and negotiates ECN anew, because another router may answer, as on a new path.
+    pub(super) fn rediscover_router(&mut self, now: Duration) {
         self.reachability.path_changed(now);
         self.router_takes_ecn = false;
         self.next_ecn_offer = now;
@@ -206,16 +211,20 @@ impl Ipv6Client {
 
     /// Packets to the router that are due. If the router has become unreachable, withdraws the routes to the device and
     /// passes ICMPv6 errors for the applications' pending connections to `send_to_kernel`.
-    pub(super) fn control_packets(&mut self, now: Duration, mut send_to_kernel: impl FnMut(&[u8])) -> Vec<Vec<u8>> {
+    pub(super) fn take_control_packets(
+        &mut self,
+        now: Duration,
+        mut send_to_kernel: impl FnMut(&[u8]),
+    ) -> Vec<Vec<u8>> {
         let mut packets = std::mem::take(&mut self.outgoing);
         let was_reachable = self.reachability.is_reachable();
-        if self.reachability.solicits(now) {
+        if self.reachability.take_due_solicitation(now) {
             packets.push(solicitation(self.link_local));
         }
 
         let is_reachable = self.reachability.is_reachable();
         if was_reachable && !is_reachable {
-            for icmp_error in self.handshakes.fail() {
+            for icmp_error in self.tcp_handshakes.fail() {
                 send_to_kernel(&icmp_error);
             }
         }

@@ -15,7 +15,7 @@ use dmux_kernel::route::{Protocol, Route as KernelRoute};
 use socket2::{Domain, Socket, Type};
 
 use super::autoconf::{CLIENT_PREFIX, Change, Route};
-use super::lan::Lan;
+use super::lan::DownstreamLan;
 
 /// Fails if the kernel was started without IPv6.
 pub(super) fn check_ipv6() -> io::Result<()> {
@@ -56,11 +56,11 @@ fn setting(device: &str, name: &str) -> String {
 
 /// The kernel's link-local address of a device.
 pub(super) fn link_local_address(device: &str) -> Option<Ipv6Addr> {
-    parse_addresses(&fs::read_to_string("/proc/net/if_inet6").ok()?, device)
+    find_link_local(&fs::read_to_string("/proc/net/if_inet6").ok()?, device)
 }
 
 /// Parses /proc/net/if_inet6: address, interface index, prefix length, scope, flags, interface.
-fn parse_addresses(addresses: &str, device: &str) -> Option<Ipv6Addr> {
+fn find_link_local(addresses: &str, device: &str) -> Option<Ipv6Addr> {
     for line in addresses.lines() {
         let columns: Vec<_> = line.split_whitespace().collect();
         let [address, _index, _length, _scope, _flags, interface] = columns[..] else { continue };
@@ -83,7 +83,7 @@ pub(super) struct KernelConfig {
     /// The configured MTU of the device, which no advertisement may exceed.
     mtu: u32,
     /// The LAN behind this host, whose interface gets addresses, too.
-    lan: Option<Lan>,
+    lan: Option<DownstreamLan>,
 }
 
 impl KernelConfig {
@@ -93,37 +93,38 @@ impl KernelConfig {
         Ok(Self { socket, device: device.to_owned(), index, mtu: mtu.into(), lan: None })
     }
 
-    /// Repeats changes of addresses on the interface of a LAN.
+    /// Repeats changes of addresses on the interface of a LAN behind this host.
     pub(super) fn with_lan(&mut self, interface: &str) {
-        self.lan = Some(Lan::new(interface));
+        self.lan = Some(DownstreamLan::new(interface));
     }
 
     /// Adds what is missing of the `current` configuration. The rest is left alone, because each change causes a
     /// notification, and so the next call. A device that is down stays so: that is the administrator's decision.
-    pub(super) fn restore(&self, current: &[Change], removes_routes: bool) {
+    /// `may_have_lost_route`: some route of this host may have been removed.
+    pub(super) fn restore(&self, current: &[Change], may_have_lost_route: bool) {
         if !Link::get(&self.socket, self.index).is_some_and(|link| link.is_up) {
             return;
         }
 
-        let mut is_restored = false;
+        let mut has_restored_any = false;
         for change in current {
             if let Some(lan) = &self.lan {
-                lan.restore(&self.socket, change, removes_routes);
+                lan.restore(&self.socket, change, may_have_lost_route);
             }
             let may_be_missing = match *change {
                 Change::SetAddress { address, .. } => !assignment(address, self.index).exists(&self.socket),
                 // The kernel refuses a route that exists.
                 Change::AddRoute(_) => true,
                 // The kernel resets it together with the addresses.
-                Change::SetMtu(_) => is_restored,
+                Change::SetMtu(_) => has_restored_any,
                 Change::RemoveAddress(_) | Change::RemoveRoute(_) => false,
             };
             if may_be_missing && self.perform(change).is_ok() {
-                is_restored = true;
+                has_restored_any = true;
             }
         }
 
-        if is_restored {
+        if has_restored_any {
             tracing::info!(device = self.device, "addresses or routes were removed from the device, and are restored");
         }
     }
@@ -238,9 +239,9 @@ mod tests {
                          20010db8000700090000000000000001 05 40 00 00    dmux0\n\
                          fe800000000000000001000200030004 05 40 20 80    dmux0\n\
                          fe800000000000000000000000000009 06 40 20 80    dmux1\n";
-        assert_eq!(parse_addresses(addresses, "dmux0"), Some(Ipv6Addr::new(0xfe80, 0, 0, 0, 1, 2, 3, 4)));
-        assert_eq!(parse_addresses(addresses, "lo"), None);
-        assert_eq!(parse_addresses("x\n", "lo"), None);
+        assert_eq!(find_link_local(addresses, "dmux0"), Some(Ipv6Addr::new(0xfe80, 0, 0, 0, 1, 2, 3, 4)));
+        assert_eq!(find_link_local(addresses, "lo"), None);
+        assert_eq!(find_link_local("x\n", "lo"), None);
     }
 
     #[test]

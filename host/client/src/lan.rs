@@ -1,13 +1,19 @@
-//! `--lan`: an address from the client's /64 on a LAN behind this host.
+//! `--lan`: shares the client's IPv6 /64 with a *downstream LAN*, for whose hosts this host is the router.
 //!
-//! The *device* is the tunnel's TUN device. The LAN's address has the lifetimes of the device's, which daemons such as
-//! dnsmasq copy into their router advertisements. So the LAN's hosts get addresses, and lose them when the router
-//! withdraws the prefix.
+//! ```text
+//!  the LAN's hosts ── LAN interface ── this host ── device (TUN) ── tunnel ── IPv6 router
+//!                     PREFIX::1/64                  PREFIX::x
+//!                     PREFIX::x/128, a copy
+//! ```
+//!
+//! The address `PREFIX::1` has the lifetimes of the device's, which daemons such as dnsmasq copy into their router
+//! advertisements. So the LAN's hosts get addresses, and lose them when the router withdraws the prefix.
 //!
 //! The device's own address is in the LAN's prefix, too, so the LAN's hosts look for it there. The kernel answers their
 //! neighbour solicitations only for addresses of that interface, which therefore gets a copy.
 //!
-//! `kernel_config.rs` passes each change of the tunnel's device to [`Lan`], too.
+//! `kernel_config.rs` calls [`DownstreamLan::apply`] for each [`Change`] that it makes on the device, and
+//! [`DownstreamLan::restore`] when the kernel reports a change of this host's links, addresses or routes.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -21,11 +27,11 @@ use super::autoconf::{CLIENT_PREFIX, Change, client_prefix_of};
 
 /// The interface of the LAN.
 #[derive(Debug)]
-pub(super) struct Lan {
+pub(super) struct DownstreamLan {
     interface: String,
 }
 
-impl Lan {
+impl DownstreamLan {
     /// The interface is looked up by its name at each change, so it may appear later.
     pub(super) fn new(interface: &str) -> Self {
         Self { interface: interface.to_owned() }
@@ -36,12 +42,12 @@ impl Lan {
     }
 
     /// Applies a change of the device's addresses again if the LAN lacks them, or may lack the route that the kernel
-    /// adds with them. `removes_routes`: the kernel has reported the removal of a route, which may be that one.
-    pub(super) fn restore(&self, socket: &Netlink, change: &Change, removes_routes: bool) {
+    /// adds with them. `may_have_lost_route`: some route of this host may have been removed, perhaps that one.
+    pub(super) fn restore(&self, socket: &Netlink, change: &Change, may_have_lost_route: bool) {
         let Change::SetAddress { address, .. } = *change else { return };
         let Some(index) = self.index() else { return };
         let LanAddresses { first, copy } = LanAddresses::new(address, None, index);
-        if removes_routes || !first.exists(socket) || !copy.exists(socket) {
+        if may_have_lost_route || !first.exists(socket) || !copy.exists(socket) {
             self.apply(socket, change);
         }
     }
@@ -71,7 +77,12 @@ impl Lan {
     }
 
     /// Gives the LAN's addresses these lifetimes. `None` removes them.
-    fn change_addresses(&self, socket: &Netlink, device: Ipv6Addr, lifetimes: Option<Lifetimes>) -> io::Result<()> {
+    fn change_addresses(
+        &self,
+        socket: &Netlink,
+        device_address: Ipv6Addr,
+        lifetimes: Option<Lifetimes>,
+    ) -> io::Result<()> {
         let index = self.index().ok_or(io::ErrorKind::NotFound)?;
         // The kernel adds no route with an address while the interface is down, so both wait for `restore`.
         if !Link::get(socket, index).is_some_and(|link| link.is_up) {
@@ -79,7 +90,7 @@ impl Lan {
         }
 
         // Both are tried, also if one fails.
-        let LanAddresses { first, copy } = LanAddresses::new(device, lifetimes, index);
+        let LanAddresses { first, copy } = LanAddresses::new(device_address, lifetimes, index);
         match lifetimes {
             Some(_) => copy.add(socket, IfExists::Replace).and(first.add(socket, IfExists::Replace)),
             None => copy.remove(socket).and(first.remove(socket)),
@@ -96,8 +107,8 @@ struct LanAddresses {
 }
 
 impl LanAddresses {
-    fn new(device: Ipv6Addr, lifetimes: Option<Lifetimes>, index: u32) -> Self {
-        let first_address = Ipv6Addr::from_bits(client_prefix_of(device).to_bits() + 1);
+    fn new(device_address: Ipv6Addr, lifetimes: Option<Lifetimes>, index: u32) -> Self {
+        let first_address = Ipv6Addr::from_bits(client_prefix_of(device_address).to_bits() + 1);
         let first = Assignment {
             lifetimes,
             // No host of the LAN picks `::1`: their interface identifiers are random, or come from MAC addresses.
@@ -106,7 +117,8 @@ impl LanAddresses {
         };
 
         let deprecated = lifetimes.map(|lifetimes| Lifetimes { preferred_s: 0, ..lifetimes });
-        let copy = Assignment { prefix: Prefix::host(device), lifetimes: deprecated, has_no_route: true, ..first };
+        let copy =
+            Assignment { prefix: Prefix::host(device_address), lifetimes: deprecated, has_no_route: true, ..first };
         Self { first, copy }
     }
 }

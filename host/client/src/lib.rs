@@ -12,7 +12,8 @@
 //! the device.
 //!
 //! On an access LAN, packets use a *metalink* while there is one: a link with a reserved rate to the LAN's gateway. The
-//! client receives on both paths all the time, so a change loses no packets in flight.
+//! client receives on both paths all the time, so a change loses no packets in flight. A *downstream LAN* is something
+//! else: a LAN behind this host, with which the client shares its IPv6 prefix.
 //!
 //! | subject | modules |
 //! | --- | --- |

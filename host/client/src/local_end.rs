@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use dmux_netdev::tun::{Device, DeviceConfig, Settings, Sysctl};
 use dmux_wire::ProtocolId;
 
-use self::application::{Port, Program};
+use self::application::{Application, Channel};
 use self::shared_socket::SharedSocket;
 use super::ipv6::{Ipv6Client, ipv6_prefix};
 use super::routes::IpPrefix;
@@ -27,7 +27,7 @@ pub enum Programs {
         /// Additional IPv6 prefixes to route to the device.
         routes: Vec<IpPrefix>,
     },
-    /// A program that exchanges packets by UDP, one in each datagram, with this address.
+    /// An application that exchanges packets by UDP, one in each datagram, with this address.
     Socket(SocketAddr),
 }
 
@@ -35,7 +35,7 @@ pub enum Programs {
 #[derive(Debug)]
 pub(super) enum LocalEnd {
     Device(Device),
-    Socket(Program),
+    Socket(Application),
 }
 
 impl LocalEnd {
@@ -50,8 +50,8 @@ impl LocalEnd {
             Programs::Kernel { device, address, routes } => (device, address, routes),
             Programs::Socket(address) => {
                 let socket = SharedSocket::bind(*address).await?;
-                let program = Program::new(Port::Socket(Box::new(socket)));
-                return Ok((Self::Socket(program), None));
+                let application = Application::new(Channel::Socket(Box::new(socket)));
+                return Ok((Self::Socket(application), None));
             }
         };
         if protocol == IPV6 {
@@ -80,8 +80,8 @@ impl LocalEnd {
     pub(super) async fn receive(&mut self, each: impl FnMut(&[u8])) -> io::Result<()> {
         match self {
             Self::Device(device) => device.receive(each).await,
-            Self::Socket(program) => {
-                program.receive(each).await;
+            Self::Socket(application) => {
+                application.receive(each).await;
                 Ok(())
             }
         }
@@ -91,13 +91,13 @@ impl LocalEnd {
     pub(super) fn send(&mut self, packet: &[u8]) {
         match self {
             Self::Device(device) => device.send(packet),
-            Self::Socket(program) => program.send(packet),
+            Self::Socket(application) => application.send(packet),
         }
     }
 
     /// The application on the socket; `None` for a device.
-    pub(super) fn program(&mut self) -> Option<&mut Program> {
-        if let Self::Socket(program) = self { Some(program) } else { None }
+    pub(super) fn application(&mut self) -> Option<&mut Application> {
+        if let Self::Socket(application) = self { Some(application) } else { None }
     }
 
     /// Writes the packets that the device has held back to merge them.
@@ -111,7 +111,7 @@ impl LocalEnd {
     pub(super) fn reduce_mtu(&mut self, longest: usize) {
         match self {
             Self::Device(device) => device.reduce_mtu(longest),
-            Self::Socket(program) => program.set_mtu(longest),
+            Self::Socket(application) => application.set_mtu(longest),
         }
     }
 }

@@ -26,8 +26,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct NetworkChange {
     /// Whether packets to the service address leave in another way than before, or can leave again.
     pub(super) has_new_uplink: bool,
-    /// Whether a route may have been removed.
-    pub(super) removes_routes: bool,
+    /// Whether the kernel has reported the removal of any route, or has dropped notifications.
+    pub(super) may_have_lost_route: bool,
 }
 
 /// Watches the kernel's configuration.
@@ -39,7 +39,7 @@ pub(super) struct NetworkMonitor {
     /// The uplink at the last change; `None` without a route.
     uplink: Option<Uplink>,
     /// Earliest time of the next change.
-    pause: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl NetworkMonitor {
@@ -48,21 +48,21 @@ impl NetworkMonitor {
         let notifications = Notifications::subscribe(GROUPS)?;
         let queries = Netlink::for_routing()?;
         let uplink = Uplink::to(&queries, service);
-        Ok(Self { notifications, queries, service, uplink, pause: None })
+        Ok(Self { notifications, queries, service, uplink, paused_until: None })
     }
 
     /// Waits for a change. Cancel safe.
     pub(super) async fn changed(&mut self) -> NetworkChange {
-        if let Some(end) = self.pause {
+        if let Some(end) = self.paused_until {
             sleep_until(end).await;
-            self.pause = None;
+            self.paused_until = None;
         }
         let batch = self.notifications.next().await;
-        self.pause = Some(Instant::now() + MIN_INTERVAL);
+        self.paused_until = Some(Instant::now() + MIN_INTERVAL);
 
         let uplink = Uplink::to(&self.queries, self.service);
         let has_new_uplink = uplink != self.uplink && uplink.as_ref().is_some_and(|uplink| uplink.link.has_carrier);
         self.uplink = uplink;
-        NetworkChange { has_new_uplink, removes_routes: batch.removes_routes }
+        NetworkChange { has_new_uplink, may_have_lost_route: batch.removes_routes }
     }
 }

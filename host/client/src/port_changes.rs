@@ -15,7 +15,7 @@ const INTERVAL: Backoff = Backoff { min: Duration::from_secs(3), max: Duration::
 /// The schedule of changes since the last datagram from the service address. Pure.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PortChanges {
-    /// The wait for the next change; `None` before the first call of [`Self::is_due`].
+    /// The wait for the next change; `None` before the first call of [`Self::take_due_change`].
     wait: Option<Wait>,
 }
 
@@ -28,7 +28,7 @@ struct Wait {
 impl PortChanges {
     /// Whether to change the port now. If so, the next wait begins, which is longer. Called at each solicitation of an
     /// unreachable router.
-    pub(super) fn is_due(&mut self, now: Duration) -> bool {
+    pub(super) fn take_due_change(&mut self, now: Duration) -> bool {
         let wait = self.wait.get_or_insert(Wait { since: now, length: INTERVAL.min });
         if now < wait.since + wait.length {
             return false;
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn the_port_changes_soon_and_then_every_fifteen_seconds() {
         let mut changes = PortChanges::default();
-        let times: Vec<_> = (100..160).filter(|second| changes.is_due(Duration::from_secs(*second))).collect();
+        let times: Vec<_> = (100..160).filter(|second| changes.take_due_change(Duration::from_secs(*second))).collect();
         assert_eq!(times, [103, 109, 121, 136, 151]);
     }
 }

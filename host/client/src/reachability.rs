@@ -17,9 +17,10 @@ use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
 /// Time without a packet after a sent one, before the first solicitation. It grows while only solicitations are
 /// answered, because a stream may be unidirectional.
 const ANSWER_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(20) };
-/// Silence from the first solicitation on. With the time above, it is longer than a controller needs to fail over.
+/// Silence from the first solicitation until the router is unreachable. With the time above, it outlasts the pause in
+/// which one controller of the dmux network takes over from another.
 const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
-/// Interval of solicitations meanwhile.
+/// Interval of solicitations during that silence.
 const REPEAT_AFTER: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(1) };
 /// Time without any packet before a solicitation, on an idle host.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,11 +35,11 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Reachability {
     is_reachable: bool,
     /// Time of the last received packet.
-    received: Duration,
+    received_at: Duration,
     /// Time of the next solicitation.
     due: Duration,
-    /// Measures for how long solicitations have been unanswered.
-    router: Liveness,
+    /// Measures for how long solicitations have been unanswered. Its verdict is `Dead` after [`PATIENCE`].
+    liveness: Liveness,
     /// The present value of [`ANSWER_TIMEOUT`].
     answer_timeout: Duration,
 }
@@ -48,9 +49,9 @@ impl Reachability {
     pub(super) fn new(now: Duration) -> Self {
         Self {
             is_reachable: false,
-            received: now,
+            received_at: now,
             due: now,
-            router: Liveness::new(PATIENCE),
+            liveness: Liveness::new(PATIENCE),
             answer_timeout: ANSWER_TIMEOUT.min,
         }
     }
@@ -61,10 +62,10 @@ impl Reachability {
 
     /// Time of the last received packet, or of the start.
     pub(super) fn received_at(&self) -> Duration {
-        self.received
+        self.received_at
     }
 
-    /// Time of the next call of [`solicits`](Self::solicits).
+    /// Time of the next call of [`take_due_solicitation`](Self::take_due_solicitation).
     pub(super) fn due(&self) -> Duration {
         self.due
     }
@@ -78,16 +79,17 @@ impl Reachability {
 
     /// Whether a solicitation waits for its answer.
     fn is_soliciting(&self, now: Duration) -> bool {
-        self.router.silent_for(now).is_some()
+        self.liveness.silent_for(now).is_some()
     }
 
-    /// Handles a packet from the network. `by_router`: from the router itself, not from a host behind it. Returns
+    /// Handles a packet from the network. `is_from_router`: from the router itself, not from a host behind it. Returns
     /// whether the router was unreachable.
-    pub(super) fn received(&mut self, now: Duration, by_router: bool) -> bool {
-        self.answer_timeout = if by_router { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
-        self.received = now;
+    pub(super) fn received(&mut self, now: Duration, is_from_router: bool) -> bool {
+        self.answer_timeout =
+            if is_from_router { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
+        self.received_at = now;
         self.due = now + IDLE_TIMEOUT;
-        self.router.heard(now);
+        self.liveness.heard(now);
 
         let was_reachable = std::mem::replace(&mut self.is_reachable, true);
         !was_reachable
@@ -96,11 +98,11 @@ impl Reachability {
     /// Solicits at once, because the path has changed.
     pub(super) fn path_changed(&mut self, now: Duration) {
         self.due = now;
-        self.router.suspend();
+        self.liveness.suspend();
     }
 
     /// Whether to send a solicitation now. The router becomes unreachable here.
-    pub(super) fn solicits(&mut self, now: Duration) -> bool {
+    pub(super) fn take_due_solicitation(&mut self, now: Duration) -> bool {
         if now < self.due {
             return false;
         }
@@ -108,18 +110,18 @@ impl Reachability {
         // A late call, as after a pause of this process, is not held against the router. The first solicitation of a
         // silence is exempt, because it may have been due at any earlier time.
         if self.is_soliciting(now) {
-            self.router.woke(now, self.due);
+            self.liveness.woke(now, self.due);
         }
-        self.router.asked(now);
-        if self.router.verdict(now) == Verdict::Dead {
+        self.liveness.asked(now);
+        if self.liveness.verdict(now) == Verdict::Dead {
             self.is_reachable = false;
         }
 
         if self.is_reachable {
-            let repetition = now + self.router.retry_interval(now, REPEAT_AFTER);
-            self.due = self.router.deadline(now).map_or(repetition, |deadline| deadline.min(repetition));
+            let repetition = now + self.liveness.retry_interval(now, REPEAT_AFTER);
+            self.due = self.liveness.deadline(now).map_or(repetition, |deadline| deadline.min(repetition));
         } else {
-            let outage = now.saturating_sub(self.received);
+            let outage = now.saturating_sub(self.received_at);
             self.due = now + (outage / RETRY_DIVISOR).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
         }
         true
@@ -137,7 +139,7 @@ mod tests {
         let mut times = Vec::new();
         while router.due() < end {
             let now = router.due();
-            assert!(router.solicits(now) && !router.solicits(now));
+            assert!(router.take_due_solicitation(now) && !router.take_due_solicitation(now));
             times.push((now.as_millis(), router.is_reachable()));
         }
         times
@@ -164,7 +166,7 @@ mod tests {
         assert!(router.due() < 129 * SECOND);
         solicitations(&mut router, 3600 * SECOND);
         let due = router.due();
-        assert!(router.solicits(due));
+        assert!(router.take_due_solicitation(due));
         assert_eq!(router.due(), due + 5 * SECOND);
     }
 
@@ -177,7 +179,7 @@ mod tests {
         for tenth in 0..1000 {
             let now = tenth * SECOND / 10;
             router.sent(now);
-            if router.solicits(now) {
+            if router.take_due_solicitation(now) {
                 times.push(tenth);
                 router.received(now, true);
             }

@@ -7,9 +7,15 @@
 //! ```
 //!
 //! The *service* is the dmux network's address, to which the client sends its datagrams. The *shim* is the tunnel's
-//! header. A *metalink* is a link with a reserved rate on an access LAN, which replaces the tunnel while it works.
+//! header. On an access LAN, packets may also arrive without UDP, by a *metalink*: a link to the LAN's gateway.
 //!
-//! The client itself takes router advertisements, answers to keepalives, and its echoed probes of the path MTU.
+//! The applications get their packets by a TUN device or by a socket. The client keeps some packets for itself:
+//!
+//! | applications on | the client takes |
+//! | --- | --- |
+//! | a device for IPv6 | router advertisements, the router's identification requests, echoed probes of the path MTU |
+//! | a socket, if they get events | answers to keepalives, echoed probes, and the halves of split packets, to join |
+//! | any other device or socket | nothing |
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +30,7 @@ use super::{IPV6, Tunnel};
 
 impl Tunnel {
     /// Handles a datagram of the UDP socket. Only the service may deliver packets, and only those of the tunnel's
-    /// protocol.
+    /// protocol. All other datagrams are dropped, and counted as `strange`.
     pub(super) fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
         let Ok((shim, packet)) = Shim::parse(datagram) else {
             self.counters.strange += 1;
@@ -36,7 +42,7 @@ impl Tunnel {
             return;
         }
 
-        // The present UDP port works.
+        // The present UDP port works, so the schedule for trying other ports is reset.
         self.port_changes = PortChanges::default();
         let outer_ecn = self.transport.received_ecn().unwrap_or_default();
         self.on_router_packet(now, packet, outer_ecn);
@@ -46,15 +52,16 @@ impl Tunnel {
     pub(super) fn on_router_packet(&mut self, now: Duration, packet: &[u8], outer_ecn: Ecn) {
         // The session is taken out for a moment, because the decrypted packet borrows from it.
         let Some(mut encryption) = self.encryption.take() else {
-            // A client without encryption asks a silent IPv6 router whether it requires it. `received` is false for the
-            // answer, which ends here. Packets of other protocols may only look like it.
-            let is_ordinary = self.ipv6.is_none() || self.requirement.received(now, packet);
+            // A client without encryption asks a silent IPv6 router whether it requires it, and the answer ends here.
+            // Packets of other protocols are not examined, because they may look like that answer by chance.
+            let is_ordinary = self.ipv6.is_none() || self.encryption_requirement.lets_through(now, packet);
             if is_ordinary {
                 self.on_clear_packet(now, packet, outer_ecn);
             }
             return;
         };
 
+        // Handshake messages and rejected packets yield nothing.
         if let Some(packet) = encryption.received(now, packet) {
             self.on_clear_packet(now, packet, outer_ecn);
         }
@@ -71,28 +78,27 @@ impl Tunnel {
 
     /// Passes a packet to the part of the client that it is meant for, or else to the applications.
     fn dispatch(&mut self, now: Duration, packet: &[u8]) {
-        self.monitor.received(now, packet);
-        // An application on a socket may have keepalives, probes and split packets, which the client handles for it.
-        if self.intercept_for_program(now, packet) {
+        self.status_monitor.received(now, packet);
+        if self.intercept_for_application(now, packet) {
             return;
         }
         let Some(ipv6) = &mut self.ipv6 else {
-            self.pass_to_programs(now, packet);
+            self.pass_to_applications(now, packet);
             return;
         };
 
         let was_reachable = ipv6.is_reachable();
         let is_for_kernel = ipv6.received(now, packet);
         // The path may be another one after an outage, during which the probes have backed off.
-        let has_returned = !was_reachable && ipv6.is_reachable();
-        if has_returned && let Some(path_mtu) = &mut self.path_mtu {
+        let is_router_back = !was_reachable && ipv6.is_reachable();
+        if is_router_back && let Some(path_mtu) = &mut self.path_mtu {
             path_mtu.probe_now(now);
         }
 
         if is_ipv6_mtu_probe(packet) {
             self.on_probe_returned(now, packet.len());
         } else if is_for_kernel {
-            self.pass_to_programs(now, packet);
+            self.pass_to_applications(now, packet);
         }
     }
 
@@ -102,11 +108,11 @@ impl Tunnel {
             path_mtu.returned(length);
             self.adopt_path_mtu();
         }
-        self.monitor.returned(now, length);
+        self.status_monitor.on_probe_returned(now, length);
     }
 
     /// Counts a packet, and writes it to the device or the socket.
-    pub(super) fn pass_to_programs(&mut self, now: Duration, packet: &[u8]) {
+    pub(super) fn pass_to_applications(&mut self, now: Duration, packet: &[u8]) {
         if let Some(path_mtu) = &mut self.path_mtu {
             // A path that is in use is probed more often.
             path_mtu.carried(now, packet.len());

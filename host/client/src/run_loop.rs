@@ -9,8 +9,13 @@
 //!  └───────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A *keepalive* is a shim without a packet. It keeps the mapping of a NAT alive, and the router learns from it on
-//! which path to answer the client.
+//! | term | meaning |
+//! | --- | --- |
+//! | local end | the TUN device or the socket of this host's applications |
+//! | path | the way to the router: UDP to the *service* (the dmux network's address), or a metalink |
+//! | metalink | a link with a reserved rate to the gateway of an *access LAN*, if this host is on one |
+//! | shim | the header before each packet in UDP |
+//! | keepalive | a shim without a packet; it keeps a NAT's mapping, and shows the router on which path to answer |
 
 use std::future::Future;
 use std::io;
@@ -64,7 +69,7 @@ enum Wakeup {
     /// A message of the encryption's handshake is due.
     HandshakeDue,
     /// A packet on behalf of the application on the socket is due.
-    ProgramDue,
+    ApplicationDue,
     Stop,
 }
 
@@ -112,16 +117,17 @@ impl Tunnel {
     ) -> io::Result<PacketCounters> {
         let mut stop = pin!(stop);
         let mut state = LoopState::new(self.started.elapsed());
-        self.update_fallback();
+        self.tell_metalink_of_tunnel_route();
         if let Some(metalink) = &mut self.metalink {
             metalink.start(&mut tell).await?;
         }
 
         loop {
             state.outgoing.clear();
-            self.monitor.log_address();
+            self.status_monitor.log_address();
             self.probe_metalink();
 
+            // Each of these changes may alter the path MTU, or the way on which the router has to answer.
             let has_other_path = self.select_path().await?;
             let has_moved = std::mem::take(&mut state.has_moved);
             let has_other_encryption = self.take_encryption_change();
@@ -143,7 +149,7 @@ impl Tunnel {
                 Wakeup::Network(change) => state.has_moved = self.on_network_change(change).await,
                 Wakeup::ControlPacketsDue => self.on_control_packets_due(&mut state.silence).await?,
                 Wakeup::AccessLan(woken) => {
-                    let has_received = self.on_lan_woken(woken, &mut tell).await;
+                    let has_received = self.on_access_lan_woken(woken, &mut tell).await;
                     if has_received {
                         state.on_received(self.started.elapsed());
                     }
@@ -155,7 +161,7 @@ impl Tunnel {
                 }
                 Wakeup::MtuProbesDue => self.send_mtu_probes().await?,
                 Wakeup::HandshakeDue => self.send_handshake().await?,
-                Wakeup::ProgramDue => self.send_for_program().await?,
+                Wakeup::ApplicationDue => self.send_for_application().await?,
                 Wakeup::Stop => break,
             }
         }
@@ -170,7 +176,7 @@ impl Tunnel {
 
     /// Waits for all sources of work at once. Each of them is cancel safe, so those that lose the race lose nothing.
     async fn wait(&mut self, state: &mut LoopState, stop: Pin<&mut impl Future<Output = ()>>) -> io::Result<Wakeup> {
-        let program_due = self.local_end.program().and_then(|program| program.due());
+        let application_due = self.local_end.application().and_then(|application| application.due());
         let control_due = self.ipv6.as_ref().map(Ipv6Client::due);
         let probes_due = self.path_mtu.as_ref().map(PathMtuDiscovery::due);
         let handshake_due = self.encryption.as_deref().map(SecureClient::due);
@@ -188,15 +194,15 @@ impl Tunnel {
                 let (path, range) = received?;
                 Wakeup::Datagram { from: path.remote, range }
             }
-            Ok(()) = self.nearest.changed() => Wakeup::NearestSite,
-            change = wait_for_network(self.network.as_mut()) => Wakeup::Network(change),
+            Ok(()) = self.nearest_site.changed() => Wakeup::NearestSite,
+            change = wait_for_network(self.network_monitor.as_mut()) => Wakeup::Network(change),
             () = wait_until(self.started, control_due) => Wakeup::ControlPacketsDue,
-            woken = wait_for_lan(self.metalink.as_mut()) => Wakeup::AccessLan(woken),
-            request = self.monitor.next_request() => Wakeup::StatusRequest(request),
+            woken = wait_for_access_lan(self.metalink.as_mut()) => Wakeup::AccessLan(woken),
+            request = self.status_monitor.next_request() => Wakeup::StatusRequest(request),
             () = sleep_until(state.last_sent + state.keepalive_interval) => Wakeup::KeepaliveDue,
             () = wait_until(self.started, probes_due) => Wakeup::MtuProbesDue,
             () = wait_until(self.started, handshake_due) => Wakeup::HandshakeDue,
-            () = wait_until(self.started, program_due) => Wakeup::ProgramDue,
+            () = wait_until(self.started, application_due) => Wakeup::ApplicationDue,
             () = stop => Wakeup::Stop,
         };
         Ok(wakeup)
@@ -214,17 +220,17 @@ impl Tunnel {
             self.send_data(datagrams).await?;
         } else {
             // A read of the socket ends without packets when a further application has appeared.
-            self.serve_further_program();
-            // While packets are sent in halves, an empty keepalive would give the router another return path than
-            // theirs.
-            if self.local_end.program().is_some_and(|program| !program.has_full_width()) {
+            self.serve_further_application();
+            // On a path with a low MTU, an application's packets carry that MTU in a header. An empty keepalive lacks
+            // it, so the router would take it for another return path.
+            if self.local_end.application().is_some_and(|application| !application.has_full_width()) {
                 return Ok(());
             }
             self.send_control(&[]).await?;
         }
 
         // The metalink's deadlines are checked here, too, because under load there may be no idle moment.
-        self.on_lan_woken(Ok(WakeReason::Due), tell).await;
+        self.on_access_lan_woken(Ok(WakeReason::Due), tell).await;
         Ok(())
     }
 
@@ -268,7 +274,7 @@ impl Tunnel {
             let now = self.started.elapsed();
             self.report_encryption(now);
             self.report_metalink();
-            self.monitor.log_silence(now, self.uses_metalink, silence.report(now));
+            self.status_monitor.log_silence(now, self.uses_metalink, silence.report(now));
         }
         Ok(())
     }
@@ -279,7 +285,7 @@ impl Tunnel {
         self.report_encryption(now);
         self.report_metalink();
 
-        let should_probe = self.monitor.answer(now, self.uses_metalink, request);
+        let should_probe = self.status_monitor.answer(now, self.uses_metalink, request);
         if should_probe && let Some(path_mtu) = &mut self.path_mtu {
             path_mtu.probe_now(now);
         }
@@ -287,7 +293,7 @@ impl Tunnel {
 }
 
 /// Waits for the access LAN; for ever if there is none.
-async fn wait_for_lan(metalink: Option<&mut Metalink>) -> io::Result<WakeReason> {
+async fn wait_for_access_lan(metalink: Option<&mut Metalink>) -> io::Result<WakeReason> {
     match metalink {
         Some(metalink) => metalink.wait().await,
         None => std::future::pending().await,

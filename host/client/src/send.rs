@@ -6,6 +6,9 @@
 //! | the client's own, such as probes | `send_control` | encrypted, then sent | encrypted, and sent before all data |
 //! | the encryption's own | `send_unencrypted` | sent | sent before all data |
 //!
+//! A *metalink* is a link with a reserved rate to the LAN's gateway. Its packets wait in a fair queue, in which a
+//! [`Lane`] names their flow, and they need no *shim*, the tunnel's header.
+//!
 //! Packets are encrypted only if the tunnel has a session. If a path refuses a packet as too long, the applications'
 //! MTU is reduced.
 
@@ -20,9 +23,13 @@ use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use super::datagrams::Datagrams;
 use super::{IPV6, Tunnel};
 
-/// Bytes that an encrypted packet needs in addition. It leaves room for the origin header, too, which the gateway adds
-/// on the way to the router.
+/// Bytes that an encrypted packet needs in addition. It leaves room for the origin header, too, in which the gateway
+/// tells the router the client's address.
 const ENCRYPTED_OVERHEAD: usize = OVERHEAD + ORIGIN_LEN;
+/// The overhead or growth of a packet that is sent as it is.
+const NO_OVERHEAD: usize = 0;
+/// The offset of a packet in bytes that have no shim.
+const NO_SHIM: usize = 0;
 
 impl Tunnel {
     /// The datagram that carries a packet: the shim, then the packet.
@@ -40,11 +47,12 @@ impl Tunnel {
 
         // The packets are encrypted after the queue, which has to see their flows and to mark them.
         let is_encrypted = self.encryption.as_deref().is_some_and(SecureClient::is_active);
-        let growth = if is_encrypted { OVERHEAD } else { 0 };
+        let growth = if is_encrypted { OVERHEAD } else { NO_OVERHEAD };
         let protocol = self.shim.protocol;
-        let exceeded_mtu = self.send_by_metalink(datagrams, growth, |packet| Lane::of_data(protocol, packet, 0)).await;
+        let exceeded_mtu =
+            self.send_by_metalink(datagrams, growth, |packet| Lane::of_data(protocol, packet, NO_SHIM)).await;
         if let Some(mtu) = exceeded_mtu {
-            self.on_mtu_exceeded(mtu, if is_encrypted { ENCRYPTED_OVERHEAD } else { 0 });
+            self.on_mtu_exceeded(mtu, if is_encrypted { ENCRYPTED_OVERHEAD } else { NO_OVERHEAD });
         }
         Ok(())
     }
@@ -58,7 +66,7 @@ impl Tunnel {
     /// Sends a message of the encryption itself over the current path.
     pub(super) async fn send_unencrypted(&mut self, message: &[u8]) -> io::Result<()> {
         let datagram = self.with_shim(message);
-        self.transmit(Datagrams::single(&datagram), 0, Ecn::NotEct).await
+        self.transmit(Datagrams::single(&datagram), NO_OVERHEAD, Ecn::NotEct).await
     }
 
     /// Sends datagrams, encrypted if there is a session. `ecn` is the ECN field of their UDP packets.
@@ -67,15 +75,15 @@ impl Tunnel {
         let Some(encryption) = &mut self.encryption else {
             // The router may be silent because it requires encryption, so the client asks.
             if self.is_ipv6_router_unreachable()
-                && let Some(query) = self.requirement.unanswered(now)
+                && let Some(query) = self.encryption_requirement.unanswered(now)
             {
                 self.send_unencrypted(&query).await?;
             }
-            return self.transmit(datagrams, 0, ecn).await;
+            return self.transmit(datagrams, NO_OVERHEAD, ecn).await;
         };
 
         match encryption.protect(now, datagrams.bytes, datagrams.length, SHIM_LEN) {
-            Protected::Clear => self.transmit(datagrams, 0, ecn).await,
+            Protected::Clear => self.transmit(datagrams, NO_OVERHEAD, ecn).await,
             Protected::Encrypted { payloads, length } => {
                 self.transmit(Datagrams { bytes: &payloads, length }, ENCRYPTED_OVERHEAD, ecn).await
             }
@@ -87,7 +95,7 @@ impl Tunnel {
     /// for.
     async fn transmit(&mut self, datagrams: Datagrams<'_>, overhead: usize, ecn: Ecn) -> io::Result<()> {
         let exceeded_mtu = if self.uses_metalink {
-            self.send_by_metalink(datagrams, 0, |_| Lane::Own).await
+            self.send_by_metalink(datagrams, NO_OVERHEAD, |_| Lane::Own).await
         } else {
             self.send_by_tunnel(datagrams, ecn).await?
         };
@@ -102,6 +110,7 @@ impl Tunnel {
     fn on_mtu_exceeded(&mut self, mtu: usize, overhead: usize) {
         let mut usable = mtu.saturating_sub(overhead);
         if let Some(path_mtu) = &mut self.path_mtu {
+            // The probes may have found that even less fits.
             usable = path_mtu.refused(self.started.elapsed(), usable);
         }
         self.local_end.reduce_mtu(usable);
@@ -153,7 +162,7 @@ impl Tunnel {
         let now = self.started.elapsed();
         let sent = metalink.send_queued(|packet| protected(self.encryption.as_deref_mut(), now, packet)).await;
         if let Err(error) = sent {
-            self.give_up_lan(&error);
+            self.give_up_access_lan(&error);
         }
     }
 }
@@ -161,7 +170,7 @@ impl Tunnel {
 /// A packet in the form in which it may be sent; `None` if encryption is required and there are no keys.
 fn protected(encryption: Option<&mut SecureClient>, now: Duration, packet: Vec<u8>) -> Option<Vec<u8>> {
     let Some(encryption) = encryption else { return Some(packet) };
-    match encryption.protect(now, &packet, packet.len(), 0) {
+    match encryption.protect(now, &packet, packet.len(), NO_SHIM) {
         Protected::Clear => Some(packet),
         Protected::Encrypted { payloads, .. } => Some(payloads),
         Protected::Dropped => None,

@@ -1,7 +1,7 @@
 //! Stable addresses of a device (RFC 7217).
 //!
-//! They equal those that Linux derives from the same secret, so clients keep the addresses and prefixes that they have
-//! had since the kernel configured them. The router identifies a client by its link-local address.
+//! They equal those that Linux derives from the same secret, so an address is the same whether the kernel or the client
+//! configures it. The router identifies a client by its link-local address.
 //!
 //! `ipv6.rs` gets the [`device_secret`] once, and `autoconf.rs` derives a [`stable_address`] for each advertised
 //! prefix.
@@ -18,23 +18,24 @@ const PREFIX_AT: usize = 16;
 /// Length of a /64 prefix, and of the interface identifier after it, in bytes.
 const HALF_LEN: usize = 8;
 /// Initial state of SHA-1 (RFC 3174 §6.1).
-const INITIAL: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
+const SHA1_INITIAL_STATE: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
 
 /// Secret of a device: the machine id, combined with the device's name and the namespace, because two devices of one
 /// machine are two clients. Addresses do not reveal it, because it is hashed; the machine id is confidential, too.
 /// Without a machine id, the secret is random, and addresses change at every start.
 ///
-/// A joined machine has an `identity` in the same form, which copies of its disk image do not share.
+/// A machine that has enrolled in a network has an `identity`, which replaces the machine id and the namespace, because
+/// copies of its disk image do not share it.
 pub(super) fn device_secret(device: &str, identity: Option<&str>) -> Ipv6Addr {
     let secret = match identity {
         Some(identity) => secret(device, identity, 0),
-        None => secret(device, &fs::read_to_string("/etc/machine-id").unwrap_or_default(), own_network()),
+        None => secret(device, &fs::read_to_string("/etc/machine-id").unwrap_or_default(), own_network_namespace()),
     };
     secret.unwrap_or_else(|| Ipv6Addr::from_bits(rand::random()))
 }
 
 /// Inode of this process's network namespace, or 0 in the machine's initial one.
-fn own_network() -> u64 {
+fn own_network_namespace() -> u64 {
     let own = network_namespace_of("self");
     let is_initial = match network_namespace_of("1") {
         Some(initial) => own == Some(initial),
@@ -89,7 +90,7 @@ fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
         words[n] = u32::rotate_left(words[n - 3] ^ words[n - 8] ^ words[n - 14] ^ words[n - 16], 1);
     }
 
-    let mut state = INITIAL;
+    let mut state = SHA1_INITIAL_STATE;
     for (n, word) in words.into_iter().enumerate() {
         let [a, b, c, d, e] = state;
         let (mixed, constant) = match n / 20 {
@@ -101,7 +102,7 @@ fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
         let next = [mixed, e, word, constant].into_iter().fold(a.rotate_left(5), u32::wrapping_add);
         state = [next, a, b.rotate_left(30), c, d];
     }
-    std::array::from_fn(|n| state[n].wrapping_add(INITIAL[n]))
+    std::array::from_fn(|n| state[n].wrapping_add(SHA1_INITIAL_STATE[n]))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 async fn a_program_receives_only_packets_from_the_service_address() {
     let service = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (program, local) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), free_address().unwrap());
+    let (application, local) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), free_address().unwrap());
     let std::net::SocketAddr::V4(address) = service.local_addr().unwrap() else { unreachable!("bound to IPv4") };
     let (protocol, provider) = (ProtocolId(253), ProviderId::ANY);
     let config = TunnelConfig { programs: Programs::Socket(local), service: address, protocol, provider };
@@ -23,7 +23,7 @@ async fn a_program_receives_only_packets_from_the_service_address() {
     let running = tokio::spawn(Tunnel::open(&config).await.unwrap().run(stopped, |_, _| {}));
 
     let mut buffer = [0; 100];
-    program.send_to(b"question", local).await.unwrap();
+    application.send_to(b"question", local).await.unwrap();
     let client = loop {
         let (length, client) = timeout(PATIENCE, service.recv_from(&mut buffer)).await.unwrap().unwrap();
         // Skip the client's keepalives.
@@ -42,7 +42,7 @@ async fn a_program_receives_only_packets_from_the_service_address() {
         service.send_to(&wrong, client).await.unwrap();
     }
     service.send_to(&answer, client).await.unwrap();
-    let length = timeout(PATIENCE, program.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = timeout(PATIENCE, application.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(&buffer[..length], b"answer");
     stop.send(()).unwrap();
     let carried = timeout(PATIENCE, running).await.unwrap().unwrap().unwrap();

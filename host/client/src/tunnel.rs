@@ -3,9 +3,18 @@
 //! One task owns the tunnel. Its methods are spread over the modules by their jobs, starting from `run_loop.rs`. Those
 //! modules count time as a `Duration` since the tunnel was opened.
 //!
-//! The client sends to the *service address* of a dmux network. There the nearest gateway passes each packet to a
-//! router for its protocol and provider. On an *access LAN*, a gateway also offers a *metalink*: a link with a reserved
-//! rate, which the client prefers to the tunnel.
+//! ```text
+//!  applications ── local end ── Tunnel ─┬─ UDP to the service address ─┬─ gateway ── router
+//!                                       └─ metalink ───────────────────┘
+//! ```
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | local end | a TUN device, or a socket for applications with a protocol of their own |
+//! | service address | the address of a dmux network; it leads to a gateway at one of its *sites* (locations) |
+//! | router | the daemon that serves the packets' protocol; its *provider* is the organisation that runs it |
+//! | access LAN | an Ethernet LAN that has a gateway of its own |
+//! | metalink | a link with a reserved rate to that gateway, which the client prefers to UDP |
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -34,7 +43,7 @@ use super::status::{ClientMonitor, ClientStatus};
 /// Configuration of a tunnel.
 #[derive(Debug, Clone)]
 pub struct TunnelConfig {
-    /// Source and sink of the packets.
+    /// The means by which this host's applications send and receive.
     pub programs: Programs,
     /// Service address and port of the dmux network.
     pub service: SocketAddrV4,
@@ -53,7 +62,8 @@ pub struct PacketCounters {
     pub by_metalink: u64,
     /// Packets that were passed to the applications.
     pub delivered: u64,
-    /// Datagrams from another source than the service address, or of another protocol.
+    /// Dropped datagrams: from another source than the service address, without a valid tunnel header for a delivery,
+    /// or of another protocol.
     pub strange: u64,
 }
 
@@ -68,16 +78,16 @@ pub struct Tunnel {
     pub(super) services: Vec<SocketAddr>,
     /// The address of the service that is in use.
     pub(super) service: SocketAddr,
-    /// Announces a new value for `service` when another site has become the nearest. The wrapper keeps `Tunnel` unwind
-    /// safe.
-    pub(super) nearest: AssertUnwindSafe<watch::Receiver<SocketAddr>>,
+    /// Announces a new value for `service` when another site has become the nearest. The receiver is not unwind
+    /// safe, and the wrapper keeps that public trait of `Tunnel`.
+    pub(super) nearest_site: AssertUnwindSafe<watch::Receiver<SocketAddr>>,
     /// The header before each packet in the tunnel.
     pub(super) shim: Shim,
     /// The encoded `shim`.
     pub(super) shim_bytes: Vec<u8>,
-    /// The access LAN, if one is configured and has not failed.
+    /// Requests and uses the metalink; `None` unless an access LAN is configured and its socket works.
     pub(super) metalink: Option<Metalink>,
-    /// Whether packets use the metalink in place of the UDP socket.
+    /// Whether packets use the metalink in place of the UDP socket. The run loop decides that anew before each wait.
     pub(super) uses_metalink: bool,
     /// Path MTU discovery, if the protocol's routers echo probes.
     pub(super) path_mtu: Option<PathMtuDiscovery>,
@@ -86,15 +96,15 @@ pub struct Tunnel {
     /// Drops connections from outside, as long as it exists.
     _inbound: Option<InboundFilter>,
     /// Watches this host's links and routes; `None` if the kernel reports no changes.
-    pub(super) network: Option<NetworkMonitor>,
+    pub(super) network_monitor: Option<NetworkMonitor>,
     /// Decides when to try another UDP port while the router does not answer.
     pub(super) port_changes: PortChanges,
     /// The session with the router; `None` if encryption is off.
     pub(super) encryption: Option<Box<SecureClient>>,
-    /// Finds out whether the router requires the encryption that this client lacks.
-    pub(super) requirement: RequirementQuery,
+    /// While `encryption` is `None`, asks a silent router whether it requires encryption.
+    pub(super) encryption_requirement: RequirementQuery,
     /// Collects what `dmux client status` shows.
-    pub(super) monitor: ClientMonitor,
+    pub(super) status_monitor: ClientMonitor,
     /// The origin of the tunnel's clock.
     pub(super) started: Instant,
     pub(super) counters: PacketCounters,
@@ -141,11 +151,12 @@ impl Tunnel {
             Some(device) if protocol == IPV6 => Some(PathMtuDiscovery::new(device.mtu)),
             _ => None,
         };
-        let network = NetworkMonitor::open((*service.ip()).into())
+        let network_monitor = NetworkMonitor::open((*service.ip()).into())
             .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's links and routes"))
             .ok();
         let device_name = device.map(|device| device.name.clone());
-        let monitor = ClientMonitor::new(service, protocol, provider, device_name, path_mtu.is_some());
+        let has_ipv6_device = path_mtu.is_some();
+        let status_monitor = ClientMonitor::new(service, protocol, provider, device_name, has_ipv6_device);
         // With a single service address, nothing is ever sent on this channel.
         let (_, nearest) = watch::channel(service.into());
 
@@ -154,7 +165,7 @@ impl Tunnel {
             transport,
             services: vec![service.into()],
             service: service.into(),
-            nearest: AssertUnwindSafe(nearest),
+            nearest_site: AssertUnwindSafe(nearest),
             shim,
             shim_bytes,
             metalink: None,
@@ -162,11 +173,11 @@ impl Tunnel {
             path_mtu,
             ipv6,
             _inbound: None,
-            network,
+            network_monitor,
             port_changes: PortChanges::default(),
             encryption: None,
-            requirement: RequirementQuery::default(),
-            monitor,
+            encryption_requirement: RequirementQuery::default(),
+            status_monitor,
             started: Instant::now(),
             counters: PacketCounters::default(),
         })
@@ -182,13 +193,13 @@ impl Tunnel {
         self
     }
 
-    /// Also gives the interface of a LAN behind this host an address from the client's /64. Without effect on other
-    /// protocols than IPv6.
+    /// Also gives the interface of a downstream LAN, one behind this host, an address from the client's /64. Without
+    /// effect on other protocols than IPv6.
     #[must_use]
     pub fn with_lan(mut self, interface: &str) -> Self {
         if let Some(ipv6) = &mut self.ipv6 {
             ipv6.with_lan(interface);
-            self.monitor.serves_lan(interface);
+            self.status_monitor.set_downstream_lan(interface);
         }
         self
     }
@@ -207,7 +218,7 @@ impl Tunnel {
         }
 
         self._inbound = Some(InboundFilter::new(device, open)?);
-        self.monitor.filters_inbound(open.iter().map(OpenPorts::to_string).collect());
+        self.status_monitor.set_inbound_filter(open.iter().map(OpenPorts::to_string).collect());
         Ok(self)
     }
 
@@ -230,7 +241,7 @@ impl Tunnel {
     /// Answers these requests for the client's status.
     #[must_use]
     pub fn answering(mut self, requests: StatusRequests<ClientStatus>) -> Self {
-        self.monitor.answer_requests(requests);
+        self.status_monitor.answer_requests(requests);
         self
     }
 

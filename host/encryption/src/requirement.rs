@@ -36,8 +36,8 @@ impl RequirementQuery {
         Some(Message::Query.to_vec())
     }
 
-    /// Handles a packet from the router. Returns whether it is for this machine.
-    pub fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
+    /// Handles a packet from the router. Returns false for its answer that encryption is required, which ends here.
+    pub fn lets_through(&mut self, now: Duration, packet: &[u8]) -> bool {
         if Message::parse(packet) != Some(Message::Required) {
             // The router answers in the clear, so the queries end.
             *self = Self::default();
@@ -72,7 +72,7 @@ mod tests {
         let mut query = RequirementQuery::default();
         let times = (0..=10).filter(|quarter| query.unanswered(*quarter * SECOND / 4).is_some());
         assert_eq!(times.collect::<Vec<_>>(), [4, 8]);
-        assert!(query.received(3 * SECOND, &[0x60; 40]));
+        assert!(query.lets_through(3 * SECOND, &[0x60; 40]));
         assert_eq!(query.unanswered(10 * SECOND), None);
     }
 
@@ -80,13 +80,13 @@ mod tests {
     fn the_requirement_is_reported_until_a_packet_arrives_or_the_router_is_gone() {
         let mut query = RequirementQuery::default();
         let required = Message::Required.to_vec();
-        assert!(!query.received(SECOND, &required));
+        assert!(!query.lets_through(SECOND, &required));
         assert_eq!(query.problem(SECOND), None, "there was no query");
         query.unanswered(SECOND);
-        assert!(!query.received(2 * SECOND, &required));
+        assert!(!query.lets_through(2 * SECOND, &required));
         assert_eq!(query.problem(3 * SECOND), Some(PROBLEM));
         assert_eq!(query.problem(2 * SECOND + ANSWER_LIFETIME), None);
-        assert!(query.received(3 * SECOND, &[0x60; 40]));
+        assert!(query.lets_through(3 * SECOND, &[0x60; 40]));
         assert_eq!(query.problem(3 * SECOND), None);
     }
 }

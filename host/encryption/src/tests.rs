@@ -241,7 +241,7 @@ fn only_a_router_that_requires_encryption_answers_a_query() {
         exchange(&mut Peer::New(&mut router), SECOND, at(1000), &PACKET);
         let message = query.unanswered(SECOND).or_else(|| query.unanswered(2 * SECOND)).unwrap();
         for answer in exchange(&mut Peer::New(&mut router), 2 * SECOND, at(1000), &message).0 {
-            query.received(2 * SECOND, &answer);
+            query.lets_through(2 * SECOND, &answer);
         }
         assert_eq!(query.problem(2 * SECOND).is_some(), is_required);
         assert_eq!(router.status().refused_in_clear, u64::from(is_required));

@@ -100,7 +100,7 @@ impl Mtus {
     pub fn settle(&mut self, now: Duration) -> Vec<Ipv4Addr> {
         let mut changed = Vec::new();
         for (&site, discovery) in &self.discoveries {
-            let Some(mtu) = discovery.passes(now) else { continue };
+            let Some(mtu) = discovery.found_mtu(now) else { continue };
             if self.known.insert(site, mtu) != Some(mtu) {
                 changed.push(site);
             }
@@ -112,7 +112,7 @@ impl Mtus {
     pub fn probes(&mut self, now: Duration) -> Vec<MtuProbe> {
         let mut due = Vec::new();
         for (&site, discovery) in &mut self.discoveries {
-            due.extend(discovery.lengths(now).into_iter().map(|length| MtuProbe { site, length }));
+            due.extend(discovery.take_due_lengths(now).into_iter().map(|length| MtuProbe { site, length }));
         }
         due
     }

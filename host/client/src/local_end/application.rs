@@ -1,5 +1,5 @@
 //! The application of `dmux client --socket`, which exchanges packets of its own protocol with the client, one in each
-//! datagram. [`Program`] is the client's state for it, and `application/tunnel.rs` connects that to the run loop.
+//! datagram. [`Application`] is the client's state for it, and `application/tunnel.rs` connects that to the run loop.
 //!
 //! The router answers on the path of the last packet, so it must hear from the client after each change of the path:
 //!
@@ -34,9 +34,9 @@ enum Recovery {
     Events(TicketHolder),
 }
 
-/// The connection to the application.
+/// The means by which the client exchanges datagrams with the application.
 #[derive(Debug)]
-pub(crate) enum Port {
+pub(crate) enum Channel {
     /// The client's UDP socket.
     Socket(Box<SharedSocket>),
     /// A channel within this process.
@@ -45,24 +45,24 @@ pub(crate) enum Port {
 
 /// The client's state for one application.
 #[derive(Debug)]
-pub(crate) struct Program {
-    pub(crate) port: Port,
+pub(crate) struct Application {
+    pub(crate) channel: Channel,
     /// The last packet of an application without events.
     last_packet: Vec<u8>,
     recovery: Recovery,
     /// The path's MTU. Below the full width, each packet gets a header, and long ones are split.
     width: Width,
-    /// Splits packets for the router, and joins those from the router.
+    /// Splits packets for the router, and joins those from the router. There is one peer, so the peers' key is `()`.
     halves: Halves<()>,
     /// Packets and halves for the router.
     outgoing: VecDeque<Vec<u8>>,
 }
 
-impl Program {
+impl Application {
     /// An application without events, on a path of full width.
-    pub(crate) fn new(port: Port) -> Self {
+    pub(crate) fn new(channel: Channel) -> Self {
         Self {
-            port,
+            channel,
             last_packet: Vec::new(),
             recovery: Recovery::Repetition { due: None },
             width: Width::FULL,
@@ -85,21 +85,22 @@ impl Program {
     /// Returns without packets if a further application has appeared on the socket. Cancel safe.
     pub(crate) async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
         while self.outgoing.is_empty() {
-            let datagram = match &mut self.port {
-                Port::Socket(socket) => socket.receive().await,
-                Port::Pipe(pipe) => Some(pipe.receive().await),
+            let datagram = match &mut self.channel {
+                Channel::Socket(socket) => socket.receive().await,
+                Channel::Pipe(pipe) => Some(pipe.receive().await),
             };
             let Some(datagram) = datagram else { return };
             self.enqueue(datagram);
 
             // What already waits in a pipe can join the batch.
-            while let Port::Pipe(pipe) = &mut self.port
+            while let Channel::Pipe(pipe) = &mut self.channel
                 && let Some(datagram) = pipe.try_receive()
             {
                 self.enqueue(datagram);
             }
         }
 
+        // A batch is sent with UDP segmentation offload, which cuts it into equal parts and a shorter rest.
         let first_length = self.outgoing[0].len();
         while let Some(packet) = self.outgoing.pop_front_if(|packet| packet.len() <= first_length) {
             each(&packet);
@@ -112,8 +113,8 @@ impl Program {
     /// Queues a packet of the application for the router.
     fn enqueue(&mut self, packet: Vec<u8>) {
         // An application that has just started gets the present state as its first event.
-        if let Port::Socket(socket) = &mut self.port
-            && socket.take_new_program()
+        if let Channel::Socket(socket) = &mut self.channel
+            && socket.take_new_application()
         {
             self.last_packet.clear();
             self.report(self.tickets().and_then(TicketHolder::state));
@@ -151,9 +152,9 @@ impl Program {
     }
 
     fn send_datagram(&self, datagram: Vec<u8>) {
-        match &self.port {
-            Port::Socket(socket) => socket.send(&datagram),
-            Port::Pipe(pipe) => pipe.send(datagram),
+        match &self.channel {
+            Channel::Socket(socket) => socket.send(&datagram),
+            Channel::Pipe(pipe) => pipe.send(datagram),
         }
     }
 
@@ -214,6 +215,7 @@ impl Program {
         if self.has_full_width() || loss_of_router.is_some() {
             return packet;
         }
+        // A keepalive is short, so it gets the header with the width, but is not split.
         self.halves.wrap(self.width, &packet).concat()
     }
 

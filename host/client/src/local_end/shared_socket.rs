@@ -27,11 +27,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at};
 
 use super::LocalEnd;
-use super::application::{Port, Program};
+use super::application::{Application, Channel};
 use crate::{Programs, Tunnel, TunnelConfig};
 
 /// Maximum number of further applications.
-const MAX_PROGRAMS: usize = 256;
+const MAX_APPLICATIONS: usize = 256;
 /// Interval at which the tunnel of a further application checks whether the application still runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -44,7 +44,7 @@ pub(crate) struct SharedSocket {
     buffer: Vec<u8>,
     /// The application that uses the client's own tunnel.
     first: Option<SocketAddr>,
-    /// Whether `first` has changed since [`Self::take_new_program`].
+    /// Whether `first` has changed since [`Self::take_new_application`].
     has_new_first: bool,
     /// The further applications, each with the pipe into its tunnel. The pipe closes when that tunnel ends.
     further: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>>,
@@ -78,7 +78,7 @@ impl SharedSocket {
 
     /// Waits for a datagram of the first application, and meanwhile passes those of the others to their tunnels.
     /// Returns `None` if a further application has appeared, for which the caller must call
-    /// [`Tunnel::serve_further_program`]. Cancel safe.
+    /// [`Tunnel::serve_further_application`]. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Option<Vec<u8>> {
         loop {
             // The error is an ICMP "port unreachable" for an earlier packet.
@@ -109,14 +109,14 @@ impl SharedSocket {
     }
 
     /// Whether another application has become the first one since the last call.
-    pub(crate) fn take_new_program(&mut self) -> bool {
+    pub(crate) fn take_new_application(&mut self) -> bool {
         std::mem::take(&mut self.has_new_first)
     }
 
     /// Sends a datagram to the first application, if there is one.
     pub(crate) fn send(&self, datagram: &[u8]) {
-        if let Some(program) = self.first {
-            log_loss(self.socket.try_send_to(datagram, program));
+        if let Some(application) = self.first {
+            log_loss(self.socket.try_send_to(datagram, application));
         }
     }
 
@@ -128,10 +128,10 @@ impl SharedSocket {
 }
 
 impl Tunnel {
-    /// Accepts only the datagrams of the program at this address. Returns the address to which it sends.
+    /// Accepts only the datagrams of the application at this address. Returns the address to which it sends.
     #[doc(hidden)]
     pub async fn connect_program(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let Some(Program { port: Port::Socket(shared), .. }) = self.local_end.program() else {
+        let Some(Application { channel: Channel::Socket(shared), .. }) = self.local_end.application() else {
             return Err(io::ErrorKind::Unsupported.into());
         };
         shared.socket.connect(address).await?;
@@ -139,15 +139,15 @@ impl Tunnel {
     }
 
     /// Starts the tunnel of a further application, if one waits for it.
-    pub(crate) fn serve_further_program(&mut self) {
-        let Some(program) = self.local_end.program() else { return };
-        let has_events = program.has_events();
-        let Port::Socket(shared) = &mut program.port else { return };
+    pub(crate) fn serve_further_application(&mut self) {
+        let Some(application) = self.local_end.application() else { return };
+        let has_events = application.has_events();
+        let Channel::Socket(shared) = &mut application.channel else { return };
         let Some(Newcomer { address, first_datagram }) = shared.waiting.take() else { return };
 
         shared.remove_ended_tunnels();
-        if shared.further.len() >= MAX_PROGRAMS {
-            tracing::warn!(%address, "a program is not served: a client has at most {MAX_PROGRAMS}");
+        if shared.further.len() >= MAX_APPLICATIONS {
+            tracing::warn!(%address, "a program is not served: a client has at most {MAX_APPLICATIONS}");
             return;
         }
 
@@ -166,7 +166,7 @@ impl Tunnel {
         };
         let services = self.services.clone();
         shared.tunnels.spawn(async move {
-            let local_end = LocalEnd::Socket(Program::new(Port::Pipe(tunnel_end)));
+            let local_end = LocalEnd::Socket(Application::new(Channel::Pipe(tunnel_end)));
             let mut tunnel = Self::with_local_end(&config, local_end, None).await?.with_services(services).await?;
             if has_events {
                 tunnel = tunnel.with_events();
@@ -177,13 +177,13 @@ impl Tunnel {
 }
 
 /// Passes the datagrams of a further tunnel to its application. Returns when the application has exited.
-async fn pass_answers(mut pipe: Pipe, socket: Arc<UdpSocket>, program: SocketAddr, own_port: u16) {
+async fn pass_answers(mut pipe: Pipe, socket: Arc<UdpSocket>, application: SocketAddr, own_port: u16) {
     let mut checks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         tokio::select! {
-            datagram = pipe.receive() => log_loss(socket.try_send_to(&datagram, program)),
+            datagram = pipe.receive() => log_loss(socket.try_send_to(&datagram, application)),
             _ = checks.tick() => {
-                if !is_listed(program, own_port) {
+                if !is_listed(application, own_port) {
                     return;
                 }
             }

@@ -5,7 +5,8 @@
 //! does not work.
 //!
 //! A *probe* is a packet that the router echoes. The client sends probes to find the path MTU, and the monitor takes
-//! the round-trip time and the loss from them.
+//! the round-trip time and the loss from them. A *silence* is a time in which packets that expect an answer get none.
+//! A *metalink* is a link on an access LAN, which packets use in place of the UDP tunnel while it works.
 
 mod diagnosis;
 
@@ -36,21 +37,22 @@ pub(crate) struct ClientMonitor {
     provider: ProviderId,
     /// Name of the TUN device; `None` with a socket.
     device: Option<String>,
-    /// Whether routers of the protocol return probes and configure addresses, as those of IPv6.
-    is_probed: bool,
+    /// Whether the tunnel carries IPv6 for a device. Its router then echoes probes and sends advertisements.
+    has_ipv6_device: bool,
     /// Round-trip time and loss of the probes.
     path: PathStatistics,
     /// Tests whether a gateway is reached, while the router does not answer.
     gateway_check: GatewayCheck,
     /// Length of a silence that is logged as soon as its cause is found.
     unreported_silence: Option<Duration>,
-    /// Time of the first new port after the last answer. Until then, a NAT may drop the packets of one port only.
+    /// When the client first sent from a new UDP port after the last answer; the start counts as that. While it is
+    /// `None`, a silence may only mean that a NAT drops the packets of the old port.
     new_port_since: Option<Duration>,
     inbound: InboundStatus,
     /// Interface of the LAN behind this host.
-    lan: Option<String>,
+    downstream_lan: Option<String>,
     /// The last router advertisement.
-    notice: RouterNotice,
+    last_advertisement: RouterNotice,
     encryption: Option<EncryptionStatus>,
     /// Reason why client and router cannot agree on encryption, if no packets pass because of it.
     encryption_problem: Option<String>,
@@ -64,14 +66,13 @@ pub(crate) struct ClientMonitor {
 }
 
 impl ClientMonitor {
-    /// `device`: name of the TUN device, if there is one. `is_probed`: whether the client sends probes for the path
-    /// MTU.
+    /// `device`: name of the TUN device, if there is one. `has_ipv6_device`: whether that carries IPv6.
     pub(crate) fn new(
         service: SocketAddrV4,
         protocol: ProtocolId,
         provider: ProviderId,
         device: Option<String>,
-        is_probed: bool,
+        has_ipv6_device: bool,
     ) -> Self {
         Self {
             requests: StatusRequests::default(),
@@ -79,14 +80,14 @@ impl ClientMonitor {
             protocol,
             provider,
             device,
-            is_probed,
+            has_ipv6_device,
             path: PathStatistics::default(),
             gateway_check: GatewayCheck::new(service),
             unreported_silence: None,
             new_port_since: Some(Duration::ZERO),
             inbound: InboundStatus::default(),
-            lan: None,
-            notice: RouterNotice::default(),
+            downstream_lan: None,
+            last_advertisement: RouterNotice::default(),
             encryption: None,
             encryption_problem: None,
             metalink_problem: None,
@@ -102,7 +103,7 @@ impl ClientMonitor {
     }
 
     /// Records that only answers and connections to these ports are accepted.
-    pub(crate) fn filters_inbound(&mut self, open: Vec<String>) {
+    pub(crate) fn set_inbound_filter(&mut self, open: Vec<String>) {
         self.inbound = InboundStatus { filtered: true, open };
     }
 
@@ -118,8 +119,8 @@ impl ClientMonitor {
     }
 
     /// Records that this interface gets addresses, too.
-    pub(crate) fn serves_lan(&mut self, interface: &str) {
-        self.lan = Some(interface.to_owned());
+    pub(crate) fn set_downstream_lan(&mut self, interface: &str) {
+        self.downstream_lan = Some(interface.to_owned());
     }
 
     /// The next request for the status. Cancel safe.
@@ -150,7 +151,7 @@ impl ClientMonitor {
         uses_metalink: bool,
         request: oneshot::Sender<ClientStatus>,
     ) -> bool {
-        let finding = if self.path.is_unanswered() { self.find(now, uses_metalink) } else { None };
+        let finding = if self.path.is_unanswered() { self.poll_finding(now, uses_metalink) } else { None };
         let status = self.status(now, uses_metalink, finding);
         let should_probe = status.is_measuring && !self.path.is_probing(now);
 
@@ -160,12 +161,12 @@ impl ClientMonitor {
     }
 
     /// Records probes that are sent together, by their lengths.
-    pub(crate) fn probed(&mut self, now: Duration, lengths: &[u16]) {
+    pub(crate) fn on_probes_sent(&mut self, now: Duration, lengths: &[u16]) {
         self.path.probed(now, lengths);
     }
 
     /// Records repetitions of the last probes.
-    pub(crate) fn repeated(&mut self, now: Duration, lengths: &[u16]) {
+    pub(crate) fn on_probes_repeated(&mut self, now: Duration, lengths: &[u16]) {
         self.path.repeated(now, lengths);
     }
 
@@ -175,7 +176,7 @@ impl ClientMonitor {
     }
 
     /// Records a router solicitation, or a keepalive that the router answers.
-    pub(crate) fn solicited(&mut self, now: Duration) {
+    pub(crate) fn expect_answer(&mut self, now: Duration) {
         self.path.expect_answer(now);
     }
 
@@ -185,7 +186,7 @@ impl ClientMonitor {
     }
 
     /// Records that a received packet is a probe.
-    pub(crate) fn returned(&mut self, now: Duration, length: usize) {
+    pub(crate) fn on_probe_returned(&mut self, now: Duration, length: usize) {
         self.path.returned(now, u16::try_from(length).unwrap_or(u16::MAX));
     }
 
@@ -195,7 +196,7 @@ impl ClientMonitor {
     }
 
     /// Records that the device has the path's MTU.
-    pub(crate) fn fits_path(&mut self) {
+    pub(crate) fn on_path_mtu_adopted(&mut self) {
         self.has_path_mtu = true;
     }
 
@@ -206,10 +207,10 @@ impl ClientMonitor {
         self.new_port_since = None;
         self.unreported_silence = None;
 
-        if self.is_probed
+        if self.has_ipv6_device
             && let Some(notice) = advertisement::parse(packet)
         {
-            self.notice = notice;
+            self.last_advertisement = notice;
             self.address_lookups = ADDRESS_LOOKUPS;
         }
     }
@@ -229,7 +230,7 @@ impl ClientMonitor {
         }
 
         self.logged_address = Some(address);
-        let router = self.notice.router.map(display);
+        let router = self.last_advertisement.router.map(display);
         let mtu = ipv6_state::mtu(name);
         tracing::info!(%address, router, mtu, device = name, "IPv6 is configured");
     }
@@ -240,7 +241,7 @@ impl ClientMonitor {
         let name = self.device.as_deref();
         let address = name.and_then(ipv6_state::address);
 
-        let needs_probes = self.is_probed && self.path.is_outdated(now);
+        let needs_probes = self.has_ipv6_device && self.path.is_outdated(now);
         let awaits_cause_of_silence = path.silent && finding.is_none();
         let problem = self.problem(&path, uses_metalink, finding, address.is_some());
 
@@ -257,7 +258,7 @@ impl ClientMonitor {
             metalink: uses_metalink,
             metalink_problem: self.metalink_problem.as_ref().map(MetalinkProblem::to_string),
             address,
-            router: self.notice.router,
+            router: self.last_advertisement.router,
             mtu: name.and_then(ipv6_state::mtu),
             encryption: self.encryption.clone(),
             inbound: name.map(|_| self.inbound.clone()),

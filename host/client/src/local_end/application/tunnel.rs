@@ -2,7 +2,9 @@
 //!
 //! For an application *with events*, the client exchanges keepalives with the router, and tells the application when
 //! the path or the router changes. If the router supports it, the client also probes the path MTU, and both sides split
-//! longer packets into *halves*.
+//! longer packets into *halves*. On such a path, each packet is *wrapped* in a header with the path's MTU, its *width*.
+//!
+//! The router answers a keepalive with a *ticket*, which also says whether it can join halves.
 
 use std::io;
 use std::time::Duration;
@@ -12,49 +14,51 @@ use dmux_host_base::path_mtu::PathMtuDiscovery;
 use dmux_host_base::tickets::TicketHolder;
 use dmux_overlay::pipe::Pipe;
 
-use super::{Port, Program, Recovery};
+use super::{Application, Channel, Recovery};
 use crate::local_end::LocalEnd;
 use crate::{DEFAULT_MTU, Tunnel, TunnelConfig};
 
 impl Tunnel {
-    /// Sends events to the program of [`Programs::Socket`](crate::Programs::Socket), in the format of `dmux-kit`.
+    /// Sends events to the application of [`Programs::Socket`](crate::Programs::Socket), in the format of `dmux-kit`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_events(mut self) -> Self {
-        if let LocalEnd::Socket(program) = &mut self.local_end {
-            program.recovery = Recovery::Events(TicketHolder::default());
+        if let LocalEnd::Socket(application) = &mut self.local_end {
+            application.recovery = Recovery::Events(TicketHolder::default());
         }
         self
     }
 
-    /// A tunnel with events for a program in this process, which gets the pipe. The address of its socket is ignored.
+    /// A tunnel with events for an application in this process, which gets the pipe. The configured address of
+    /// the socket is ignored.
     #[doc(hidden)]
     pub async fn piped(config: &TunnelConfig, offload: bool) -> io::Result<(Self, Pipe)> {
-        let (tunnel_end, program_end) = Pipe::pair();
-        let local_end = LocalEnd::Socket(Program::new(Port::Pipe(tunnel_end)));
+        let (tunnel_end, application_end) = Pipe::pair();
+        let local_end = LocalEnd::Socket(Application::new(Channel::Pipe(tunnel_end)));
         let mut tunnel = Self::with_local_end(config, local_end, None).await?.with_events();
         if !offload {
             tunnel.transport = tunnel.transport.one_by_one();
         }
-        Ok((tunnel, program_end))
+        Ok((tunnel, application_end))
     }
 
     /// Handles a packet from the router if it is a keepalive, a probe or a wrapped packet for an application with
     /// events. Returns false for all other packets, which the caller passes on as they are.
-    pub(crate) fn intercept_for_program(&mut self, now: Duration, packet: &[u8]) -> bool {
-        let Some(program) = self.local_end.program() else { return false };
-        if !program.has_events() {
+    pub(crate) fn intercept_for_application(&mut self, now: Duration, packet: &[u8]) -> bool {
+        let Some(application) = self.local_end.application() else { return false };
+        if !application.has_events() {
             return false;
         }
 
-        match program.halves.receive(now, (), packet) {
+        match application.halves.receive(now, (), packet) {
+            // The packet is not wrapped.
             Unwrapped::Plain => {
-                if !program.intercept_keepalive(now, packet) {
+                if !application.intercept_keepalive(now, packet) {
                     return false;
                 }
                 self.adapt_to_router();
             }
-            Unwrapped::Packet(_, whole) => self.pass_to_programs(now, &whole),
+            Unwrapped::Packet(_, whole) => self.pass_to_applications(now, &whole),
             Unwrapped::Probe => self.on_probe_returned(now, packet.len()),
             // For example, a half that waits for the other half.
             Unwrapped::Nothing => {}
@@ -65,22 +69,22 @@ impl Tunnel {
     /// Probes the path and splits packets only while the router supports that, because the next router may be of an
     /// earlier release.
     fn adapt_to_router(&mut self) {
-        let Some(program) = self.local_end.program() else { return };
-        if program.tickets().is_some_and(TicketHolder::takes_halves) {
+        let Some(application) = self.local_end.application() else { return };
+        if application.tickets().is_some_and(TicketHolder::takes_halves) {
             self.path_mtu.get_or_insert_with(|| PathMtuDiscovery::new(DEFAULT_MTU));
         } else {
-            program.width = Width::FULL;
+            application.width = Width::FULL;
             self.path_mtu = None;
         }
     }
 
     /// Sends the keepalive that is due or, for an application without events, repeats its last packet.
-    pub(crate) async fn send_for_program(&mut self) -> io::Result<()> {
+    pub(crate) async fn send_for_application(&mut self) -> io::Result<()> {
         let now = self.started.elapsed();
-        let Some(program) = self.local_end.program() else { return Ok(()) };
-        let packet = program.take_due_packet(now);
-        if program.has_events() {
-            self.monitor.solicited(now);
+        let Some(application) = self.local_end.application() else { return Ok(()) };
+        let packet = application.take_due_packet(now);
+        if application.has_events() {
+            self.status_monitor.expect_answer(now);
         }
 
         // An unanswered keepalive may just have shown that the router is lost.

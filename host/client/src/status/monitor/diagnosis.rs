@@ -3,6 +3,8 @@
 //! When the router is silent, the monitor's gateway check sends test datagrams from sockets of its own. Its [`Finding`]
 //! says where the packets end: at this host, on the way, or at a gateway that has no router. When the router answers,
 //! the reason can still lie in the configuration of this host's device.
+//!
+//! A *metalink* is a link to the gateway of an access LAN, which packets use in place of the UDP tunnel while it works.
 
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ impl ClientMonitor {
         has_address: bool,
     ) -> Option<String> {
         // With other protocols than IPv6, only the keepalives of an application with events expect an answer.
-        if !self.is_probed && !path.silent {
+        if !self.has_ipv6_device && !path.silent {
             return None;
         }
         if self.encryption_problem.is_some() {
@@ -48,7 +50,7 @@ impl ClientMonitor {
             self.unreported_silence = lasting;
         }
         let Some(lasting) = self.unreported_silence else { return };
-        let Some(finding) = self.find(now, uses_metalink) else { return };
+        let Some(finding) = self.poll_finding(now, uses_metalink) else { return };
 
         let cause = match &self.encryption_problem {
             Some(problem) => problem.clone(),
@@ -60,13 +62,15 @@ impl ClientMonitor {
         tracing::warn!(?lasting, "no answers, so IPv6 has no route here until a router answers: {cause}");
     }
 
-    /// Where unanswered packets end; `None` until that is known.
-    pub(super) fn find(&mut self, now: Duration, uses_metalink: bool) -> Option<Finding> {
+    /// Starts or continues the gateway check. Returns where unanswered packets end; `None` until that is known.
+    pub(super) fn poll_finding(&mut self, now: Duration, uses_metalink: bool) -> Option<Finding> {
         // The test datagrams would take the tunnel, so they say nothing about a metalink.
         if uses_metalink {
             return Some(Finding::NoRouter);
         }
 
+        // A gateway answers the check's own port. The router is only blamed once the tunnel has tried a new port, too,
+        // because a NAT may drop the packets of the old one.
         let has_tried_new_port = self.new_port_since.is_some_and(|since| now >= since + NEW_PORT_TIMEOUT);
         match self.gateway_check.poll(now)? {
             Finding::NoRouter if !has_tried_new_port => Some(Finding::OldPort),
@@ -108,7 +112,7 @@ impl ClientMonitor {
 
     /// The fault in this host's configuration, if there is one.
     fn device_problem(&self, name: &str, has_address: bool, is_answered: bool) -> Option<String> {
-        if self.notice.has_duplicate {
+        if self.last_advertisement.has_duplicate {
             Some(
                 "another machine has the same /etc/machine-id, as copied images do, and takes packets of this one; on one of \
                  them, run `rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux \
@@ -122,12 +126,12 @@ impl ClientMonitor {
         } else if !has_address && is_answered {
             Some("a router answers, and the device has no address yet".into())
         } else {
-            self.lan.as_deref().and_then(lan_problem)
+            self.downstream_lan.as_deref().and_then(lan_problem)
         }
     }
 }
 
-/// The reason why the interface of a LAN has no addresses, if there is one.
+/// The reason why the interface of the LAN behind this host has no addresses, if there is one.
 fn lan_problem(interface: &str) -> Option<String> {
     match ipv6_state::is_up(interface) {
         None => Some(format!("--lan {interface}: there is no such interface; `ip link` lists all")),

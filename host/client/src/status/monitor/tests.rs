@@ -5,8 +5,8 @@ use super::*;
 /// The limited broadcast address, to which sockets refuse to send: so checks of the gateway send nothing.
 const SERVICE: SocketAddrV4 = SocketAddrV4::new(std::net::Ipv4Addr::BROADCAST, 51700);
 
-fn monitor(device: Option<&str>, is_probed: bool) -> ClientMonitor {
-    ClientMonitor::new(SERVICE, ProtocolId(41), ProviderId::ANY, device.map(str::to_owned), is_probed)
+fn monitor(device: Option<&str>, has_ipv6_device: bool) -> ClientMonitor {
+    ClientMonitor::new(SERVICE, ProtocolId(41), ProviderId::ANY, device.map(str::to_owned), has_ipv6_device)
 }
 
 /// The answer to a request at this time in ms, and whether probes are due.
@@ -38,17 +38,17 @@ fn a_request_causes_probes_unless_the_last_measurement_is_recent() {
     let mut monitor = monitor(Some("a/b"), true);
     let (status, should_probe) = ask(&mut monitor, 0);
     assert!(status.is_measuring() && should_probe && status.path == PathReport::default());
-    monitor.probed(ms(1), &[1456, 1280]);
+    monitor.on_probes_sent(ms(1), &[1456, 1280]);
     let (status, should_probe) = ask(&mut monitor, 20);
     assert!(status.is_measuring() && !should_probe, "an answer is on its way");
-    monitor.returned(ms(31), 1456);
+    monitor.on_probe_returned(ms(31), 1456);
     let (status, should_probe) = ask(&mut monitor, 40);
     assert!(!status.is_measuring() && !should_probe);
     assert_eq!((status.path.rtt_ms, status.path.silent), (Some(30.0), false));
     assert!(status.problem.unwrap().contains("IPv6 is disabled"), "the kernel has no settings of such a device");
 
     for at in [60_000, 60_200, 60_700] {
-        monitor.probed(ms(at), &[1456]);
+        monitor.on_probes_sent(ms(at), &[1456]);
     }
     let (status, should_probe) = ask(&mut monitor, 61_500);
     assert!(!should_probe && status.path.silent, "an answer to the last probe is still possible");
@@ -66,7 +66,7 @@ fn the_silence_of_other_protocols_is_no_problem() {
 #[test]
 fn a_silent_router_may_lack_the_encryption_that_the_client_requires() {
     let mut monitor = monitor(Some("a/b"), true);
-    [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
+    [1, 200, 700].into_iter().for_each(|at| monitor.on_probes_sent(Duration::from_millis(at), &[1456]));
     for required in [true, false] {
         let state = dmux_host_encryption::SecureClient::new(required, None, 1).unwrap().status();
         monitor.set_encryption(Some(state.clone()));
@@ -81,14 +81,14 @@ fn a_silent_router_may_lack_the_encryption_that_the_client_requires() {
 #[test]
 fn a_client_on_a_metalink_needs_no_ipv4_route() {
     let mut monitor = monitor(Some("a/b"), true);
-    assert_eq!(monitor.find(Duration::ZERO, false), Some(Finding::NoRoute));
-    assert_eq!(monitor.find(Duration::ZERO, true), Some(Finding::NoRouter));
+    assert_eq!(monitor.poll_finding(Duration::ZERO, false), Some(Finding::NoRoute));
+    assert_eq!(monitor.poll_finding(Duration::ZERO, true), Some(Finding::NoRouter));
 }
 
 #[test]
 fn a_client_without_a_route_blames_its_metalink() {
     let mut monitor = monitor(Some("a/b"), true);
-    [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
+    [1, 200, 700].into_iter().for_each(|at| monitor.on_probes_sent(Duration::from_millis(at), &[1456]));
     monitor.set_metalink_problem(Some(MetalinkProblem::NoCertificate));
     let expected = Some(MetalinkProblem::NoCertificate.to_string());
 
