@@ -57,6 +57,7 @@ impl AffectedParts {
             }
             Change::Coordinate(_) => self.distances = true,
             Change::Latency(from, to) => self.distances |= from == own || to == own,
+            // Shared MLIs are the numbers under which the hosts of a LAN exchange frames directly.
             Change::SharedMlis | Change::Filters | Change::Ipv6 => self.gateway = true,
             Change::Metalink(id) if id.gateway == own => {
                 self.metalinks.insert(id.mli);
@@ -73,10 +74,13 @@ impl AffectedParts {
     /// Adds the parts that depend on the differences between two observations.
     pub(super) fn add_observations(&mut self, old: &LocalState, new: &LocalState) {
         self.next_hops |= old.ports_down != new.ports_down || old.next_hops != new.next_hops;
+        // A path with a low MTU has routes of its own, which are among the gateway's entries.
         self.gateway |= old.path_mtus != new.path_mtus;
         self.distances |=
             old.rtts != new.rtts || old.unreachable != new.unreachable || old.by_coordinates != new.by_coordinates;
 
+        // These are the routers that have died or returned, whose clients the switch has learned for their draining,
+        // and whose suppression for flapping has begun or ended.
         self.registrations.extend(differing(&old.dead, &new.dead));
         self.registrations.extend(old.learned.symmetric_difference(&new.learned));
         self.registrations.extend(old.dampened.symmetric_difference(&new.dampened));

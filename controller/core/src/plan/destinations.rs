@@ -15,6 +15,8 @@
 
 use std::collections::BTreeSet;
 
+use dmux_tables::SetId as SwitchSetId;
+
 use super::entries::DrainingRouter;
 use super::sorted_maps::differing_sorted;
 use super::{Entry, Key, Planner, entries};
@@ -29,7 +31,7 @@ pub(super) struct DestinationPlan {
     /// Sorted by key.
     entries: Vec<Entry>,
     /// The set in the switch to which `demux` does not refer.
-    standby: Option<dmux_tables::SetId>,
+    standby: Option<SwitchSetId>,
 }
 
 impl DestinationPlan {
@@ -39,40 +41,40 @@ impl DestinationPlan {
 }
 
 impl Planner {
-    /// Updates the selection and the entries of a destination; `keys` are the registrations that may have changed.
+    /// Updates the selection and the entries of a destination; `changed_routers` may have changed.
     pub(super) fn plan_destination(
         &mut self,
         model: &Model,
         destination: Destination,
-        keys: &BTreeSet<RegistrationKey>,
+        changed_routers: &BTreeSet<RegistrationKey>,
     ) {
+        // Both old states are taken out, and stay out if the destination has no live router any more.
         let previous = self.selection.set(destination, None);
-        let mut old = self.served.remove(&destination).unwrap_or_default();
+        let mut old = self.destinations.remove(&destination).unwrap_or_default();
         let gateways = choose_gateways(model, &self.local, &self.distances, destination, previous.as_ref());
         let (Some(gateways), Some(set)) = (gateways, model.set(destination)) else {
-            // The destination has no live router.
             self.replace_entries(&old, &DestinationPlan::default());
             return;
         };
 
         let mut pools = std::mem::take(&mut old.pools);
         for pool in pools.iter_mut().flatten() {
-            for key in keys {
+            for key in changed_routers {
                 pool.update_router(model, &self.local, key);
             }
         }
         let state = assign_routers(model, &self.local, destination, gateways, previous.as_ref(), &mut pools);
 
-        let new = self.render(model, destination, set, &state, pools);
+        let new = self.entries_of_selection(model, destination, set, &state, pools);
         self.replace_entries(&old, &new);
         self.selection.set(destination, Some(state));
-        self.served.insert(destination, new);
+        self.destinations.insert(destination, new);
     }
 
     /// Removes a destination's entries if they use another set id than `set`, its current one. The model releases the
     /// id of a destination that loses its last router, so another destination may have the old id now.
     pub(super) fn remove_moved_sets(&mut self, destination: Destination, set: Option<SetId>) {
-        let Some(served) = self.served.get_mut(&destination) else { return };
+        let Some(served) = self.destinations.get_mut(&destination) else { return };
         let is_in_other_set =
             |entry: &Entry| matches!(entry, Entry::Bucket(key, _) if Some(entries::set_and_side(key.set).0) != set);
         if !served.entries.iter().any(is_in_other_set) {
@@ -85,7 +87,7 @@ impl Planner {
     }
 
     /// The entries of both sides for a selection.
-    fn render(
+    fn entries_of_selection(
         &self,
         model: &Model,
         destination: Destination,
@@ -100,7 +102,8 @@ impl Planner {
             let is_active = side == state.side;
 
             // A single router needs no set, unless some buckets still have a draining router.
-            let has_draining = is_active && !state.leaving.is_empty();
+            let draining_by_bucket = &state.leaving;
+            let has_draining = is_active && !draining_by_bucket.is_empty();
             if !has_draining && let Some(only) = members.only() {
                 if is_active {
                     planned.entries.push(entries::demux_router(destination, only.router));
@@ -108,7 +111,7 @@ impl Planner {
                 continue;
             }
 
-            let set_of_side = entries::set(set, side);
+            let set_of_side = entries::switch_set(set, side);
             let owners = state.owners[side.number()].buckets();
             if is_active {
                 planned.entries.push(entries::demux_set(destination, set_of_side, owners.len()));
@@ -118,9 +121,9 @@ impl Planner {
 
             for (bucket, owner) in (0_u16..).zip(owners) {
                 let Some(owner) = owner.as_ref().and_then(|owner| members.get(owner)) else { continue };
-                let draining = if has_draining { state.leaving.get(&usize::from(bucket)) } else { None };
+                let draining = if has_draining { draining_by_bucket.get(&usize::from(bucket)) } else { None };
                 planned.entries.push(match draining.and_then(|key| self.draining_router(model, key)) {
-                    Some(draining) => entries::draining(set_of_side, bucket, draining, owner.router),
+                    Some(draining) => entries::draining_bucket(set_of_side, bucket, draining, owner.router),
                     None => entries::bucket(set_of_side, bucket, owner.router),
                 });
             }
@@ -133,7 +136,9 @@ impl Planner {
     fn draining_router(&self, model: &Model, key: &RegistrationKey) -> Option<DrainingRouter> {
         let router = model.registration(key)?.router;
         let idle = entries::ticks(model.config().draining.idle_ms);
-        Some(DrainingRouter { router, idle, learning: !self.local.learned.contains(key) })
+        // At first the switch only records who sends to the router, to tell its clients from new ones later.
+        let knows_its_clients = self.local.learned.contains(key);
+        Some(DrainingRouter { router, idle, learning: !knows_its_clients })
     }
 
     fn replace_entries(&mut self, old: &DestinationPlan, new: &DestinationPlan) {

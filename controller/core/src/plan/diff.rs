@@ -150,7 +150,7 @@ pub(super) struct SwitchContents {
 /// Position in the write order. Updates of the same phase may be written in any order.
 pub(super) type Phase = u8;
 
-/// Redirects a destination to entries that are ready, or an ECMP group's cell to a different next hop.
+/// Redirects a protocol's clients to entries that are ready, or a slot of an ECMP group to a different next hop.
 const FAIL_OVER: Phase = 0;
 /// Items without references: meters, and the multicast groups that entries may refer to.
 const INDEPENDENT: Phase = 1;
@@ -254,7 +254,7 @@ impl SwitchContents {
     }
 
     /// The update that makes an item match the plan, and its phase; `None` if it matches.
-    pub(super) fn update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
+    pub(super) fn needed_update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
         match item {
             Item::Foreign(index) => {
                 let foreign = self.foreign.get(index)?.clone();
@@ -291,10 +291,11 @@ impl SwitchContents {
         let stage = key.stage().min(MAX_STAGE);
         let write_phase = match key {
             Key::Bucket(key) if plan.standby_sets.contains(&key.set) => STANDBY_SETS,
-            // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
+            // A LAN port that changes comes after the other entries of its link. It refers to them, which the
+            // stages do not show, because the P4Info cannot express it.
             Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
-            // An anycast group comes after its members. A switch may have kept flows through its restart, and would end
-            // those whose members have no entry yet.
+            // A new anycast group comes after its backend servers. A switch may have kept flows through its restart,
+            // and would end those whose servers have no entry yet.
             Key::Group(_) if !self.entries.contains_key(key) => FIRST_INSERT + stage + 1,
             _ => FIRST_INSERT + stage,
         };
@@ -311,6 +312,7 @@ impl SwitchContents {
     }
 
     /// Whether the entry redirects traffic, and the switch holds everything that it refers to, as planned.
+    /// A `demux` entry leads clients to one router, or to a set of `mask + 1` hash buckets, which lead to routers.
     fn can_fail_over(&self, plan: &Plan, entry: &Entry) -> bool {
         match *entry {
             Entry::Nexthop(..) => true,
@@ -361,12 +363,12 @@ impl SwitchContents {
         let fixtures = differing(&self.fixtures, &plan.fixtures).copied().map(Item::Fixture);
         let candidates = foreign.chain(rates).chain(fixtures).chain(keys.into_iter().map(Item::Entry));
 
-        candidates.filter_map(|item| self.update(plan, &item).map(|(phase, _)| (phase, item))).collect()
+        candidates.filter_map(|item| self.needed_update(plan, &item).map(|(phase, _)| (phase, item))).collect()
     }
 
-    /// Records that an insert failed with ALREADY_EXISTS. Returns whether that is expected: it is for a digest that the
-    /// switch did not report, whose configuration is still unknown.
-    pub(super) fn on_already_exists(&mut self, item: &Item) -> bool {
+    /// To be called when an insert has failed with ALREADY_EXISTS. If the item is a digest that the switch did not
+    /// report, records it as enabled with an unknown configuration, and returns true.
+    pub(super) fn note_unreported_digest(&mut self, item: &Item) -> bool {
         let Item::Fixture(key) = item else { return false };
         let Some(StaticEntity::Digest(_, config @ None)) = self.fixtures.get_mut(key) else { return false };
         *config = Some(DigestRate::UNKNOWN);
@@ -374,7 +376,7 @@ impl SwitchContents {
     }
 
     /// Records that the switch accepted an update.
-    pub(super) fn accepted(&mut self, item: &Item, update: Update) {
+    pub(super) fn record_accepted(&mut self, item: &Item, update: Update) {
         match (item, update) {
             (Item::Foreign(index), _) => {
                 self.foreign.remove(index);
@@ -403,7 +405,7 @@ pub fn diff(read: ReadBack, plan: &Plan, batch: usize) -> Vec<Vec<Update>> {
     let actual = SwitchContents::new(read);
     let mut batches: Vec<(Phase, Vec<Update>)> = Vec::new();
     for (phase, item) in actual.differing_items(plan) {
-        let Some((_, update)) = actual.update(plan, &item) else { continue };
+        let Some((_, update)) = actual.needed_update(plan, &item) else { continue };
         match batches.last_mut() {
             Some((last, updates)) if *last == phase && updates.len() < batch.max(1) => updates.push(update),
             _ => batches.push((phase, vec![update])),

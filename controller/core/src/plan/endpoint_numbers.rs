@@ -40,11 +40,11 @@ impl Default for EndpointNumbers {
 
 impl EndpointNumbers {
     /// Restores the numbers from a switch's entries. If two endpoints have the same number, the first one keeps it.
-    pub(super) fn of(held: impl Iterator<Item = (Endpoint, EndpointIndex)>) -> Self {
+    pub(super) fn restored_from(held: impl Iterator<Item = (Endpoint, EndpointIndex)>) -> Self {
         let mut numbering = Self::default();
         for (endpoint, EndpointIndex(number)) in held {
-            let valid = (1..=MAX_ENDPOINTS).contains(&number) && numbering.free.is_free(number);
-            if valid {
+            let is_usable = (1..=MAX_ENDPOINTS).contains(&number) && numbering.free.is_free(number);
+            if is_usable {
                 numbering.last = numbering.last.max(number);
                 numbering.assign(endpoint, number);
             }
@@ -136,7 +136,7 @@ mod tests {
     fn numbers_are_restored_from_a_switch() {
         let held = [(0, 7), (1, 9), (2, 7), (3, 0), (4, MAX_ENDPOINTS + 1)];
         let mut numbering =
-            EndpointNumbers::of(held.into_iter().map(|(n, number)| (endpoint(n), EndpointIndex(number))));
+            EndpointNumbers::restored_from(held.into_iter().map(|(n, number)| (endpoint(n), EndpointIndex(number))));
         assert_eq!(numbering.take(endpoint(1)), Some(EndpointIndex(9)));
         assert_eq!(numbering.take(endpoint(0)), Some(EndpointIndex(7)));
         assert_eq!(numbering.take(endpoint(2)), Some(EndpointIndex(10)));

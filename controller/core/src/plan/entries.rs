@@ -10,6 +10,8 @@
 //! | destination | what a client asks for: a pair of protocol and provider |
 //! | set | the hash buckets that distribute a destination's clients over its routers |
 //! | standby | a destination's second set, which is kept ready for a failover |
+//! | side | one of a destination's two sets, A or B. Either can be the standby |
+//! | shim | dmux's header after UDP. Its kind tells clients' packets from probes and control messages |
 //! | draining router | a router that keeps its clients and gets no new ones |
 //! | member | a backend server of an anycast group |
 //! | cell | a numbered element of a counter array, or of the table `nexthop` |
@@ -24,7 +26,7 @@ use dmux_tables::internal::{
     NexthopAction, NexthopIndex, NexthopKey, OutOfProfile, PortId, PortRole, PortRoleAction, PortRoleKey, Prefix,
     Priority, ProbePeerAction, ProbePeerKey, ProxySourceAction, ProxySourceKey, PuntAction, PuntKey,
     ReturnSourceAction, ReturnSourceKey, RouterAction, RouterKey, ServiceSourceAction, ServiceSourceKey,
-    SharedMliAction, SharedMliKey, SourceGuardAction, SourceGuardKey, Ternary, VlanId,
+    SetId as SwitchSetId, SharedMliAction, SharedMliKey, SourceGuardAction, SourceGuardKey, Ternary, VlanId,
 };
 use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, ProbeType, PuntReason, ServiceIndex, ShimKind};
 
@@ -40,8 +42,10 @@ const ETHER_TYPE_IPV4: u16 = 0x0800;
 const ETHER_TYPE_ARP: u16 = 0x0806;
 /// `PUNT_ARP_REPLY` of p4src/include/constants.p4.
 const ARP_REPLY: u8 = 2;
+/// The kind of all other ARP packets.
+const ARP_OTHER: u8 = 0;
 const IP_PROTOCOL_UDP: u8 = 17;
-/// `UNDELIVERABLE` of p4src/arch/v1model/suspicions.p4.
+/// The `probe_type` by which the program marks ICMP errors: `UNDELIVERABLE` of p4src/arch/v1model/suspicions.p4.
 const UNDELIVERABLE: u8 = 0xff;
 /// No packet matches two punt entries, so one priority is enough.
 const PUNT_PRIORITY: Priority = Priority::of::<10>();
@@ -102,15 +106,16 @@ pub(super) fn metalink_control(endpoint: EndpointIndex, cell: u32) -> Entry {
     (MetalinkRxKey { endpoint, mli: Mli::CONTROL }, MetalinkRxAction::MetalinkControl { cell }).into()
 }
 
-/// Both directions of a metalink; `None` for an invalid MLI.
+/// Both directions of a metalink; `None` for an invalid MLI. `out_of_profile` applies to frames above its rate.
 pub(super) fn metalink(
     metalink: &Metalink,
     endpoint: EndpointIndex,
     lan_port: &LanPort,
-    police: OutOfProfile,
+    out_of_profile: OutOfProfile,
 ) -> Option<[Entry; 2]> {
     let mli = Mli::new(metalink.mli.0)?;
     let cell = u32::from(metalink.cell.0);
+    // The metanet, the network to which a metalink leads, is the destination of all its frames.
     let Destination { protocol, provider } = metalink.metanet;
 
     let tx = MetalinkTxAction::SendMetalink {
@@ -124,7 +129,11 @@ pub(super) fn metalink(
         cell,
     };
     Some([
-        (MetalinkRxKey { endpoint, mli }, MetalinkRxAction::Metalink { protocol, provider, cell, police }).into(),
+        (
+            MetalinkRxKey { endpoint, mli },
+            MetalinkRxAction::Metalink { protocol, provider, cell, police: out_of_profile },
+        )
+            .into(),
         (MetalinkTxKey { gateway: metalink.link.gateway, mli, protocol }, tx).into(),
     ])
 }
@@ -141,7 +150,7 @@ pub(super) fn allow_source(prefix: Ipv4Prefix) -> Entry {
 
 /// ARP requests, and replies in programs that do not distinguish them.
 pub(super) fn punt_arp() -> Entry {
-    punt_arp_operation(0, PuntReason::Arp)
+    punt_arp_operation(ARP_OTHER, PuntReason::Arp)
 }
 
 /// ARP replies, which have a meter of their own.
@@ -242,23 +251,23 @@ pub(super) fn proxy_source(src: Ipv4Addr, own: Ipv4Addr) -> Entry {
 
 /// Sends all of a destination's clients to one router.
 pub(super) fn demux_router(destination: Destination, router: RouterIndex) -> Entry {
-    (demux(destination), DemuxAction::ToRouter { router: index(router) }).into()
+    (demux(destination), DemuxAction::ToRouter { router: switch_router_index(router) }).into()
 }
 
 /// Distributes a destination's clients over the buckets of a set, whose number is a power of two.
-pub(super) fn demux_set(destination: Destination, set: dmux_tables::internal::SetId, buckets: usize) -> Entry {
+pub(super) fn demux_set(destination: Destination, set: SwitchSetId, buckets: usize) -> Entry {
     // A set has at most `MAX_BUCKETS_PER_SET` buckets.
     let mask = u16::try_from(buckets.saturating_sub(1)).unwrap_or(u16::MAX);
     (demux(destination), DemuxAction::ToSet { set, mask }).into()
 }
 
-/// The switch's id of one of a destination's two sets: the active one or the standby.
-pub(super) fn set(set: SetId, side: Side) -> dmux_tables::internal::SetId {
-    dmux_tables::internal::SetId(2 * set.0 + side.number() as u32)
+/// The switch's id of one of a destination's two sets, from the one id that the model has for the destination.
+pub(super) fn switch_set(set: SetId, side: Side) -> SwitchSetId {
+    SwitchSetId(2 * set.0 + side.number() as u32)
 }
 
-/// Inverse of [`set`].
-pub(super) fn set_and_side(set: dmux_tables::internal::SetId) -> (SetId, Side) {
+/// Inverse of [`switch_set`].
+pub(super) fn set_and_side(set: SwitchSetId) -> (SetId, Side) {
     (SetId(set.0 / 2), if set.0.is_multiple_of(2) { Side::A } else { Side::B })
 }
 
@@ -267,20 +276,15 @@ fn demux(Destination { protocol, provider }: Destination) -> DemuxKey {
 }
 
 /// Sends the clients of one bucket to a router.
-pub(super) fn bucket(set: dmux_tables::internal::SetId, bucket: u16, router: RouterIndex) -> Entry {
-    (BucketKey { set, bucket }, BucketAction::ToRouter { router: index(router) }).into()
+pub(super) fn bucket(set: SwitchSetId, bucket: u16, router: RouterIndex) -> Entry {
+    (BucketKey { set, bucket }, BucketAction::ToRouter { router: switch_router_index(router) }).into()
 }
 
 /// A bucket that moves from a draining router to its successor.
-pub(super) fn draining(
-    set: dmux_tables::internal::SetId,
-    bucket: u16,
-    leaving: DrainingRouter,
-    router: RouterIndex,
-) -> Entry {
+pub(super) fn draining_bucket(set: SwitchSetId, bucket: u16, leaving: DrainingRouter, router: RouterIndex) -> Entry {
     let action = BucketAction::ToDraining {
-        leaving: index(leaving.router),
-        router: index(router),
+        leaving: switch_router_index(leaving.router),
+        router: switch_router_index(router),
         idle: leaving.idle,
         learning: u8::from(leaving.learning),
     };
@@ -305,13 +309,13 @@ pub(super) fn ticks(ms: u32) -> u32 {
 
 /// The key of a router's entry.
 pub(super) fn router_key(router: RouterIndex) -> Key {
-    RouterKey { router: index(router) }.into()
+    RouterKey { router: switch_router_index(router) }.into()
 }
 
 /// Tunnels the packets for a router to its address.
 pub(super) fn router(router: RouterIndex, to: SocketAddrV4) -> Entry {
     let action = RouterAction::Tunnel { dst: *to.ip(), dst_port: to.port() };
-    (RouterKey { router: index(router) }, action).into()
+    (RouterKey { router: switch_router_index(router) }, action).into()
 }
 
 /// The key of a [`return_source`] entry.
@@ -349,7 +353,7 @@ pub(super) fn next_hop(cell: u16, port: u16, src_mac: MacAddr, dst_mac: MacAddr,
 }
 
 /// The model's router index as the type of the tables.
-pub(super) fn index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
+pub(super) fn switch_router_index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
     dmux_tables::internal::RouterIndex(router.0)
 }
 

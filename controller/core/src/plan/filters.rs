@@ -24,6 +24,7 @@ use crate::model::{GroupAddress, Model};
 /// The entry of one filter. Its table depends on the kind of service and on the IP version of the clients.
 #[doc(hidden)]
 pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> Entry {
+    // Takes a table's key and its type of actions. All four types have the same two variants.
     macro_rules! entry {
         ($key:expr, $action:ident) => {
             ($key, if is_allowed { $action::AllowClient } else { $action::DenyClient }).into()
@@ -80,16 +81,17 @@ pub(super) fn entries(model: &Model, has_ipv6: bool) -> Vec<Entry> {
 /// IPv4 filters. Only 0.0.0.0/0 is meant for those clients. So if another IPv4 prefix contains the range, a more
 /// specific entry gives the range the verdict of 0.0.0.0/0.
 fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_allowed: bool) -> Vec<Entry> {
-    let own = filter_entry(service, clients, is_allowed);
-    let AnyPrefix::V4(prefix) = clients else { return vec![own] };
+    let entry_as_given = filter_entry(service, clients, is_allowed);
+    let AnyPrefix::V4(prefix) = clients else { return vec![entry_as_given] };
     match StandInOverlap::of(prefix) {
-        StandInOverlap::None => vec![own],
+        StandInOverlap::None => vec![entry_as_given],
         // No IPv4 client has such an address.
         StandInOverlap::Inside => Vec::new(),
         StandInOverlap::Around => {
             let everybody = AnyPrefix::V4(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
-            let are_allowed = model.filters().get(&(service, everybody)).copied().unwrap_or(true);
-            vec![own, filter_entry(service, AnyPrefix::V4(twin::STAND_INS), are_allowed)]
+            // A client without a matching filter is allowed.
+            let is_everybody_allowed = model.filters().get(&(service, everybody)).copied().unwrap_or(true);
+            vec![entry_as_given, filter_entry(service, AnyPrefix::V4(twin::STAND_INS), is_everybody_allowed)]
         }
     }
 }

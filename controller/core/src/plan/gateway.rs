@@ -11,6 +11,7 @@
 //! | dmux-prefix | the anycast prefix that all gateways announce |
 //! | access link | LAN ports whose hosts get virtual links (*metalinks*) to the networks of protocols (*metanets*) |
 //! | shared MLI | a metanet's number on the *multipoint* VLAN, on which those hosts exchange frames directly |
+//! | anycast group | a load-balanced address and port. Its *members* are the backend servers |
 //! | ARP standby | a gateway that leaves ARP for the dmux-prefix to another gateway on the same LAN |
 //!
 //! `local.proxies`, `local.choices` and the site's `has_…` flags say which features the switch's P4 program has.
@@ -48,38 +49,39 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
     let mut all = GatewayEntries { entries: BTreeMap::new(), cell_offset: planned.cell_offset };
 
     // The site's cabling.
-    all.ports(site);
-    all.access_vlans(planned);
-    all.shared_mlis(planned, model);
-    all.routes(site, local);
+    all.add_ports(site);
+    all.add_access_vlans(planned);
+    all.add_shared_mlis(planned, model);
+    all.add_routes(site, local);
     all.put(entries::punt_arp());
     all.put(entries::punt_arp_reply());
     for martian in MARTIANS {
         all.put(entries::deny_source(martian));
     }
     for &address in &planned.port_addresses {
-        all.own_prefix(Ipv4Prefix::host(address));
+        all.add_own_prefix(Ipv4Prefix::host(address));
     }
     if let Some(classes) = planned.classes {
         all.extend(classes.entries(site, model, local.gateway).unwrap_or_default());
     }
 
     // The cluster's addresses and filters.
-    all.dmux_prefix(model, planned.is_arp_standby);
+    all.add_dmux_prefix(model, planned.is_arp_standby);
     if planned.has_filters {
         all.extend(super::filters::entries(model, planned.ipv6.is_some()));
     }
     all.extend(super::ipv6::entries(planned, model, local.gateway));
-    all.anycast_prefixes(model, local.gateway);
+    all.add_anycast_prefixes(model, local.gateway);
 
     // The entries that need the gateway's own address.
     if let Some(gateway) = model.gateway(local.gateway) {
-        all.own_services(model, gateway.unicast);
-        if local.proxies {
-            all.proxy_sources(model, gateway.unicast);
+        all.add_own_services(model, gateway.unicast);
+        let accepts_tunnelled_flows = local.proxies;
+        if accepts_tunnelled_flows {
+            all.add_proxy_sources(model, gateway.unicast);
         }
-        all.punts_of_checks(planned, local, gateway.unicast);
-        all.access_ports(planned, gateway);
+        all.add_punts_of_checks(planned, local, gateway.unicast);
+        all.add_access_ports(planned, gateway);
     }
     all.entries
 }
@@ -103,7 +105,7 @@ impl GatewayEntries {
         }
     }
 
-    fn ports(&mut self, site: &SiteConfig) {
+    fn add_ports(&mut self, site: &SiteConfig) {
         // The CPU port has no MAC address: its packets come from the controller.
         self.extend(entries::port_role(site.cpu_port, dmux_tables::internal::PortRole::Cpu, MacAddr::ZERO));
         for port in &site.ports {
@@ -115,7 +117,7 @@ impl GatewayEntries {
         }
     }
 
-    fn access_vlans(&mut self, site: &PlannedSite) {
+    fn add_access_vlans(&mut self, site: &PlannedSite) {
         for (index, link) in site.links() {
             for (vid, action) in [
                 (link.provisioned_vid, AccessVlanAction::Provisioned),
@@ -128,13 +130,13 @@ impl GatewayEntries {
     }
 
     /// A metanet on multipoint VLANs is on those of all access links.
-    fn shared_mlis(&mut self, site: &PlannedSite, model: &Model) {
+    fn add_shared_mlis(&mut self, site: &PlannedSite, model: &Model) {
         for (link, _) in site.links() {
             self.extend(model.shared_mlis().filter_map(|(_, mli)| Some(entries::shared_mli(link, Mli::new(mli.0)?))));
         }
     }
 
-    fn access_ports(&mut self, site: &PlannedSite, gateway: &Gateway) {
+    fn add_access_ports(&mut self, site: &PlannedSite, gateway: &Gateway) {
         for (index, link) in site.links() {
             let entry = |port| entries::access_port(port, index, gateway.id, gateway.unicast);
             self.extend(link.port_ids().map(entry));
@@ -143,7 +145,7 @@ impl GatewayEntries {
     }
 
     /// A next hop without a MAC address gets no entry until it is resolved.
-    fn next_hop(&mut self, site: &SiteConfig, number: u16, Cell { hop, mac, .. }: Cell<'_>, mtu: u16) {
+    fn add_next_hop(&mut self, site: &SiteConfig, number: u16, Cell { hop, mac, .. }: Cell<'_>, mtu: u16) {
         // `SiteConfig::check` rejects next hops behind unknown ports.
         if let (Some(port), Some(mac)) = (site.ports.iter().find(|port| port.number == hop.port), mac) {
             self.extend(entries::next_hop(number.saturating_add(self.cell_offset), hop.port, port.mac, mac, mtu));
@@ -151,14 +153,14 @@ impl GatewayEntries {
     }
 
     /// The cells of the `nexthop` table, and the routes that refer to them.
-    fn routes(&mut self, site: &SiteConfig, local: &LocalState) {
+    fn add_routes(&mut self, site: &SiteConfig, local: &LocalState) {
         let reachability = Reachability { ports_down: &local.ports_down, arp: &local.next_hops };
         let cells = NextHopCells::new(site, reachability);
         for (number, cell) in cells.cells() {
-            self.next_hop(site, number, cell, cell.hop.mtu);
+            self.add_next_hop(site, number, cell, cell.hop.mtu);
         }
 
-        self.low_mtu_routes(site, &cells, &local.path_mtus);
+        self.add_low_mtu_routes(site, &cells, &local.path_mtus);
 
         for route in &site.routes {
             if let Some(target) = cells.target(&route.next_hops) {
@@ -169,7 +171,7 @@ impl GatewayEntries {
 
     /// The MTU is a parameter of a cell. So a path to another gateway with a lower MTU than its next hops gets a host
     /// route to copies of their cells, as long as the table has room.
-    fn low_mtu_routes(&mut self, site: &SiteConfig, cells: &NextHopCells<'_>, path_mtus: &BTreeMap<Ipv4Addr, u16>) {
+    fn add_low_mtu_routes(&mut self, site: &SiteConfig, cells: &NextHopCells<'_>, path_mtus: &BTreeMap<Ipv4Addr, u16>) {
         // Cells are numbered from 1.
         let mut next_free = u16::try_from(cells.len() + 1).unwrap_or(u16::MAX);
         for (&gateway, &mtu) in path_mtus {
@@ -188,7 +190,7 @@ impl GatewayEntries {
             }
 
             for (_, cell) in cells.cells().skip(usize::from(first) - 1).take(count.into()) {
-                self.next_hop(site, next_free, cell, cell.hop.mtu.min(mtu));
+                self.add_next_hop(site, next_free, cell, cell.hop.mtu.min(mtu));
                 next_free += 1;
             }
             self.put(entries::route(Ipv4Prefix::host(gateway), copied_target.shifted(self.cell_offset)));
@@ -197,15 +199,15 @@ impl GatewayEntries {
 
     /// Addresses of this gateway. Packets from outside cannot have them as their source, and packets to unused ones are
     /// dropped. The switch answers ARP requests and pings for them.
-    fn own_prefix(&mut self, prefix: Ipv4Prefix) {
+    fn add_own_prefix(&mut self, prefix: Ipv4Prefix) {
         self.put(entries::deny_source(prefix));
         self.put(entries::drop_local(prefix));
     }
 
     /// The anycast prefix that all gateways announce, with its address for registrations.
-    fn dmux_prefix(&mut self, model: &Model, is_arp_standby: bool) {
+    fn add_dmux_prefix(&mut self, model: &Model, is_arp_standby: bool) {
         let config = model.config();
-        self.own_prefix(config.dmux_prefix);
+        self.add_own_prefix(config.dmux_prefix);
         self.put(entries::punt_control(config.registration));
         if is_arp_standby {
             // Another gateway of the LAN answers ARP for the prefix, and this entry would make the switch answer, too.
@@ -215,10 +217,10 @@ impl GatewayEntries {
 
     /// The anycast prefixes that only some gateways announce. The other gateways route them, and forward the
     /// answers of group members.
-    fn anycast_prefixes(&mut self, model: &Model, own: GatewayId) {
+    fn add_anycast_prefixes(&mut self, model: &Model, own: GatewayId) {
         for known in model.anycast_prefixes() {
             if known.gateways.contains(&own) {
-                self.own_prefix(known.prefix);
+                self.add_own_prefix(known.prefix);
                 self.put(entries::punt_control(known.registration));
             } else {
                 self.put(entries::allow_source(known.prefix));
@@ -227,8 +229,8 @@ impl GatewayEntries {
     }
 
     /// The gateway's unicast address, the service addresses, and the gateways whose probes the switch answers.
-    fn own_services(&mut self, model: &Model, unicast: Ipv4Addr) {
-        self.own_prefix(Ipv4Prefix::host(unicast));
+    fn add_own_services(&mut self, model: &Model, unicast: Ipv4Addr) {
+        self.add_own_prefix(Ipv4Prefix::host(unicast));
         self.put(entries::punt_control(unicast));
         self.put(entries::punt_probe_reply(unicast));
         self.put(entries::gateway_service(unicast));
@@ -241,16 +243,18 @@ impl GatewayEntries {
         for other in model.gateways().filter(|gateway| gateway.unicast != unicast) {
             self.put(entries::probe_peer(other.unicast));
         }
-        // The switch also answers some gateways of other operators' clusters.
+        // The switch also answers (reflects) the probes of some gateways of other operators' clusters.
         self.extend(model.reflected_gateways(unicast).map(entries::probe_peer));
     }
 
     /// Brings the answers to the controller's health checks, and ICMP errors about them, to the controller.
-    fn punts_of_checks(&mut self, site: &PlannedSite, local: &LocalState, unicast: Ipv4Addr) {
+    fn add_punts_of_checks(&mut self, site: &PlannedSite, local: &LocalState, unicast: Ipv4Addr) {
         let check_source = local.check_source(unicast);
-        if local.proxies || local.choices {
+        let can_check_group_members = local.proxies || local.choices;
+        if can_check_group_members {
             self.put(entries::punt_check_reply(check_source));
         }
+        // Only a program that reports unanswering servers (suspicions) recognises those ICMP errors.
         if site.has_suspicions {
             self.put(entries::punt_undeliverable(unicast));
             self.put(entries::punt_undeliverable(check_source));
@@ -258,7 +262,7 @@ impl GatewayEntries {
     }
 
     /// Accepts the flows of anycast groups that the other gateways tunnel to this one.
-    fn proxy_sources(&mut self, model: &Model, unicast: Ipv4Addr) {
+    fn add_proxy_sources(&mut self, model: &Model, unicast: Ipv4Addr) {
         let others = model.gateways().filter(|gateway| gateway.unicast != unicast);
         self.extend(others.map(|other| entries::proxy_source(other.unicast, unicast)));
     }

@@ -78,6 +78,7 @@ pub(super) fn entries(site: &PlannedSite, model: &Model, gateway: GatewayId) -> 
     // Of the gateways on one LAN, only one answers neighbour solicitations for the cluster's addresses.
     let advertised = !site.is_arp_standby;
 
+    // All sources are allowed, except those of the longer prefixes that follow.
     let mut entries = vec![(Ipv6GuardKey { src: lpm(Ipv6Prefix::ALL) }, Ipv6GuardAction::AllowIpv6).into()];
     entries.extend(MARTIANS.map(|martian| deny_source(lpm(martian))));
 
@@ -86,7 +87,9 @@ pub(super) fn entries(site: &PlannedSite, model: &Model, gateway: GatewayId) -> 
     }
     let link_locals = site.config.ports.iter().map(|port| link_local(port.mac));
     for address in link_locals.chain(addresses.iter().copied()) {
-        entries.extend(own_prefix(Prefix::host(address), true));
+        // No other gateway has this address, so this one always answers for it.
+        let advertised = true;
+        entries.extend(own_prefix(Prefix::host(address), advertised));
     }
     for (twin, address) in Ipv6View(model).addresses() {
         entries.extend(twin_entries(address, twin, advertised));
@@ -107,7 +110,8 @@ fn deny_source(src: Prefix<Ipv6Addr>) -> Entry {
     (Ipv6GuardKey { src }, Ipv6GuardAction::DenyIpv6 { answers: false }).into()
 }
 
-/// Addresses of this gateway. Packets from outside cannot have them as their source.
+/// Addresses of this gateway. Packets from outside cannot have them as their source. If they are `advertised`, the
+/// switch answers neighbour solicitations for them.
 fn own_prefix(dst: Prefix<Ipv6Addr>, advertised: bool) -> [Entry; 2] {
     [deny_source(dst), (Ipv6AddressKey { dst }, Ipv6AddressAction::OwnAddress { advertised }).into()]
 }

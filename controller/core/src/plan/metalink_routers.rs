@@ -44,12 +44,13 @@ impl Planner {
 
     /// The `router` entry that was last planned for a registration.
     pub(super) fn router_entry(&self, router: RouterIndex, key: &RegistrationKey) -> Entry {
+        // The map has all routers that ask for a metalink, with `None` while they have none.
         let metalink = self.metalink_routers.get(key).copied().flatten();
         let Some(mli) = metalink.and_then(|mli| dmux_tables::Mli::new(mli.0)) else {
             return entries::router(router, key.router);
         };
         let action = RouterAction::ToMetalink { mli, gateway: self.local.gateway };
-        (RouterKey { router: entries::index(router) }, action).into()
+        (RouterKey { router: entries::switch_router_index(router) }, action).into()
     }
 
     /// Plans all routers that ask for a metalink again, after metalinks or next hops have changed.
@@ -82,15 +83,16 @@ impl Planner {
         let route = site.routes.iter().find(|route| route.prefix == Ipv4Prefix::host(address))?;
         let [name] = &route.next_hops[..] else { return None };
         let hop = site.next_hops.get(name)?;
+        // A next hop has an ARP entry unless the configuration gives its MAC address.
         let mac = match self.local.next_hops.get(name) {
             Some(arp_entry) => arp_entry.mac?,
             None => hop.mac,
         };
 
-        let served = Destination::served_by(&registered.registration);
+        let served_metanets = Destination::served_by(&registered.registration);
         self.metalinks.of_endpoint(&Endpoint { port: hop.port, mac }).find(|&mli| {
             let metalink = model.metalink(MetalinkId { gateway: self.local.gateway, mli });
-            metalink.is_some_and(|metalink| served.contains(&metalink.metanet))
+            metalink.is_some_and(|metalink| served_metanets.contains(&metalink.metanet))
         })
     }
 }

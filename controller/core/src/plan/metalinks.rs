@@ -88,6 +88,7 @@ impl Metalinks {
         self.endpoints.get(endpoint).into_iter().flatten().copied()
     }
 
+    /// The metalink's port, if the site's configuration has it in the metalink's access link.
     fn port(&self, metalink: &Metalink) -> Result<&LanPort, PlanError> {
         let link = &metalink.link.name;
         if !self.links.contains(link) {
@@ -139,7 +140,7 @@ impl Planner {
         if self.metalinks.planned.contains_key(&Mli(mli)) { vec![Mli(mli)] } else { Vec::new() }
     }
 
-    /// The endpoint that uses this cell for its control MLI.
+    /// The endpoint whose control MLI has this cell in the switch's counters of traffic above a rate.
     pub fn endpoint_of_control_cell(&self, cell: u32) -> Option<Endpoint> {
         self.metalinks.numbering.endpoint_of_cell(cell)
     }
@@ -149,7 +150,7 @@ impl Planner {
         self.metalinks.unfit.iter().map(|(&mli, why)| (mli, why))
     }
 
-    /// Updates the set of attached endpoints incrementally. Returns the changed keys.
+    /// Updates the set of attached endpoints: `true` attaches one, and `false` detaches it. Returns the changed keys.
     pub fn update_attached(&mut self, changes: impl IntoIterator<Item = (Endpoint, bool)>) -> Delta {
         for (endpoint, attached) in changes {
             // The planner holds the only reference between two observations, so this does not copy the set.
@@ -183,6 +184,7 @@ impl Planner {
         }
     }
 
+    /// The promised rate plus the loan, both in bit/s.
     fn meter_rate(&self, mli: Mli, promised: u64) -> MeterRate {
         MeterRate::of_bits(promised.saturating_add(self.local.loans.get(&mli).copied().unwrap_or(0)))
     }
@@ -230,7 +232,7 @@ impl Planner {
     }
 
     fn put_metalink(&mut self, model: &Model, metalink: &Metalink) -> Result<PlannedMetalink, PlanError> {
-        let entries = self.entries_for(model, metalink)?;
+        let entries = self.plan_endpoint_and_make_entries(model, metalink)?;
         let rate = self.meter_rate(metalink.mli, metalink.rate);
         for entry in entries {
             self.put_metered(entry, Some(rate));
@@ -256,15 +258,16 @@ impl Planner {
     }
 
     /// The entries of a metalink. Also plans the metalink's endpoint, whose number is in their keys.
-    fn entries_for(&mut self, model: &Model, metalink: &Metalink) -> Result<[Entry; 2], PlanError> {
+    fn plan_endpoint_and_make_entries(&mut self, model: &Model, metalink: &Metalink) -> Result<[Entry; 2], PlanError> {
         let lan_port = self.metalinks.port(metalink)?.clone();
-        let police = match out_of_profile_action(model, &metalink.link) {
+        let out_of_profile = match out_of_profile_action(model, &metalink.link) {
             OutOfProfile::Drop => dmux_tables::OutOfProfile::Drop,
             OutOfProfile::ReportOnly => dmux_tables::OutOfProfile::ReportOnly,
         };
         let number = self.metalinks.numbering.take(metalink.endpoint).ok_or(PlanError::TooManyEndpoints)?;
-        // The model assigns 24-bit MLIs only.
-        let entries = entries::metalink(metalink, number, &lan_port, police).ok_or(PlanError::TooManyEndpoints)?;
+        // This fails only for an MLI of more than 24 bits, which the model never assigns.
+        let entries =
+            entries::metalink(metalink, number, &lan_port, out_of_profile).ok_or(PlanError::TooManyEndpoints)?;
 
         self.metalinks.endpoints.entry(metalink.endpoint).or_default().insert(metalink.mli);
         self.plan_endpoint(metalink.endpoint);
@@ -276,12 +279,13 @@ impl Planner {
     pub(super) fn plan_endpoint(&mut self, endpoint: Endpoint) {
         let Some(lan_port) = self.metalinks.ports.get(&endpoint.port).cloned() else { return };
         let metalinks = self.metalinks.endpoints.get(&endpoint);
-        let is_known = metalinks.is_some();
+        let is_planned = metalinks.is_some();
         let is_wanted = self.local.attached.contains(&endpoint) || metalinks.is_some_and(|mlis| !mlis.is_empty());
-        if !is_wanted && !is_known {
+        if !is_wanted && !is_planned {
             return;
         }
 
+        // An endpoint that is planned already keeps its number, which the keys of its entries contain.
         let Some(number) = self.metalinks.numbering.take(endpoint) else { return };
         let source = entries::endpoint(lan_port.port, endpoint.mac, number);
         let control = entries::metalink_control(number, control_cell(number));

@@ -1,5 +1,5 @@
 //! The *plan*: the entries that a switch should have. It is a pure function of the replicated state (`Model`), of this
-//! gateway's own observations (`Local`), and of its ports and routes (`Site`).
+//! gateway's own observations (`LocalState`), and of its ports and routes (the *site*).
 //!
 //! ```text
 //! Model ─┐                      ┌─▶ Plan ──┐
@@ -69,6 +69,7 @@ pub struct Plan {
     /// The sets of hash buckets that are kept ready for a failover. Nothing refers to them yet, so they are written
     /// late.
     standby_sets: BTreeSet<SetId>,
+    /// The Raft log index of the state behind the plan.
     applied: u64,
 }
 

@@ -15,7 +15,7 @@
 //! | a registration | its `router` and `return_source`; `demux` and `bucket` of the two destinations that it serves |
 //! | a gateway, the configuration, a shared MLI | the entries of `gateway.rs` |
 //! | the configuration | also all destinations |
-//! | a port's link, or the ARP entry of a next hop | cells of the next hop and of its ECMP groups |
+//! | a port's link, or the ARP entry of a next hop | the `nexthop` entries of that next hop and of its ECMP groups |
 //! | a round trip, a coordinate, a gateway's reachability | the destinations with a changed choice |
 //! | a router's failure, recovery or draining | the two destinations that it serves |
 //! | a learned MAC address of an access LAN | its two entries |
@@ -63,7 +63,7 @@ pub struct Planner {
     /// The registrations as last planned, to find the entries and destinations of one that changes.
     registrations: BTreeMap<RegistrationKey, PlannedRegistration>,
     /// The destinations that have live routers.
-    pub(super) served: BTreeMap<Destination, DestinationPlan>,
+    pub(super) destinations: BTreeMap<Destination, DestinationPlan>,
     pub(super) plan: Plan,
     pub(super) metalinks: Metalinks,
     /// The routers that ask for their metalinks to be used, and those metalinks.
@@ -78,11 +78,11 @@ pub struct Planner {
 impl Planner {
     /// Plans from scratch. `previous` is the selection of an earlier planner, for hysteresis.
     pub fn new(site: SiteConfig, model: &Model, local: LocalState, previous: &Selection) -> Self {
-        Self::resume(site.into(), model, local, previous, EndpointNumbers::default(), Groups::default())
+        Self::from_scratch_keeping(site.into(), model, local, previous, EndpointNumbers::default(), Groups::default())
     }
 
     /// Plans from scratch, but keeps the endpoint numbers and the bucket assignment of groups.
-    pub(super) fn resume(
+    pub(super) fn from_scratch_keeping(
         site: PlannedSite,
         model: &Model,
         local: LocalState,
@@ -95,7 +95,7 @@ impl Planner {
             selection: previous.clone(),
             gateway_entries: BTreeMap::new(),
             registrations: BTreeMap::new(),
-            served: BTreeMap::new(),
+            destinations: BTreeMap::new(),
             plan: Plan {
                 punt_rates: punt_rates(&site.config),
                 fixtures: static_entities::site_entities(&site, local.scopes),
@@ -121,7 +121,8 @@ impl Planner {
 
     fn plan_everything(&mut self, model: &Model) {
         self.plan_gateway_entries(model);
-        for (mac, port) in self.local.stations.clone().iter() {
+        let learned_macs = self.local.stations.clone();
+        for (mac, port) in learned_macs.iter() {
             self.plan_learned_mac(mac, None, Some(*port));
         }
         self.plan_metalinks(model);
@@ -132,7 +133,8 @@ impl Planner {
 
         // The previous selection may have destinations that have lost their last router since.
         let selected = self.selection.iter().map(|(destination, _)| destination);
-        let gone: Vec<_> = selected.filter(|&destination| model.set(destination).is_none()).collect();
+        let has_routers = |destination| model.set(destination).is_some();
+        let gone: Vec<_> = selected.filter(|&destination| !has_routers(destination)).collect();
         for destination in gone {
             self.selection.set(destination, None);
         }
@@ -150,7 +152,7 @@ impl Planner {
     /// incremental updates are correct.
     pub fn from_scratch(&self, model: &Model) -> Self {
         let numbering = self.metalinks.endpoint_numbers().clone();
-        Self::resume(
+        Self::from_scratch_keeping(
             self.site.clone(),
             model,
             self.local.clone(),
@@ -177,18 +179,18 @@ impl Planner {
 
     /// Follows the replicated state. Returns the changed keys.
     pub fn update(&mut self, model: &Model) -> Delta {
-        self.advance(model, None, BTreeSet::new())
+        self.follow_changes(model, None, BTreeSet::new())
     }
 
     /// As [`update`](Self::update), with further registrations that have changed without a log entry.
     #[doc(hidden)]
     pub fn update_with(&mut self, model: &Model, registrations: BTreeSet<RegistrationKey>) -> Delta {
-        self.advance(model, None, registrations)
+        self.follow_changes(model, None, registrations)
     }
 
     /// Follows the replicated state and takes the gateway's latest observations. Returns the changed keys.
     pub fn observe(&mut self, model: &Model, local: LocalState) -> Delta {
-        self.advance(model, Some(local), BTreeSet::new())
+        self.follow_changes(model, Some(local), BTreeSet::new())
     }
 
     /// Updates learned MAC addresses incrementally; `None` removes one. Returns the changed keys.
@@ -206,6 +208,7 @@ impl Planner {
     }
 
     fn plan_learned_mac(&mut self, mac: &LanMac, old_port: Option<PortId>, new_port: Option<PortId>) {
+        // While a new configuration is being applied, a link has another index in the switch.
         let mac = &LanMac { link: self.site.link_index(mac.link), ..*mac };
         if let Some(port) = old_port
             && old_port != new_port
@@ -223,7 +226,7 @@ impl Planner {
 
     /// Follows the model's changes since the last call, new observations if there are any, and further changed
     /// registrations.
-    fn advance(
+    fn follow_changes(
         &mut self,
         model: &Model,
         local: Option<LocalState>,
@@ -279,7 +282,7 @@ impl Planner {
         }
 
         self.selection = restore::selection(model, held.iter().copied());
-        let numbering = restore::numbering(held.into_iter());
+        let numbering = restore::endpoint_numbers(held.into_iter());
         self.start_over_with(model, self.local.clone(), numbering)
     }
 
@@ -289,8 +292,14 @@ impl Planner {
     }
 
     fn start_over_with(&mut self, model: &Model, local: LocalState, numbering: EndpointNumbers) -> Delta {
-        let new =
-            Self::resume(self.site.clone(), model, local, &self.selection, numbering, self.groups.with_history_only());
+        let new = Self::from_scratch_keeping(
+            self.site.clone(),
+            model,
+            local,
+            &self.selection,
+            numbering,
+            self.groups.with_history_only(),
+        );
 
         let mut keys = changed_keys(&self.plan.entries, &new.plan.entries);
         keys.extend(changed_keys(&self.plan.meters, &new.plan.meters));
@@ -319,8 +328,9 @@ impl Planner {
         }
 
         let mut destinations = self.plan_routers(model, affected.registrations);
-        let may_move_routers = affected.next_hops || affected.access_links || !affected.metalinks.is_empty();
-        if may_move_routers {
+        // A router on an access LAN is reached by a metalink, which is found by way of its next hop.
+        let may_change_ways = affected.next_hops || affected.access_links || !affected.metalinks.is_empty();
+        if may_change_ways {
             self.replan_metalink_routers(model);
         }
 
@@ -334,7 +344,8 @@ impl Planner {
             }
         }
 
-        // Set ids that moved to a different destination are released before any is used.
+        // A destination's buckets are stored under its set id, which may have passed to another destination. So all
+        // buckets under outdated ids are removed before any new ones are put.
         for &destination in destinations.keys() {
             self.remove_moved_sets(destination, model.set(destination));
         }
@@ -389,6 +400,7 @@ impl Planner {
 
         for entry in new.values() {
             let meter = match entry {
+                // This meter limits how often the hosts at a LAN port can ask for the gateway.
                 Entry::DiscoveryPort(..) => Some(self.site.config.discovery_rate().into()),
                 _ => None,
             };
@@ -449,6 +461,7 @@ impl Planner {
 
     /// Removes an entry and its meter from the plan, if the plan has them.
     pub(super) fn remove(&mut self, key: &Key) {
+        // A backend server loses its flows with this entry, which callers learn from `member_removals`.
         if matches!(key, Key::Member(_)) {
             self.groups.member_removals += 1;
         }

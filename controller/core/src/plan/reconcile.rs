@@ -45,7 +45,7 @@ struct Failure {
     retry_at: Duration,
     why: String,
     /// A retry is expected to fail.
-    permanent: bool,
+    is_permanent: bool,
 }
 
 /// The pending action, other than a write.
@@ -60,11 +60,11 @@ enum PendingAction {
 #[derive(Debug, Default)]
 struct PendingReadBack {
     /// The switch is believed to be in sync, so its contents are known and changes can be written meanwhile.
-    verifies: bool,
+    is_verification: bool,
     /// Keys written since the read-back began. The answer may have their old or new state, so it is ignored for them.
     written_meanwhile: BTreeSet<Key>,
     /// A write failed unexpectedly after the read-back began, and the answer may be older than that write.
-    outdated: bool,
+    is_outdated: bool,
 }
 
 /// Updates with their items.
@@ -81,7 +81,7 @@ pub struct Reconciler {
     /// The pending write.
     pending_write: Option<PendingUpdates>,
     /// The contents of the switch, as far as known.
-    actual: SwitchContents,
+    switch_contents: SwitchContents,
     /// The items to write, in the order of their phases.
     queue: BTreeSet<(Phase, Item)>,
     /// Keys changed in the plan since the last call of `next_action`, not yet compared with the switch.
@@ -119,7 +119,7 @@ impl Reconciler {
             must_set_pipeline: false,
             pending_action: None,
             pending_write: None,
-            actual: SwitchContents::default(),
+            switch_contents: SwitchContents::default(),
             queue: BTreeSet::new(),
             changed_keys: BTreeSet::new(),
             has_static_changes: false,
@@ -143,7 +143,7 @@ impl Reconciler {
     }
 
     /// Whether an item is a planned entry that the caller cannot write.
-    fn skips(&self, plan: &Plan, item: &Item) -> bool {
+    fn is_unwritable(&self, plan: &Plan, item: &Item) -> bool {
         let Some(can_write) = self.can_write else { return false };
         let planned = item.key().and_then(|key| plan.entries.get(&key));
         planned.is_some_and(|entry| !can_write(entry))
@@ -189,7 +189,7 @@ impl Reconciler {
             return Action::Wait { until: None };
         }
         match &self.pending_action {
-            Some(PendingAction::Read(pending)) if pending.verifies && !pending.outdated => {
+            Some(PendingAction::Read(pending)) if pending.is_verification && !pending.is_outdated => {
                 return self.write_during_read_back(plan);
             }
             Some(_) => return Action::Wait { until: None },
@@ -234,7 +234,8 @@ impl Reconciler {
         self.fully_programmed = true;
         if self.needs_verification || now >= self.next_audit {
             self.state = State::Verifying;
-            return self.begin(PendingAction::Read(PendingReadBack { verifies: true, ..PendingReadBack::default() }));
+            return self
+                .begin(PendingAction::Read(PendingReadBack { is_verification: true, ..PendingReadBack::default() }));
         }
 
         self.state = if self.failures.is_empty() { State::Synced } else { State::Refused };
@@ -269,7 +270,7 @@ impl Reconciler {
         }
         self.has_static_changes = false;
 
-        let differing = self.actual.differing_items(plan).into_iter();
+        let differing = self.switch_contents.differing_items(plan).into_iter();
         self.queue.extend(differing.filter(|(_, item)| matches!(item, Item::Rate(_) | Item::Fixture(_))));
     }
 
@@ -278,7 +279,7 @@ impl Reconciler {
         for key in std::mem::take(&mut self.changed_keys) {
             let item = Item::Entry(key);
             self.failures.remove(&item);
-            self.enqueue(plan, item);
+            self.enqueue_if_needed(plan, item);
         }
     }
 
@@ -291,20 +292,20 @@ impl Reconciler {
         let due: Vec<_> = due.map(|(item, _)| item.clone()).collect();
         for item in due {
             // The failure and its count stay until the switch accepts the update or it is no longer needed.
-            if !self.enqueue(plan, item.clone()) {
+            if !self.enqueue_if_needed(plan, item.clone()) {
                 self.failures.remove(&item);
             }
         }
     }
 
     /// The update that makes an item match the plan; `None` if it matches, or if the caller cannot write it.
-    fn update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
-        if self.skips(plan, item) { None } else { self.actual.update(plan, item) }
+    fn needed_update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
+        if self.is_unwritable(plan, item) { None } else { self.switch_contents.needed_update(plan, item) }
     }
 
     /// Queues an item if it needs an update, and returns whether it does.
-    fn enqueue(&mut self, plan: &Plan, item: Item) -> bool {
-        let Some((phase, _)) = self.update(plan, &item) else { return false };
+    fn enqueue_if_needed(&mut self, plan: &Plan, item: Item) -> bool {
+        let Some((phase, _)) = self.needed_update(plan, &item) else { return false };
         self.queue.insert((phase, item));
         true
     }
@@ -317,7 +318,7 @@ impl Reconciler {
             let Some((queued_phase, item)) = self.queue.pop_first() else { break };
 
             // Since the item was queued, its update may have become needless, or have moved to another phase.
-            let Some((phase, update)) = self.update(plan, &item) else {
+            let Some((phase, update)) = self.needed_update(plan, &item) else {
                 self.failures.remove(&item);
                 continue;
             };

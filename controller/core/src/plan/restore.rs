@@ -15,7 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddrV4;
 
-use dmux_tables::internal::{BucketAction, DemuxAction, EndpointAction, RouterAction, RouterIndex, SetId};
+use dmux_tables::internal::{
+    BucketAction, DemuxAction, EndpointAction, RouterAction, RouterIndex, SetId as SwitchSetId,
+};
 use dmux_wire::{GatewayId, ProtocolId};
 
 use super::endpoint_numbers::EndpointNumbers;
@@ -40,8 +42,8 @@ pub(super) fn selection<'a>(model: &Model, held: impl Iterator<Item = &'a Entry>
 }
 
 /// The endpoint numbers.
-pub(super) fn numbering<'a>(held: impl Iterator<Item = &'a Entry>) -> EndpointNumbers {
-    EndpointNumbers::of(held.filter_map(|entry| match entry {
+pub(super) fn endpoint_numbers<'a>(held: impl Iterator<Item = &'a Entry>) -> EndpointNumbers {
+    EndpointNumbers::restored_from(held.filter_map(|entry| match entry {
         Entry::Endpoint(key, EndpointAction::SetEndpoint { endpoint }) => {
             Some((Endpoint { port: key.port.get(), mac: key.src }, *endpoint))
         }
@@ -56,9 +58,9 @@ struct SwitchEntries {
     /// The address of each router.
     routers: HashMap<RouterIndex, SocketAddrV4>,
     /// For each set, the router that gets the new clients of each bucket.
-    buckets: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
-    /// For each set, the draining routers that still have clients in some buckets.
-    draining: HashMap<SetId, BTreeMap<u16, RouterIndex>>,
+    buckets: HashMap<SwitchSetId, BTreeMap<u16, RouterIndex>>,
+    /// For each set, the draining routers: they get no new clients, but still have some in these buckets.
+    draining: HashMap<SwitchSetId, BTreeMap<u16, RouterIndex>>,
 }
 
 impl SwitchEntries {
@@ -92,56 +94,62 @@ impl SwitchEntries {
 
     /// The state behind a destination's `demux` entry; `None` if none of its active routers is registered any more.
     fn selection_state(&self, model: &Model, destination: Destination, action: DemuxAction) -> Option<SelectionState> {
-        // `set_id` is the model's number for the destination. The switch has a separate `set` for each of its sides.
         let protocol = destination.protocol;
         let mut owners = <[BucketOwners; 2]>::default();
-        let mut leaving = BTreeMap::new();
+        let mut draining = BTreeMap::new();
 
-        let (set_id, side) = match action {
+        // The model has one id for the destination, from which the switch's ids of both sides are derived.
+        let (model_set_id, side) = match action {
             DemuxAction::ToRouter { router } => {
                 // A single router has no buckets. So if a side has buckets, it is the standby.
-                let set_id = model.set(destination)?;
-                let side = if self.buckets.contains_key(&entries::set(set_id, Side::A)) { Side::B } else { Side::A };
-                owners[side.number()] = [self.key(protocol, router)].into_iter().collect();
-                (set_id, side)
+                let model_set_id = model.set(destination)?;
+                let side = if self.buckets.contains_key(&entries::switch_set(model_set_id, Side::A)) {
+                    Side::B
+                } else {
+                    Side::A
+                };
+                owners[side.number()] = [self.registration_key(protocol, router)].into_iter().collect();
+                (model_set_id, side)
             }
             DemuxAction::ToSet { set, .. } => {
-                let (set_id, side) = entries::set_and_side(set);
-                owners[side.number()] = self.owners(protocol, set);
+                let (model_set_id, side) = entries::set_and_side(set);
+                owners[side.number()] = self.bucket_owners(protocol, set);
                 for (&bucket, &router) in self.draining.get(&set).into_iter().flatten() {
-                    if let Some(key) = self.key(protocol, router) {
-                        leaving.insert(usize::from(bucket), key);
+                    if let Some(key) = self.registration_key(protocol, router) {
+                        draining.insert(usize::from(bucket), key);
                     }
                 }
-                (set_id, side)
+                (model_set_id, side)
             }
         };
         let standby = side.other();
-        owners[standby.number()] = self.owners(protocol, entries::set(set_id, standby));
+        owners[standby.number()] = self.bucket_owners(protocol, entries::switch_set(model_set_id, standby));
 
-        let choice = choice_at_owners(model, &owners[side.number()])?;
+        let choice = choice_of_owners(model, &owners[side.number()])?;
+        // Routers may have moved since the buckets were written, and the chosen gateway cannot be its own backup.
         let backup =
-            choice_at_owners(model, &owners[standby.number()]).filter(|backup| backup.gateway != choice.gateway);
-        Some(SelectionState { choice, backup, side, owners, leaving })
+            choice_of_owners(model, &owners[standby.number()]).filter(|backup| backup.gateway != choice.gateway);
+        Some(SelectionState { choice, backup, side, owners, leaving: draining })
     }
 
-    fn key(&self, protocol: ProtocolId, router: RouterIndex) -> Option<RegistrationKey> {
+    fn registration_key(&self, protocol: ProtocolId, router: RouterIndex) -> Option<RegistrationKey> {
         Some(RegistrationKey { protocol, router: *self.routers.get(&router)? })
     }
 
-    fn owners(&self, protocol: ProtocolId, set: SetId) -> BucketOwners {
+    fn bucket_owners(&self, protocol: ProtocolId, set: SwitchSetId) -> BucketOwners {
         let Some(buckets) = self.buckets.get(&set) else { return BucketOwners::default() };
         let last = buckets.last_key_value().map_or(0, |(last, _)| *last);
-        let owner = |bucket| self.key(protocol, *buckets.get(&bucket)?);
+        let owner = |bucket| self.registration_key(protocol, *buckets.get(&bucket)?);
         (0..=last).map(owner).collect()
     }
 }
 
 /// The gateways at which the owners are registered, with the first owner's gateway as the chosen one.
-fn choice_at_owners(model: &Model, owners: &BucketOwners) -> Option<Choice> {
+fn choice_of_owners(model: &Model, owners: &BucketOwners) -> Option<Choice> {
     let registered = owners.buckets().iter().flatten().filter_map(|key| model.registration(key));
     let mut gateways = registered.map(|registered| registered.registration.gateway).peekable();
     let gateway: GatewayId = *gateways.peek()?;
-    let pool = gateways.collect::<BTreeSet<_>>().into_iter().collect();
-    Some(Choice { gateway, suspect: false, pool })
+    let sharing_gateways = gateways.collect::<BTreeSet<_>>().into_iter().collect();
+    // The switch does not show whether a gateway answers probes. The next selection sets `suspect`.
+    Some(Choice { gateway, suspect: false, pool: sharing_gateways })
 }

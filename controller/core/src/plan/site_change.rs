@@ -23,7 +23,8 @@ use crate::selection::LocalState;
 use crate::site::AccessLan;
 use crate::site::next_hop_cells::{NextHopCells, Reachability};
 
-/// Offset of the spare cells: the upper half of the `nexthop` table. Sites that need it are renumbered in place.
+/// Offset of the spare cells: the upper half of the `nexthop` table. A site with so many cells that it
+/// needs this half is renumbered in place.
 const SPARE_CELL_OFFSET: u16 = 2_048;
 /// Offset of the spare indices of access links. Each link has a port, so there are fewer links than this.
 const SPARE_LINK_OFFSET: u16 = 512;
@@ -145,7 +146,7 @@ impl Planner {
         let old = &self.site.config;
         let renumbers_cells = !old.next_hops.keys().eq(site.next_hops.keys()) || old.routes != site.routes;
         if renumbers_cells {
-            let has_spare_cells = leaves_spare_cells(old) && leaves_spare_cells(&site);
+            let has_spare_cells = fits_below_spare_cells(old) && fits_below_spare_cells(&site);
             self.site.cell_offset = if has_spare_cells { SPARE_CELL_OFFSET } else { 0 };
         }
 
@@ -173,7 +174,8 @@ impl Planner {
 }
 
 /// Whether a site's cells fit the lower half of the `nexthop` table.
-fn leaves_spare_cells(site: &SiteConfig) -> bool {
+fn fits_below_spare_cells(site: &SiteConfig) -> bool {
+    // Only the number of cells is needed, so all next hops count as reachable.
     let reachability = Reachability { ports_down: &BTreeSet::new(), arp: &BTreeMap::new() };
     NextHopCells::new(site, reachability).len() < usize::from(SPARE_CELL_OFFSET)
 }

@@ -96,8 +96,8 @@ pub(super) fn copy_group(copies: u8) -> MulticastGroup {
     MulticastGroup(COPY_GROUPS_BASE + u16::from(copies))
 }
 
-/// The static configuration of a site: a multicast group for each access link, digests if there are access links, and
-/// the groups for copies if the program supports them.
+/// The static configuration of a site: a multicast group that floods each LAN (*access link*), digests if there are
+/// access links, and the groups for copies if the program supports them.
 pub(super) fn site_entities(site: &PlannedSite, makes_copies: bool) -> BTreeMap<FixtureKey, StaticEntity> {
     let mut entities = Vec::new();
     for (index, link) in site.links() {

@@ -45,9 +45,10 @@ impl TrafficClasses {
     pub(super) fn entries(self, site: &SiteConfig, model: &Model, gateway: GatewayId) -> Option<Vec<Entry>> {
         use TrafficClassAction::{Mark, SetQueue};
 
-        let highest = self.highest_queue(site, model, gateway)?;
-        let queue = Priority8::new(highest)?;
-        let to_vital_queue = SetQueue { queue: Priority8::new(vital_queue(site).unwrap_or(highest).min(highest))? };
+        let highest_number = self.highest_queue(site, model, gateway)?;
+        let queue = Priority8::new(highest_number)?;
+        let to_vital_queue =
+            SetQueue { queue: Priority8::new(vital_queue(site).unwrap_or(highest_number).min(highest_number))? };
 
         let any = TrafficClassKey {
             priority: Priority::of::<10>(),

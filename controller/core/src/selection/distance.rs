@@ -62,8 +62,8 @@ impl Distances {
     pub fn new(model: &Model, local: &LocalState) -> Self {
         // Gateways of peers have no distances but this gateway's own measurements.
         let probed = local.rtts.keys().chain(&local.unreachable).copied();
-        let foreign = probed.filter(|alias| model.foreign_gateway(*alias).is_some());
-        let all = model.gateways().map(|gateway| gateway.id).chain(foreign);
+        let of_peers = probed.filter(|alias| model.foreign_gateway(*alias).is_some());
+        let all = model.gateways().map(|gateway| gateway.id).chain(of_peers);
         Self { to: all.map(|gateway| (gateway, distance(model, local, gateway))).collect() }
     }
 
@@ -86,7 +86,8 @@ fn distance(model: &Model, local: &LocalState, to: GatewayId) -> Distance {
 
     let path_us = match local.rtts.get(&to) {
         Some(rtt) => Some(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
-        // Without an own measurement, the source that the cluster keeps up to date comes first.
+        // Without an own measurement, the source that the cluster keeps up to date comes first. `by_coordinates` is
+        // set in a cluster that is too large to probe all pairs.
         None if local.by_coordinates => {
             estimated_us(model, local.gateway, to).or_else(|| recorded_us(model, local.gateway, to))
         }
@@ -131,6 +132,7 @@ pub(super) fn is_markedly_closer(new: Distance, old: Distance) -> bool {
             old.saturating_sub(new) > jitter_allowance_us(old)
         }
         (Distance::Unknown, Distance::Unknown) => false,
+        // Distances of different kinds rank in the order of the variants, without hysteresis.
         _ => new < old,
     }
 }

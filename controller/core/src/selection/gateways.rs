@@ -11,8 +11,8 @@
 //! | distance | the closest gateway by the protocol's [`Policy`], but the previous one if it is nearly as close |
 //! | ties | the lowest gateway id |
 //!
-//! The tiers are: serving, draining, suppressed for flapping, and answering no checks. A backup needs a router of the
-//! first two.
+//! The tiers are: serving, draining (keeps its clients, and gets no new ones), suppressed for flapping, and
+//! answering no checks. A backup needs a router of the first two.
 
 use dmux_wire::GatewayId;
 
@@ -24,7 +24,7 @@ use crate::model::{Destination, Model, Policy, Registered};
 /// The gateways that serve a destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
-    /// The chosen gateway: the closest one of the pool.
+    /// The chosen gateway: the closest one of those in `pool`.
     pub gateway: GatewayId,
     /// The gateway does not answer, and no answering gateway has a live router.
     pub suspect: bool,
@@ -52,7 +52,7 @@ struct Chooser<'a> {
     /// A gateway to exclude.
     except: Option<GatewayId>,
     /// The worst tier whose routers count.
-    tier: Tier,
+    worst_tier: Tier,
 }
 
 /// Step 1 of selection: chooses the gateways that serve a destination, and those that take over if they fail. `None`
@@ -64,7 +64,7 @@ pub fn choose_gateways(
     destination: Destination,
     previous: Option<&SelectionState>,
 ) -> Option<(Choice, Option<Choice>)> {
-    let chooser = Chooser { model, local, distances, destination, except: None, tier: Tier::Serving };
+    let chooser = Chooser { model, local, distances, destination, except: None, worst_tier: Tier::Serving };
     let choice = chooser.choose_up_to(Tier::Unanswering, previous.map(|chosen| &chosen.choice))?;
 
     let without_chosen = Chooser { except: Some(choice.gateway), ..chooser };
@@ -73,14 +73,17 @@ pub fn choose_gateways(
 }
 
 impl Chooser<'_> {
-    /// Chooses among the routers of the first tier that has any.
+    /// Chooses among the routers of the first tier that has any, down to the tier `last`.
     fn choose_up_to(self, last: Tier, previous: Option<&Choice>) -> Option<Choice> {
-        Tier::ALL.into_iter().filter(|tier| *tier <= last).find_map(|tier| Self { tier, ..self }.choose(previous))
+        Tier::ALL
+            .into_iter()
+            .filter(|tier| *tier <= last)
+            .find_map(|tier| Self { worst_tier: tier, ..self }.choose(previous))
     }
 
     /// Whether a router is in one of the tiers that count.
-    fn counts(self, registered: &Registered) -> bool {
-        Tier::of(self.local, &registered.registration).is_some_and(|tier| tier <= self.tier)
+    fn is_in_counted_tier(self, registered: &Registered) -> bool {
+        Tier::of(self.local, &registered.registration).is_some_and(|tier| tier <= self.worst_tier)
     }
 
     /// Chooses among the gateways with a router that counts.
@@ -89,7 +92,7 @@ impl Chooser<'_> {
         let Rank { gateway, to_gateway, .. } = self.closest(config.policy, previous.map(|choice| choice.gateway))?;
         let pool = match config.policy {
             Policy::Closest | Policy::ClosestRouter => vec![gateway],
-            Policy::Weighted => self.pool(gateway, u64::from(config.margin_ms) * 1_000, previous),
+            Policy::Weighted => self.gateways_within_margin(gateway, u64::from(config.margin_ms) * 1_000, previous),
         };
         Some(Choice { gateway, suspect: matches!(to_gateway, Distance::Suspect(_)), pool })
     }
@@ -133,10 +136,10 @@ impl Chooser<'_> {
 
     fn has_router_that_counts(self, gateway: GatewayId) -> bool {
         // Avoids a scan of all routers if all of them drain.
-        if self.tier == Tier::Serving && self.model.all_drain(self.destination, gateway) {
+        if self.worst_tier == Tier::Serving && self.model.all_drain(self.destination, gateway) {
             return false;
         }
-        self.model.serving(self.destination, gateway).any(|registered| self.counts(registered))
+        self.model.serving(self.destination, gateway).any(|registered| self.is_in_counted_tier(registered))
     }
 
     /// The distance that the policy compares: that of the gateway, or of its closest router. `None` without a router
@@ -147,7 +150,7 @@ impl Chooser<'_> {
         }
 
         let mut by_rtt = self.model.closest(self.destination, gateway);
-        let closest = by_rtt.find(|(_, registered)| self.counts(registered));
+        let closest = by_rtt.find(|(_, registered)| self.is_in_counted_tier(registered));
         let rtt_us = closest.map(|(rtt_us, _)| u64::from(rtt_us));
         // The gateway may also have routers whose round trip is not measured.
         if rtt_us.is_none() && !self.has_router_that_counts(gateway) {
@@ -158,7 +161,7 @@ impl Chooser<'_> {
 
     /// The gateways at most `margin_us` farther than the chosen one. A gateway of the previous pool leaves only when it
     /// exceeds the margin by the hysteresis.
-    fn pool(self, chosen: GatewayId, margin_us: u64, previous: Option<&Choice>) -> Vec<GatewayId> {
+    fn gateways_within_margin(self, chosen: GatewayId, margin_us: u64, previous: Option<&Choice>) -> Vec<GatewayId> {
         let max_us = self.distance_us(chosen).map(|us| us.saturating_add(margin_us));
         let mut pool = Vec::new();
         for gateway in self.gateways() {

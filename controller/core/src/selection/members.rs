@@ -89,7 +89,7 @@ impl Members {
         if let Some(old) = old {
             self.remove_from_ranking(&key, old.weight);
         }
-        self.ranking.insert(rank(key, member.weight));
+        self.ranking.insert(precedence(key, member.weight));
         self.weight += u64::from(member.weight);
         true
     }
@@ -102,18 +102,18 @@ impl Members {
     }
 
     fn remove_from_ranking(&mut self, key: &RegistrationKey, weight: u16) {
-        self.ranking.remove(&rank(*key, weight));
+        self.ranking.remove(&precedence(*key, weight));
         self.weight -= u64::from(weight);
     }
 
     /// The quota of each member, without members that get no bucket. The sum is `buckets`.
     ///
-    /// `holders` are the members that have buckets now, and `held` gives the number of buckets of a member.
+    /// `current_owners` are the members that have buckets now, and `buckets_of` gives a member's number of them.
     pub(super) fn quotas(
         &self,
         buckets: usize,
-        held: impl Fn(&RegistrationKey) -> usize,
-        holders: impl Iterator<Item = RegistrationKey>,
+        buckets_of: impl Fn(&RegistrationKey) -> usize,
+        current_owners: impl Iterator<Item = RegistrationKey>,
     ) -> HashMap<RegistrationKey, usize> {
         let mut quotas = HashMap::new();
         let mut unassigned = buckets;
@@ -135,7 +135,7 @@ impl Members {
             }
             if remainder > 0 {
                 claims.push(ExtraBucketClaim {
-                    is_new: held(&member.key) <= whole,
+                    is_new: buckets_of(&member.key) <= whole,
                     remainder: Reverse(remainder),
                     member,
                 });
@@ -143,19 +143,20 @@ impl Members {
         }
 
         // The unread rest of the ranking may include members that have a bucket now. They claim to keep it.
-        for key in holders {
+        for key in current_owners {
             let Some(Member { weight, .. }) = self.get(&key) else { continue };
             let (whole, remainder) = self.share(buckets, weight);
             if whole == 0 {
                 claims.push(ExtraBucketClaim {
-                    is_new: held(&key) == 0,
+                    is_new: buckets_of(&key) == 0,
                     remainder: Reverse(remainder),
-                    member: rank(key, weight),
+                    member: precedence(key, weight),
                 });
             }
         }
 
         claims.sort_unstable();
+        // Both loops may have made the same claim.
         claims.dedup();
         for claim in claims.into_iter().take(unassigned) {
             *quotas.entry(claim.member.key).or_default() += 1;
@@ -170,7 +171,7 @@ impl Members {
     }
 }
 
-fn rank(key: RegistrationKey, weight: u16) -> Precedence {
+fn precedence(key: RegistrationKey, weight: u16) -> Precedence {
     Precedence { weight: Reverse(weight), seed: hash::router_seed(&key), key }
 }
 
@@ -178,7 +179,7 @@ impl FromIterator<(RegistrationKey, Member)> for Members {
     fn from_iter<T: IntoIterator<Item = (RegistrationKey, Member)>>(members: T) -> Self {
         let by_key: HashMap<_, _> = members.into_iter().collect();
         let weight = by_key.values().map(|member| u64::from(member.weight)).sum();
-        let ranking = by_key.iter().map(|(&key, member)| rank(key, member.weight)).collect();
+        let ranking = by_key.iter().map(|(&key, member)| precedence(key, member.weight)).collect();
         Self { by_key, ranking, weight }
     }
 }

@@ -59,7 +59,8 @@ pub fn select(model: &Model, local: &LocalState, previous: &Selection) -> Select
     for (destination, _) in model.destinations() {
         let previous = previous.chosen(destination);
         let Some(gateways) = choose_gateways(model, local, &distances, destination, previous) else { continue };
-        let state = assign_routers(model, local, destination, gateways, previous, &mut Default::default());
+        let mut no_cached_pools = [None, None];
+        let state = assign_routers(model, local, destination, gateways, previous, &mut no_cached_pools);
         selection.set(destination, Some(state));
     }
     selection

@@ -33,8 +33,8 @@ impl BucketOwners {
         &self.0
     }
 
-    /// The member of a bucket in a set of a different size. A smaller set uses fewer bits of the hash, so several
-    /// buckets map to one.
+    /// The member that has the clients of a bucket, whose number may be that in a larger set. A smaller set uses fewer
+    /// bits of the hash, so several buckets map to one.
     pub(super) fn owner_of(&self, bucket: usize) -> Option<RegistrationKey> {
         *self.0.get(bucket.checked_rem(self.0.len())?)?
     }
@@ -44,7 +44,7 @@ impl BucketOwners {
         self.0[bucket] = Some(owner);
     }
 
-    /// A copy with these buckets replaced.
+    /// A copy in which these buckets have these owners.
     pub(crate) fn with_owners(&self, others: Vec<(&usize, &RegistrationKey)>) -> Self {
         let mut owners = self.0.clone();
         for (&bucket, &key) in others {

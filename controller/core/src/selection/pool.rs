@@ -35,7 +35,7 @@ pub struct Pool {
     /// The routers of each [`Tier`].
     tiers: [Candidates; Tier::ALL.len()],
     /// Whether the members may have changed since their buckets were assigned.
-    changed: bool,
+    needs_assignment: bool,
 }
 
 /// The routers at these gateways that may get new clients of a destination: all live ones that do not drain, or else
@@ -54,6 +54,7 @@ impl Pool {
         for &gateway in gateways {
             for registered in model.serving(destination, gateway) {
                 let registration = &registered.registration;
+                // A router whose registration has expired here is in no tier.
                 let Some(tier) = Tier::of(local, registration) else { continue };
                 let member = Member { router: registered.router, weight: registration.weight };
                 routers[tier as usize].push((registration.key, member));
@@ -61,7 +62,7 @@ impl Pool {
         }
 
         let tiers = routers.map(|routers| Candidates::new(routers, |key| counted_rtt(model, policy, key)));
-        Self { destination, gateways: gateways.to_vec(), policy, tiers, changed: true }
+        Self { destination, gateways: gateways.to_vec(), policy, tiers, needs_assignment: true }
     }
 
     /// Whether the pool is for these gateways and this policy.
@@ -76,16 +77,18 @@ impl Pool {
 
     /// The routers that share the destination's clients.
     pub fn members(&self) -> &Members {
-        self.tiers.iter().find(|tier| !tier.all.is_empty()).unwrap_or(&self.tiers[0]).members()
+        let best_tier = self.tiers.iter().find(|tier| !tier.all.is_empty());
+        // Without any router all tiers are empty, so the first is as good as any.
+        best_tier.unwrap_or(&self.tiers[0]).members()
     }
 
     /// Assigns `buckets` buckets to the members; a client's hash picks its bucket, and so its router. `before` is their
     /// previous assignment, which stays if they have not changed.
     pub(super) fn assign_buckets(&mut self, before: &BucketOwners, buckets: usize) -> BucketOwners {
-        if !self.changed && before.buckets().len() == buckets {
+        if !self.needs_assignment && before.buckets().len() == buckets {
             return before.clone();
         }
-        self.changed = false;
+        self.needs_assignment = false;
         self.members().assign_buckets(before, buckets)
     }
 
@@ -103,7 +106,7 @@ impl Pool {
                 }
                 _ => None,
             };
-            self.changed |= candidates.set(*key, entry);
+            self.needs_assignment |= candidates.set(*key, entry);
         }
     }
 
@@ -191,11 +194,13 @@ impl Candidates {
         let old = std::mem::replace(&mut self.max_rtt_us, new);
         match (old, new) {
             (_, None) => self.close = Members::default(),
+            // The maximum has fallen.
             (Some(old), Some(new)) if new < old => {
                 for key in routers_within(&self.by_rtt, new + 1, old) {
                     self.close.remove(&key);
                 }
             }
+            // The maximum has risen, is the first one, or is unchanged.
             (old, Some(new)) => {
                 let above_old = old.map_or(0, |old| old.saturating_add(1));
                 for key in routers_within(&self.by_rtt, above_old, new) {

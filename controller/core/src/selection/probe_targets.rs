@@ -26,6 +26,7 @@ pub fn watched_with(
     others: impl Iterator<Item = GatewayId>,
 ) -> BTreeSet<GatewayId> {
     let choices = selection.iter().flat_map(|(_, state)| [Some(&state.choice), state.backup.as_ref()]).flatten();
+    // The pool of a choice has all gateways that share the clients.
     let in_selection = choices.flat_map(|choice| &choice.pool).copied();
 
     let mut uses: BTreeMap<GatewayId, usize> = BTreeMap::new();

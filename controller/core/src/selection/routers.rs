@@ -20,7 +20,9 @@ use crate::model::{Destination, Model, RegistrationKey};
 pub fn owner_status(model: &Model, local: &LocalState, destination: Destination, key: &RegistrationKey) -> OwnerStatus {
     let Some(registered) = model.registration(key) else { return OwnerStatus::Gone };
     let registration = &registered.registration;
-    let is_usable = local.is_live(registration) && !local.is_suspect(registered);
+    let is_healthy = local.is_live(registration);
+    let is_at_unreachable_gateway = local.is_suspect(registered);
+    let is_usable = is_healthy && !is_at_unreachable_gateway;
     if !is_usable || !Destination::served_by(registration).contains(&destination) {
         OwnerStatus::Gone
     } else if registration.draining.is_some() {
@@ -46,6 +48,7 @@ pub fn assign_routers(
     let buckets = model.config().buckets(destination.protocol);
     let status = |key: &RegistrationKey| owner_status(model, local, destination, key);
     let no_owners = BucketOwners::default();
+    // The owners from which the assignment for some gateways continues. `choice.pool` lists those gateways.
     let previous_owners = |choice: &Choice| previous.map_or(&no_owners, |previous| previous.memory(&choice.pool));
     let mut old_pools = std::mem::take(pools);
     let mut owners = <[BucketOwners; 2]>::default();
@@ -77,8 +80,9 @@ pub fn assign_routers(
     }
 
     // Few destinations have a draining router; the others need no search.
+    let has_draining_router = model.drains(destination);
     let leaving = match previous {
-        Some(previous) if model.drains(destination) => previous.draining_routers(&owners[side.number()], status),
+        Some(previous) if has_draining_router => previous.draining_routers(&owners[side.number()], status),
         _ => BTreeMap::new(),
     };
     SelectionState { choice, backup, side, owners, leaving }

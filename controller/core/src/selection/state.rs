@@ -58,7 +58,7 @@ pub enum OwnerStatus {
     Serves,
     /// Drains: keeps its clients and takes no new ones.
     Leaves,
-    /// Not registered, not live, or at a gateway that does not answer.
+    /// Not registered, silent, suppressed for flapping, or at a gateway that does not answer.
     Gone,
 }
 
@@ -79,10 +79,10 @@ pub struct SelectionState {
 
 impl SelectionState {
     /// The router that has the clients of a bucket of the active side: the draining one, if any.
-    fn served_by(&self, bucket: usize) -> Option<RegistrationKey> {
-        let served = &self.owners[self.side.number()];
-        let leaving = self.leaving.get(&bucket.checked_rem(served.buckets().len())?);
-        leaving.copied().or_else(|| served.owner_of(bucket))
+    fn router_with_clients_of(&self, bucket: usize) -> Option<RegistrationKey> {
+        let active = &self.owners[self.side.number()];
+        let leaving = self.leaving.get(&bucket.checked_rem(active.buckets().len())?);
+        leaving.copied().or_else(|| active.owner_of(bucket))
     }
 
     /// The draining routers that keep clients when the buckets go to `new_owners`, by bucket.
@@ -93,7 +93,7 @@ impl SelectionState {
     ) -> BTreeMap<usize, RegistrationKey> {
         let mut draining = BTreeMap::new();
         for (bucket, new_owner) in new_owners.buckets().iter().enumerate() {
-            let Some(old_owner) = self.served_by(bucket) else { continue };
+            let Some(old_owner) = self.router_with_clients_of(bucket) else { continue };
             if Some(old_owner) != *new_owner && status_of(&old_owner) == OwnerStatus::Leaves {
                 draining.insert(bucket, old_owner);
             }

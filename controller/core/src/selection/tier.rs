@@ -28,8 +28,10 @@ impl Tier {
 
     /// The tier of a router. `None` for a router of this gateway whose keepalives have stopped.
     pub(super) fn of(local: &LocalState, registration: &Registration) -> Option<Self> {
-        if local.is_dead(registration) {
-            // Only the gateway that receives a router's keepalives knows for certain that they have stopped.
+        let misses_keepalives_or_checks = local.is_dead(registration);
+        if misses_keepalives_or_checks {
+            // Only the gateway that receives a router's keepalives knows for certain that they have stopped. It marks
+            // a mere doubt with `NOT_EXPIRED`.
             let is_only_suspected = local.dead.get(&registration.key) == Some(&NOT_EXPIRED);
             let has_expired_here = registration.gateway == local.gateway && !is_only_suspected;
             if has_expired_here { None } else { Some(Self::Unanswering) }

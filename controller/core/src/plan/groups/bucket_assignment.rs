@@ -34,9 +34,9 @@ use crate::selection::{BucketOwners, Member, Members};
 
 /// Buckets for each member of a group. With 20, the shares of equal members differ by at most a twentieth.
 const BUCKETS_PER_MEMBER: usize = 20;
-/// Maximum total under that rule. In a larger group shares are less even, but each member gets at least one bucket as
-/// long as there are enough.
-const EVEN_GROUP_BUCKETS: usize = 4096;
+/// Maximum buckets that are spent on even shares. In a larger group shares are less even, but each member gets at
+/// least one bucket as long as there are enough.
+const MAX_BUCKETS_FOR_EVEN_SHARES: usize = 4096;
 /// Maximum members of a group with a [stateless assignment](by_address). Its cost is proportional to the members; in a
 /// larger group it would delay other updates.
 const MAX_STATELESS_MEMBERS: usize = 1000;
@@ -118,18 +118,20 @@ pub(super) fn differences(old: &FlowTargets, new: &FlowTargets) -> (Vec<SocketAd
     }
 }
 
-/// The buckets for up to `wanted` copies of each packet. `None` if one member gets each packet.
+/// The buckets for up to `wanted` copies of each packet. `None` if one target gets each packet, as it
+/// always does if a target is another gateway.
 ///
 /// Members take turns in the buckets, so that adjacent buckets have different members. Copy `n` uses the `n`th bucket
 /// after the client's.
 pub(super) fn copy_buckets(serving: &FlowTargets, wanted: u8) -> Option<CopyBuckets> {
     let members = serving.len();
     let copies = usize::from(wanted).min(members);
-    if copies < 2 || serving.iter().any(|(_, target)| target.method == ForwardingMethod::Proxy) {
+    let is_other_gateway = |target: &FlowTarget| target.method == ForwardingMethod::Proxy;
+    if copies < 2 || serving.iter().any(|(_, target)| is_other_gateway(target)) {
         return None;
     }
 
-    let for_even_shares = (members * BUCKETS_PER_MEMBER).next_power_of_two().min(EVEN_GROUP_BUCKETS);
+    let for_even_shares = (members * BUCKETS_PER_MEMBER).next_power_of_two().min(MAX_BUCKETS_FOR_EVEN_SHARES);
     let hashed_buckets = members.next_power_of_two().max(for_even_shares).min(MAX_HASHED_COPY_BUCKETS);
     let receiver_at = |bucket: usize| {
         let (address, target) = serving[bucket % members];
@@ -186,7 +188,7 @@ impl BucketAssignment {
         let lowest_weight = self.weights.first().copied().unwrap_or(1).max(1);
         let for_lightest = total_weight as usize / usize::from(lowest_weight);
         let for_even_shares = (members * BUCKETS_PER_MEMBER).max(for_lightest).next_power_of_two();
-        members.next_power_of_two().max(for_even_shares.min(EVEN_GROUP_BUCKETS)).min(max_buckets)
+        members.next_power_of_two().max(for_even_shares.min(MAX_BUCKETS_FOR_EVEN_SHARES)).min(max_buckets)
     }
 
     fn quota(&self, weight: u16, total_weight: u64) -> Quota {
@@ -245,6 +247,7 @@ impl BucketAssignment {
         self.serving.insert(position, (address, target));
         self.insert_member(address, target);
 
+        // The quotas of the new member, and of those that give it a bucket, are rounded down afterwards.
         let taken = self.rounded_up_buckets.split_off(self.rounded_up_buckets.len() - needed);
         for &bucket in &taken {
             if let Some(previous_owner) = self.owners.buckets()[bucket] {
@@ -280,6 +283,7 @@ impl BucketAssignment {
         self.rounded_down.retain(|other| *other != address);
         self.rounded_up_buckets.retain(|bucket| !freed.contains(bucket));
 
+        // Each heir gets one bucket, so its quota is rounded up afterwards.
         let heirs = self.rounded_down.split_off(self.rounded_down.len() - freed.len());
         for (&bucket, heir) in freed.iter().zip(heirs) {
             self.owners.set(bucket, owner_key(heir));
@@ -304,6 +308,7 @@ impl BucketAssignment {
     }
 
     fn insert_member(&mut self, address: SocketAddrV4, FlowTarget { method, weight }: FlowTarget) {
+        // Only the weight matters here: a server has no index in the table of protocol routers.
         self.members.insert(owner_key(address), Member { router: RouterIndex(0), weight });
         if method != ForwardingMethod::Translated {
             self.tunnelled.insert(address, method);
@@ -320,8 +325,8 @@ impl BucketAssignment {
         Receiver { address, method: self.tunnelled.get(&address).copied().unwrap_or(ForwardingMethod::Translated) }
     }
 
-    /// The target of each bucket. Its fallback is the owner of the next bucket on a different host, or `spare` if one
-    /// host has all buckets.
+    /// The target of each bucket. Its fallback is the owner of the next bucket on a different host. If one host has
+    /// all buckets, it is `spare`: a receiver that gets no new flows otherwise, such as a backup server.
     pub(super) fn targets(&self, spare: Option<Receiver>) -> Vec<BucketTarget> {
         // `assign` gives each bucket an owner.
         let receivers: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| self.receiver(*owner)).collect();

@@ -34,8 +34,7 @@ pub(super) struct OtherGateway {
     pub distance: Distance,
     /// The gateway's unicast address.
     pub address: Ipv4Addr,
-    /// The members that it has reported. `count.members` are only the serving ones. Silent ones are reported only by a
-    /// gateway that has no others, so `count.silent() > 0` means that all of its members are silent.
+    /// The numbers of members that it has reported, by class.
     pub count: Count,
 }
 
@@ -43,6 +42,11 @@ impl OtherGateway {
     /// Whether its switch answers no probes.
     pub fn is_suspect(&self) -> bool {
         matches!(self.distance, Distance::Suspect(_))
+    }
+
+    /// Whether it has a serving member or a backup. A gateway reports silent members only if it has no others.
+    fn has_live_members(&self) -> bool {
+        self.count.silent() == 0
     }
 
     /// Whether the policy's maximum distance permits new flows to this gateway.
@@ -101,7 +105,7 @@ pub(super) struct GroupTargets {
 }
 
 /// The kinds of members, in the order of preference. New flows go to the first class that has a member at any gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Serving,
     Backup,
@@ -122,13 +126,7 @@ impl Class {
 
     /// The best class among the members at this gateway; [`Silent`](Self::Silent) if there are no members.
     fn best_here(shares: &Shares) -> Self {
-        if shares.values().any(|share| Self::of(share) == Self::Serving) {
-            Self::Serving
-        } else if shares.values().any(|share| Self::of(share) == Self::Backup) {
-            Self::Backup
-        } else {
-            Self::Silent
-        }
+        shares.values().map(Self::of).min().unwrap_or(Self::Silent)
     }
 }
 
@@ -141,7 +139,7 @@ impl GroupTargets {
         mut others: Vec<OtherGateway>,
     ) -> Self {
         // Gateways with serving members come first, so that `MAX_PROXIES` cuts off the others before them.
-        others.sort_unstable_by_key(|other| (other.count.members == 0, other.distance, other.address));
+        others.sort_unstable_by_key(|other| (other.members_of(Class::Serving) == 0, other.distance, other.address));
 
         // Existing flows stay at more gateways than new flows go to.
         let awaited_suspects = take_suspects(group, shares, &mut others);
@@ -158,7 +156,8 @@ impl GroupTargets {
         let class = best_class(shares, &others);
         let mut clients = targets_here(group, shares, class);
         others.retain(|other| other.members_of(class) > 0);
-        let chosen = choose_gateways(policy, &others, !clients.is_empty());
+        let has_targets_here = !clients.is_empty();
+        let chosen = choose_gateways(policy, &others, has_targets_here);
         let next_closest = others.iter().find(|other| !chosen.contains(other));
         let watched = chosen.iter().copied().chain(next_closest).map(|other| other.gateway).collect();
 
@@ -179,7 +178,8 @@ impl GroupTargets {
 }
 
 /// Removes the suspects from `others`, unless the group has nobody else. Returns the removed gateways whose TCP
-/// connections wait for them, because another member would reset these connections.
+/// connections wait for them, because another member would reset these connections. Those of a gateway whose count
+/// marks them as *movable* do not wait, and go to another member.
 fn take_suspects(group: GroupAddress, shares: &Shares, others: &mut Vec<OtherGateway>) -> Vec<OtherGateway> {
     let are_last_resort = others.iter().all(OtherGateway::is_suspect) && shares.values().all(|share| share.silent);
     if are_last_resort {
@@ -196,7 +196,7 @@ fn best_class(shares: &Shares, others: &[OtherGateway]) -> Class {
     let best_here = Class::best_here(shares);
     if best_here == Class::Serving || others.iter().any(|other| other.members_of(Class::Serving) > 0) {
         Class::Serving
-    } else if best_here == Class::Silent && others.iter().all(|other| other.members_of(Class::Silent) > 0) {
+    } else if best_here == Class::Silent && !others.iter().any(OtherGateway::has_live_members) {
         Class::Silent
     } else {
         Class::Backup
@@ -242,6 +242,7 @@ fn choose_gateways<'a>(
     let closest_distance = closest.map(|other| other.distance);
     let margin_us = u64::from(policy.margin_ms) * 1000;
     let max_us = match closest_distance {
+        // This gateway has targets itself, at distance 0.
         None => margin_us,
         Some(Distance::Measured(us)) => us + margin_us,
         // A margin needs a measurement, so only gateways that rank the same as the closest are chosen with it.
@@ -279,7 +280,8 @@ fn add_gateways(group: GroupAddress, targets: &mut FlowTargets, chosen: &[&Other
 /// The target of a member that has joined here, with the address and port by which the switch identifies it.
 pub(super) fn local_target(group: GroupAddress, member: SocketAddrV4, share: &Share) -> (SocketAddrV4, FlowTarget) {
     let method = if share.direct { ForwardingMethod::Direct } else { ForwardingMethod::Translated };
-    (share.end(group, member), FlowTarget { method, weight: share.weight })
+    let address_in_switch = share.end(group, member);
+    (address_in_switch, FlowTarget { method, weight: share.weight })
 }
 
 /// Whether new flows go to a serving member or a backup, here or at another gateway.
@@ -288,7 +290,7 @@ pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[
         return true;
     }
     let mut usable = others.iter().filter(|other| !other.is_suspect() && other.is_near_enough(policy));
-    usable.any(|other| other.count.silent() == 0)
+    usable.any(OtherGateway::has_live_members)
 }
 
 /// The receiver for a client whose own host has all of `targets`: the one that the group would have without that host,

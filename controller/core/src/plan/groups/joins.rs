@@ -1,11 +1,11 @@
 //! A shortcut for backend servers (*members*) that join or leave a large anycast group: only the hash buckets that they
 //! take or give up are planned again.
 //!
-//! [`Planner::update_members`] calls [`Planner::plan_joins`] first, and plans the whole group if that returns false.
-//! The shortcut applies only if all of this holds:
+//! [`Planner::update_members`] calls [`Planner::try_join_shortcut`] first, and plans the whole group if that returns
+//! false. The shortcut applies only if all of this holds:
 //!
 //! - Members have only joined, or only left, and not too many.
-//! - Each of them is an ordinary member: healthy, no backup, and without flags.
+//! - Each of them is an ordinary member: healthy, no backup, and without *flags*, which mark states such as stopping.
 //! - None of them changes a *record*, the further entry that keeps a member's unusual state in the switch.
 //! - The other members keep their shares of the buckets.
 
@@ -28,7 +28,7 @@ const MAX_LEAVES: usize = 64;
 const MAX_VISITED_BUCKETS: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Move {
+enum Direction {
     Join,
     Leave,
 }
@@ -56,20 +56,22 @@ fn extra_members(smaller: &Shares, larger: &Shares, max: usize) -> Option<Vec<(S
 }
 
 impl Planner {
-    /// Plans the change from the `old` members to the current ones. False if the whole group has to be planned.
-    pub(in crate::plan) fn plan_joins(&mut self, group: GroupAddress, old: &Shares) -> bool {
+    /// Plans the change from the `old` members to the current ones. False if the whole group has to be planned; that
+    /// also completes a change of which only a part was planned here.
+    pub(in crate::plan) fn try_join_shortcut(&mut self, group: GroupAddress, old: &Shares) -> bool {
         let Some(mut planned) = self.groups.planned.remove(&group) else { return false };
         let is_planned = planned.allows_join_shortcut && self.plan_moves(group, &mut planned, old);
         self.groups.planned.insert(group, planned);
         is_planned
     }
 
+    /// Plans each member that has joined or left. Returns false at the first one for which the shortcut fails.
     fn plan_moves(&mut self, group: GroupAddress, planned: &mut PlannedGroup, old: &Shares) -> bool {
         let Some(new) = self.local.members.get(&group) else { return false };
         let (direction, members) = if let Some(joined) = extra_members(old, new, MAX_JOINS) {
-            (Move::Join, joined)
+            (Direction::Join, joined)
         } else if let Some(left) = extra_members(new, old, MAX_LEAVES) {
-            (Move::Leave, left)
+            (Direction::Leave, left)
         } else {
             return false;
         };
@@ -93,12 +95,15 @@ impl Planner {
         member: SocketAddrV4,
         share: Share,
     ) -> bool {
-        let has_flags = self.groups.flags_of(group, &member) != MemberFlags::default();
-        let is_serving = !share.silent && !share.backup && !has_flags;
-        // A member needs a record for another weight or for lack of a bucket, unless no bucket is left for records.
-        let needs_no_record = share.weight == 1 && planned.clients.has_buckets_for_all();
-        let keeps_records = needs_no_record || planned.buckets.len() == MAX_GROUP_BUCKETS;
-        planned.allows_join_shortcut && is_serving && keeps_records
+        let has_unusual_state = self.groups.flags_of(group, &member) != MemberFlags::default();
+        let is_healthy = !share.silent;
+        let is_ordinary = is_healthy && !share.backup && !has_unusual_state;
+        // The buckets show all about a member that has one of them and the default weight, 1. Records are stored in
+        // the bucket numbers that flows do not use.
+        let needs_no_record = share.weight == 1 && planned.client_buckets.has_buckets_for_all();
+        let has_no_room_for_records = planned.buckets.len() == MAX_GROUP_BUCKETS;
+        let keeps_records = needs_no_record || has_no_room_for_records;
+        planned.allows_join_shortcut && is_ordinary && keeps_records
     }
 
     /// Adds or removes a member and its entry. Returns the buckets whose targets may have changed; `None`, and no
@@ -109,25 +114,26 @@ impl Planner {
         planned: &mut PlannedGroup,
         member: SocketAddrV4,
         share: Share,
-        direction: Move,
+        direction: Direction,
     ) -> Option<Vec<(usize, BucketTarget)>> {
         let (address, target) = choice::local_target(group, member, &share);
         let group_number = self.groups.number_of(group);
         let position = planned.members.binary_search_by_key(&address, |(address, _)| *address);
         match (direction, position) {
-            (Move::Join, Err(position)) => {
-                let targets = planned.clients.join(address, target, MAX_GROUP_BUCKETS)?;
+            (Direction::Join, Err(position)) => {
+                let targets = planned.client_buckets.join(address, target, MAX_GROUP_BUCKETS)?;
                 planned.members.insert(position, (address, target));
+                // Several groups may share a member's entry, so it is counted by reference.
                 self.acquire_entry(member_entry(group_number, address, target.method));
                 Some(targets)
             }
-            (Move::Leave, Ok(position)) => {
-                let targets = planned.clients.leave(address, MAX_GROUP_BUCKETS)?;
+            (Direction::Leave, Ok(position)) => {
+                let targets = planned.client_buckets.leave(address, MAX_GROUP_BUCKETS)?;
                 planned.members.remove(position);
                 self.release_entry(&member_key(group_number, address).into());
                 Some(targets)
             }
-            (Move::Join, Ok(_)) | (Move::Leave, Err(_)) => None,
+            (Direction::Join, Ok(_)) | (Direction::Leave, Err(_)) => None,
         }
     }
 

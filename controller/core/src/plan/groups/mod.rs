@@ -22,6 +22,7 @@
 //! | scope | a rule that sends the clients from one prefix to the members of another group |
 //! | flow addresses | the source addresses to which the switch translates the flows to members |
 //!
+//! In `local`, `members` has the shares of each group, and `elsewhere` the numbers of its members at other gateways.
 //! `local.choices` is false if the switch runs the P4 program of an earlier release, which lacks policies, fallbacks
 //! and several flow addresses.
 
@@ -61,10 +62,10 @@ pub(super) struct Groups {
     planned: BTreeMap<GroupAddress, PlannedGroup>,
     /// The bucket owners of an earlier plan, for the groups that this planner has not planned yet.
     previous_owners: BTreeMap<GroupAddress, PreviousOwners>,
-    /// The flags of the members here.
+    /// The unusual states of the members here, such as failing, closed or shedding.
     flags: BTreeMap<GroupAddress, FlagsByMember>,
     /// Number of groups that need each entry.
-    uses: BTreeMap<Key, usize>,
+    reference_counts: BTreeMap<Key, usize>,
     /// The flow addresses whose entries are planned for all groups together.
     flow_addresses: Option<FlowAddresses>,
     /// A server has one entry for all groups that it serves ([`Planner::share_member_entries`]).
@@ -87,8 +88,8 @@ impl Groups {
     pub(super) fn with_history_only(&self) -> Self {
         let mut previous_owners = BTreeMap::new();
         for (&group, planned) in &self.planned {
-            let clients = planned.clients.owners.clone();
-            let proxied = planned.proxied.owners.clone();
+            let clients = planned.client_buckets.owners.clone();
+            let proxied = planned.proxied_buckets.owners.clone();
             previous_owners.insert(group, PreviousOwners { clients, proxied });
         }
         Self {
@@ -107,8 +108,8 @@ impl Groups {
     fn take_planned(&mut self, group: GroupAddress) -> PlannedGroup {
         let previous = self.previous_owners.remove(&group).unwrap_or_default();
         self.planned.remove(&group).unwrap_or_else(|| PlannedGroup {
-            clients: BucketAssignment::continuing_from(previous.clients),
-            proxied: BucketAssignment::continuing_from(previous.proxied),
+            client_buckets: BucketAssignment::continuing_from(previous.clients),
+            proxied_buckets: BucketAssignment::continuing_from(previous.proxied),
             ..PlannedGroup::default()
         })
     }
@@ -129,9 +130,9 @@ struct PlannedGroup {
     /// The members at this gateway.
     members: FlowTargets,
     /// Buckets for this gateway's clients.
-    clients: BucketAssignment,
+    client_buckets: BucketAssignment,
     /// Buckets for flows that other gateways send, if they differ from those for clients.
-    proxied: BucketAssignment,
+    proxied_buckets: BucketAssignment,
     /// The buckets as written to the switch.
     buckets: Vec<GroupBucketAction>,
     /// The buckets with records.
@@ -236,7 +237,7 @@ impl Planner {
             let old = if shares.is_empty() { members.remove(&group) } else { members.insert(group, shares) };
 
             if let Some(old) = old
-                && self.plan_joins(group, &old)
+                && self.try_join_shortcut(group, &old)
             {
                 continue;
             }
@@ -292,27 +293,29 @@ impl Planner {
         self.groups.planned.iter().flat_map(|(group, planned)| planned.watched.iter().map(|gateway| (*group, *gateway)))
     }
 
+    /// The members here and the other gateways that may get a group's flows.
     fn candidates(&self, model: &Model, group: &Group) -> Candidates<'_> {
         let mut others = Vec::new();
         for (&gateway, &count) in self.local.elsewhere.get(&group.address).into_iter().flatten() {
             let Some(known) = model.gateway(gateway) else { continue };
             let mut other =
                 OtherGateway { gateway, distance: self.distances.to(gateway), address: known.unicast, count };
-            // An operator has said that this gateway goes away, so nothing waits for its return.
+            // An operator has said that this gateway goes away, so its flows move on and do not wait for it.
             if other.is_suspect() && model.is_gateway_drained(gateway) {
                 other.count = count.with_movable_flows(true);
             }
             others.push(other);
         }
 
-        // Programs of older releases support only one target gateway.
+        // Programs of older releases support only one target gateway, so the closest one is used.
         let policy =
             if self.local.choices { group.policy } else { GroupPolicy { by: Policy::Closest, ..group.policy } };
 
         let mut shares = self.local.members.get(&group.address).map(Cow::Borrowed).unwrap_or_default();
         let has_live_members = choice::has_live_members(&policy, &shares, &others);
         for (member, flags) in self.groups.flags.get(&group.address).into_iter().flatten() {
-            // Without an entry in `member`, each of its flows gets another member with its next packet.
+            // A closed member gives up its flows, and a shedding one does if a healthy member can take them. Without
+            // an entry in `member`, each of its flows gets another member with its next packet.
             if flags.is_closed || (flags.is_shedding && has_live_members) {
                 shares.to_mut().remove(member);
             }
@@ -363,7 +366,8 @@ impl Planner {
         self.plan_flow_addresses(model);
         self.plan_one_group(model, address);
 
-        let referring = Ipv6View(model).all_scopes().filter(|(_, _, to)| *to == address);
+        // `all_scopes` has the scopes of both IPv4 and IPv6 clients.
+        let referring = Ipv6View(model).all_scopes().filter(|(_, _, serving_group)| *serving_group == address);
         let referring: BTreeSet<_> = referring.map(|(group, ..)| group).collect();
         for group in referring {
             self.plan_one_group(model, group);

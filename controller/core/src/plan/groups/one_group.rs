@@ -46,7 +46,7 @@ struct Decision {
     /// The unicast address of this gateway.
     gateway: Ipv4Addr,
     /// False if the group is gone, or this gateway does not serve it. Then all its entries are removed.
-    exists: bool,
+    is_served: bool,
     /// The members at this gateway, also those that get no new flows.
     members: FlowTargets,
     /// The other gateways that keep existing flows.
@@ -55,6 +55,7 @@ struct Decision {
     buckets: Vec<GroupBucketAction>,
     records: BTreeMap<u16, GroupBucketAction>,
     distribution: FlowDistribution,
+    /// The entries that accept answers to IPv6 clients from members with direct server return.
     ipv6_answers: Vec<Entry>,
     second_chances: Vec<Entry>,
 }
@@ -105,22 +106,23 @@ impl Planner {
 
     /// Chooses the group's targets, and updates the assignment of buckets in `planned`.
     fn decide(&self, model: &Model, group: GroupAddress, planned: &mut PlannedGroup) -> Decision {
-        // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
+        // After a change of the anycast prefix, groups may remain whose addresses now belong to a third party.
         let own_gateway = model.gateway(self.local.gateway);
         let can_serve = own_gateway.is_some() && self.site.has_groups && model.serves(self.local.gateway, group);
-        let known = if can_serve { model.group(group) } else { None };
+        let served_group = if can_serve { model.group(group) } else { None };
         let gateway = own_gateway.map_or(Ipv4Addr::UNSPECIFIED, |gateway| gateway.unicast);
 
-        let candidates = known.map(|known| self.candidates(model, known)).unwrap_or_default();
+        let candidates = served_group.map(|served_group| self.candidates(model, served_group)).unwrap_or_default();
         let Candidates { policy, shares, others } = &candidates;
         let GroupTargets { proxies, watched, clients, proxied } =
             GroupTargets::new(group, policy, shares, others.clone());
         planned.watched = watched;
 
-        // Only gateways with an entry keep flows.
-        let with_flows: Vec<_> = others.iter().filter(|other| proxies.contains(&other.address)).copied().collect();
+        // A spare receiver needs an entry in `member` to keep its flows. Of the other gateways, only proxies have one.
+        let gateways_with_flows: Vec<_> =
+            others.iter().filter(|other| proxies.contains(&other.address)).copied().collect();
         let clients = BucketRange {
-            spare: choice::spare_target(group, policy, shares, with_flows.clone(), &clients),
+            spare: choice::spare_target(group, policy, shares, gateways_with_flows.clone(), &clients),
             targets: clients,
         };
         let proxied = proxied.map(|targets| BucketRange {
@@ -129,29 +131,40 @@ impl Planner {
         });
 
         let has_ipv6 = self.site.ipv6.is_some() && Ipv6View(model).address_of(*group.address.ip()).is_some();
+        // The shortcut of `joins.rs` updates only the buckets for clients and the members' own entries.
         let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
         planned.allows_join_shortcut = is_served_here && proxied.is_none() && clients.spare.is_none() && !has_ipv6;
 
-        let max_copies = match known {
-            Some(known) if self.local.scopes => known.policy.copies,
+        let can_copy_packets = self.local.scopes;
+        let max_copies = match served_group {
+            Some(served_group) if can_copy_packets => served_group.policy.copies,
             _ => 1,
         };
         let targets = Buckets::assign(planned, clients, proxied, max_copies);
         let distribution = targets.distribution(policy.affinity, choice::has_live_members(policy, shares, others));
-        let records =
-            if known.is_some() { self.records(group, &candidates, &proxies, &targets.for_clients) } else { Vec::new() };
+        let records = if served_group.is_some() {
+            self.records(group, &candidates, &proxies, &targets.for_clients)
+        } else {
+            Vec::new()
+        };
         let buckets = self.bucket_actions(targets);
 
+        let has_members_here = !shares.is_empty();
         Decision {
             gateway,
-            exists: known.is_some(),
+            is_served: served_group.is_some(),
             members: self.members_here(group, shares),
             proxies,
-            records: record_slots::place(buckets.len(), records),
+            records: record_slots::assign_slots(buckets.len(), records),
             buckets,
             distribution,
             ipv6_answers: if has_ipv6 { ipv6_answer_entries(shares, gateway) } else { Vec::new() },
-            second_chances: second_chance::entries(group, self.groups.number_of(group), with_flows, !shares.is_empty()),
+            second_chances: second_chance::entries(
+                group,
+                self.groups.number_of(group),
+                gateways_with_flows,
+                has_members_here,
+            ),
         }
     }
 
@@ -188,6 +201,7 @@ impl Planner {
         for_clients: &[BucketTarget],
     ) -> Vec<(SocketAddrV4, GroupBucketAction)> {
         let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.address).collect();
+        // A tunnel has no port, so a number derived from the group takes its place.
         let tunnel_to = |other: &OtherGateway| SocketAddrV4::new(other.address, tunnel_number(group));
         let are_suspects_last_resort =
             others.iter().any(|other| other.is_suspect() && with_bucket.contains(&tunnel_to(other)));
@@ -198,6 +212,7 @@ impl Planner {
             let address = tunnel_to(other);
             let has_bucket = with_bucket.contains(&address);
             let record = if other.is_suspect() && !are_suspects_last_resort {
+                // It gets no new flows, but its existing ones wait for its return.
                 Some(records::of_awaited_gateway(group, other.address))
             } else {
                 records::of_gateway(group, other.address, other.count, is_weighted, has_bucket)
@@ -206,7 +221,7 @@ impl Planner {
         }
 
         for (member, share) in self.local.members.get(&group).into_iter().flatten() {
-            let address = share.end(group, *member);
+            let (address, _) = choice::local_target(group, *member, share);
             let has_bucket = with_bucket.contains(&address);
             let record = records::of_member(group, *member, *share, self.groups.flags_of(group, member), has_bucket);
             all.extend(record.and_then(|record| self.record_for_program(address, record, has_bucket)));
@@ -237,7 +252,7 @@ impl Planner {
     /// The group's entries besides its buckets and its members at this gateway.
     fn other_entries(&self, model: &Model, group: GroupAddress, decision: &Decision) -> Vec<Entry> {
         let dst = *group.address.ip();
-        let scopes = if decision.exists { self.scopes(model, group, decision.distribution) } else { Vec::new() };
+        let scopes = if decision.is_served { self.scopes(model, group, decision.distribution) } else { Vec::new() };
         let mut entries = decision.ipv6_answers.clone();
 
         let serves_clients = !decision.buckets.is_empty() || !scopes.is_empty();
@@ -254,6 +269,7 @@ impl Planner {
             }
         }
 
+        // The switch drops packets from its own prefixes as spoofed, so the group's address may need an exception.
         // Two kinds of packets have the group's address as their source: answers of members at other gateways to
         // clients that this gateway routes to, and joins of members that have that address.
         let has_members = !decision.buckets.is_empty() || !decision.records.is_empty();
@@ -341,26 +357,27 @@ impl Planner {
 impl Buckets {
     /// Assigns the buckets of both ranges, continuing from the assignments in `planned`.
     fn assign(planned: &mut PlannedGroup, clients: BucketRange, proxied: Option<BucketRange>, max_copies: u8) -> Self {
+        // Both ranges share the group's bucket numbers.
         let max_buckets = if proxied.is_some() { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
 
         let for_proxied = match proxied {
             Some(BucketRange { targets, spare }) => {
-                planned.proxied.assign(targets, max_buckets);
-                Some(planned.proxied.targets(spare))
+                planned.proxied_buckets.assign(targets, max_buckets);
+                Some(planned.proxied_buckets.targets(spare))
             }
             None => {
-                planned.proxied.assign(FlowTargets::new(), max_buckets);
+                planned.proxied_buckets.assign(FlowTargets::new(), max_buckets);
                 None
             }
         };
 
         // With copies the members take turns in the buckets, so the assignment by weight is emptied.
         if let Some(CopyBuckets { copies, targets }) = copy_buckets(&clients.targets, max_copies) {
-            planned.clients.assign(FlowTargets::new(), max_buckets);
+            planned.client_buckets.assign(FlowTargets::new(), max_buckets);
             return Self { for_clients: targets, for_proxied, copies };
         }
-        planned.clients.assign(clients.targets, max_buckets);
-        Self { for_clients: planned.clients.targets(clients.spare), for_proxied, copies: 1 }
+        planned.client_buckets.assign(clients.targets, max_buckets);
+        Self { for_clients: planned.client_buckets.targets(clients.spare), for_proxied, copies: 1 }
     }
 
     /// How the switch finds these buckets.

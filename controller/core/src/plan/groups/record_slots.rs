@@ -6,7 +6,7 @@
 //! buckets, with a number (its *slot*) that the hash of a flow never selects:
 //!
 //! ```text
-//! 0 ── buckets for flows ──▶        FIRST_SLOT ── records, in a hash table with linear probing ── END
+//! 0 ── buckets for flows ──▶        FIRST_SLOT ── records, in a hash table with linear probing ── END_OF_SLOTS
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,17 +19,17 @@ use dmux_wire::splitmix::mix;
 /// while the number of buckets shrinks.
 const FIRST_SLOT: usize = 1 << 15;
 /// The number of values of a bucket's 16-bit number.
-const END: usize = 1 << 16;
+const END_OF_SLOTS: usize = 1 << 16;
 
 /// Gives each record a bucket after the `flow_buckets`. The bucket depends on the record's address, so that a change
 /// moves few other records. In a huge group some records get none: those members count as backups until they renew
 /// their leases.
-pub(super) fn place(
+pub(super) fn assign_slots(
     flow_buckets: usize,
     records: Vec<(SocketAddrV4, GroupBucketAction)>,
 ) -> BTreeMap<u16, GroupBucketAction> {
     let first_slot = flow_buckets.max(FIRST_SLOT);
-    let slot_count = END.saturating_sub(first_slot);
+    let slot_count = END_OF_SLOTS.saturating_sub(first_slot);
     // A quarter of the slots stays free, because linear probing is slow in a full table.
     let max_records = slot_count - slot_count.div_ceil(4);
 

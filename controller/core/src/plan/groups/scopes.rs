@@ -27,30 +27,32 @@ struct GroupWithBuckets {
 }
 
 impl Planner {
-    /// The entries of a group's scopes. `own` describes the group's own buckets.
-    pub(super) fn scopes(&self, model: &Model, group: GroupAddress, own: FlowDistribution) -> Vec<Entry> {
+    /// The entries of a group's scopes. `visited` describes the group's own buckets.
+    pub(super) fn scopes(&self, model: &Model, group: GroupAddress, visited: FlowDistribution) -> Vec<Entry> {
         let mut entries = Vec::new();
-        if self.local.scopes {
-            entries = self.ipv4_scopes(model, GroupWithBuckets { group, buckets: own });
+        let has_table_of_scopes = self.local.scopes;
+        if has_table_of_scopes {
+            entries = self.ipv4_scopes(model, GroupWithBuckets { group, buckets: visited });
         }
         if self.site.ipv6.is_some() {
             for (clients, to) in Ipv6View(model).scopes(group) {
-                entries.extend(self.able_to_serve(to, own).map(|to| ipv6_entry(group, clients, to)));
+                entries.extend(self.if_able_to_serve(to, visited).map(|to| ipv6_entry(group, clients, to)));
             }
         }
         entries
     }
 
-    fn ipv4_scopes(&self, model: &Model, own: GroupWithBuckets) -> Vec<Entry> {
-        let scopes = model.scopes(own.group);
+    fn ipv4_scopes(&self, model: &Model, visited: GroupWithBuckets) -> Vec<Entry> {
+        let scopes = model.scopes(visited.group);
         let mut entries = Vec::new();
         let mut covers_stand_ins = false;
+        // A prefix inside the range of stand-ins (see below) has no IPv4 clients, so it gets no entry.
         for (&clients, &to) in scopes {
             let overlap = StandInOverlap::of(clients);
-            if let Some(to) = self.able_to_serve(to, own.buckets)
+            if let Some(to) = self.if_able_to_serve(to, visited.buckets)
                 && overlap != StandInOverlap::Inside
             {
-                entries.push(ipv4_entry(own.group, clients, to));
+                entries.push(ipv4_entry(visited.group, clients, to));
                 covers_stand_ins |= overlap == StandInOverlap::Around;
             }
         }
@@ -60,17 +62,18 @@ impl Planner {
         // more specific entry sends the range where 0.0.0.0/0 goes.
         if covers_stand_ins {
             let of_everybody = scopes.get(&Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
-            let to = of_everybody.and_then(|to| self.able_to_serve(*to, own.buckets)).unwrap_or(own);
-            entries.push(ipv4_entry(own.group, twin::STAND_INS, to));
+            let to = of_everybody.and_then(|to| self.if_able_to_serve(*to, visited.buckets)).unwrap_or(visited);
+            entries.push(ipv4_entry(visited.group, twin::STAND_INS, to));
         }
         entries
     }
 
     /// The scope's group, if it can serve the clients of the visited group.
     ///
-    /// The switch copies a packet before it looks for a scope, so the scope's group needs a bucket for each of the
-    /// visited group's copies. A group without live members serves only if the visited group has none either.
-    fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<GroupWithBuckets> {
+    /// A group may send copies of each packet to several members. The switch makes them before it looks for a scope,
+    /// so the scope's group needs a bucket for each of the visited group's copies. A group without live members serves
+    /// only if the visited group has none either.
+    fn if_able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<GroupWithBuckets> {
         let buckets = self.groups.planned.get(&group)?.flow_distribution?;
         let is_worse = visited.has_live_members && !buckets.has_live_members;
         if is_worse || buckets.copies < visited.copies {

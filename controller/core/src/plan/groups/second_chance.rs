@@ -27,6 +27,7 @@ use crate::plan::Entry;
 const MAX_TRIES: usize = 8;
 
 /// The entries of a group whose flows may be at `others`. There are none if only one gateway can have its flows.
+/// `group_number` tells the groups apart in the table `member`.
 pub(super) fn entries(
     group: GroupAddress,
     group_number: u16,
@@ -40,8 +41,8 @@ pub(super) fn entries(
 
     others.sort_unstable_by_key(|other| (other.distance, other.address));
     others.truncate(MAX_TRIES);
-    // An order by distance or state would change during a drain, and a segment on its way would skip a gateway.
-    // Those that do not answer come last, because they return no segment.
+    // These are tried in the order of their addresses. An order by distance or state would change during a drain, and
+    // a segment on its way would skip a gateway. Suspects, which answer no probes, come last: they return no segment.
     others.sort_unstable_by_key(|other| (other.is_suspect(), other.address));
 
     let mut entries = Vec::new();

@@ -46,16 +46,16 @@ impl FlowAddresses {
 impl Planner {
     /// Adds a reference to an entry that several groups may share.
     pub(super) fn acquire_entry(&mut self, entry: Entry) {
-        *self.groups.uses.entry(entry.key()).or_default() += 1;
+        *self.groups.reference_counts.entry(entry.key()).or_default() += 1;
         self.put(entry);
     }
 
     /// Drops a reference to an entry, and removes the entry with its last reference.
     pub(super) fn release_entry(&mut self, key: &Key) {
-        let Some(uses) = self.groups.uses.get_mut(key) else { return };
+        let Some(uses) = self.groups.reference_counts.get_mut(key) else { return };
         *uses -= 1;
         if *uses == 0 {
-            self.groups.uses.remove(key);
+            self.groups.reference_counts.remove(key);
             self.remove(key);
         }
     }

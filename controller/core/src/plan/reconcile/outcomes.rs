@@ -51,10 +51,10 @@ impl Reconciler {
     fn on_answer(&mut self, now: Duration, plan: &Plan, answer: Event) {
         match (answer, self.pending_action.take()) {
             (Event::Pipeline(result), Some(PendingAction::CheckPipeline)) => match result {
-                Ok(true) => self.enter(State::Reading),
+                Ok(runs_our_pipeline) if runs_our_pipeline => self.enter(State::Reading),
                 // An earlier failure to set the pipeline is kept. Otherwise the status would hide it during each new
                 // attempt, and a slow switch that refuses them all would only seem to be loading.
-                Ok(false) => self.must_set_pipeline = true,
+                Ok(_) => self.must_set_pipeline = true,
                 Err(why) => self.step_failed(now, format!("cannot read its pipeline: {why}")),
             },
 
@@ -68,7 +68,8 @@ impl Reconciler {
             }
 
             (Event::ReadBack(result), Some(PendingAction::Read(pending))) => match result {
-                Ok(_) if pending.outdated => {}
+                // A write has failed meanwhile, and has already requested a new read-back.
+                Ok(_) if pending.is_outdated => {}
                 Ok(read) => self.on_read_back(now, plan, read, &pending),
                 Err(why) => {
                     // Another client may have replaced the pipeline, so check it again.
@@ -99,7 +100,7 @@ impl Reconciler {
         self.must_set_pipeline = false;
         self.pending_action = None;
         self.pending_write = None;
-        self.actual = SwitchContents::default();
+        self.switch_contents = SwitchContents::default();
         self.queue.clear();
         self.changed_keys.clear();
         self.failures.clear();
@@ -123,7 +124,7 @@ impl Reconciler {
     /// A failure after this number of earlier `attempts`, with exponential back-off.
     fn failure(&self, now: Duration, attempts: u32, why: String) -> Failure {
         let wait = Backoff { min: self.options.retry_min, max: self.options.retry_max }.nth(attempts);
-        Failure { attempts: attempts.saturating_add(1), retry_at: now + wait, why, permanent: false }
+        Failure { attempts: attempts.saturating_add(1), retry_at: now + wait, why, is_permanent: false }
     }
 
     /// As [`failure`](Self::failure), but with a short pause while all failed updates fit one write.
@@ -138,23 +139,25 @@ impl Reconciler {
     fn on_read_back(&mut self, now: Duration, plan: &Plan, read: ReadBack, pending: &PendingReadBack) {
         self.step_failure = None;
         let old_queue = std::mem::take(&mut self.queue);
-        if pending.verifies {
+        if pending.is_verification {
             // The queue was empty when the read-back began, so all queued items are later changes of the plan.
             self.changed_keys.extend(old_queue.iter().filter_map(|(_, item)| item.key()));
         }
 
-        let earlier = std::mem::replace(&mut self.actual, SwitchContents::new(read));
-        if pending.verifies {
-            self.actual.keep_unreadable_values(&earlier);
+        let earlier = std::mem::replace(&mut self.switch_contents, SwitchContents::new(read));
+        if pending.is_verification {
+            self.switch_contents.keep_unreadable_values(&earlier);
         }
-        self.actual.keep_entries(&earlier, &pending.written_meanwhile);
+        // The answer may be older than these writes, so the earlier knowledge of their keys holds.
+        self.switch_contents.keep_entries(&earlier, &pending.written_meanwhile);
 
         let differing = self.items_to_write(plan);
-        let is_synced = pending.verifies && differing.is_empty();
+        let is_synced = pending.is_verification && differing.is_empty();
         self.forget_resolved_failures(&differing);
-        self.queue_differences(now, differing, pending.verifies);
+        self.queue_differences(now, differing, pending.is_verification);
 
-        self.needs_verification = !pending.verifies;
+        // What is written after any other read-back has to be verified by a further one.
+        self.needs_verification = !pending.is_verification;
         self.next_audit = now + self.options.audit_every;
         if is_synced {
             self.on_synced(now);
@@ -165,8 +168,8 @@ impl Reconciler {
 
     /// The items that differ from the plan, without those of the pending write.
     fn items_to_write(&self, plan: &Plan) -> BTreeSet<(Phase, Item)> {
-        let mut differing = self.actual.differing_items(plan);
-        differing.retain(|(_, item)| !self.skips(plan, item));
+        let mut differing = self.switch_contents.differing_items(plan);
+        differing.retain(|(_, item)| !self.is_unwritable(plan, item));
         if let Some(writing) = &self.pending_write {
             let being_written: BTreeSet<&Item> = writing.iter().map(|(item, _)| item).collect();
             differing.retain(|(_, item)| !being_written.contains(item));
@@ -179,7 +182,8 @@ impl Reconciler {
             return;
         }
         let still_differing: BTreeSet<&Item> = differing.iter().map(|(_, item)| item).collect();
-        // Each read-back numbers foreign entries anew, so their failures cannot be matched.
+        // Foreign entries, which this controller cannot have written, are numbered anew by each read-back. So their
+        // failures cannot be matched.
         self.failures.retain(|item, _| still_differing.contains(item) && !matches!(item, Item::Foreign(_)));
     }
 
@@ -205,7 +209,7 @@ impl Reconciler {
 
         // For an empty switch this is the whole plan. It is sorted, so collecting it needs no search.
         self.queue = due.into_iter().collect();
-        self.note_unexpected(now, unexpected);
+        self.schedule_unexpected(now, unexpected);
     }
 
     fn on_synced(&mut self, now: Duration) {
@@ -218,7 +222,7 @@ impl Reconciler {
     }
 
     /// The switch lost an accepted item, or another client changed it. Writes it again, with back-off.
-    fn note_unexpected(&mut self, now: Duration, items: Vec<Item>) {
+    fn schedule_unexpected(&mut self, now: Duration, items: Vec<Item>) {
         if items.is_empty() {
             return;
         }
@@ -255,10 +259,11 @@ impl Reconciler {
                     if self.failures.remove(&item).is_some() {
                         self.needs_verification = true;
                     }
-                    self.actual.accepted(&item, update);
+                    self.switch_contents.record_accepted(&item, update);
                 }
-                Err(error) if error.code == ALREADY_EXISTS && self.actual.on_already_exists(&item) => {
-                    self.enqueue(plan, item);
+                Err(error) if error.code == ALREADY_EXISTS && self.switch_contents.note_unreported_digest(&item) => {
+                    // The digest is enabled already, so a modification takes the place of the insert.
+                    self.enqueue_if_needed(plan, item);
                 }
                 Err(error) => {
                     is_known_state_wrong |= matches!(error.code, NOT_FOUND | ALREADY_EXISTS);
@@ -278,7 +283,7 @@ impl Reconciler {
     fn on_refused(&mut self, now: Duration, item: Item, error: &UpdateError) {
         let attempts = self.failures.get(&item).map_or(0, |failure| failure.attempts);
         let mut failure = self.item_failure(now, attempts, error.to_string());
-        failure.permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
+        failure.is_permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
         self.failures.insert(item, failure);
     }
 
@@ -291,7 +296,7 @@ impl Reconciler {
     /// Requires a read-back that begins from here on.
     fn require_read_back(&mut self) {
         if let Some(PendingAction::Read(pending)) = &mut self.pending_action {
-            pending.outdated = true;
+            pending.is_outdated = true;
         }
         // A check of the pipeline that is due comes first, and leads to a read-back too.
         if self.state != State::Pipeline {

@@ -2,8 +2,8 @@
 //! `provisioning/` and `explain/`. None of them changes the reconciler or asks the switch.
 //!
 //! The reconciler makes a switch equal to the *plan*. It knows the switch's contents from the last full read (a
-//! *read-back*), and from the updates that the switch has accepted since. It *skips* the entries that its caller cannot
-//! write, because that program was built for an earlier release; these count as written.
+//! *read-back*), and from the updates that the switch has accepted since. An entry is *unwritable* if the caller was
+//! built for an earlier release, which lacks its table. Such entries count as written.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Reconciler {
         Status {
             state: self.state,
             detail,
-            entries: self.actual.entries.len(),
+            entries: self.switch_contents.entries.len(),
             pending: self.queue.len() + self.changed_keys.len() + self.pending_write_len(),
             refused: self.failures.len(),
             resyncs: self.resyncs,
@@ -36,18 +36,18 @@ impl Reconciler {
 
     /// The entries in the switch, by key, as far as known.
     pub(crate) fn switch_entries(&self) -> &WithView<BTreeMap<Key, Entry>> {
-        &self.actual.entries
+        &self.switch_contents.entries
     }
 
     /// The differences between a read-back and the plan, with the name of each item.
     pub fn compare(&self, plan: &Plan, read: ReadBack) -> Vec<(Difference, String)> {
         let mut contents = SwitchContents::new(read);
-        contents.keep_unreadable_values(&self.actual);
+        contents.keep_unreadable_values(&self.switch_contents);
 
         let mut differences = Vec::new();
         for (_, item) in contents.differing_items(plan) {
-            if !self.skips(plan, &item)
-                && let Some((_, update)) = contents.update(plan, &item)
+            if !self.is_unwritable(plan, &item)
+                && let Some((_, update)) = contents.needed_update(plan, &item)
             {
                 differences.push((Difference::of(&update), contents.name(&item)));
             }
@@ -57,19 +57,20 @@ impl Reconciler {
 
     /// Whether the switch has these entries and their meters as planned, as far as known.
     pub fn has_as_planned<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> bool {
-        keys.into_iter().all(|key| self.actual.holds(plan, key) || self.skips(plan, &Item::Entry(*key)))
+        keys.into_iter()
+            .all(|key| self.switch_contents.holds(plan, key) || self.is_unwritable(plan, &Item::Entry(*key)))
     }
 
     /// The lowest known meter rate of these entries. `None` unless the switch has all of them as planned, apart from
     /// the rates.
     pub(crate) fn rate_in_switch<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> Option<MeterRate> {
         let mut lowest: Option<MeterRate> = None;
-        for key in keys.into_iter().filter(|key| !self.skips(plan, &Item::Entry(**key))) {
+        for key in keys.into_iter().filter(|key| !self.is_unwritable(plan, &Item::Entry(**key))) {
             let held = self.switch_entries().get(key)?;
             if plan.table_entries().get(key) != Some(held) {
                 return None;
             }
-            if let Some(rate) = self.actual.rate(key) {
+            if let Some(rate) = self.switch_contents.rate(key) {
                 lowest = Some(lowest.map_or(rate, |lowest| lowest.min(rate)));
             }
         }
@@ -78,21 +79,21 @@ impl Reconciler {
 
     /// The entries that the switch permanently refuses, with the reasons. Costs O(refused updates).
     pub(crate) fn refused_entries(&self) -> impl Iterator<Item = (&Key, &str)> {
-        self.failures.iter().filter(|(_, failure)| failure.permanent).filter_map(|(item, failure)| match item {
+        self.failures.iter().filter(|(_, failure)| failure.is_permanent).filter_map(|(item, failure)| match item {
             // A changed key is tried again, so its last refusal does not count.
             Item::Entry(key) if !self.changed_keys.contains(key) => Some((key, failure.why.as_str())),
             _ => None,
         })
     }
 
-    /// A view of the keys whose last update failed. It is kept until the failures change.
+    /// What `compute` makes of the keys whose last update failed. The result is cached until the failures change.
     pub(crate) fn view_of_failed_keys<V: View>(&self, compute: impl FnOnce(Vec<Key>) -> V) -> &V {
         self.failures.view(|failures| compute(failures.keys().filter_map(Item::key).collect()))
     }
 
     /// Number of entries in each table, by table id, as far as known.
     pub fn table_use(&self) -> &BTreeMap<u32, u64> {
-        self.actual.counts()
+        self.switch_contents.counts()
     }
 
     fn pending_write_len(&self) -> usize {

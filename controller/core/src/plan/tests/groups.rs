@@ -461,7 +461,7 @@ fn members_that_join_or_leave_a_large_group_give_the_plan_from_scratch() {
         for range in joins.chain(leaves).chain(std::iter::once(last - first..last + 1)) {
             let new: Shares = range.clone().map(member).collect();
             std::sync::Arc::make_mut(&mut planner.local.members).insert(address, new.clone());
-            match planner.plan_joins(address, &old) {
+            match planner.try_join_shortcut(address, &old) {
                 true => incremental += 1,
                 false => planner.plan_group(&log.model, address),
             }

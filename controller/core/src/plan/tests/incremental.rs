@@ -235,7 +235,14 @@ proptest! {
                 };
             }
             let numbering = planner.metalinks.endpoint_numbers().clone();
-            let whole = Planner::resume(site.clone().into(), &log.model, local.clone(), &before, numbering, Groups::default());
+            let whole = Planner::from_scratch_keeping(
+                site.clone().into(),
+                &log.model,
+                local.clone(),
+                &before,
+                numbering,
+                Groups::default(),
+            );
             let (whole, selection) = whole.into_parts();
             prop_assert_eq!(&select(&log.model, &local, &before), planner.selection());
             prop_assert_eq!(&selection, planner.selection());
@@ -302,7 +309,7 @@ fn a_routers_failure_moves_only_its_own_clients() {
     local.dead.insert(key(1), 1);
     planner.observe(&log.model, local);
     let dead = log.model.registration(&key(1)).unwrap().router;
-    let any = entries::set(any, Side::A);
+    let any = entries::switch_set(any, Side::A);
     for bucket in 0..256 {
         let key = bucket_key(any, bucket);
         let (old, new) = (&before.table_entries()[&key], &planner.plan().table_entries()[&key]);
@@ -398,7 +405,7 @@ fn a_draining_router_keeps_its_clients_and_gets_no_new_ones() {
         log.register(registration(n, 7, 1, 1));
     }
     let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
-    let set = entries::set(log.model.set(Destination::any(P41)).unwrap(), Side::A);
+    let set = entries::switch_set(log.model.set(Destination::any(P41)).unwrap(), Side::A);
     let drains = log.model.registration(&key(1)).unwrap().router;
     let at = |planner: &Planner, bucket| planner.plan().table_entries()[&bucket_key(set, bucket)];
     let before: Vec<_> = (0..256).map(|bucket| at(&planner, bucket)).collect();
@@ -412,7 +419,7 @@ fn a_draining_router_keeps_its_clients_and_gets_no_new_ones() {
         let owner = chosen.owners[chosen.side.number()].buckets()[usize::from(bucket)].unwrap();
         let router = model.registration(&owner).unwrap().router;
         assert_ne!(router, drains);
-        entries::draining(set, bucket, entries::DrainingRouter { router: drains, idle: 287, learning }, router)
+        entries::draining_bucket(set, bucket, entries::DrainingRouter { router: drains, idle: 287, learning }, router)
     };
     for bucket in 0..256 {
         let leaves = expected(&planner, &log.model, bucket, true);
@@ -458,10 +465,10 @@ fn the_only_router_of_a_gateway_drains_to_the_next_gateway() {
     log.register(registration(1, 7, 2, 1));
     planner.update(&log.model);
     let next = log.model.registration(&key(1)).unwrap().router;
-    let set = entries::set(log.model.set(any).unwrap(), Side::B);
+    let set = entries::switch_set(log.model.set(any).unwrap(), Side::B);
     assert_eq!(planner.plan().table_entries()[&demux], entries::demux_set(any, set, 256));
     let leaving = entries::DrainingRouter { router: only, idle: 287, learning: true };
-    assert_eq!(planner.plan().table_entries()[&bucket_key(set, 9)], entries::draining(set, 9, leaving, next));
+    assert_eq!(planner.plan().table_entries()[&bucket_key(set, 9)], entries::draining_bucket(set, 9, leaving, next));
     log.must(Command::Deregister { at: 0, key: key(0), sequence: 9 });
     planner.update(&log.model);
     assert_eq!(planner.plan().table_entries()[&demux], entries::demux_router(any, next));

@@ -49,7 +49,7 @@ pub(super) fn reference(
                 all.extend(served.then(|| entries::demux_router(destination, only.router)));
                 continue;
             }
-            let set = entries::set(model.set(destination).unwrap(), side);
+            let set = entries::switch_set(model.set(destination).unwrap(), side);
             let buckets = chosen.owners[side.number()].buckets();
             all.extend(served.then(|| entries::demux_set(destination, set, buckets.len())));
             for (bucket, owner) in (0_u16..).zip(buckets) {
@@ -61,7 +61,7 @@ pub(super) fn reference(
                         let learning = !local.learned.contains(&leaving.registration.key);
                         assert!(leaving.registration.draining.is_some() && local.is_live(&leaving.registration));
                         let leaving = DrainingRouter { router: leaving.router, idle: 287, learning };
-                        entries::draining(set, bucket, leaving, owner.router)
+                        entries::draining_bucket(set, bucket, leaving, owner.router)
                     }
                 });
             }
