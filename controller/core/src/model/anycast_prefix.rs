@@ -137,7 +137,8 @@ impl Model {
         let old = prefixes.insert(wanted.prefix, wanted.clone());
         if old.as_ref() != Some(wanted) {
             self.record_change(Change::Config);
-            self.recheck_foreign_addresses(at);
+            // A gateway or router of another operator's cluster may have an address in the prefix.
+            self.recheck_addresses_of_peers(at);
         }
         Ok(Reply::Done)
     }
@@ -146,7 +147,7 @@ impl Model {
     pub(super) fn remove_prefix(&mut self, prefix: Ipv4Prefix) -> Result<Reply, Refusal> {
         let Some(removed) = self.state.prefixes.remove(&prefix) else { return Ok(Reply::Done) };
 
-        // The prefix is removed on trial, to see whether another prefix covers its first group.
+        // The prefix is removed on trial, and put back if no other prefix covers its first group.
         if let Some(address) = self.first_group_address_from(prefix.address())
             && prefix.contains(address)
             && !self.is_for_groups(address)

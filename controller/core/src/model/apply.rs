@@ -31,7 +31,7 @@ impl Model {
             Command::RecordCoordinate { from, coordinate, .. } => self.record_coordinate(*from, *coordinate),
             Command::PutGatewayHost { gateway, host, .. } => self.put_gateway_host(*gateway, host),
 
-            // Protocol routers.
+            // Protocol routers. An excused expiry or move costs the router no penalty for flapping.
             Command::Register { at, registration } => self.register(*at, registration),
             Command::RegisterSigned { at, registration, signed } => self.register_signed(*at, registration, signed),
             Command::Deregister { at, key, sequence } => self.deregister(*at, key, *sequence),
@@ -56,7 +56,7 @@ impl Model {
             Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
             Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
 
-            // Access LANs.
+            // Access LANs, the virtual links of their hosts (metalinks), and the networks behind those (metanets).
             Command::PutMetanet { metanet, .. } => self.put_metanet(metanet),
             Command::RemoveMetanet { metanet, .. } => self.remove_metanet(*metanet),
             Command::PutAccessLink { link, .. } => self.put_access_link(link),
@@ -120,7 +120,8 @@ impl Model {
         }
 
         config.check().map_err(Refusal::BadConfig)?;
-        check_buckets(self.buckets(config))?;
+        // The configuration sets the number of hash buckets of each protocol, and all must fit the switches.
+        check_buckets(self.total_buckets(config))?;
         if let Some(inside) = self.state.gateways.values().find(|gateway| config.dmux_prefix.contains(gateway.unicast))
         {
             return Err(Refusal::BadConfig(format!(
@@ -132,7 +133,8 @@ impl Model {
 
         self.state.config = config.clone();
         self.record_change(Change::Config);
-        self.recheck_foreign_addresses(at);
+        // A gateway or router of another operator's cluster may have an address in the new anycast prefix.
+        self.recheck_addresses_of_peers(at);
         Ok(Reply::Done)
     }
 }

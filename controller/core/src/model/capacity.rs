@@ -45,7 +45,7 @@ impl LinkTotals {
     fn add(&mut self, metalink: &Metalink) {
         let &Metalink { mli, endpoint, rate, lease, granted_at, yields, .. } = metalink;
         self.metalinks += 1;
-        let promised = self.rate_of(lease);
+        let promised = self.promised_by(lease);
         *promised = promised.saturating_add(rate);
         let of_endpoint = self.endpoints.entry(endpoint).or_default();
         *of_endpoint = of_endpoint.saturating_add(rate);
@@ -62,7 +62,7 @@ impl LinkTotals {
     fn remove(&mut self, metalink: &Metalink) {
         let &Metalink { mli, endpoint, rate, lease, granted_at, yields, .. } = metalink;
         self.metalinks -= 1;
-        *self.rate_of(lease) -= rate;
+        *self.promised_by(lease) -= rate;
         if let Some(of_endpoint) = self.endpoints.get_mut(&endpoint) {
             *of_endpoint -= rate;
             // Rates are never 0, so a sum of 0 means that the endpoint has no metalink.
@@ -85,7 +85,7 @@ impl LinkTotals {
         self.promised() <= link.capacity && self.endpoints.values().all(|&rate| rate <= link.endpoint_maximum)
     }
 
-    fn rate_of(&mut self, kind: LeaseKind) -> &mut u64 {
+    fn promised_by(&mut self, kind: LeaseKind) -> &mut u64 {
         match kind {
             LeaseKind::Long => &mut self.long,
             LeaseKind::Short => &mut self.short,
@@ -110,6 +110,7 @@ impl Default for FreeMetalinkNumbers {
 /// Totals and indexes of all metalinks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct CapacityTotals {
+    /// The metalink of each *owner*: a pair of endpoint and metanet.
     owners: BTreeMap<Owner, Mli>,
     links: BTreeMap<LinkKey, LinkTotals>,
     metanets: BTreeMap<Destination, MetanetUse>,
@@ -142,12 +143,12 @@ impl CapacityTotals {
     }
 
     /// The free MLIs and counter cells of a gateway.
-    pub(super) fn numbers(&mut self, gateway: GatewayId) -> &mut FreeMetalinkNumbers {
+    pub(super) fn free_numbers(&mut self, gateway: GatewayId) -> &mut FreeMetalinkNumbers {
         self.numbers.entry(gateway).or_default()
     }
 
     /// The gateway's next lease to end, with that time in ms since the Unix epoch.
-    pub(super) fn first_end(&self, gateway: GatewayId) -> Option<(u64, Mli)> {
+    pub(super) fn first_lease_end(&self, gateway: GatewayId) -> Option<(u64, Mli)> {
         self.ends.get(&gateway)?.first().copied()
     }
 
@@ -157,7 +158,7 @@ impl CapacityTotals {
         self.owners.insert(metalink.owner(), metalink.mli);
         self.ends.entry(gateway).or_default().insert((metalink.until, metalink.mli));
 
-        let numbers = self.numbers(gateway);
+        let numbers = self.free_numbers(gateway);
         numbers.mlis.take(metalink.mli.0);
         numbers.cells.take(u32::from(metalink.cell.0) + 1);
 
@@ -179,7 +180,7 @@ impl CapacityTotals {
             }
         }
 
-        self.numbers(gateway).cells.release(u32::from(metalink.cell.0) + 1);
+        self.free_numbers(gateway).cells.release(u32::from(metalink.cell.0) + 1);
 
         if let Some(metanet) = self.metanets.get_mut(&metalink.metanet) {
             metanet.metalinks -= 1;
@@ -209,9 +210,9 @@ impl CapacityTotals {
             }
         }
 
-        // Quarantined MLIs belong to no metalink, but are not free.
+        // The MLI of a removed metalink rests in quarantine for a while: it belongs to no metalink, but is not free.
         for (&gateway, numbers) in &access.numbers {
-            let free = totals.numbers(gateway);
+            let free = totals.free_numbers(gateway);
             for (_, mli) in numbers.resting.keys() {
                 free.mlis.take(mli.0);
             }
@@ -250,6 +251,7 @@ impl CapacityTotals {
 
 /// Checks that the other parts of the state refer only to metanets, access links and metalinks that exist.
 fn check_references(access: &Access) -> Result<(), &'static str> {
+    // Exactly the multipoint metanets, whose hosts may exchange frames directly, have an MLI that all hosts share.
     let multipoint = access.metanets.values().filter(|metanet| metanet.multipoint).map(|metanet| metanet.id);
     if !access.shared.is_consistent() || !access.shared.metanets().eq(multipoint) {
         return Err("the shared MLIs are not those of the metanets that have one");
@@ -261,6 +263,7 @@ fn check_references(access: &Access) -> Result<(), &'static str> {
         return Err("the quarantined numbers or the waiting claims do not match the metalinks");
     }
 
+    // These are the metalinks that a metanet's policy has admitted without an operator.
     if access.automatic.iter().any(|id| !access.metalinks.contains_key(id)) {
         return Err("a metalink that does not exist is automatic");
     }

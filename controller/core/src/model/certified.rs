@@ -59,6 +59,7 @@ pub(super) struct Ended {
 impl Model {
     /// The CA that has certified a router.
     pub(crate) fn authority_of_router(&self, key: &RegistrationKey) -> AuthorityRecord {
+        // A guest is a router that another operator's cluster has certified.
         let is_guest = self.signed_registration(key).is_some_and(|signed| signed.guest_of.is_some());
         match self.state.certifiers.routers.get(key) {
             Some(authority) => AuthorityRecord::Known(*authority),
@@ -113,8 +114,9 @@ impl Model {
     /// Removes all that a revoked CA, or that of a revoked or removed gateway, has certified. To be called after each
     /// change that can end a CA. The routers get no penalty, because they may return with another certificate.
     pub(super) fn remove_certified_by_ended_cas(&mut self, at: u64) -> Ended {
-        let of_gateways = self.ended_issuer_keys();
-        let has_ended = |authority: &Fingerprint| of_gateways.contains(authority) || self.is_key_refused(authority);
+        let cas_of_ended_gateways = self.ended_issuer_keys();
+        let has_ended =
+            |authority: &Fingerprint| cas_of_ended_gateways.contains(authority) || self.is_key_refused(authority);
         let routers = certified_by(&self.state.certifiers.routers, has_ended);
         let metalinks = certified_by(&self.state.certifiers.metalinks, has_ended);
 

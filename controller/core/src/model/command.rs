@@ -383,6 +383,7 @@ impl Reply {
         if let Self::Refused(Refusal::Peering(refusal)) = self {
             return Self::Refused(Refusal::BadConfig(refusal.text));
         }
+        // Every version has `BadConfig` and `BadClaim`, which can carry any text.
         let why = self.refusal().map_or_else(|| format!("{self:?}"), Refusal::to_string);
         Self::Refused(Refusal::BadClaim(why))
     }

@@ -39,6 +39,9 @@ pub const MIN_IDLE_MS: u32 = 2_000;
 /// Maximum buckets of all destinations together. It is half of the switches' `bucket` table, because each destination
 /// has a second set that is kept ready for a failover.
 pub const MAX_BUCKETS: usize = 131_072;
+/// The shortest allowed anycast prefix; no organisation has a larger one.
+const MIN_PREFIX_LENGTH: u8 = 8;
+const MIN_KEEPALIVE_MS: u32 = 100;
 
 /// Timers that decide which clients a draining router keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,8 +223,10 @@ impl Config {
 
     fn check_addresses(&self) -> Result<(), String> {
         let prefix = self.dmux_prefix;
-        if prefix.length() < 8 {
-            return Err(format!("prefix {prefix} is wider than a /8; announce only addresses that are yours"));
+        if prefix.length() < MIN_PREFIX_LENGTH {
+            return Err(format!(
+                "prefix {prefix} is wider than a /{MIN_PREFIX_LENGTH}; announce only addresses that are yours"
+            ));
         }
         if !prefix.contains(self.registration) {
             return Err(format!("registration {} is outside prefix {prefix}", self.registration));
@@ -249,8 +254,10 @@ impl Config {
 impl Timers {
     fn check(&self) -> Result<(), String> {
         let Self { keepalive_ms, expire_after_ms } = *self;
-        if keepalive_ms < 100 {
-            return Err(format!("keepalive_ms is {keepalive_ms}; at least 100, or keepalives are a flood"));
+        if keepalive_ms < MIN_KEEPALIVE_MS {
+            return Err(format!(
+                "keepalive_ms is {keepalive_ms}; at least {MIN_KEEPALIVE_MS}, or keepalives are a flood"
+            ));
         }
         if 2 * u64::from(expire_after_ms) < 5 * u64::from(keepalive_ms) {
             return Err(format!(

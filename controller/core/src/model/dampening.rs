@@ -140,11 +140,12 @@ const DECAY_BY_SIXTEENTHS: [u64; 17] = [
 /// 0.03%. Never increases with `elapsed_ms`.
 fn decayed(penalty: u64, elapsed_ms: u64, half_life_ms: u64) -> u64 {
     let halvings = elapsed_ms / half_life_ms;
+    // Nothing is left of a 64-bit number then.
     if halvings >= 64 {
         return 0;
     }
 
-    // The rest of the time in sixteenths of the half-life, with 16 fractional bits. It is less than 16.
+    // The rest of the time in sixteenths of the half-life: 4 bits for whole ones, and 16 for the fraction.
     let rest_ms = u128::from(elapsed_ms % half_life_ms);
     let position = ((rest_ms << 20) / u128::from(half_life_ms)) as u64;
     let step = (position >> 16) as usize & 15;
@@ -162,7 +163,7 @@ pub struct Flap {
     penalty: u64,
     /// Time of the last flap, in ms since the Unix epoch.
     at: u64,
-    /// End of the suppression, in ms since the Unix epoch; `None` if the penalty never exceeded `suppress`.
+    /// End of the suppression, in ms since the Unix epoch; `None` if the last flap left the key unsuppressed.
     reuse_at: Option<u64>,
     /// Number of flaps since the record began.
     count: u32,

@@ -30,6 +30,10 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
+const DIGITS: usize = 64;
+/// Maximum characters of an invalid text that its error repeats.
+const MAX_QUOTED: usize = 80;
+
 /// The text is not a fingerprint.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
@@ -42,12 +46,12 @@ impl FromStr for Fingerprint {
 
     /// Accepts 64 hexadecimal digits, with optional colons as in OpenSSL's output.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let error = || FingerprintError(text.chars().take(80).collect());
+        let error = || FingerprintError(text.chars().take(MAX_QUOTED).collect());
 
         // One digit more than needed shows that the text is too long, however long it is.
-        let digits = text.chars().filter(|c| *c != ':').take(65);
+        let digits = text.chars().filter(|c| *c != ':').take(DIGITS + 1);
         let digits: Vec<u32> = digits.map(|c| c.to_digit(16)).collect::<Option<_>>().ok_or_else(error)?;
-        if digits.len() != 64 {
+        if digits.len() != DIGITS {
             return Err(error());
         }
 

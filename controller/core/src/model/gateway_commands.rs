@@ -54,8 +54,9 @@ impl Model {
         // A peer's gateway or router may have had the id or the address so far.
         self.displace_foreign_gateways(at, gateway);
         let old = self.state.gateways.insert(id, gateway.clone());
-        self.index.move_gateway(id, old.map(|old| old.unicast), Some(gateway.unicast));
+        self.index.set_gateway_address(id, old.map(|old| old.unicast), Some(gateway.unicast));
         self.record_change(Change::Gateway(id));
+        // The routers that peers offer are checked again, against the new address.
         self.reconsider_all_offers(at);
         Ok(Reply::Done)
     }
@@ -86,7 +87,8 @@ impl Model {
 
     /// Removes a gateway that has neither registrations nor access links, with all that refers to it.
     pub(super) fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
-        if self.foreign_gateway(id).is_some() {
+        let is_of_peer = self.foreign_gateway(id).is_some();
+        if is_of_peer {
             return Err(Refusal::UnknownGateway(id));
         }
         let registrations = self.index.count_at(id);
@@ -99,13 +101,15 @@ impl Model {
         }
 
         let Some(removed) = self.state.gateways.remove(&id) else { return Ok(Reply::Done) };
-        self.index.move_gateway(id, Some(removed.unicast), None);
+        self.index.set_gateway_address(id, Some(removed.unicast), None);
+        // The gateway no longer listens for peers, and its CAs end with all that they have certified.
         self.remove_listener(at, id);
         self.forget_machine_of_gateway(id);
         self.remove_certified_by_ended_cas(at);
         self.forget_user_entries(id);
 
-        // The switch's owner stays: if epochs restarted, a deposed controller could write again.
+        // The record of the switch's last claim (`state.owners`) stays: if epochs restarted, a deposed controller
+        // could write again.
         self.state.latencies.retain(|&(from, to), _| from != id && to != id);
         self.state.coordinates.remove(&id);
         self.state.drained.remove(&id);

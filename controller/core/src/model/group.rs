@@ -139,9 +139,11 @@ impl Group {
         if !model.is_for_groups(*address.ip()) {
             return Err(format!("{} is not in the dmux-prefix {}", address.ip(), model.config().dmux_prefix));
         }
-        if address.port() == 0 || (transport, address.port()) == (Transport::Udp, DMUX_PORT) {
+        let is_port_of_dmux = (transport, address.port()) == (Transport::Udp, DMUX_PORT);
+        if address.port() == 0 || is_port_of_dmux {
             return Err(format!("port {} cannot be used for groups", address.port()));
         }
+        // A group may have a range of ports, which begins at the port of its address.
         if let Some(other) = model.group_around(self.address) {
             return Err(format!("its port is in the range of {other}"));
         }

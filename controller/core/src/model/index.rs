@@ -24,14 +24,14 @@ pub(super) struct Index {
     serving: BTreeMap<Destination, BTreeMap<GatewayId, BTreeSet<RegistrationKey>>>,
     by_gateway: BTreeMap<GatewayId, BTreeSet<RegistrationKey>>,
     /// The free router indices.
-    routers: IdAllocator,
+    free_routers: IdAllocator,
     draining: BTreeSet<RegistrationKey>,
     /// Number of draining registrations by destination and gateway, without zeros.
     draining_counts: BTreeMap<Destination, BTreeMap<GatewayId, usize>>,
     /// Registrations whose round trip from their gateway is known, ordered by it, in µs.
     by_rtt: BTreeMap<Destination, BTreeMap<GatewayId, BTreeSet<(u32, RegistrationKey)>>>,
     /// The gateways of this cluster and of its peers, by unicast address.
-    gateways: BTreeMap<Ipv4Addr, GatewayId>,
+    gateways_by_address: BTreeMap<Ipv4Addr, GatewayId>,
 }
 
 impl Default for Index {
@@ -39,11 +39,11 @@ impl Default for Index {
         Self {
             serving: BTreeMap::new(),
             by_gateway: BTreeMap::new(),
-            routers: IdAllocator::new(MAX_REGISTRATIONS as u32),
+            free_routers: IdAllocator::new(MAX_REGISTRATIONS as u32),
             draining: BTreeSet::new(),
             draining_counts: BTreeMap::new(),
             by_rtt: BTreeMap::new(),
-            gateways: BTreeMap::new(),
+            gateways_by_address: BTreeMap::new(),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Index {
     /// Adds a registration. `rtt_us` is the round trip from its gateway, if known.
     pub(super) fn insert(&mut self, registered: &Registered, rtt_us: Option<u32>) {
         let registration = &registered.registration;
-        self.routers.take(registered.router.0);
+        self.free_routers.take(registered.router.0);
         if registration.draining.is_some() {
             self.draining.insert(registration.key);
         }
@@ -113,7 +113,7 @@ impl Index {
     /// Removes a registration. `rtt_us` is the round trip with which it is in the index.
     pub(super) fn remove(&mut self, registered: &Registered, rtt_us: Option<u32>) {
         let registration = &registered.registration;
-        self.routers.release(registered.router.0);
+        self.free_routers.release(registered.router.0);
         self.draining.remove(&registration.key);
         self.update_rtt(registered, rtt_us, None);
         remove_from_gateway(&mut self.by_gateway, registration.gateway, &registration.key);
@@ -185,18 +185,18 @@ impl Index {
 
     /// The gateway of this cluster, or the alias of a peer's gateway, with this unicast address.
     pub(super) fn gateway_at(&self, address: Ipv4Addr) -> Option<GatewayId> {
-        self.gateways.get(&address).copied()
+        self.gateways_by_address.get(&address).copied()
     }
 
     /// Updates a gateway's address. An old one that another id has taken stays with that id.
-    pub(super) fn move_gateway(&mut self, id: GatewayId, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) {
+    pub(super) fn set_gateway_address(&mut self, id: GatewayId, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) {
         if let Some(old) = old
             && self.gateway_at(old) == Some(id)
         {
-            self.gateways.remove(&old);
+            self.gateways_by_address.remove(&old);
         }
         if let Some(new) = new {
-            self.gateways.insert(new, id);
+            self.gateways_by_address.insert(new, id);
         }
     }
 
@@ -207,12 +207,13 @@ impl Index {
 
     /// The first unused router index after `last`, with wrap-around.
     pub(super) fn free_router(&self, last: u32) -> Option<u32> {
-        self.routers.after(last)
+        self.free_routers.after(last)
     }
 }
 
-/// The first number of `1..=limit` after `last` that is not `taken`, with wrap-around.
-pub(super) fn first_free(last: u32, limit: u32, used: usize, taken: impl Fn(u32) -> bool) -> Option<u32> {
+/// The first number of `1..=limit` after `last` that is not `taken`, with wrap-around. `used` is the number of taken
+/// ones, which saves the search if all are.
+pub(super) fn first_free_after(last: u32, limit: u32, used: usize, taken: impl Fn(u32) -> bool) -> Option<u32> {
     if used >= limit as usize {
         return None;
     }

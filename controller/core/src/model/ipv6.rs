@@ -26,7 +26,7 @@ use super::{Change, Command, GroupAddress, Model, Refusal, Reply};
 /// Maximum IPv6 addresses that operators give to groups.
 const MAX_ADDRESSES: usize = 16_384;
 /// The allowed lengths of the IPv6 prefix.
-const LENGTHS: std::ops::RangeInclusive<u8> = 19..=124;
+const PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 19..=124;
 /// The private prefix that public groups use if no operator has set a prefix. It is never announced, and occurs only
 /// between the gateways' machines and switches.
 const INNER_PREFIX: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0xfd64, 0x6d75, 0x7801, 0, 0, 0, 0, 0), 48);
@@ -61,11 +61,12 @@ impl<'a> Ipv6View<'a> {
 
     /// Whether some gateway offers groups at the public address of its machine, instead of by anycast.
     fn has_public_groups(self) -> bool {
+        // Each gateway that machines can join publishes an issuer, which says whether it has only that address.
         self.0.issuers().any(|(_, issuer)| issuer.has_one_address)
     }
 
     /// The addresses that come with the prefix, as pairs of twin and address.
-    fn fixed(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
+    fn fixed_addresses(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
         let mut service = None;
         let mut public_groups = None;
         if let Some(prefix) = self.prefix() {
@@ -80,7 +81,7 @@ impl<'a> Ipv6View<'a> {
 
     /// All IPv6 addresses, as pairs of twin and address.
     pub fn addresses(self) -> impl Iterator<Item = (Ipv4Addr, Ipv6Addr)> {
-        self.given().iter().map(|(twin, address)| (*twin, *address)).chain(self.fixed())
+        self.given().iter().map(|(twin, address)| (*twin, *address)).chain(self.fixed_addresses())
     }
 
     /// The addresses that operators have given to groups.
@@ -90,7 +91,7 @@ impl<'a> Ipv6View<'a> {
 
     /// The IPv6 address of a twin.
     pub fn address_of(self, twin: Ipv4Addr) -> Option<Ipv6Addr> {
-        match self.fixed().find(|(known, _)| *known == twin) {
+        match self.fixed_addresses().find(|(known, _)| *known == twin) {
             Some((_, address)) => Some(address),
             None => self.given().get(&twin).copied(),
         }
@@ -129,7 +130,7 @@ impl<'a> Ipv6View<'a> {
         if address == self.address_of(twin) {
             return Ok(());
         }
-        if self.fixed().any(|(known, _)| known == twin) {
+        if self.fixed_addresses().any(|(known, _)| known == twin) {
             return refuse(format!("the IPv6 address of {twin} comes with the prefix"));
         }
 
@@ -158,7 +159,8 @@ impl<'a> Ipv6View<'a> {
             }
             return refuse(format!("{new} belongs to {other}; create the group at that address, and it has both"));
         }
-        if new <= prefix.nth(twin::PUBLIC_GROUPS) {
+        let last_fixed_address = prefix.nth(twin::PUBLIC_GROUPS);
+        if new <= last_fixed_address {
             return refuse(format!("{new} is reserved; give a later one"));
         }
         Ok(())
@@ -213,12 +215,12 @@ impl Model {
     /// Sets or removes the IPv6 prefix, unless a group would lose its address.
     pub(super) fn set_ipv6_prefix(&mut self, prefix: Option<Ipv6Prefix>) -> Result<Reply, Refusal> {
         if let Some(prefix) = prefix
-            && (!is_routable(prefix.address()) || !LENGTHS.contains(&prefix.length()))
+            && (!is_routable(prefix.address()) || !PREFIX_LENGTHS.contains(&prefix.length()))
         {
             let why = format!(
                 "{prefix}: give a global or unique local prefix, from /{} to /{}",
-                LENGTHS.start(),
-                LENGTHS.end()
+                PREFIX_LENGTHS.start(),
+                PREFIX_LENGTHS.end()
             );
             return Err(Refusal::BadPrefix(why));
         }

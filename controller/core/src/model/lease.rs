@@ -3,8 +3,8 @@
 //! A *claim* asks for a *metalink*: a virtual link with a promised rate, which it takes from the capacity of an *access
 //! link*. Its *owner* is the host that asks, together with the network that it asks for. A metalink is granted for the
 //! time of a *lease*, which ends unless it is renewed. Short-term leases may use the capacity that long-term ones
-//! leave, but have to give it back. `metalink.rs` calls [`Model::reserve`] for a long-term claim that does not fit. The
-//! rules are:
+//! leave, but have to give it back. `metalink.rs` calls [`Model::reserve_by_yielding`] for a long-term claim that does
+//! not fit. The rules are:
 //!
 //! 1. No claim ends another lease early.
 //! 2. A long-term claim that would fit without the short-term leases is refused, and *waits*. Capacity of the access
@@ -96,8 +96,9 @@ impl Model {
     }
 
     /// Removes claims that were not repeated in time, as far as they hold capacity that this access link needs.
-    pub(super) fn drop_expired_claims(&mut self, at: u64, link: &LinkKey) {
+    pub(super) fn drop_expired_reservations(&mut self, at: u64, link: &LinkKey) {
         let mut links = BTreeSet::from([link.clone()]);
+        // With a limit on the uplink, the claims on the gateway's other access links hold such capacity too.
         if self.state.access.uplinks.contains_key(&link.gateway) {
             links.extend(self.waiting_at(link.gateway).map(|(other, _)| other.clone()));
         }
@@ -123,7 +124,7 @@ impl Model {
     /// Reserves capacity for a long-term claim that does not fit, and makes as many short-term leases yield as
     /// necessary. Returns when they have ended, in ms since the Unix epoch; `None` if the claim would not fit then
     /// either.
-    pub(super) fn reserve(&mut self, at: u64, link: &AccessLink, claim: &Claim) -> Option<u64> {
+    pub(super) fn reserve_by_yielding(&mut self, at: u64, link: &AccessLink, claim: &Claim) -> Option<u64> {
         if !self.fits_without_short_leases(link, claim) {
             return None;
         }
@@ -131,9 +132,10 @@ impl Model {
         let owner = claim.owner();
         let own = self.metalink_of(&owner).filter(|own| own.link == link.key);
         let own_mli = own.map(|own| own.mli);
+        // The owner keeps the rate of its present metalink, unless that yields. So only the rest is reserved.
         let rate = claim.rate.saturating_sub(own.map_or(0, Metalink::retained_rate));
         let from = at.saturating_add(self.longest_yield_ms(link));
-        let from = self.add_waiting(&link.key, Waiting { owner, rate, from })?;
+        let retry_at = self.add_waiting(&link.key, Waiting { owner, rate, from })?;
 
         // The youngest leases yield, first for the access link and then for the uplink.
         while self.is_link_overbooked(link)
@@ -148,7 +150,7 @@ impl Model {
         {
             self.put_metalink(Metalink { yields: true, ..metalink.clone() });
         }
-        Some(from)
+        Some(retry_at)
     }
 
     /// Whether a claim fits beside the long-term leases and the claims that wait before it.
@@ -183,6 +185,7 @@ impl Model {
     fn add_waiting(&mut self, link: &LinkKey, claim: Waiting) -> Option<u64> {
         let waiting = self.state.access.waiting.entry(link.clone()).or_default();
         if let Some(known) = waiting.iter_mut().find(|known| known.owner == claim.owner) {
+            // Further leases may have to yield for a higher rate, and those end later.
             if claim.rate > known.rate {
                 known.from = known.from.max(claim.from);
             }

@@ -33,6 +33,9 @@ pub const MAX_METALINKS: usize = 131_072;
 /// Maximum length of the reason for a rollback in bytes.
 pub const MAX_GIVE_BACK_REASON: usize = 160;
 
+/// In place of the maximum rate by a metanet's policy, where the policy does not apply.
+const NO_POLICY_LIMIT: u64 = u64::MAX;
+
 /// The key of a metalink: its MLI is unique at its gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MetalinkId {
@@ -228,7 +231,7 @@ impl Model {
     /// End of the gateway's next lease to end, in ms since the Unix epoch. [`Command::EndLeases`](super::Command) is
     /// due then.
     pub fn next_lease_end(&self, gateway: GatewayId) -> Option<u64> {
-        self.totals.first_end(gateway).map(|(until, _)| until)
+        self.totals.first_lease_end(gateway).map(|(until, _)| until)
     }
 
     /// Grants a claim, or refuses it. A refused long-term claim may still reserve capacity for its repetition.
@@ -245,7 +248,7 @@ impl Model {
                 return Err(Refusal::StaleSequence { have: old.request, got: claim.request });
             }
             Some(_) => {}
-            None => self.check_newer_than_removed(at, claim)?,
+            None => self.check_not_duplicate_of_removed(at, claim)?,
         }
 
         let link = self.access_link(&claim.link).cloned().ok_or(Refusal::NoSuchAccessLink)?;
@@ -257,10 +260,11 @@ impl Model {
             return Err(Refusal::Yields { until: old.until });
         }
 
-        self.drop_expired_claims(at, &link.key);
+        self.drop_expired_reservations(at, &link.key);
         let available = self.available(&link, &owner, max_by_policy);
         if claim.rate > available.rate() {
-            let retry_at = if available.may_wait(claim, self.level()) { self.reserve(at, &link, claim) } else { None };
+            let retry_at =
+                if available.may_wait(claim, self.level()) { self.reserve_by_yielding(at, &link, claim) } else { None };
             return Err(available.refusal(retry_at));
         }
 
@@ -268,13 +272,14 @@ impl Model {
     }
 
     /// Refuses a delayed duplicate of the claim of a metalink that has been removed since.
-    fn check_newer_than_removed(&self, at: u64, claim: &Claim) -> Result<(), Refusal> {
+    fn check_not_duplicate_of_removed(&self, at: u64, claim: &Claim) -> Result<(), Refusal> {
         let Some(numbers) = self.state.access.numbers.get(&claim.link.gateway) else { return Ok(()) };
         let Some(removed) = numbers.recently_removed(&claim.owner(), at) else { return Ok(()) };
         if claim.request > removed.request {
             return Ok(());
         }
 
+        // A metalink that was rolled back has a reason, which a retry of its claim gets too.
         match &removed.why {
             Some(why) if claim.request == removed.request => Err(Refusal::NotProgrammed(why.clone())),
             _ => Err(Refusal::StaleSequence { have: removed.request, got: claim.request }),
@@ -290,7 +295,7 @@ impl Model {
         }
         check_rate(claim.rate)?;
 
-        if claim.by_operator { Ok(u64::MAX) } else { metanet.admits(claim.endpoint.mac) }
+        if claim.by_operator { Ok(NO_POLICY_LIMIT) } else { metanet.admits(claim.endpoint.mac) }
     }
 
     /// Grants a claim that fits. The owner's `old` metalink, if any, keeps its numbers.
@@ -327,6 +332,7 @@ impl Model {
             link: link.key,
         };
         let reply = metalink.reply();
+        // The metanet's policy also judges the renewals of a metalink, unless an operator has granted it.
         self.set_automatic(metalink.id(), !claim.by_operator);
         self.put_metalink(metalink);
         Ok(reply)
@@ -349,6 +355,7 @@ impl Model {
         }
         let lease_ms = self.access_link(&metalink.link).ok_or(Refusal::NoSuchAccessLink)?.lease_ms(metalink.lease);
 
+        // A changed policy may lower the rate, or remove the metalink.
         metalink.rate = self.enforce_policy(at, &metalink)?;
         // A renewal that arrives late must not shorten the lease.
         metalink.until = metalink.until.max(at.saturating_add(lease_ms));
@@ -369,8 +376,8 @@ impl Model {
                 return Err(Refusal::Yields { until: metalink.until });
             }
             let link = self.access_link(&metalink.link).cloned().ok_or(Refusal::NoSuchAccessLink)?;
-            self.drop_expired_claims(at, &link.key);
-            let available = self.available(&link, &metalink.owner(), u64::MAX);
+            self.drop_expired_reservations(at, &link.key);
+            let available = self.available(&link, &metalink.owner(), NO_POLICY_LIMIT);
             if rate > available.rate() {
                 return Err(available.refusal(None));
             }
@@ -410,7 +417,7 @@ impl Model {
 
         // Capacity that the adjustment released may have been claimed since.
         let link = self.access_link(&metalink.link);
-        let available = link.map_or(0, |link| self.available(link, &metalink.owner(), u64::MAX).rate());
+        let available = link.map_or(0, |link| self.available(link, &metalink.owner(), NO_POLICY_LIMIT).rate());
         let restored_rate = held.unwrap_or(0).min(available);
 
         if restored_rate > 0 && restored_rate != rate {
@@ -424,7 +431,7 @@ impl Model {
 
     /// Removes the metalinks of a gateway whose leases have ended by `at`.
     pub(super) fn end_leases(&mut self, at: u64, gateway: GatewayId) -> Result<Reply, Refusal> {
-        while let Some((until, mli)) = self.totals.first_end(gateway)
+        while let Some((until, mli)) = self.totals.first_lease_end(gateway)
             && until <= at
         {
             self.remove_metalink(at, MetalinkId { gateway, mli }, None);
@@ -479,7 +486,7 @@ impl Model {
         gone.len()
     }
 
-    /// Removes a metalink, and quarantines its MLI. `why` is the reason of a rollback.
+    /// Removes a metalink, and keeps its MLI out of use for a while (`numbers.rs`). `why` is the reason of a rollback.
     pub(super) fn remove_metalink(&mut self, at: u64, id: MetalinkId, why: Option<String>) {
         if let Some(old) = self.state.access.metalinks.remove(&id) {
             self.totals.remove(&old);

@@ -137,7 +137,7 @@ impl Model {
             return Err(Refusal::TooManyMetanets(MAX_METANETS));
         }
         metanets.insert(metanet.id, metanet.clone());
-        self.set_shared(metanet.id, metanet.multipoint);
+        self.set_has_shared_mli(metanet.id, metanet.multipoint);
         Ok(Reply::Done)
     }
 
@@ -149,7 +149,7 @@ impl Model {
         }
 
         self.state.access.metanets.remove(&id);
-        self.set_shared(id, false);
+        self.set_has_shared_mli(id, false);
         self.state.access.waiting.retain(|_, waiting| {
             waiting.retain(|claim| claim.owner.metanet != id);
             !waiting.is_empty()

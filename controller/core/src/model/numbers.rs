@@ -118,7 +118,7 @@ impl Model {
     /// Assigns an MLI and a cell to a new metalink. Changes nothing if either has run out.
     pub(super) fn allocate_numbers(&mut self, at: u64, gateway: GatewayId) -> Result<(Mli, Cell), Refusal> {
         let numbers = self.state.access.numbers.entry(gateway).or_default();
-        let free = self.totals.numbers(gateway);
+        let free = self.totals.free_numbers(gateway);
 
         for _ in 0..MAX_RELEASED_PER_CLAIM {
             let Some(mli) = numbers.release_quarantined(at) else { break };
@@ -134,7 +134,7 @@ impl Model {
         let mli = free.mlis.after(numbers.last_mli).ok_or(Refusal::TooManyMetalinks(PROVISIONED_MLI_MAX as usize))?;
         numbers.last_mli = mli;
         numbers.last_cell = cell;
-        // Free numbers count from 1, cells from 0.
+        // The allocator counts from 1, and the switch's cells from 0.
         Ok((Mli(mli), Cell((cell - 1) as u16)))
     }
 }

@@ -35,7 +35,7 @@ impl PolicyEffect {
 
     /// The effect of the present policy on a metalink, automatic or not.
     pub fn at_next_renewal(model: &Model, metalink: &Metalink) -> Self {
-        if is_automatic(model, metalink.id()) { model.policy_on(metalink) } else { Self::Keeps }
+        if is_automatic(model, metalink.id()) { model.effect_of_policy(metalink) } else { Self::Keeps }
     }
 }
 
@@ -46,7 +46,7 @@ pub fn is_automatic(model: &Model, id: MetalinkId) -> bool {
 
 impl Model {
     /// The effect that the present policy has on a metalink if it is automatic.
-    fn policy_on(&self, metalink: &Metalink) -> PolicyEffect {
+    fn effect_of_policy(&self, metalink: &Metalink) -> PolicyEffect {
         // A metanet cannot be removed while it has metalinks.
         let Some(metanet) = self.metanet(metalink.metanet) else { return PolicyEffect::Keeps };
         PolicyEffect::of(metanet, metalink.endpoint.mac, metalink.rate)
@@ -63,7 +63,7 @@ impl Model {
 
     /// Exempts a metalink that an operator has raised to a rate which the policy would not grant.
     pub(super) fn exempt_if_above_policy(&mut self, metalink: &Metalink) {
-        if self.policy_on(metalink) != PolicyEffect::Keeps {
+        if self.effect_of_policy(metalink) != PolicyEffect::Keeps {
             self.set_automatic(metalink.id(), false);
         }
     }
@@ -72,7 +72,7 @@ impl Model {
     /// the policy count as automatic, so that an upgrade ends none.
     pub(super) fn find_automatic_metalinks(&mut self) {
         let metalinks = self.state.access.metalinks.values();
-        let admitted = metalinks.filter(|metalink| self.policy_on(metalink) == PolicyEffect::Keeps);
+        let admitted = metalinks.filter(|metalink| self.effect_of_policy(metalink) == PolicyEffect::Keeps);
         self.state.access.automatic = admitted.map(Metalink::id).collect();
     }
 

@@ -11,8 +11,9 @@
 //! | offer, import | a router that another operator's cluster (a *peer*) exports, and the registration made from it |
 //!
 //! Each registration has a *router index*. It serves two *destinations*, its protocol of its own provider and of any,
-//! and each served destination has a *set id*. All switches use these numbers in their tables. Every change goes
-//! through [`Model::replace`], which keeps the set ids and the indexes up to date.
+//! and each served destination has a *set id*, which names the hash buckets that distribute its clients. All switches
+//! use these numbers in their tables. Every change goes through [`Model::replace_registration`], which keeps the set
+//! ids and the indexes up to date.
 //!
 //! `at` is a command's time stamp, in ms since the Unix epoch.
 
@@ -22,7 +23,7 @@ use dmux_wire::{GatewayId, ProviderId};
 
 use super::gateway::is_news;
 use super::gateway_commands::is_host;
-use super::index::first_free;
+use super::index::first_free_after;
 use super::{
     Change, Config, Destination, Level, MAX_BUCKETS, MAX_DESTINATIONS, MAX_REGISTRATIONS, MAX_ROUTER_CHAIN,
     MAX_ROUTER_NAME, Model, Refusal, Registered, Registration, RegistrationKey, Reply, RouterIndex, SetId,
@@ -74,9 +75,11 @@ impl Model {
             Some(router) => router,
             None => self.allocate_router()?,
         };
-        self.replace(key, Some(Registered { router, registration: new }));
+        self.replace_registration(key, Some(Registered { router, registration: new }));
+        // The records of the router's CA and of its signed request were about the previous registration. The commands
+        // that wrap this one add the new records.
         self.state.certifiers.routers.remove(&key);
-        self.outdate_signature(&key, has_same_chain);
+        self.drop_outdated_signature(&key, has_same_chain);
         self.state.tombstones.forget(&key);
 
         if has_moved {
@@ -120,7 +123,7 @@ impl Model {
         }
         if new_sets > 0 {
             let config = self.config();
-            check_buckets(self.buckets(config) + new_sets * config.buckets(new.key.protocol))?;
+            check_buckets(self.total_buckets(config) + new_sets * config.buckets(new.key.protocol))?;
         }
         Ok(())
     }
@@ -135,7 +138,7 @@ impl Model {
             return false;
         }
 
-        // A renewed certificate alone is no change.
+        // From format version 23 on, a renewed certificate alone is no change.
         let is_renewed = self.level() >= Level::V23 && new.not_after > old.not_after;
         !(is_renewed && old.has_same_attributes(&Registration { not_after: old.not_after, ..new.clone() }))
     }
@@ -204,7 +207,7 @@ impl Model {
         }
 
         let registration = Registration { gateway, sequence, ..old.registration.clone() };
-        self.replace(*key, Some(Registered { router, registration }));
+        self.replace_registration(*key, Some(Registered { router, registration }));
         if owner != gateway {
             self.record_move(at, *key, blame);
         }
@@ -257,7 +260,7 @@ impl Model {
             self.reconsider_offers(at, *key);
         } else if since != wanted {
             changed.registration.draining = wanted;
-            self.replace(*key, Some(changed));
+            self.replace_registration(*key, Some(changed));
         }
         Ok(Reply::Done)
     }
@@ -283,7 +286,7 @@ impl Model {
     }
 
     /// Number of buckets of all served destinations under a configuration.
-    pub(super) fn buckets(&self, config: &Config) -> usize {
+    pub(super) fn total_buckets(&self, config: &Config) -> usize {
         self.state.sets.keys().map(|destination| config.buckets(destination.protocol)).sum()
     }
 
@@ -292,6 +295,7 @@ impl Model {
     pub(super) fn remove_registration(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
         let is_own = self.own_registration(&key).is_some();
         self.state.certifiers.routers.remove(&key);
+        // Without an offer, this removes the registration.
         self.replace_by_offer(at, key);
         if is_own {
             self.state.tombstones.record(at, key, sequence);
@@ -300,12 +304,12 @@ impl Model {
 
     /// Replaces a registration by an imported one with its round trip, or removes it.
     pub(super) fn replace_import(&mut self, key: RegistrationKey, new: Option<(Registration, Option<u32>)>) {
-        let Some((registration, rtt_us)) = new else { return self.replace(key, None) };
+        let Some((registration, rtt_us)) = new else { return self.replace_registration(key, None) };
         let kept = self.registration(&key).map(|old| old.router);
         // Imports never use the last indices, so one is free.
         let Some(router) = kept.or_else(|| self.allocate_router().ok()) else { return };
         let registered = Registered { router, registration };
-        self.replace(key, Some(registered.clone()));
+        self.replace_registration(key, Some(registered.clone()));
 
         let old = match rtt_us {
             Some(rtt_us) => self.state.router_rtts.insert(key, rtt_us),
@@ -315,7 +319,7 @@ impl Model {
     }
 
     /// Inserts or removes a registration, and updates the index, the sets and the journal.
-    fn replace(&mut self, key: RegistrationKey, new: Option<Registered>) {
+    fn replace_registration(&mut self, key: RegistrationKey, new: Option<Registered>) {
         let old = self.state.registrations.remove(&key).map(|old| *old);
         if let Some(old) = &old {
             self.index.remove(old, self.state.router_rtts.get(&key).copied());
@@ -349,7 +353,8 @@ impl Model {
             self.state.sets.remove(&destination);
         } else if !self.state.sets.contains_key(&destination) {
             let used: BTreeSet<u32> = self.state.sets.values().map(|set| set.0).collect();
-            let free = first_free(self.state.last_set, MAX_DESTINATIONS as u32, used.len(), |id| used.contains(&id));
+            let free =
+                first_free_after(self.state.last_set, MAX_DESTINATIONS as u32, used.len(), |id| used.contains(&id));
             // `register` has checked that an id is free.
             if let Some(id) = free {
                 self.state.last_set = id;

@@ -72,6 +72,7 @@ impl Model {
         }
         revoked.entry(fingerprint).or_insert_with(|| Revocation { at, note: note.to_owned(), routers: Vec::new() });
 
+        // Controllers of older format versions leave the invitations alone, and all have to compute the same state.
         if self.level() >= Level::V25 {
             self.withdraw_invitations_known_to(&fingerprint);
         }

@@ -3,7 +3,7 @@
 //! An *MLI* is a number in a frame's header. Normally it identifies one host's virtual link to a *metanet*, the network
 //! of one protocol. But in a *multipoint* metanet the hosts of a LAN may also exchange frames directly, on a VLAN for
 //! that purpose. All of them then need the same number for the metanet. So each multipoint metanet has one shared MLI,
-//! which is the same at every gateway. `metanet.rs` calls [`Model::set_shared`] whenever a metanet changes.
+//! which is the same at every gateway. `metanet.rs` calls [`Model::set_has_shared_mli`] whenever a metanet changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ impl Model {
     }
 
     /// Assigns a shared MLI to a metanet, or removes it.
-    pub(super) fn set_shared(&mut self, metanet: Destination, wanted: bool) {
+    pub(super) fn set_has_shared_mli(&mut self, metanet: Destination, wanted: bool) {
         let shared = &mut self.state.access.shared;
         match (wanted, shared.of.contains_key(&metanet)) {
             (true, false) => shared.assign(metanet),

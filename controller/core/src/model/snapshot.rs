@@ -62,6 +62,7 @@ impl Model {
     /// The serialised state. Identical on every controller that has applied the same commands.
     pub fn snapshot(&self) -> Result<Vec<u8>, SnapshotError> {
         let level = self.state.level;
+        // The zeros leave room for the checksum.
         let header = vec![level.0, 0, 0, 0, 0];
         let (mut bytes, left_out) =
             format::write(&self.state, level, header).map_err(|e| SnapshotError::Encode(e.to_string()))?;
@@ -91,6 +92,7 @@ impl Model {
         }
 
         let state = format::decode(body, level).map_err(|e| SnapshotError::Decode(e.to_string()))?;
+        // The level is only in the header.
         let state = State { level, ..state };
 
         let index = index_of(&state).map_err(SnapshotError::Inconsistent)?;
@@ -114,6 +116,7 @@ fn index_of(state: &State) -> Result<Index, &'static str> {
             return Err("a registration is stored under a wrong key");
         }
         let gateway = &registered.registration.gateway;
+        // A router may also be at a foreign gateway, which is in another operator's cluster (a peer).
         if !state.gateways.contains_key(gateway) && !state.peering.foreign().contains_key(gateway) {
             return Err("a registration is at a gateway that does not exist");
         }
@@ -130,10 +133,10 @@ fn index_of(state: &State) -> Result<Index, &'static str> {
     check_records(state)?;
 
     for gateway in state.gateways.values() {
-        index.move_gateway(gateway.id, None, Some(gateway.unicast));
+        index.set_gateway_address(gateway.id, None, Some(gateway.unicast));
     }
     for (&alias, gateway) in state.peering.foreign() {
-        index.move_gateway(alias, None, Some(gateway.unicast));
+        index.set_gateway_address(alias, None, Some(gateway.unicast));
     }
     Ok(index)
 }

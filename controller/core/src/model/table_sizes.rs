@@ -38,21 +38,37 @@ impl TableSizes {
         // A router serves two destinations: its provider's, and that of any provider. Each needs buckets from its
         // second router on, so those that have exactly one now get a new set.
         let served = Destination::served_by(new).into_iter();
-        let new_sets = served.filter(|destination| routers_up_to_two(model, *destination) == 1).count();
+        let new_sets = served.filter(|destination| RouterCount::of(model, *destination) == RouterCount::One).count();
         // The replicated state enforces `MAX_BUCKETS`, so only a lower limit needs a check here.
         if new_sets == 0 || limit >= MAX_BUCKETS {
             return Ok(());
         }
 
-        let with_sets = model.destinations().filter(|(destination, _)| routers_up_to_two(model, *destination) == 2);
+        let with_sets = model
+            .destinations()
+            .filter(|(destination, _)| RouterCount::of(model, *destination) == RouterCount::Several);
         let used: usize = with_sets.map(|(destination, _)| model.config().buckets(destination.protocol)).sum();
         let needed = used + new_sets * model.config().buckets(new.key.protocol);
         if needed > limit { Err(Refusal::TooManyBuckets(needed)) } else { Ok(()) }
     }
 }
 
-/// The number of a destination's routers, or 2 if there are more. It needs a look at two gateways at most.
-fn routers_up_to_two(model: &Model, destination: Destination) -> usize {
-    let at_two_gateways: usize = model.serving_counts(destination).take(2).map(|(_, count)| count).sum();
-    at_two_gateways.min(2)
+/// How many routers a destination has.
+#[derive(PartialEq, Eq)]
+enum RouterCount {
+    Zero,
+    One,
+    Several,
+}
+
+impl RouterCount {
+    fn of(model: &Model, destination: Destination) -> Self {
+        // Only gateways with a router are listed, so a look at two of them is enough.
+        let at_two_gateways: usize = model.serving_counts(destination).take(2).map(|(_, count)| count).sum();
+        match at_two_gateways {
+            0 => Self::Zero,
+            1 => Self::One,
+            _ => Self::Several,
+        }
+    }
 }

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{MAX_REGISTRATIONS, RegistrationKey};
 
-/// Retention of a removed registration's last sequence number, in ms. Longer than any cookie is valid and any proposal
-/// is retried, so that neither a replayed datagram nor a repeated proposal restores the registration.
+/// Retention of a removed registration's last sequence number, in ms. Longer than a gateway accepts one answer to its
+/// challenge (a *cookie*), and than any proposal is retried. So neither a replayed datagram nor a repeated proposal
+/// restores the registration.
 pub const TOMBSTONE_MS: u64 = 600_000;
 /// Maximum tombstones, enough for all routers to leave at once. Above it, the oldest are dropped.
 pub const MAX_TOMBSTONES: usize = MAX_REGISTRATIONS;

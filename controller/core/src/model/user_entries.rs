@@ -165,6 +165,7 @@ impl UserEntries {
             if id.gateway.is_some_and(|named| named != gateway) {
                 continue;
             }
+            // The gateway's own entry directly follows the one for all gateways, and replaces it.
             if effective.last().is_some_and(|(for_all, _)| for_all.has_same_slot(id)) {
                 effective.pop();
             }

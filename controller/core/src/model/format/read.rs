@@ -11,7 +11,7 @@ use serde::de::{
 };
 use serde::{Deserialize, de::IntoDeserializer};
 
-use super::types::OlderTypes;
+use super::types::{OlderTypes, WHOLE_TYPE};
 
 type Error = postcard::Error;
 
@@ -108,7 +108,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let remaining = self.older.part_count(name, "", fields.len());
+        let remaining = self.older.part_count(name, WHOLE_TYPE, fields.len());
         visitor.visit_seq(Items { reader: self, remaining })
     }
 
@@ -175,7 +175,7 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
 
     fn variant_seed<V: DeserializeSeed<'de>>(mut self, seed: V) -> Result<(V::Value, Self), Error> {
         let number: u32 = self.reader.next()?;
-        let count = self.reader.older.part_count(self.name, "", self.variants.len());
+        let count = self.reader.older.part_count(self.name, WHOLE_TYPE, self.variants.len());
         let known = self.variants.get(..count).unwrap_or(self.variants);
         self.variant = known.get(number as usize).ok_or(Error::DeserializeBadEnum)?;
         let number: U32Deserializer<Error> = number.into_deserializer();

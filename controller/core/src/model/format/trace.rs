@@ -14,10 +14,13 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess};
 use serde::de::{VariantAccess, Visitor};
 
-use super::types::OlderTypes;
+use super::types::{OlderTypes, WHOLE_TYPE};
 
 /// Sample strings, because some types deserialise only from a specific syntax.
 const SAMPLE_STRINGS: [&str; 4] = ["", "0.0.0.0/0", "02:00:00:00:00:01", "::/0"];
+
+/// For [`Items::of`]: collections and tuples have no names.
+const UNNAMED: (&str, &[&str]) = ("", &[]);
 
 /// Fields or variants, with their types.
 pub(super) type Parts = Vec<(String, String)>;
@@ -51,10 +54,10 @@ impl Trace {
             if let Err(error) = T::deserialize(Tracer { trace: self, notation: &mut String::new() }) {
                 // The last string may have had the wrong syntax, so the run is repeated with the next sample.
                 self.visits = before;
-                let text = self.sample_by_field.entry(self.last_string_field.clone()).or_default();
-                *text += 1;
+                let sample = self.sample_by_field.entry(self.last_string_field.clone()).or_default();
+                *sample += 1;
                 assert!(
-                    *text < SAMPLE_STRINGS.len(),
+                    *sample < SAMPLE_STRINGS.len(),
                     "{} does not read what an older level has: {error}. Has each new field its #[serde(default)]?",
                     self.current_field
                 );
@@ -118,6 +121,7 @@ fn tuple(parts: &[String]) -> String {
     }
 }
 
+/// Methods for plain values. Each line has the method, the visitor's method, the sample, and the type's notation.
 macro_rules! plain {
     ($($method:ident $visit:ident $zero:expr, $name:literal;)*) => { $(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -155,8 +159,8 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         "text".clone_into(self.notation);
         self.trace.last_string_field = self.trace.current_field.clone();
-        let text = self.trace.sample_by_field.get(&self.trace.current_field).copied().unwrap_or(0);
-        visitor.visit_str(SAMPLE_STRINGS[text])
+        let sample = self.trace.sample_by_field.get(&self.trace.current_field).copied().unwrap_or(0);
+        visitor.visit_str(SAMPLE_STRINGS[sample])
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -188,7 +192,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut parts = Vec::new();
-        let items = Items { trace: self.trace, of: ("", &[]), count: 1, parts: &mut parts };
+        let items = Items { trace: self.trace, of: UNNAMED, count: 1, parts: &mut parts };
         let value = visitor.visit_seq(items)?;
         *self.notation = format!("[{}]", parts.concat());
         Ok(value)
@@ -196,7 +200,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
 
     fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
         let Tracer { trace, notation } = self;
-        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(("", &[]), count, visitor)?;
+        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(UNNAMED, count, visitor)?;
         *notation = tuple(&parts);
         Ok(value)
     }
@@ -208,7 +212,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let Tracer { trace, notation } = self;
-        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(("", &[]), count, visitor)?;
+        let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts(UNNAMED, count, visitor)?;
         trace.record_type(name.to_owned(), vec![("0".to_owned(), tuple(&parts))]);
         name.clone_into(notation);
         Ok(value)
@@ -216,7 +220,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let mut parts = Vec::new();
-        let value = visitor.visit_map(Items { trace: self.trace, of: ("", &[]), count: 1, parts: &mut parts })?;
+        let value = visitor.visit_map(Items { trace: self.trace, of: UNNAMED, count: 1, parts: &mut parts })?;
         *self.notation = format!("{{{}}}", parts.join(": "));
         Ok(value)
     }
@@ -228,7 +232,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let Tracer { trace, notation } = self;
-        let count = trace.part_count(name, "", fields.len());
+        let count = trace.part_count(name, WHOLE_TYPE, fields.len());
         let (value, parts) = Tracer { trace, notation: &mut String::new() }.parts((name, fields), count, visitor)?;
         trace.record_type(name.to_owned(), named(fields, parts));
         name.clone_into(notation);
@@ -242,7 +246,7 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         name.clone_into(self.notation);
-        let all = self.trace.part_count(name, "", variants.len());
+        let all = self.trace.part_count(name, WHOLE_TYPE, variants.len());
         let (visits, _) = self.trace.visits.entry(name).or_insert((0, all));
         // Cycles through the variants, so that types inside a single variant are visited again, and recursive enums
         // terminate.
@@ -267,8 +271,9 @@ struct Items<'a> {
 
 impl Items<'_> {
     fn next<'de, S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        if let Some(field) = self.of.1.get(self.parts.len()) {
-            self.trace.current_field = format!("{}.{field}", self.of.0);
+        let (struct_name, field_names) = self.of;
+        if let Some(field) = field_names.get(self.parts.len()) {
+            self.trace.current_field = format!("{struct_name}.{field}");
         }
         let mut notation = String::new();
         let current_field = self.trace.current_field.clone();

@@ -20,6 +20,9 @@ use super::Level;
 /// The replicated types.
 pub(super) const TYPES: &str = include_str!("types.txt");
 
+/// In place of the name of a variant: the parts of the type itself are meant.
+pub(super) const WHOLE_TYPE: &str = "";
+
 /// The size that grown types had in an older format version.
 #[derive(Debug)]
 pub(super) struct OlderTypes {
@@ -30,7 +33,7 @@ pub(super) struct OlderTypes {
 #[derive(Debug)]
 struct GrownType {
     name: &'static str,
-    /// The variant whose fields are counted; empty for the type itself.
+    /// The variant whose fields are counted; [`WHOLE_TYPE`] for the type itself.
     variant: &'static str,
     /// Number of parts in the older version.
     older_parts: usize,
@@ -51,7 +54,7 @@ impl OlderTypes {
                     current.older_parts += 1;
                 }
             } else {
-                let (name, variant) = line.split_once("::").unwrap_or((line, ""));
+                let (name, variant) = line.split_once("::").unwrap_or((line, WHOLE_TYPE));
                 all.push(GrownType { name, variant, older_parts: 0, newest_parts: 0 });
             }
         }
@@ -61,7 +64,7 @@ impl OlderTypes {
         Self { level, grown: all }
     }
 
-    /// Number of parts that a type has in this version, or of fields if `variant` is not empty. `newest` is the number
+    /// Number of parts that a type has in this version, or of the fields of one `variant`. `newest` is the number
     /// in the newest version.
     pub(super) fn part_count(&self, name: &str, variant: &str, newest: usize) -> usize {
         // Few types grow between releases, so a linear search is fast.

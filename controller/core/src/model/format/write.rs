@@ -14,7 +14,7 @@ use serde::{Serialize, ser};
 use postcard::ser_flavors::{ExtendFlavor, Flavor};
 
 use super::FormatError as Error;
-use super::types::OlderTypes;
+use super::types::{OlderTypes, WHOLE_TYPE};
 
 /// postcard's serializer, except that structs and enums are written with the fields and variants of the older version.
 pub(super) struct Writer {
@@ -44,14 +44,15 @@ impl Writer {
     }
 
     /// Writes the length of a sequence or a map.
-    fn count(&mut self, count: Option<usize>) -> Result<(), Error> {
+    fn write_length(&mut self, count: Option<usize>) -> Result<(), Error> {
         let count = count.ok_or(postcard::Error::SerializeSeqLengthUnknown)?;
         Ok(count.serialize(&mut self.bytes)?)
     }
 
     /// Writes the number of a variant, if the older version has that variant.
-    fn variant(&mut self, name: &'static str, number: u32, variant: &'static str) -> Result<(), Error> {
-        let known_variants = self.older.part_count(name, "", usize::MAX);
+    fn write_variant_number(&mut self, name: &'static str, number: u32, variant: &'static str) -> Result<(), Error> {
+        // An enum that has not grown has no limit.
+        let known_variants = self.older.part_count(name, WHOLE_TYPE, usize::MAX);
         if number as usize >= known_variants {
             return Err(Error::Lacks { what: format!("{name}::{variant}"), level: self.older.level });
         }
@@ -108,7 +109,7 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_unit_variant(self, name: &'static str, number: u32, variant: &'static str) -> Result<(), Error> {
-        self.variant(name, number, variant)
+        self.write_variant_number(name, number, variant)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _name: &'static str, value: &T) -> Result<(), Error> {
@@ -122,12 +123,12 @@ impl<'a> Serializer for &'a mut Writer {
         variant: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        self.variant(name, number, variant)?;
+        self.write_variant_number(name, number, variant)?;
         value.serialize(self)
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Self, Error> {
-        self.count(len)?;
+        self.write_length(len)?;
         Ok(self)
     }
 
@@ -146,17 +147,17 @@ impl<'a> Serializer for &'a mut Writer {
         variant: &'static str,
         _len: usize,
     ) -> Result<Self, Error> {
-        self.variant(name, number, variant)?;
+        self.write_variant_number(name, number, variant)?;
         Ok(self)
     }
 
     fn serialize_map(self, len: Option<usize>) -> Result<Self, Error> {
-        self.count(len)?;
+        self.write_length(len)?;
         Ok(self)
     }
 
     fn serialize_struct(self, name: &'static str, len: usize) -> Result<Fields<'a>, Error> {
-        let remaining = self.older.part_count(name, "", len);
+        let remaining = self.older.part_count(name, WHOLE_TYPE, len);
         Ok(Fields { writer: self, name, remaining })
     }
 
@@ -167,13 +168,13 @@ impl<'a> Serializer for &'a mut Writer {
         variant: &'static str,
         len: usize,
     ) -> Result<Fields<'a>, Error> {
-        self.variant(name, number, variant)?;
+        self.write_variant_number(name, number, variant)?;
         let remaining = self.older.part_count(name, variant, len);
         Ok(Fields { writer: self, name: variant, remaining })
     }
 }
 
-/// The elements of sequences and tuples, which are all written.
+/// Writes all elements of sequences and tuples. Takes pairs of a serde trait and its method for one element.
 macro_rules! items {
     ($($trait:ident $method:ident)*) => { $(
         impl $trait for &mut Writer {
@@ -235,7 +236,8 @@ macro_rules! fields {
                     self.remaining = remaining;
                     return value.serialize(&mut *self.writer);
                 }
-                if postcard::serialize_with_flavor(value, Zeros).is_err() {
+                let is_zero = postcard::serialize_with_flavor(value, OnlyZeros).is_ok();
+                if !is_zero {
                     let what = format!("{}.{field}", self.name);
                     self.writer.left_out = Some(Error::Lacks { what, level: self.writer.older.level });
                 }
@@ -253,9 +255,9 @@ fields! { SerializeStruct SerializeStructVariant }
 
 /// Accepts zeros only, which is the encoding of most defaults in postcard: 0, false, `None`, an empty list, the first
 /// variant.
-struct Zeros;
+struct OnlyZeros;
 
-impl Flavor for Zeros {
+impl Flavor for OnlyZeros {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {

@@ -95,7 +95,7 @@ impl MachinesState {
     }
 
     /// Ends an invitation.
-    pub(super) fn withdraw(&mut self, id: &Fingerprint) {
+    pub(super) fn withdraw_invitation(&mut self, id: &Fingerprint) {
         self.invitations.remove(id);
         self.token_holders.remove(id);
     }
@@ -106,7 +106,7 @@ impl MachinesState {
         let ids: Vec<_> = made_there.map(|(id, _)| *id).collect();
         for id in ids {
             if self.invitations.get(&id).is_some_and(|invitation| invitation.uses_left > 0) {
-                self.withdraw(&id);
+                self.withdraw_invitation(&id);
             }
         }
     }
@@ -190,7 +190,7 @@ impl Model {
     /// Ends the invitations whose tokens the holder of a key may have.
     pub(in crate::model) fn withdraw_invitations_known_to(&mut self, key: &Fingerprint) {
         for id in self.invitations_known_to(key) {
-            self.state.machines.withdraw(&id);
+            self.state.machines.withdraw_invitation(&id);
         }
     }
 }

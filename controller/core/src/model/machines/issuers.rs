@@ -83,7 +83,8 @@ impl Model {
 
     /// Records that an issuer's CAs have ended, so that controllers refuse them even if a file still has them.
     pub(super) fn retire_issuer(&mut self, issuer: Issuer) {
-        if self.level() < Level::V25 {
+        let keeps_retired_issuers = self.level() >= Level::V25;
+        if !keeps_retired_issuers {
             return;
         }
         let retired = &mut self.state.machines.retired_issuers;

@@ -126,12 +126,14 @@ impl Model {
         // Certificates, filters and settings may still name the address of a removed machine.
         taken.extend(state.removed.values().map(|removed| removed.number));
 
+        // The numbers from `FIRST_GATEWAY_NUMBER` on give the inner addresses of gateways.
         let after_the_last = state.last_number + 1..FIRST_GATEWAY_NUMBER;
         after_the_last.chain(1..FIRST_GATEWAY_NUMBER).find(|number| !taken.contains(number))
     }
 
-    /// An id that no gateway and no node has had, because a joined gateway uses its id for both.
+    /// An id that no gateway and no Raft node has had, because a joined gateway uses its id for both.
     fn next_gateway_id(&self) -> Result<GatewayId, MachineRefusal> {
+        // Each joined gateway runs CAs (an issuer), and controllers trust only a limited number of those.
         if self.trusted_machines().filter_map(Machine::gateway).count() >= MAX_ISSUERS {
             return Err(MachineRefusal::TooManySites);
         }

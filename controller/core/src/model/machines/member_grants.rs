@@ -57,7 +57,7 @@ impl Model {
 
         let state = &mut self.state.machines;
         for id in &ways_back {
-            state.withdraw(id);
+            state.withdraw_invitation(id);
         }
         if let Some(machine) = state.by_key.get_mut(key) {
             machine.grants.remove(&Grant::Member { group });

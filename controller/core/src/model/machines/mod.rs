@@ -183,7 +183,7 @@ impl Model {
         match change {
             MachineChange::PutIssuer { gateway, issuer } => self.put_issuer(at, *gateway, issuer)?,
             MachineChange::Invite { id, invitation } => self.state.machines.add_invitation(at, *id, invitation)?,
-            MachineChange::Withdraw { id } => self.state.machines.withdraw(id),
+            MachineChange::Withdraw { id } => self.state.machines.withdraw_invitation(id),
             MachineChange::Join { id, key, public_key, name } => self.join(at, *id, *key, *public_key, name)?,
         }
         Ok(Reply::Done)

@@ -107,7 +107,7 @@ impl Model {
             registrations += certified.registrations;
             metalinks += certified.metalinks;
             self.remove_gateway(at, gateway)?;
-            // The plan for IPv6 depends on the issuers.
+            // The gateway's CAs (its issuer) are gone, and the switches' entries for IPv6 depend on the issuers.
             self.record_change(Change::Ipv6);
         }
         Ok(Reply::revoked(registrations, metalinks))

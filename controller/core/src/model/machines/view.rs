@@ -74,7 +74,8 @@ impl<'a> MachinesView<'a> {
 
     /// The open invitations that end when a key is revoked, or its machine is removed.
     pub fn invitations_ending_with(self, key: &Fingerprint, at: u64) -> Vec<Fingerprint> {
-        if self.0.level() < Level::V25 || self.standing(key) == Standing::Removed {
+        let revocations_end_invitations = self.0.level() >= Level::V25;
+        if !revocations_end_invitations || self.standing(key) == Standing::Removed {
             return Vec::new();
         }
         let known = self.0.invitations_known_to(key);

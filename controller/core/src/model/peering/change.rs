@@ -69,6 +69,7 @@ impl Model {
                 } else {
                     self.state.peering.listeners.remove(gateway);
                 }
+                // A listener also names this cluster's CAs, on which the routers that peers offer may depend.
                 self.reconsider_all_offers(at);
             }
 
@@ -113,6 +114,7 @@ impl Model {
         if let Some(alias) = peer.gateways.values().next().copied() {
             self.record_change(Change::Gateway(alias));
         }
+        // Other routers may be imported now, and routers that are no longer exported need no signed requests.
         self.reconsider_all_offers(at);
         self.drop_unused_signatures();
         Ok(())
@@ -127,6 +129,7 @@ impl PeerCluster {
             self.lost = Some(Lost { since, why: why.to_owned() });
         } else {
             self.lost = None;
+            // The peer has evidently got the answer to its token, so it may not present the token again.
             self.is_confirmed = true;
         }
     }

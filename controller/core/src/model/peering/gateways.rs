@@ -59,8 +59,9 @@ impl Model {
         let stride = self.probe_stride();
         self.peers().flat_map(move |peer| {
             let addresses = peer.gateways.values().filter_map(|alias| Some(self.foreign_gateway(*alias)?.unicast));
-            let share = peer.gateways.len() * 5 / 4 / stride as usize + SPARE_ENTRIES;
-            addresses.filter(move |prober| is_reflected(*prober, own, stride)).take(share)
+            // See `SPARE_ENTRIES`.
+            let max_entries = peer.gateways.len() * 5 / 4 / stride as usize + SPARE_ENTRIES;
+            addresses.filter(move |prober| is_reflected(*prober, own, stride)).take(max_entries)
         })
     }
 
@@ -131,7 +132,7 @@ impl Model {
             return;
         }
 
-        let alias = known.unwrap_or_else(|| self.free_alias());
+        let alias = known.unwrap_or_else(|| self.take_free_alias());
         self.insert_foreign(alias, gateway);
     }
 
@@ -141,7 +142,7 @@ impl Model {
             peer.gateways.insert(gateway.id, alias);
         }
         let old = self.state.peering.foreign.insert(alias, gateway);
-        self.index.move_gateway(alias, old.map(|old| old.unicast), Some(unicast));
+        self.index.set_gateway_address(alias, old.map(|old| old.unicast), Some(unicast));
         self.record_change(Change::Gateway(alias));
     }
 
@@ -161,12 +162,12 @@ impl Model {
         }
 
         let old = self.state.peering.foreign.remove(&alias);
-        self.index.move_gateway(alias, old.map(|old| old.unicast), None);
+        self.index.set_gateway_address(alias, old.map(|old| old.unicast), None);
         self.record_change(Change::Gateway(alias));
     }
 
     /// The next free alias. Aliases descend from 65,535, because operators number their gateways from 1.
-    fn free_alias(&mut self) -> GatewayId {
+    fn take_free_alias(&mut self) -> GatewayId {
         loop {
             let alias = GatewayId(self.state.peering.last_alias.wrapping_sub(1));
             self.state.peering.last_alias = alias.0;
@@ -185,14 +186,14 @@ impl Model {
 
         // A foreign gateway whose alias is the new id moves to another alias.
         if let Some(foreign) = self.foreign_gateway(own.id).cloned() {
-            let alias = self.free_alias();
+            let alias = self.take_free_alias();
             self.insert_foreign(alias, foreign);
             self.release_alias(at, own.id);
         }
     }
 
     /// Removes the foreign gateways whose addresses have become this cluster's, and reconsiders all offers.
-    pub(in crate::model) fn recheck_foreign_addresses(&mut self, at: u64) {
+    pub(in crate::model) fn recheck_addresses_of_peers(&mut self, at: u64) {
         let foreign = self.state.peering.foreign.values();
         let lost = foreign.filter(|gateway| self.check_foreign_address(gateway.unicast).is_err());
         let lost: Vec<_> = lost.map(|gateway| (gateway.peer, gateway.id)).collect();
@@ -202,7 +203,8 @@ impl Model {
         self.reconsider_all_offers(at);
     }
 
-    /// Withdraws the listener of a removed gateway. Offers may have depended on its CAs.
+    /// Withdraws the address at which a removed gateway listened for peers, with its CAs. Offers may have depended on
+    /// those.
     pub(in crate::model) fn remove_listener(&mut self, at: u64, gateway: GatewayId) {
         if self.state.peering.listeners.remove(&gateway).is_some() {
             self.reconsider_all_offers(at);

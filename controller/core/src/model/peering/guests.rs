@@ -26,7 +26,7 @@ impl Model {
     pub fn guest_authorities(&self, destination: Destination) -> impl Iterator<Item = (ClusterId, &[u8])> {
         self.peers().filter(move |peer| self.hosts(peer, destination)).flat_map(move |peer| {
             let authorities = peer.description.router_authorities.keys();
-            let trusted = authorities.filter_map(move |authority| peer.trusted(destination, authority));
+            let trusted = authorities.filter_map(move |authority| peer.trusted_certificate(destination, authority));
             trusted.map(|certificate| (peer.description.cluster, certificate))
         })
     }
@@ -42,7 +42,7 @@ impl Model {
             return Err(Refusal::Revoked(key));
         }
         let destination = destination_of(guest);
-        if !self.hosts(peer, destination) || peer.trusted(destination, authority).is_none() {
+        if !self.hosts(peer, destination) || peer.trusted_certificate(destination, authority).is_none() {
             return Err(Refusal::BadRegistration(format!("its authority of peer {} is not trusted for it", peer.name)));
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Model {
     }
 
     /// Drops the signed request of a router that has registered without one. With the same chain it stays a guest.
-    pub(in crate::model) fn outdate_signature(&mut self, key: &RegistrationKey, has_same_chain: bool) {
+    pub(in crate::model) fn drop_outdated_signature(&mut self, key: &RegistrationKey, has_same_chain: bool) {
         if has_same_chain {
             self.state.peering.signed.remove(key);
         } else {
@@ -100,6 +100,7 @@ impl Model {
             let peer = self.peer(home).ok_or_else(|| Refusal::BadRegistration("its cluster is no peer".into()))?;
             self.check_guest(peer, new, &signed.authority)?;
             let has_quota = peer.guests.len() < peer.settings.max_routers as usize || peer.guests.contains_key(&key);
+            // The switches' tables have only a share for the routers of peers.
             if !has_quota || !self.has_room_for(&key, destination_of(new)) {
                 return Err(Refusal::TooManyRegistrations(peer.guests.len()));
             }

@@ -31,7 +31,7 @@ const fn foreign_share(limit: usize) -> usize {
 
 impl PeerCluster {
     /// The certificate of one of the peer's authorities, if it is trusted for a destination.
-    pub(super) fn trusted(&self, destination: Destination, authority: &Fingerprint) -> Option<&[u8]> {
+    pub(super) fn trusted_certificate(&self, destination: Destination, authority: &Fingerprint) -> Option<&[u8]> {
         let mut imports = self.settings.imports_of(destination);
         let is_trusted = imports.any(|import| import.authority.is_none_or(|only| only == *authority));
         if !is_trusted {
@@ -76,7 +76,7 @@ impl Model {
             return refuse(Reason::NotImported, "it is not imported from this peer");
         }
 
-        match [peer].into_iter().chain(self.peers()).find_map(|any| any.trusted(destination, authority)) {
+        match [peer].into_iter().chain(self.peers()).find_map(|any| any.trusted_certificate(destination, authority)) {
             Some(certificate) => Ok(certificate),
             None => refuse(Reason::Untrusted, &format!("authority {authority} is not trusted for it")),
         }
@@ -95,23 +95,25 @@ impl Model {
         if !is_third_party {
             return false;
         }
-        let mut homes = self.peers().filter(|home| home.trusted(destination, &offer.authority).is_some());
+        let mut homes = self.peers().filter(|home| home.trusted_certificate(destination, &offer.authority).is_some());
         homes.any(|home| home.first_revoked(&offer.chain).is_some())
     }
 
-    /// Whether a peer's router stays within the [`foreign_share`] of router indices, set ids and buckets.
+    /// Whether a peer's router stays within the [`foreign_share`] of the switches' tables. Each router needs an index,
+    /// and the first router of a destination needs a set of hash buckets with an id.
     pub(super) fn has_room_for(&self, key: &RegistrationKey, destination: Destination) -> bool {
         let needs_index = self.registration(key).is_none();
         if needs_index && self.registrations().len() >= foreign_share(MAX_REGISTRATIONS) {
             return false;
         }
 
+        // A router serves the clients that ask for its provider, and those that accept any.
         let served = [destination, Destination::any(key.protocol)];
         let new_sets = served.iter().filter(|destination| self.set(**destination).is_none()).count();
         if new_sets == 0 {
             return true;
         }
-        let buckets = self.buckets(self.config()) + new_sets * self.config().buckets(key.protocol);
+        let buckets = self.total_buckets(self.config()) + new_sets * self.config().buckets(key.protocol);
         self.state.sets.len() + new_sets <= foreign_share(MAX_DESTINATIONS) && buckets <= foreign_share(MAX_BUCKETS)
     }
 
@@ -148,6 +150,7 @@ impl Model {
             if !self.best_offer(&key).is_some_and(|(_, offer)| is_later(offer)) {
                 return;
             }
+            // The time of the move is kept, because a router that soon moves again gets a penalty for flapping.
             self.state.moves.insert(key, at);
         }
         self.replace_by_offer(at, key);
@@ -160,6 +163,7 @@ impl Model {
         let old_state = self.registration(&key).map(|old| (&old.registration, self.router_rtt(&key)));
         let new_state = new.as_ref().map(|(registration, rtt_us)| (registration, *rtt_us));
         if old_state != new_state {
+            // An own registration that is replaced leaves the signed request behind that was kept for peers.
             self.forget_signature(&key);
             self.replace_import(key, new);
         }

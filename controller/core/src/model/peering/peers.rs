@@ -31,7 +31,7 @@ impl Model {
         expires_at: u64,
         name: &Option<String>,
     ) -> Result<(), PeeringRefusal> {
-        // A token is useless while no controller listens for peers.
+        // A token is useless while no controller listens for peers. Then the cluster has no description.
         self.description(None)?;
         if let Some(name) = name {
             check_name(name).map_err(|why| Reason::Malformed.because(why))?;
