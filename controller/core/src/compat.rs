@@ -106,7 +106,8 @@ pub mod selection {
     };
 }
 
-/// Defines deprecated methods that call their successors. Each line reads `old_name = new_name(parameters) -> result;`.
+/// Defines deprecated methods that call their successors. Each block names a type, and each line in it reads
+/// `old_name = new_name(type of self, parameters) -> result;`.
 macro_rules! renamed {
     ($($type:ty { $($old:ident = $new:ident($receiver:ty $(, $name:ident: $argument:ty)*) $(-> $result:ty)?;)* })*) => {$(
         impl $type {$(
@@ -252,7 +253,8 @@ impl<C> Programming<C> {
 }
 
 impl SelectionState {
-    /// The state after `before`, with the buckets that `owners` assigns at a set of gateways.
+    /// The state after `before`, for new chosen and backup gateways. `owners` assigns the hash buckets to the routers
+    /// at some gateways, given their previous owners, and `standing` tells whether a router serves, drains or is gone.
     #[deprecated(note = "replaced by `assign_routers`")]
     pub fn next(
         before: Option<&Self>,
@@ -261,27 +263,28 @@ impl SelectionState {
         mut owners: impl FnMut(&[GatewayId], &BucketOwners) -> BucketOwners,
         standing: impl Fn(&RegistrationKey) -> OwnerStatus,
     ) -> Self {
-        let none = BucketOwners::default();
+        let no_owners = BucketOwners::default();
+        // A destination has two sets of buckets, its sides. A change of the gateway swaps them.
         let side = match before {
             Some(before) if choice.pool.contains(&before.choice.gateway) => before.side,
             Some(before) => before.side.other(),
             None => Side::default(),
         };
-        let memory = |choice: &Choice| before.map_or(&none, |before| before.memory(&choice.pool));
+        let previous_owners = |choice: &Choice| before.map_or(&no_owners, |before| before.memory(&choice.pool));
 
         // A router that no longer drains gets its buckets back.
         let were_draining = before.iter().flat_map(|before| &before.leaving);
         let returned: Vec<_> = were_draining.filter(|(_, key)| standing(key) == OwnerStatus::Serves).collect();
-        let mut both = <[BucketOwners; 2]>::default();
-        both[side.number()] = owners(&choice.pool, &memory(&choice).with_owners(returned));
+        let mut owners_by_side = <[BucketOwners; 2]>::default();
+        owners_by_side[side.number()] = owners(&choice.pool, &previous_owners(&choice).with_owners(returned));
         if let Some(backup) = &backup {
-            both[side.other().number()] = owners(&backup.pool, memory(backup));
+            owners_by_side[side.other().number()] = owners(&backup.pool, previous_owners(backup));
         }
 
         let leaving = match before {
-            Some(before) => before.draining_routers(&both[side.number()], standing),
+            Some(before) => before.draining_routers(&owners_by_side[side.number()], standing),
             None => BTreeMap::new(),
         };
-        Self { choice, backup, side, owners: both, leaving }
+        Self { choice, backup, side, owners: owners_by_side, leaving }
     }
 }

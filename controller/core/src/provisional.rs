@@ -95,6 +95,7 @@ impl Provisional {
     /// none is left.
     pub fn rebase(&mut self, replica: &Model, at: u64) -> Option<Model> {
         self.waiting.retain(|key, waiting| {
+            // Registrations that are imported from other operators' clusters do not count as recorded.
             replica.own_registration(key).is_none_or(|known| known.registration.sequence < waiting.request.sequence())
         });
         if self.waiting.is_empty() {
@@ -160,6 +161,7 @@ impl Request {
             // first. Its registration still follows, because the previous gateway may record other attributes
             // meanwhile.
             Self::Register(wanted, _) if is_only_moved(model, wanted) => {
+                // The adoption takes the preceding number, so that the registration is no replay.
                 adoption(model, at, key, wanted.gateway, wanted.sequence - 1)
             }
             Self::Register(wanted, None) => Command::Register { at, registration: Registration::clone(wanted) },
@@ -173,7 +175,8 @@ impl Request {
 /// The command that adopts a router. A router that moves often gets a penalty for flapping. But here the cluster's
 /// outage may be the cause, so the move is *excused* from that, if the cluster's format version has the command.
 fn adoption(model: &Model, at: u64, key: RegistrationKey, gateway: GatewayId, sequence: u64) -> Command {
-    if model.level() >= Level::V16 {
+    let has_excused_adoption = model.level() >= Level::V16;
+    if has_excused_adoption {
         Command::AdoptExcused { at, key, gateway, sequence }
     } else {
         Command::Adopt { at, key, gateway, sequence }

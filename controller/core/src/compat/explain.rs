@@ -10,7 +10,8 @@
 // The methods here convert their arguments, call the inner code, and convert the result.
 //
 // `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
-// It takes the definition of the copy, or two existing types with a closure for each direction.
+// `enum Name of inner { .. }` defines the copy of `inner::Name`; `a` and `b` only name its tuple fields for the macro.
+// `Released, Inner, to_inner, to_released` connects two existing types by a closure for each direction.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -38,6 +39,7 @@ twin! {
     }
 }
 
+// The released `DropReason` is the public one of `dmux_wire`. It lacks the codes of later reasons.
 twin! { DropReason, internal::DropReason, |reason| reason.into(), |reason| DropReason::from_code(reason.code()) }
 
 impl Outcome {
@@ -60,7 +62,7 @@ pub struct Lookup {
 }
 
 impl Lookup {
-    fn of(lookup: inner::Lookup) -> Self {
+    fn from_inner(lookup: inner::Lookup) -> Self {
         Self { keys: lookup.keys.into_iter().filter_map(Key::released).collect() }
     }
 
@@ -71,7 +73,7 @@ impl Lookup {
 
     /// A longest-prefix match of an address. `key` makes the key of each prefix.
     pub fn longest(address: Ipv4Addr, key: impl Fn(Prefix<Ipv4Addr>) -> Key) -> Self {
-        Self::of(inner::Lookup::longest(address, |prefix| key(prefix).into()))
+        Self::from_inner(inner::Lookup::longest(address, |prefix| key(prefix).into()))
     }
 
     /// The keys, by descending precedence.
@@ -105,18 +107,34 @@ pub struct Walk {
     hops: Vec<Hop>,
 }
 
-/// Methods that call those of the inner walk.
-macro_rules! getters {
-    ($($name:ident: $result:ty,)*) => { $(pub fn $name(&self) -> $result { self.walk.$name() })* };
-}
-
 impl Walk {
-    getters! {
-        question: &Question, bucket: Option<u16>, router: Option<RouterIndex>, leaving: Option<Leaving>,
-        awaited_presence: Option<Leaving>,
+    /// The packet; for a frame from a metalink, as converted by the stages so far.
+    pub fn question(&self) -> &Question {
+        self.walk.question()
     }
 
-    fn of(mut walk: inner::Walk) -> Self {
+    /// The hash bucket of the client, if one was looked up.
+    pub fn bucket(&self) -> Option<u16> {
+        self.walk.bucket()
+    }
+
+    /// The selected router, whether or not it is reachable.
+    pub fn router(&self) -> Option<RouterIndex> {
+        self.walk.router()
+    }
+
+    /// The draining router in the client's bucket, if any.
+    pub fn leaving(&self) -> Option<Leaving> {
+        self.walk.leaving()
+    }
+
+    /// The draining router for which the client's state is needed. No lookup is possible until then.
+    pub fn awaited_presence(&self) -> Option<Leaving> {
+        self.walk.awaited_presence()
+    }
+
+    /// Wraps an inner walk, and advances it to the next lookup that the released keys can express.
+    fn from_inner(mut walk: inner::Walk) -> Self {
         // The caller cannot look up keys of tables that were added after the release, so those lookups miss.
         while let Some(lookup) = walk.next()
             && lookup.keys.iter().all(|key| key.released().is_none())
@@ -126,7 +144,7 @@ impl Walk {
 
         let mut hops = Vec::new();
         for hop in walk.hops() {
-            let lookup = Lookup::of(hop.lookup.clone());
+            let lookup = Lookup::from_inner(hop.lookup.clone());
             if !lookup.keys.is_empty() {
                 hops.push(Hop { lookup, hit: hop.hit.and_then(Entry::released) });
             }
@@ -137,12 +155,12 @@ impl Walk {
     /// Advances the inner walk, and converts its hops again.
     fn step(&mut self, step: impl FnOnce(&mut inner::Walk)) {
         step(&mut self.walk);
-        *self = Self::of(self.walk.clone());
+        *self = Self::from_inner(self.walk.clone());
     }
 
     /// Starts at the packet's arrival.
     pub fn new(question: Question) -> Self {
-        Self::of(inner::Walk::new(question))
+        Self::from_inner(inner::Walk::new(question))
     }
 
     /// Runs a complete walk with this source of entries and the client's state at a draining router.
@@ -152,12 +170,12 @@ impl Walk {
 
     /// Completes a walk in the same way.
     pub fn finish(self, presence: Presence, entry: impl Fn(&Key) -> Option<Entry>) -> Self {
-        Self::of(self.walk.finish(presence, |key| entry(&key.released()?).map(Into::into)))
+        Self::from_inner(self.walk.finish(presence, |key| entry(&key.released()?).map(Into::into)))
     }
 
     /// The walk of a router's answer to a packet from a metalink. `None` for other packets.
     pub fn back(&self) -> Option<Self> {
-        self.walk.back().map(Self::of)
+        self.walk.back().map(Self::from_inner)
     }
 
     /// Provides the client's state at the draining router of [`awaited_presence`](Self::awaited_presence).
@@ -172,7 +190,7 @@ impl Walk {
 
     /// The next lookup; `None` at the end, and while the client's state at a draining router is needed.
     pub fn next(&self) -> Option<Lookup> {
-        self.walk.next().map(Lookup::of)
+        self.walk.next().map(Lookup::from_inner)
     }
 
     /// Provides the result of [`next`](Self::next).

@@ -7,7 +7,8 @@
 // The methods here convert their arguments, call the inner code, and convert the result.
 //
 // `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
-// It takes the definition of the copy, or two existing types with a closure for each direction.
+// `enum Name of inner { .. }` defines the copy of `inner::Name`; `a` and `b` only name its tuple fields for the macro.
+// `Released, Inner, to_inner, to_released` connects two existing types by a closure for each direction.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -73,7 +74,7 @@ impl From<inner::Reply> for Reply {
         if let Some(released) = Twin::released(reply.clone()) {
             return released;
         }
-        // The reply, or its refusal, was added after the release.
+        // The reply, or its refusal, was added after the release. `BadConfig` can carry any text.
         match reply.refusal() {
             Some(refusal) => Self::Refused(Refusal::BadConfig(refusal.to_string())),
             None => Self::Done,
@@ -126,11 +127,16 @@ impl Model {
     }
 }
 
-type Outcome = Result<Reply, ProposalFailed>;
+type ProposalResult = Result<Reply, ProposalFailed>;
 
 impl Registrar {
     /// Takes the outcome of a proposal.
-    pub fn committed(&mut self, now: Now, token: registration::Token, reply: Outcome) -> Vec<registration::Effect> {
+    pub fn committed(
+        &mut self,
+        now: Now,
+        token: registration::Token,
+        reply: ProposalResult,
+    ) -> Vec<registration::Effect> {
         self.on_committed(now, token, reply.map(Twin::inner))
     }
 }
@@ -142,7 +148,7 @@ impl Attachments {
         now: Now,
         model: &Model,
         token: attachment::Token,
-        reply: Outcome,
+        reply: ProposalResult,
     ) -> Vec<attachment::Effect> {
         self.on_committed(now, model, token, reply.map(Twin::inner))
     }

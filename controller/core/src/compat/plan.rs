@@ -7,7 +7,8 @@
 // The methods here convert their arguments, call the inner code, and convert the result.
 //
 // `twin!` implements both conversions: `inner` always succeeds, and `released` gives `None` for what was added later.
-// It takes the definition of the copy, or two existing types with a closure for each direction.
+// `enum Name of inner { .. }` defines the copy of `inner::Name`; `a` and `b` only name its tuple fields for the macro.
+// `Released, Inner, to_inner, to_released` connects two existing types by a closure for each direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -66,15 +67,21 @@ twin! {
 twin! { Key, inner::Key, |key| key.into(), |key| key.released() }
 twin! { Entry, inner::Entry, |entry| entry.into(), |entry| entry.released() }
 twin! { Vec<Update>, Vec<inner::Update>, |all| inner_all(&all), |all| all.into_iter().map(Twin::released).collect() }
-twin! { BTreeMap<Key, Entry>, BTreeMap<inner::Key, inner::Entry>, |map| pairs(map), |map| Some(released_pairs(&map)) }
-twin! { BTreeMap<Key, MeterRate>, BTreeMap<inner::Key, MeterRate>, |map| pairs(map), |map| Some(released_pairs(&map)) }
+twin! {
+    BTreeMap<Key, Entry>, BTreeMap<inner::Key, inner::Entry>,
+    |map| inner_map(map), |map| Some(released_pairs(&map))
+}
+twin! {
+    BTreeMap<Key, MeterRate>, BTreeMap<inner::Key, MeterRate>,
+    |map| inner_map(map), |map| Some(released_pairs(&map))
+}
 twin! {
     Result<ReadBack, String>, Result<inner::ReadBack, String>,
     |read| read.map(Twin::inner), |read| read.map(Twin::released).transpose()
 }
 
 /// The inner form of a map with released keys.
-fn pairs<V: Twin<I>, I>(released: BTreeMap<Key, V>) -> BTreeMap<inner::Key, I> {
+fn inner_map<V: Twin<I>, I>(released: BTreeMap<Key, V>) -> BTreeMap<inner::Key, I> {
     released.into_iter().map(|(key, value)| (key.into(), value.inner())).collect()
 }
 
@@ -86,6 +93,7 @@ pub fn diff(read: ReadBack, plan: &Plan, batch: usize) -> Vec<Vec<Update>> {
     batches.filter(|updates| !updates.is_empty()).collect()
 }
 
+// `view` converts a collection on first use, and keeps the result until the collection changes.
 impl Plan {
     /// The entries, by key.
     pub fn entries(&self) -> &BTreeMap<Key, Entry> {
@@ -120,12 +128,12 @@ impl Planner {
         self.adopt_entries(model, inner_all(held).iter())
     }
 
-    /// The keys of the entries of one of this gateway's metalinks; empty if it is not planned.
+    /// The keys of the entries of a metalink, the virtual link of a LAN host; empty if it is not planned.
     pub fn metalink_keys(&self, mli: Mli) -> Vec<Key> {
         self.keys_of_metalink(mli).into_iter().filter_map(Key::released).collect()
     }
 
-    /// The keys of the entries that admit an endpoint's frames on the control MLI.
+    /// The keys of the entries that admit the frames by which a LAN host negotiates its metalinks.
     pub fn endpoint_keys(&self, endpoint: &Endpoint) -> Vec<Key> {
         self.keys_of_endpoint(endpoint).into_iter().filter_map(Key::released).collect()
     }

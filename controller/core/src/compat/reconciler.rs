@@ -24,6 +24,7 @@ impl Reconciler {
     /// [`on_plan_change`](Self::on_plan_change) first.
     pub fn next(&mut self, now: Duration, plan: &Plan) -> Action {
         self.limit_to_released_entries();
+        // With that limit every action has a released form, so the fallback is not used.
         Twin::released(self.next_action(now, plan)).unwrap_or(Action::Wait { until: None })
     }
 
@@ -34,6 +35,7 @@ impl Reconciler {
 
     /// The entries in the switch, by key, as far as known.
     pub fn held(&self) -> &BTreeMap<Key, Entry> {
+        // `view` keeps the converted map until the entries change.
         self.switch_entries().view(released_pairs)
     }
 

@@ -23,7 +23,8 @@ pub trait Twin<Inner>: Sized {
 /// - `struct Name of module { fields }` does the same for a struct, field by field.
 /// - `Released, Inner, to_inner, to_released` takes both conversions as closures, for types that exist already.
 ///
-/// The first two forms expand to the third.
+/// The first two forms expand to the third. In the first, each variant has an optional part for tuple fields (`$value`)
+/// and one for named fields (`$field`). An inner variant that is not listed has no released form.
 #[macro_export]
 macro_rules! twin {
     ($(#[$attribute:meta])* enum $name:ident of $inner:ident {

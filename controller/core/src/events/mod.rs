@@ -49,7 +49,7 @@ pub enum ClusterEvent {
     GatewayChanged(Gateway),
     /// A gateway was removed.
     GatewayRemoved(Gateway),
-    /// A gateway became reachable or unreachable for this one's probes.
+    /// A gateway became reachable (`true`) or unreachable for this one's probes.
     Reachable(GatewayId, bool),
     /// A destination is served by a different gateway.
     Choice {
@@ -100,8 +100,8 @@ pub enum ClusterEvent {
 pub struct Follower {
     registrations: BTreeMap<RegistrationKey, Registered>,
     gateways: BTreeMap<GatewayId, Gateway>,
-    /// The version of the configuration.
-    config: u64,
+    config_version: u64,
+    /// The Raft log index of the copied state.
     applied: u64,
 }
 
@@ -111,7 +111,7 @@ impl Follower {
         Self {
             registrations: model.registrations().map(|known| (known.registration.key, known.clone())).collect(),
             gateways: model.gateways().map(|gateway| (gateway.id, gateway.clone())).collect(),
-            config: model.config().version,
+            config_version: model.config().version,
             applied: model.applied(),
         }
     }
@@ -201,10 +201,10 @@ impl Follower {
 
     fn follow_config(&mut self, model: &Model) -> Option<ClusterEvent> {
         let version = model.config().version;
-        if version == self.config {
+        if version == self.config_version {
             return None;
         }
-        self.config = version;
+        self.config_version = version;
         Some(ClusterEvent::Config(version))
     }
 }

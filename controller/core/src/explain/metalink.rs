@@ -39,6 +39,7 @@ impl Question {
         let link = site.access_links.iter().find(|link| link.ports.contains(&port));
         let vid = match link {
             Some(link) => link.provisioned()?,
+            // The site does not have the port, so the frame is taken as untagged.
             None => VlanId::new(0)?,
         };
         let metaframe = Metaframe {
@@ -48,7 +49,7 @@ impl Question {
             mli: dmux_tables::Mli::new(metalink.mli.0)?,
         };
 
-        let client = address(metaframe.mli, metalink.link.gateway);
+        let client = pseudo_address(metaframe.mli, metalink.link.gateway);
         Some(Self {
             client: *client.ip(),
             client_port: client.port(),
@@ -61,7 +62,7 @@ impl Question {
 
 /// The address and port by which the switch names a metalink, which has neither: the MLI takes the place of the
 /// address, and the gateway's id that of the port (p4src/metalink.p4).
-pub(super) fn address(mli: dmux_tables::Mli, GatewayId(gateway): GatewayId) -> SocketAddrV4 {
+pub(super) fn pseudo_address(mli: dmux_tables::Mli, GatewayId(gateway): GatewayId) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::from_bits(mli.get()), gateway)
 }
 
@@ -81,6 +82,7 @@ pub fn all_not_programmed(
         return BTreeMap::new();
     }
 
+    // These metalinks will never be in the switch, so their grants are undone. All others are only late.
     let mut unprogrammable = unprogrammable(planner, reconciler);
     let state = reconciler.status().state.to_string();
     let mut reasons = BTreeMap::new();

@@ -53,7 +53,7 @@ pub struct Question {
 /// Path by which a packet arrives at the switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ingress {
-    /// Tunnelled, from the network: `source_guard` checks its source.
+    /// Tunnelled, from the network: the table `source_guard` checks its source.
     Outside,
     /// Tunnelled, from the controller or translated from IPv6: skips `source_guard`.
     Controller,
@@ -168,7 +168,8 @@ pub struct Explanation {
     pub rejected: Vec<Rejected>,
     /// Number of routers omitted from `rejected`.
     pub left_out: usize,
-    /// Suppressed routers of the protocol that are not registered, and cannot register yet. At most [`MAX_REJECTED`].
+    /// Routers of the protocol that are suppressed for flapping, are not registered, and cannot register yet. At most
+    /// [`MAX_REJECTED`].
     pub held_out: Vec<RegistrationKey>,
     /// Routers of the protocol that a revocation removed, each with the revoked key. At most [`MAX_REJECTED`].
     pub revoked: Vec<(RevokedRouter, Fingerprint)>,
@@ -192,12 +193,13 @@ pub fn explain(
     let chosen_position = routers.iter().position(|registered| Some(registered.router) == planned_router);
     let chosen = chosen_position.map(|position| routers.remove(position));
 
+    // `choice.pool` has the chosen gateways, and the members are their routers that share the clients.
     let members = choice.map(|choice| members(model, local, destination, &choice.pool)).unwrap_or_default();
-    let reasons =
-        RouterReasons { model, local, distances: &distances, destination, policy, choice, members, chosen, planned };
+    let finder =
+        ReasonFinder { model, local, distances: &distances, destination, policy, choice, members, chosen, planned };
     let mut rejected = Vec::new();
     for &registered in routers.iter().take(MAX_REJECTED) {
-        rejected.push(Rejected { registered: registered.clone(), reason: reasons.reason(registered) });
+        rejected.push(Rejected { registered: registered.clone(), reason: finder.reason(registered) });
     }
 
     let is_held_out = |key: &&RegistrationKey| key.protocol == protocol && model.registration(key).is_none();
@@ -229,10 +231,11 @@ fn routers_by_distance<'a>(
     gateways.into_iter().flat_map(|gateway| model.serving(any_provider, gateway)).collect()
 }
 
-/// The distance to a gateway without the margin that is added for a peer. `None` for this gateway, and if it is
-/// unknown.
+/// The distance to a gateway, without the margin that selection adds if it is in another operator's cluster. `None` for
+/// this gateway, and if it is unknown.
 fn round_trip(model: &Model, distances: &Distances, gateway: GatewayId) -> Option<Duration> {
     match distances.to(gateway) {
+        // A gateway that answers no probes has `u64::MAX` if it was never measured.
         Distance::Measured(us) | Distance::Suspect(us) if us != u64::MAX => {
             Some(Duration::from_micros(us.saturating_sub(margin_us(model, gateway))))
         }
@@ -241,7 +244,7 @@ fn round_trip(model: &Model, distances: &Distances, gateway: GatewayId) -> Optio
 }
 
 /// Inputs for the search of a reason.
-struct RouterReasons<'a> {
+struct ReasonFinder<'a> {
     model: &'a Model,
     local: &'a LocalState,
     distances: &'a Distances,
@@ -254,7 +257,7 @@ struct RouterReasons<'a> {
     planned: &'a Walk,
 }
 
-impl RouterReasons<'_> {
+impl ReasonFinder<'_> {
     fn reason(&self, registered: &Registered) -> Reason {
         let registration = &registered.registration;
         if !Destination::served_by(registration).contains(&self.destination) {
@@ -272,13 +275,14 @@ impl RouterReasons<'_> {
             Some(_) if self.members.get(&registration.key).is_some() => self.reason_by_bucket(registered),
             Some(choice) => self.reason_by_distance(registered, choice),
         };
-        let lacks_only_bucket = matches!(reason, Reason::OtherBucket { .. } | Reason::NotPlannedYet);
-        if lacks_only_bucket && registration.draining.is_some() { Reason::Draining } else { reason }
+        let is_close_enough = matches!(reason, Reason::OtherBucket { .. } | Reason::NotPlannedYet);
+        if is_close_enough && registration.draining.is_some() { Reason::Draining } else { reason }
     }
 
     /// The reason for a router that shares the destination's clients, but does not get this client.
     fn reason_by_bucket(&self, registered: &Registered) -> Reason {
-        if self.planned.leaving().is_some_and(|leaving| leaving.heir == registered.router) {
+        let succeeds_draining_router = self.planned.leaving().is_some_and(|leaving| leaving.heir == registered.router);
+        if succeeds_draining_router {
             return Reason::KeptByDraining;
         }
         match self.planned.bucket() {

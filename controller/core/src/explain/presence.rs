@@ -33,6 +33,9 @@ pub struct ClientSeen {
 
 /// Tofino port numbers are 128 · pipe + lane.
 const PORTS_OF_A_PIPE: u16 = 128;
+/// A tick is 2^20 µs in a clock that counts µs, and 2^30 ns in one that counts ns. Both are about a second.
+const TICK_BITS_OF_MICROS: u32 = 20;
+const TICK_BITS_OF_NANOS: u32 = 30;
 
 impl ClientSeen {
     /// For the v1model program, with this number of cells.
@@ -65,7 +68,8 @@ impl ClientSeen {
         if !self.readable {
             return Presence::Unknown;
         }
-        if seen == 0 {
+        let was_never_written = seen == 0;
+        if was_never_written {
             return Presence::New;
         }
         let Some(now_us) = now_us else { return Presence::Unknown };
@@ -84,16 +88,16 @@ impl ClientSeen {
     fn cell_value_at(self, now_us: u64) -> u32 {
         // The switch's clock has 48 bits, so the ticks fit 32.
         let ticks = match self.clock {
-            ClockUnit::Micros => (now_us & STAMP_MASK) >> 20,
-            ClockUnit::Nanos => (now_us.wrapping_mul(1000) & STAMP_MASK) >> 30,
+            ClockUnit::Micros => (now_us & STAMP_MASK) >> TICK_BITS_OF_MICROS,
+            ClockUnit::Nanos => (now_us.wrapping_mul(1000) & STAMP_MASK) >> TICK_BITS_OF_NANOS,
         };
         ticks as u32 + self.first_tick_value
     }
 
     fn tick(self) -> Duration {
         match self.clock {
-            ClockUnit::Micros => Duration::from_micros(1 << 20),
-            ClockUnit::Nanos => Duration::from_nanos(1 << 30),
+            ClockUnit::Micros => Duration::from_micros(1 << TICK_BITS_OF_MICROS),
+            ClockUnit::Nanos => Duration::from_nanos(1 << TICK_BITS_OF_NANOS),
         }
     }
 }
@@ -147,9 +151,10 @@ pub enum Presence {
 
 impl Presence {
     /// Interprets the value of a v1model cell; [`ClientSeen::presence`] supports both programs.
-    pub fn of(cell: u32, idle: u32, now_us: Option<u64>) -> Self {
+    pub fn of(cell_value: u32, idle: u32, now_us: Option<u64>) -> Self {
         // The number of cells matters only for finding a cell.
-        ClientSeen::v1model(0).presence(cell, idle, now_us)
+        let any_number_of_cells = 0;
+        ClientSeen::v1model(any_number_of_cells).presence(cell_value, idle, now_us)
     }
 
     /// A stable identifier for programs.

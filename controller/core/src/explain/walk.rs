@@ -56,7 +56,10 @@ enum Stage {
     LocalService,
     Demux,
     /// The set of hash buckets, and the mask for the client's hash: the number of buckets minus one.
-    Bucket(dmux_tables::internal::SetId, u16),
+    Bucket {
+        set: dmux_tables::internal::SetId,
+        mask: u16,
+    },
     /// Waits for the client's state at a draining router.
     AwaitPresence(Leaving),
     Router(RouterIndex),
@@ -117,6 +120,7 @@ impl Walk {
     /// reaches no router, the walk of any answer. `None` for clients, because their answers need not pass this gateway.
     pub fn back(&self) -> Option<Self> {
         let Ingress::Metalink(Metaframe { mli, .. }) = self.question.way else { return None };
+        // For a metalink, the gateway's id takes the place of the client's port.
         let Question { client_port, destination, .. } = self.question;
         let key = MetalinkTxKey { gateway: GatewayId(client_port), mli, protocol: destination.protocol };
         let first = match self.outcome() {
@@ -176,7 +180,7 @@ impl Walk {
                 let Destination { protocol, provider } = question.destination;
                 Lookup::one(DemuxKey { protocol, provider })
             }
-            Stage::Bucket(set, mask) => Lookup::one(BucketKey { set, bucket: client_hash(question.client) & mask }),
+            Stage::Bucket { set, mask } => Lookup::one(BucketKey { set, bucket: client_hash(question.client) & mask }),
             Stage::AwaitPresence(_) => return None,
             Stage::Router(router) => Lookup::one(RouterKey { router: dmux_tables::internal::RouterIndex(router.0) }),
             Stage::Route(_, to) => Lookup::longest(*to.ip(), |dst| Ipv4RouteKey { dst }.into()),
@@ -215,7 +219,7 @@ impl Walk {
             Stage::LocalService => after_local_service(hit),
 
             Stage::Demux => after_demux(hit),
-            Stage::Bucket(..) => self.after_bucket(hit),
+            Stage::Bucket { .. } => self.after_bucket(hit),
             // This stage has no lookup.
             Stage::AwaitPresence(_) => Next(stage),
             Stage::Router(router) => self.after_router(router, hit),
@@ -230,6 +234,7 @@ impl Walk {
     fn after_access_port(&mut self, metaframe: Metaframe, hit: Option<Entry>) -> Position {
         let Some(Entry::AccessPort(_, action)) = hit else { return dropped(DropReason::NoPortRole) };
         let AccessPortAction::SetAccessLink { link, gateway, gateway_addr, .. } = action;
+        // The switch turns the metaframe into a tunnelled packet, with these values as its source port and destination.
         self.question.client_port = gateway.0;
         self.question.service = gateway_addr;
         Next(Stage::AccessVlan(link, metaframe))
@@ -351,7 +356,7 @@ fn after_port_role(metaframe: Metaframe, hit: Option<Entry>) -> Position {
 fn after_access_vlan(metaframe: Metaframe, hit: Option<Entry>) -> Position {
     match hit {
         Some(Entry::AccessVlan(_, AccessVlanAction::Provisioned)) => Next(Stage::Endpoint(metaframe)),
-        // Metalinks use provisioned VLANs only.
+        // This is the VLAN on which hosts exchange frames directly. Metalinks use only the provisioned one.
         Some(_) => dropped(DropReason::UnknownMetalink),
         None => dropped(DropReason::WrongVlan),
     }
@@ -376,8 +381,9 @@ fn after_source_guard(hit: Option<Entry>) -> Position {
 fn after_local_service(hit: Option<Entry>) -> Position {
     match hit {
         Some(Entry::LocalService(_, LocalServiceAction::ShimService { .. })) => Next(Stage::Demux),
+        // The gateway's own address takes probes and answers, but no packets of clients.
         Some(_) => dropped(DropReason::BadShimKind),
-        // Routed like any other destination, into the dmux-prefix, where the address is unused.
+        // The packet is routed, and the route of the gateways' anycast prefix drops it as one to an unused address.
         None => dropped(DropReason::NoService),
     }
 }
@@ -385,7 +391,7 @@ fn after_local_service(hit: Option<Entry>) -> Position {
 fn after_demux(hit: Option<Entry>) -> Position {
     match hit {
         Some(Entry::Demux(_, DemuxAction::ToRouter { router })) => Next(Stage::Router(RouterIndex(router.0))),
-        Some(Entry::Demux(_, DemuxAction::ToSet { set, mask })) => Next(Stage::Bucket(set, mask)),
+        Some(Entry::Demux(_, DemuxAction::ToSet { set, mask })) => Next(Stage::Bucket { set, mask }),
         _ => dropped(DropReason::NoRoute),
     }
 }
@@ -408,7 +414,9 @@ fn after_metalink_tx(router: Option<RouterIndex>, key: MetalinkTxKey, hit: Optio
     let MetalinkTxAction::SendMetalink { port, dst_mac, vid, pcp, queue, .. } = action;
     let port = port.get();
     Done(match router {
-        Some(router) => Outcome::Sent { router, to: metalink::address(key.mli, key.gateway), port, neighbour: dst_mac },
+        Some(router) => {
+            Outcome::Sent { router, to: metalink::pseudo_address(key.mli, key.gateway), port, neighbour: dst_mac }
+        }
         None => Outcome::Delivered { endpoint: dst_mac, port, vid, pcp, queue },
     })
 }

@@ -72,7 +72,7 @@ pub struct Lending {
     /// Time of the next reading of the counters; `None` while one is pending.
     next: Option<Duration>,
     /// The recent use of each short-term metalink on the access links that lend.
-    records: BTreeMap<Mli, UsageHistory>,
+    histories: BTreeMap<Mli, UsageHistory>,
     /// Metalinks with a loan that the switch refused.
     refused: BTreeSet<Mli>,
     loans: Arc<Loans>,
@@ -82,7 +82,7 @@ impl Lending {
     /// For a gateway, before the first reading.
     pub fn new(gateway: GatewayId) -> Self {
         let next = Some(Duration::ZERO);
-        Self { gateway, next, records: BTreeMap::new(), refused: BTreeSet::new(), loans: Arc::default() }
+        Self { gateway, next, histories: BTreeMap::new(), refused: BTreeSet::new(), loans: Arc::default() }
     }
 
     /// The current loans.
@@ -118,7 +118,8 @@ impl Lending {
         if let Some(uplink) = UplinkUse::of(model, self.gateway) {
             // The uplink has room for its capacity, less the part of all promises that is needed.
             let idle: u64 = metalinks_on(&links).map(|metalink| metalink.rate - self.demand(metalink)).sum();
-            cut_to(uplink.capacity.saturating_sub(uplink.promised - idle), &mut offers);
+            let needed = uplink.promised - idle;
+            reduce_to_fit(uplink.capacity.saturating_sub(needed), &mut offers);
         }
 
         let loans = offers.iter().map(|offer| (offer.to.mli, self.significant_loan(offer.to, offer.loan)));
@@ -128,21 +129,21 @@ impl Lending {
         }
     }
 
-    /// Adds the readings to the records, and forgets the metalinks without a reading.
+    /// Adds the readings to the histories, and forgets the metalinks without a reading.
     fn record_readings(&mut self, now: Duration, links: &[LendingLink<'_>], counted: &ByteCounters) {
-        let mut old_records = std::mem::take(&mut self.records);
+        let mut old_histories = std::mem::take(&mut self.histories);
         for metalink in metalinks_on(links) {
             let Some(&bytes) = counted.get(&metalink.mli) else { continue };
-            let record = match old_records.remove(&metalink.mli) {
-                Some(mut record) => {
-                    record.add_reading(now, bytes, metalink.rate.saturating_add(self.loan(metalink.mli)));
-                    record
+            let history = match old_histories.remove(&metalink.mli) {
+                Some(mut history) => {
+                    history.add_reading(now, bytes, metalink.rate.saturating_add(self.loan(metalink.mli)));
+                    history
                 }
                 None => UsageHistory::new(now, bytes),
             };
-            self.records.insert(metalink.mli, record);
+            self.histories.insert(metalink.mli, history);
         }
-        self.refused.retain(|mli| self.records.contains_key(mli));
+        self.refused.retain(|mli| self.histories.contains_key(mli));
     }
 
     /// Withdraws the loans that the switch refused. These metalinks get no further ones.
@@ -157,9 +158,10 @@ impl Lending {
 
     /// The access links with lending enabled that have short-term metalinks.
     fn lending_links<'a>(&self, model: &'a Model) -> Vec<LendingLink<'a>> {
+        let has_short_leases = |link: &AccessLink| model.link_use(&link.key).short > 0;
         let mut links = BTreeMap::new();
         for link in model.access_links_of(self.gateway) {
-            if link.lend_unused && model.link_use(&link.key).short > 0 {
+            if link.lend_unused && has_short_leases(link) {
                 links.insert(&link.key, LendingLink { link, metalinks: Vec::new() });
             }
         }
@@ -179,14 +181,15 @@ impl Lending {
 
     /// The part of its promised rate that a metalink needs, in bit/s.
     fn demand(&self, metalink: &Metalink) -> u64 {
-        let Some(record) = self.records.get(&metalink.mli) else { return metalink.rate };
-        record.promised_demand(metalink.rate).min(metalink.rate)
+        let Some(history) = self.histories.get(&metalink.mli) else { return metalink.rate };
+        history.promised_demand(metalink.rate).min(metalink.rate)
     }
 
     /// The loans that one access link has room for.
     fn offers_on_link<'a>(&self, model: &Model, LendingLink { link, metalinks }: &LendingLink<'a>) -> Vec<Offer<'a>> {
         let needed: u64 = metalinks.iter().map(|metalink| self.demand(metalink)).sum();
-        let pool = link.capacity.saturating_sub(model.link_use(&link.key).long).saturating_sub(needed);
+        let promised_long_term = model.link_use(&link.key).long;
+        let lendable = link.capacity.saturating_sub(promised_long_term).saturating_sub(needed);
 
         let mut by_endpoint: BTreeMap<Endpoint, Vec<(&'a Metalink, Borrower)>> = BTreeMap::new();
         for &metalink in metalinks {
@@ -206,7 +209,7 @@ impl Lending {
         }
 
         let borrowers = by_endpoint.values().flatten().map(|(metalink, _)| *metalink);
-        borrowers.zip(share(pool, &endpoints)).map(|(to, loan)| Offer { to, loan }).collect()
+        borrowers.zip(share(lendable, &endpoints)).map(|(to, loan)| Offer { to, loan }).collect()
     }
 
     /// The highest loan that a metalink needs and may get, in bit/s.
@@ -214,7 +217,7 @@ impl Lending {
         if metalink.yields || self.refused.contains(&metalink.mli) {
             return 0;
         }
-        let needed = self.records.get(&metalink.mli).map_or(0, |record| record.extra_demand(metalink.rate));
+        let needed = self.histories.get(&metalink.mli).map_or(0, |history| history.extra_demand(metalink.rate));
         needed.min(max_rate_by_policy(model, metalink).saturating_sub(metalink.rate))
     }
 
@@ -243,11 +246,12 @@ struct Offer<'a> {
     loan: u64,
 }
 
-/// Reduces loans, in proportion to the promised rates, until their sum is at most `pool`.
-fn cut_to(pool: u64, offers: &mut [Offer<'_>]) {
+/// Reduces loans, in proportion to the promised rates, until their sum is at most `lendable`.
+fn reduce_to_fit(lendable: u64, offers: &mut [Offer<'_>]) {
     let borrowers = offers.iter().map(|offer| Borrower { promise: offer.to.rate, max_loan: offer.loan }).collect();
-    let all = [EndpointShare { room: pool, borrowers }];
-    for (offer, loan) in offers.iter_mut().zip(share(pool, &all)) {
+    // No limit for single endpoints applies here, so all borrowers count as those of one.
+    let all = [EndpointShare { room: lendable, borrowers }];
+    for (offer, loan) in offers.iter_mut().zip(share(lendable, &all)) {
         offer.loan = loan;
     }
 }
@@ -255,7 +259,8 @@ fn cut_to(pool: u64, offers: &mut [Offer<'_>]) {
 /// The highest rate, with its loan, that the policy of the metalink's network (its *metanet*) allows, in bit/s. If the
 /// metanet's owner admits each endpoint by hand, that decision limits only the promised rate.
 fn max_rate_by_policy(model: &Model, metalink: &Metalink) -> u64 {
-    if PolicyEffect::at_next_renewal(model, metalink) == PolicyEffect::Ends {
+    let is_no_longer_admitted = PolicyEffect::at_next_renewal(model, metalink) == PolicyEffect::Ends;
+    if is_no_longer_admitted {
         return 0;
     }
     match model.metanet(metalink.metanet).map(|metanet| metanet.admission) {

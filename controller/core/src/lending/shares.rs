@@ -53,7 +53,7 @@ fn sum_fits(room: u64, mut loans: impl Iterator<Item = u64>) -> bool {
 
 /// The highest level that fits, by a binary search; `fits` is monotonic.
 fn highest_level(largest_promise: u64, fits: impl Fn(WaterLevel) -> bool) -> WaterLevel {
-    // Lower bits would change no loan by a whole bit/s.
+    // The search decides the level bit by bit, from the highest. Bits below this one would change no loan by 1 bit/s.
     let lowest_bit = largest_promise.leading_zeros();
 
     let mut level = 0;

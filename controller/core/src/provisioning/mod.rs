@@ -62,7 +62,7 @@ pub struct Waiter<W> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolledBack {
     pub metalink: MetalinkId,
-    /// The owner of the metalink.
+    /// The host that has the metalink, and the network to which it leads.
     pub owner: Owner,
     pub why: String,
     /// The command to propose.
@@ -150,7 +150,7 @@ impl<W> Programming<W> {
             let why = reason.map_or("it was revoked, or its lease has ended", |reason| &reason.why);
             return Some(Err(NotProgrammed(why.into())));
         };
-        // The rollback has restored the previous rate.
+        // The metalink still exists, but a rollback has undone the rate that the caller waits for.
         if let Some(reason) = reason
             && metalink.rate != reason.rate
         {
@@ -186,6 +186,7 @@ impl<W> Programming<W> {
             match self.retry_at.get(&id) {
                 Some(&retry_at) if retry_at > now.mono => continue,
                 Some(_) => {}
+                // Only the first proposal of a rollback is counted.
                 None => self.rollback_count += 1,
             }
             self.retry_at.insert(id, now.mono + ROLLBACK_RETRY_INTERVAL);
@@ -222,14 +223,15 @@ fn rollback_of(metalink: &Metalink, why: String, now: Now, planner: &Planner, re
     let &Metalink { mli, request, rate, .. } = metalink;
     let in_switch = reconciler.rate_in_switch(planner.plan(), &planner.keys_of_metalink(mli));
     // If the switch has the requested rate, it refuses something else.
-    let held = in_switch.filter(|held| *held != MeterRate::of_bits(rate)).map(|held| held.bits());
+    let kept_rate = in_switch.filter(|held| *held != MeterRate::of_bits(rate)).map(|held| held.bits());
 
-    let why = match held {
-        Some(held) => format!("{why}; the metalink keeps its rate of {held} bit/s"),
+    let why = match kept_rate {
+        Some(kept_rate) => format!("{why}; the metalink keeps its rate of {kept_rate} bit/s"),
         None => why,
     };
     let id = metalink.id();
-    let command = Command::GiveMetalinkBack { at: now.unix_ms(), metalink: id, request, rate, held, why: why.clone() };
+    let command =
+        Command::GiveMetalinkBack { at: now.unix_ms(), metalink: id, request, rate, held: kept_rate, why: why.clone() };
     RolledBack { metalink: id, owner: metalink.owner(), why, command }
 }
 
@@ -242,7 +244,9 @@ pub fn refused_loans(planner: &Planner, reconciler: &Reconciler) -> BTreeSet<Mli
 /// The metalinks that the switch cannot be programmed for, and the reasons. Without borrowers, because their loan is
 /// withdrawn first.
 pub(crate) fn unprogrammable(planner: &Planner, reconciler: &Reconciler) -> BTreeMap<Mli, String> {
-    let mut reasons: BTreeMap<Mli, String> = planner.unfit().map(|(mli, why)| (mli, why.to_string())).collect();
+    // These do not match the site's ports, or the switch has no room for their hosts.
+    let without_entries = planner.unfit();
+    let mut reasons: BTreeMap<Mli, String> = without_entries.map(|(mli, why)| (mli, why.to_string())).collect();
     let borrows = |mli: &Mli| planner.local().loans.contains_key(mli);
     for (key, why) in reconciler.refused_entries() {
         for mli in planner.metalinks_with(key).into_iter().filter(|mli| !borrows(mli)) {

@@ -19,14 +19,14 @@ type Violator = (Endpoint, Option<MetalinkId>);
 struct Record {
     times: u64,
     /// The value of [`Violations::total`] at the last violation. It serves as a clock, to find the oldest record.
-    last: u64,
+    total_at_last: u64,
 }
 
 /// Violations since the controller started. One violation is a second in which the endpoint exceeded a metalink's rate.
 #[derive(Debug, Clone, Default)]
 pub struct Violations {
     records: BTreeMap<Violator, Record>,
-    /// The same violators, by [`Record::last`].
+    /// The same violators, by [`Record::total_at_last`].
     by_age: BTreeMap<u64, Violator>,
     /// Number of all violations.
     total: u64,
@@ -44,14 +44,14 @@ impl Violations {
         let mut times = 1;
         if let Some(known) = self.records.get(&violator) {
             times += known.times;
-            self.by_age.remove(&known.last);
+            self.by_age.remove(&known.total_at_last);
         } else if self.records.len() >= MAX_VIOLATORS
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
             self.records.remove(&oldest);
         }
 
-        self.records.insert(violator, Record { times, last: self.total });
+        self.records.insert(violator, Record { times, total_at_last: self.total });
         self.by_age.insert(self.total, violator);
         times
     }
