@@ -129,7 +129,8 @@ fn twin_entries(address: Ipv6Addr, twin: Ipv4Addr, advertised: bool) -> [Entry; 
     ]
 }
 
-/// `None` for a route by a port that the site does not have.
+/// The entry for one *share* of a route: the switch divides the flows to a prefix into shares, each with one next hop
+/// (ECMP). `None` for a port that the site does not have.
 fn route_entry(site: &PlannedSite, &Ipv6Route { prefix, share, port, mac, mtu }: &Ipv6Route) -> Option<Entry> {
     let own_port = site.config.ports.iter().find(|known| known.number == port)?;
     let action = Ipv6RouteAction::ViaIpv6 { port: PortId::new(port)?, src_mac: own_port.mac, dst_mac: mac, mtu };
