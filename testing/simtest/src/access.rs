@@ -27,18 +27,18 @@ pub const LONG_LEASE_MS: u64 = 60_000;
 const METANET: ProtocolId = ProtocolId(41);
 
 /// MAC address of a site's endpoint.
-pub fn mac(site: Site) -> MacAddr {
+pub fn endpoint_mac(site: Site) -> MacAddr {
     MacAddr([2, 0, 0, 0, 9, u8::try_from(site).unwrap_or(u8::MAX)])
 }
 
 /// Name of a site's access link.
-pub fn key(site: Site) -> LinkKey {
+pub fn link_key(site: Site) -> LinkKey {
     LinkKey { gateway: gateway(site), name: ACCESS_LINK.into() }
 }
 
 /// A site's access link, with room for one metalink.
 pub fn link(site: Site, short_lease_ms: u64) -> AccessLink {
-    AccessLink { short_lease_ms, long_lease_ms: LONG_LEASE_MS, ..AccessLink::new(key(site), CAPACITY) }
+    AccessLink { short_lease_ms, long_lease_ms: LONG_LEASE_MS, ..AccessLink::new(link_key(site), CAPACITY) }
 }
 
 /// A metanet that admits endpoints without asking its owner.
@@ -47,7 +47,7 @@ pub fn metanet() -> Metanet {
 }
 
 /// The metalink that an endpoint requests.
-pub fn wanted(lease: Lease) -> MetalinkRequest {
+pub fn metalink_request(lease: Lease) -> MetalinkRequest {
     let metanet = MetanetId { protocol: METANET, provider: ProviderId::ANY };
     MetalinkRequest { metanet, rate: RATE, lease }
 }

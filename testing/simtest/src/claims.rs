@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::faults::Fault;
 use crate::node::ACCESS_PORTS;
 use crate::run::{Failure, Run};
-use crate::scenarios::{create_link_and_metanet, settled_cluster, site_of_seed, wait, with_log};
+use crate::scenarios::{attach_log, create_link_and_metanet, settled_cluster, site_of_seed, wait};
 use crate::world::{Clock, World};
 
 /// Number of concurrent claimers.
@@ -40,7 +40,7 @@ const TRIES: usize = 200;
 pub async fn claims_are_exact(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = claim_during_crash(&mut run, seed).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 fn link() -> LinkKey {
@@ -55,10 +55,10 @@ async fn claim_during_crash(run: &mut Run, seed: u64) -> Result<(), String> {
 
     // The time and the node vary; sometimes it is the leader.
     let site = site_of_seed(seed);
-    wait(run, Duration::from_millis(run.world.net.pick(1..400))).await?;
-    run.perform(Fault::Crash(site)).await?;
+    wait(run, Duration::from_millis(run.world.net.random_in(1..400))).await?;
+    run.perform(Fault::CrashController(site)).await?;
     wait(run, Duration::from_secs(5)).await?;
-    run.perform(Fault::Boot(site)).await?;
+    run.perform(Fault::StartController(site)).await?;
 
     let mut granted = Vec::new();
     while let Some(joined) = claimers.join_next().await {
@@ -83,7 +83,7 @@ fn spawn_claimers(run: &Run, metanet: Destination) -> JoinSet<Result<Option<Gran
             link: link(),
             endpoint: Endpoint { port, mac: MacAddr([2, 0, 0, 0, 0, n]) },
             metanet,
-            rate: run.world.net.pick(MAX_RATE / 2..MAX_RATE),
+            rate: run.world.net.random_in(MAX_RATE / 2..MAX_RATE),
             lease: LeaseKind::Long,
             request: 1,
             by_operator: false,
@@ -102,18 +102,25 @@ fn check_replica(store: &Store<Replicated>, granted: &[Granted]) -> Result<(), S
         return Err(format!("node {} holds {held:?}, but the answers contained {granted:?}", store.id()));
     }
 
-    let promised = store.read(|state| state.link_use(&link()).long);
-    if promised != CAPACITY {
-        return Err(format!("node {} has promised {promised} bit/s of {CAPACITY}", store.id()));
+    // This is the sum of the rates of all metalinks with long leases, which all claims here ask for.
+    let long_leased = store.read(|state| state.link_use(&link()).long);
+    if long_leased != CAPACITY {
+        return Err(format!("node {} has promised {long_leased} bit/s of {CAPACITY}", store.id()));
     }
     Ok(())
 }
 
-/// A metalink as the answer to a claim names it: the endpoint's address, the metalink's identifier (MLI), and the rate.
-type Granted = (MacAddr, u32, u64);
+/// A metalink as the answer to a claim names it.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Granted {
+    endpoint: MacAddr,
+    /// The metalink's identifier.
+    mli: u32,
+    rate: u64,
+}
 
 fn as_granted(metalink: &Metalink) -> Granted {
-    (metalink.endpoint.mac, metalink.mli.0, metalink.rate)
+    Granted { endpoint: metalink.endpoint.mac, mli: metalink.mli.0, rate: metalink.rate }
 }
 
 /// Sends the claim to one controller after the other until one answers. If the rate is too high, claims the offered
@@ -125,10 +132,12 @@ async fn claimer(
     mut claim: Claim,
 ) -> Result<Option<Granted>, String> {
     for through in (0..stores.len()).cycle().skip(n.into()).take(TRIES) {
-        let at = world.unix_ms(Clock::Site(through));
+        let at = world.unix_ms(Clock::Controller(through));
         let proposal = Command::ClaimMetalink { at, claim: claim.clone() };
         match stores[through].propose_as::<Reply>(proposal, Duration::from_secs(1)).await {
-            Ok((_, Reply::Metalink { mli, rate, .. })) => return Ok(Some((claim.endpoint.mac, mli.0, rate))),
+            Ok((_, Reply::Metalink { mli, rate, .. })) => {
+                return Ok(Some(Granted { endpoint: claim.endpoint.mac, mli: mli.0, rate }));
+            }
             Ok((_, Reply::Refused(Refusal::NoRoom { fits: 0, .. }))) => return Ok(None),
             Ok((_, Reply::Refused(Refusal::NoRoom { fits, .. }))) if fits < claim.rate => claim.rate = fits,
             Ok((_, other)) => return Err(format!("a claim is answered with {other:?}")),

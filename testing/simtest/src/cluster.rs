@@ -4,12 +4,13 @@
 //! Each public function starts a cluster of three controllers, and runs the steps in the private function below it.
 //! `Run::settle` waits until all controllers agree and all switches are in sync.
 //!
-//! A *site* is one controller with its switch. Of the faults, `Sever` cuts a site's Raft connections, `ClosePort` drops
-//! only the calls to it, and `Hang` suspends its process. `true` begins such a fault, and `false` ends it.
+//! A *site* is one controller with its switch, and `run.nodes[site]` is that controller's machine. Its *store* is its
+//! member of Raft, with the replicated state. The *services* that some scenarios create, such as *metanets* and
+//! anycast groups, are parts of that state.
 
 use std::time::Duration;
 
-use dmux_controller::model::Command;
+use dmux_controller::model::{Command, Transport};
 
 use crate::access;
 use crate::endpoint::Endpoint;
@@ -18,7 +19,8 @@ use crate::node::Node;
 use crate::quorum_loss;
 use crate::run::{Failure, Run, ScheduledEvent};
 use crate::scenarios::{
-    SITES, command, poll_until, settled_cluster, settled_cluster_in, settled_cluster_with, site_of_seed, wait, with_log,
+    SITES, attach_log, command, poll_until, settled_cluster, settled_cluster_in, settled_cluster_with, site_of_seed,
+    wait,
 };
 use crate::setup::Setup;
 use crate::topology::Site;
@@ -50,7 +52,7 @@ pub async fn continents_agree(seed: u64) -> Result<(), Failure> {
     world.net.set_latencies(CONTINENTS.map(|(a, b, way)| (a, b, Duration::from_millis(way))));
     let mut run = settled_cluster_in(seed, world).await?;
     let outcome = write_and_lose_leader(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn write_and_lose_leader(run: &mut Run) -> Result<(), String> {
@@ -69,13 +71,13 @@ async fn write_and_lose_leader(run: &mut Run) -> Result<(), String> {
     }
 
     let old = leader(run).ok_or("nobody leads")?;
-    run.perform(Fault::Crash(old)).await?;
+    run.perform(Fault::CrashController(old)).await?;
     let crashed_at = run.world.now();
     until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some()).await?;
     write(run, (old + 1) % SITES).await?;
     run.world.log(|| format!("led and written {:?} after the leader's end", run.world.now() - crashed_at));
 
-    run.perform(Fault::Boot(old)).await?;
+    run.perform(Fault::StartController(old)).await?;
     run.settle().await.map(|_| ())
 }
 
@@ -87,12 +89,12 @@ async fn write_and_lose_leader(run: &mut Run) -> Result<(), String> {
 pub async fn a_cut_off_controller_returns(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = partition_and_return(&mut run, site_of_seed(seed)).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn partition_and_return(run: &mut Run, site: Site) -> Result<(), String> {
     let other = (site + 1) % SITES;
-    run.perform(Fault::Sever(site, true)).await?;
+    run.perform(Fault::CutRaft(site)).await?;
     until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some_and(|leader| leader != site)).await?;
     let new_leader = leader(run);
     for _ in 0..MANY_WRITES {
@@ -102,7 +104,7 @@ async fn partition_and_return(run: &mut Run, site: Site) -> Result<(), String> {
 
     let term = term_of(run, other)?;
     let missed = applied(run, other);
-    run.perform(Fault::Sever(site, false)).await?;
+    run.perform(Fault::RestoreRaft(site)).await?;
     until(run, CAUGHT_UP_WITHIN, "it has caught up", |run| applied(run, site) >= missed).await?;
     wait(run, LED_WITHIN).await?;
     if leader(run) != new_leader || term_of(run, other)? != term {
@@ -119,14 +121,14 @@ async fn partition_and_return(run: &mut Run, site: Site) -> Result<(), String> {
 pub async fn a_leader_hangs(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = hang_leader(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn hang_leader(run: &mut Run) -> Result<(), String> {
     for hangs_for in [LED_WITHIN, OUTAGE] {
         let old = leader(run).ok_or("nobody leads")?;
         let resume_at = run.world.now() + hangs_for;
-        run.perform(Fault::Hang(old, true)).await?;
+        run.perform(Fault::HangController(old)).await?;
         until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some_and(|leader| leader != old))
             .await?;
         let new_leader = leader(run);
@@ -135,7 +137,7 @@ async fn hang_leader(run: &mut Run) -> Result<(), String> {
         }
 
         run.advance_to(resume_at).await?;
-        run.perform(Fault::Hang(old, false)).await?;
+        run.perform(Fault::ResumeController(old)).await?;
         run.settle().await?;
         if leader(run) != new_leader {
             return Err("its return deposed the leader".into());
@@ -150,19 +152,17 @@ async fn hang_leader(run: &mut Run) -> Result<(), String> {
 /// # Errors
 /// The condition that did not hold.
 pub async fn the_quorum_is_lost(seed: u64, time: Duration) -> Result<(), Failure> {
-    let mut run = settled_cluster_with(
-        seed,
-        Setup { buckets: 16, group: Some(topology::group(seed.is_multiple_of(2))), ..Setup::PLAIN },
-    )
-    .await?;
+    let transport = if seed.is_multiple_of(2) { Transport::Tcp } else { Transport::Udp };
+    let setup = Setup { buckets: 16, group: Some(topology::group(transport)), ..Setup::PLAIN };
+    let mut run = settled_cluster_with(seed, setup).await?;
     let outcome = lose_quorum(&mut run, seed, time).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn lose_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), String> {
     for site in 0..SITES {
-        run.endpoints.push(Endpoint::new(run.world.clone(), site, access::mac(site)));
-        run.perform(Fault::EndpointStart(site)).await?;
+        run.endpoints.push(Endpoint::new(run.world.clone(), site, access::endpoint_mac(site)));
+        run.perform(Fault::StartEndpoint(site)).await?;
     }
     run.create_services();
     let end = run.world.now() + time;
@@ -188,12 +188,12 @@ async fn lose_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), Str
 pub async fn a_leader_cannot_be_called(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = close_leaders_port(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn close_leaders_port(run: &mut Run) -> Result<(), String> {
     let old = leader(run).ok_or("nobody leads")?;
-    run.perform(Fault::ClosePort(old, true)).await?;
+    run.perform(Fault::CloseRaftPort(old)).await?;
     until(run, 2 * LED_WITHIN, "another one leads", |run| leader(run).is_some_and(|leader| leader != old)).await?;
     let new_leader = leader(run);
     wait(run, OUTAGE).await?;
@@ -204,7 +204,7 @@ async fn close_leaders_port(run: &mut Run) -> Result<(), String> {
         return Err(format!("site {:?} leads, and the old leader has a quorum: {}", leader(run), has_quorum(run, old)));
     }
 
-    run.perform(Fault::ClosePort(old, false)).await?;
+    run.perform(Fault::OpenRaftPort(old)).await?;
     run.settle().await.map(|_| ())
 }
 
@@ -215,13 +215,13 @@ async fn close_leaders_port(run: &mut Run) -> Result<(), String> {
 pub async fn a_leader_loses_its_majority(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = lose_followers(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn lose_followers(run: &mut Run) -> Result<(), String> {
     let site = leader(run).ok_or("nobody leads")?;
-    run.perform(Fault::Sever(site, true)).await?;
-    run.perform(Fault::Sever((site + 1) % SITES, true)).await?;
+    run.perform(Fault::CutRaft(site)).await?;
+    run.perform(Fault::CutRaft((site + 1) % SITES)).await?;
     let names_a_leader = |node: &Node| node.store().is_some_and(|store| store.status().leader == Some(store.id()));
     let is_known = |run: &Run| (0..SITES).all(|any| !has_quorum(run, any)) && !run.nodes.iter().any(names_a_leader);
     until(run, LED_WITHIN, "all report the loss of the quorum", is_known).await?;
@@ -233,7 +233,7 @@ async fn lose_followers(run: &mut Run) -> Result<(), String> {
     // The refused write would have created a metanet.
     run.heal().await?;
     run.settle().await?;
-    match run.nodes[site].read_known(|model| model.metanets().count()) {
+    match run.nodes[site].read_serving_state(|model| model.metanets().count()) {
         Some(0) => write(run, site).await,
         _ => Err("the refused write was applied later".into()),
     }
@@ -246,7 +246,7 @@ async fn lose_followers(run: &mut Run) -> Result<(), String> {
 pub async fn leadership_is_handed_over(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = hand_over_in_turn(&mut run, site_of_seed(seed)).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn hand_over_in_turn(run: &mut Run, through: Site) -> Result<(), String> {
@@ -272,27 +272,27 @@ fn has_quorum(run: &Run, site: Site) -> bool {
 pub async fn a_snapshot_is_interrupted(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = interrupt_snapshots(&mut run, site_of_seed(seed)).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn interrupt_snapshots(run: &mut Run, site: Site) -> Result<(), String> {
-    run.perform(Fault::Crash(site)).await?;
+    run.perform(Fault::CrashController(site)).await?;
     until(run, LED_WITHIN, "the others have a leader", |run| leader(run).is_some()).await?;
     for _ in 0..MANY_WRITES {
         write(run, (site + 1) % SITES).await?;
     }
 
     // With a slow disk, the power fails at different steps of storing the snapshot.
-    run.perform(Fault::Disk(site, Some(Duration::from_secs(2)))).await?;
+    run.perform(Fault::SlowDisk { site, max_sync_time: Duration::from_secs(2) }).await?;
     for n in 1..8 {
         // An unusable directory is an error here.
-        run.perform(Fault::Boot(site)).await?;
+        run.perform(Fault::StartController(site)).await?;
         wait(run, Duration::from_millis(500) * n).await?;
-        run.perform(Fault::Crash(site)).await?;
+        run.perform(Fault::CrashController(site)).await?;
     }
 
-    run.perform(Fault::Disk(site, None)).await?;
-    run.perform(Fault::Boot(site)).await?;
+    run.perform(Fault::EndSlowDisk(site)).await?;
+    run.perform(Fault::StartController(site)).await?;
     run.settle().await.map(|_| ())
 }
 
@@ -303,12 +303,12 @@ async fn interrupt_snapshots(run: &mut Run, site: Site) -> Result<(), String> {
 pub async fn a_replaced_controller_returns(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = restart_replaced(&mut run, site_of_seed(seed)).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn restart_replaced(run: &mut Run, site: Site) -> Result<(), String> {
-    run.perform(Fault::Crash(site)).await?;
-    run.perform(Fault::Replace(site)).await?;
+    run.perform(Fault::CrashController(site)).await?;
+    run.perform(Fault::ReplaceController(site)).await?;
     run.settle().await?;
     let term = highest_term(run)?;
 

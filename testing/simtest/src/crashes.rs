@@ -20,12 +20,12 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::access;
-use crate::crash_points::{FaultPoint, PlannedCrash};
+use crate::crash_points::{CrashPoint, PlannedCrash};
 use crate::endpoint::{Endpoint, EndpointView};
 use crate::faults::Fault;
 use crate::node::Node;
 use crate::run::{Failure, Run};
-use crate::scenarios::{command, create_link_and_metanet, settled_cluster, wait, with_log};
+use crate::scenarios::{attach_log, command, create_link_and_metanet, settled_cluster, wait};
 use crate::topology::{ACCESS_PORT, Site};
 use crate::world::Clock;
 
@@ -58,12 +58,12 @@ pub enum Request {
 
 impl Request {
     /// Whether the request passes a crash point.
-    pub fn passes(self, point: FaultPoint) -> bool {
+    pub fn passes(self, point: CrashPoint) -> bool {
         match point {
             // Operators' requests arrive without a frame.
-            FaultPoint::Heard => !self.is_operators(),
+            CrashPoint::Heard => !self.is_operators(),
             // A renewal changes nothing in the switch.
-            FaultPoint::Writing | FaultPoint::Written => self != Self::Renew,
+            CrashPoint::Writing | CrashPoint::Written => self != Self::Renew,
             _ => true,
         }
     }
@@ -79,7 +79,7 @@ pub struct Crash {
     /// The request that the crash interrupts.
     pub request: Request,
     /// The step of the request at which the crash happens.
-    pub point: FaultPoint,
+    pub point: CrashPoint,
     /// The site whose controller crashes. The endpoint is at site 0; the leader depends on the seed.
     pub victim: usize,
 }
@@ -96,9 +96,9 @@ impl fmt::Display for Crash {
 /// The condition that did not hold.
 pub async fn nothing_leaks(seed: u64, crash: Crash) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
+    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::endpoint_mac(HOME));
     let outcome = request_with_crash(&mut run, &mut endpoint, crash).await.map_err(|what| format!("{crash}: {what}"));
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// An endpoint loses power. Its metalink ends with its lease, and the capacity is available again.
@@ -107,29 +107,29 @@ pub async fn nothing_leaks(seed: u64, crash: Crash) -> Result<(), Failure> {
 /// The condition that did not hold.
 pub async fn an_endpoint_dies(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
+    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::endpoint_mac(HOME));
     let outcome = lose_endpoint(&mut run, &mut endpoint).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn lose_endpoint(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
     prepare(run).await?;
-    endpoint.start(access::wanted(Lease::Long));
+    endpoint.start(access::metalink_request(Lease::Long));
     let held = wait_for_metalink(run, endpoint).await?;
     // Several renewals.
     wait(run, 3 * Duration::from_millis(access::LONG_LEASE_MS)).await?;
-    has_exactly(run, &held).await?;
+    check_only_metalink_is(run, &held).await?;
 
     endpoint.power_off();
     let lease_end = only_metalink(run)?.until;
-    while run.world.unix_ms(Clock::Site(HOME)) < lease_end {
+    while run.world.unix_ms(Clock::Controller(HOME)) < lease_end {
         if only_metalink(run).is_err() {
             return Err("the metalink ended before its lease".into());
         }
         wait(run, POLL_INTERVAL).await?;
     }
     wait(run, DOWNTIME).await?;
-    has_nothing(run).await
+    check_no_metalink(run).await
 }
 
 /// The quorum is lost for several leases, and the endpoint's controller restarts. The endpoint keeps its metalink, and
@@ -139,39 +139,44 @@ async fn lose_endpoint(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), Str
 /// The condition that did not hold.
 pub async fn a_metalink_outlasts_the_quorum(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
+    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::endpoint_mac(HOME));
     let outcome = outlast_quorum(&mut run, &mut endpoint).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn outlast_quorum(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
     prepare(run).await?;
-    endpoint.start(access::wanted(Lease::Long));
+    endpoint.start(access::metalink_request(Lease::Long));
     let first = wait_for_metalink(run, endpoint).await?;
     wait(run, DOWNTIME).await?;
 
-    run.perform(Fault::Sever(HOME, true)).await?;
+    run.perform(Fault::CutRaft(HOME)).await?;
     for _ in 0..2 {
         wait(run, Duration::from_millis(access::LONG_LEASE_MS * 3 / 2)).await?;
-        run.perform(Fault::Crash(HOME)).await?;
-        run.perform(Fault::Boot(HOME)).await?;
+        run.perform(Fault::CrashController(HOME)).await?;
+        run.perform(Fault::StartController(HOME)).await?;
     }
     wait(run, TIMEOUT).await?;
 
-    let is_programmed = run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) == Some(1);
-    if !is_programmed || endpoint.view().held.is_none_or(|held| held.mli != first.mli) {
-        return Err(format!("it had {first:?} and has {:?}", endpoint.view().held));
+    let is_programmed = run.world.switch(HOME).count_metalinks(ACCESS_PORT, access::endpoint_mac(HOME)) == Some(1);
+    if !is_programmed || endpoint.view().metalink.is_none_or(|held| held.mli != first.mli) {
+        return Err(format!("it had {first:?} and has {:?}", endpoint.view().metalink));
     }
 
-    run.perform(Fault::Sever(HOME, false)).await?;
-    until(run, "the lease has ended", |_| endpoint.view().held.is_none_or(|held| held.mli != first.mli)).await?;
+    run.perform(Fault::RestoreRaft(HOME)).await?;
+    until(run, "the lease has ended", |_| endpoint.view().metalink.is_none_or(|held| held.mli != first.mli)).await?;
     wait(run, Duration::from_secs(2)).await?;
-    has_exactly(run, &endpoint.view().held.ok_or("the endpoint pauses before it connects again")?).await
+    check_only_metalink_is(run, &endpoint.view().metalink.ok_or("the endpoint pauses before it connects again")?).await
 }
 
 /// All metalinks.
 fn metalinks(model: &Model) -> Vec<Metalink> {
     model.metalinks_from(Bound::Unbounded).cloned().collect()
+}
+
+/// The bit/s that the link has given to metalinks with long leases, which is the kind that the endpoint requests here.
+fn leased_rate(model: &Model) -> u64 {
+    model.link_use(&access::link_key(HOME)).long
 }
 
 async fn request_with_crash(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
@@ -193,12 +198,12 @@ async fn request_with_crash(run: &mut Run, endpoint: &mut Endpoint, crash: Crash
     // In any case, nothing remains after the endpoint has left.
     endpoint.leave();
     until(run, "the endpoint has left", |_| endpoint.view().stopped).await?;
-    has_nothing(run).await
+    check_no_metalink(run).await
 }
 
 /// Gives the endpoint its metalink without a crash, and lets the cluster settle.
 async fn connect_undisturbed(run: &mut Run, endpoint: &mut Endpoint) -> Result<ActiveMetalink, String> {
-    endpoint.start(access::wanted(Lease::Long));
+    endpoint.start(access::metalink_request(Lease::Long));
     let held = wait_for_metalink(run, endpoint).await?;
     run.settle().await?;
     Ok(held)
@@ -208,19 +213,19 @@ async fn release(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result
     connect_undisturbed(run, endpoint).await?;
     let crashed = plan_crash(run, crash, |model| metalinks(model).is_empty());
     endpoint.leave();
-    await_crash(run, crash, crashed).await?;
+    crash_and_restart(run, crash, crashed).await?;
     Ok(())
 }
 
 async fn connect(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
     let crashed = plan_crash(run, crash, |model| !metalinks(model).is_empty());
-    endpoint.start(access::wanted(Lease::Long));
-    let first = await_crash(run, crash, crashed).await?;
+    endpoint.start(access::metalink_request(Lease::Long));
+    let first = crash_and_restart(run, crash, crashed).await?;
     let held = wait_for_metalink(run, endpoint).await?;
     if first.as_ref().is_some_and(|first| first.mli.0 != held.mli) {
         return Err(format!("{first:?} was claimed, and the endpoint has {held:?}"));
     }
-    has_exactly(run, &held).await?;
+    check_only_metalink_is(run, &held).await?;
 
     match endpoint.view().events.iter().find(|event| is_final_failure(event)) {
         Some(event) => Err(format!("unexpected event {event:?}")),
@@ -241,12 +246,12 @@ async fn renew(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(
     let held = connect_undisturbed(run, endpoint).await?;
     let until = only_metalink(run)?.until;
     let crashed = plan_crash(run, crash, move |model| metalinks(model).iter().any(|m| m.until > until));
-    await_crash(run, crash, crashed).await?;
+    crash_and_restart(run, crash, crashed).await?;
 
     wait(run, TIMEOUT).await?;
-    let now = endpoint.view().held;
+    let now = endpoint.view().metalink;
     let renewed = now.filter(|now| now.mli == held.mli && now.until > held.until);
-    has_exactly(run, &renewed.ok_or(format!("it had {held:?} and has {now:?}"))?).await
+    check_only_metalink_is(run, &renewed.ok_or(format!("it had {held:?} and has {now:?}"))?).await
 }
 
 async fn adjust(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
@@ -255,14 +260,14 @@ async fn adjust(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<
     let rate = access::RATE / 3;
     let crashed = plan_crash(run, crash, move |model| metalinks(model).iter().any(|m| m.rate == rate));
     let asked = operator(run, move |at| Command::AdjustMetalink { at, metalink, rate });
-    await_crash(run, crash, crashed).await?;
+    crash_and_restart(run, crash, crashed).await?;
     asked.await.map_err(|e| e.to_string())??;
 
     until(run, "the endpoint has its new rate", |_| {
-        endpoint.view().held.is_some_and(|now| (now.mli, now.rate) == (held.mli, rate))
+        endpoint.view().metalink.is_some_and(|now| (now.mli, now.rate) == (held.mli, rate))
     })
     .await?;
-    has_exactly(run, &ActiveMetalink { rate, ..held }).await
+    check_only_metalink_is(run, &ActiveMetalink { rate, ..held }).await
 }
 
 async fn revoke(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<(), String> {
@@ -271,12 +276,12 @@ async fn revoke(run: &mut Run, endpoint: &mut Endpoint, crash: Crash) -> Result<
     let gone = move |model: &Model| model.metalink(metalink).is_none();
     let crashed = plan_crash(run, crash, gone);
     let asked = operator(run, move |at| Command::ReleaseMetalink { at, metalink });
-    await_crash(run, crash, crashed).await?;
+    crash_and_restart(run, crash, crashed).await?;
     asked.await.map_err(|e| e.to_string())??;
 
-    let another = |view: EndpointView| view.held.filter(|now| now.mli != held.mli);
+    let another = |view: EndpointView| view.metalink.filter(|now| now.mli != held.mli);
     until(run, "the endpoint has another metalink", |_| another(endpoint.view()).is_some()).await?;
-    has_exactly(run, &another(endpoint.view()).ok_or("it lost the other one")?).await
+    check_only_metalink_is(run, &another(endpoint.view()).ok_or("it lost the other one")?).await
 }
 
 /// An operator sends a command to one controller after the other, first to the endpoint's own, until one answers.
@@ -285,7 +290,7 @@ fn operator(run: &Run, command: impl Fn(u64) -> Command + Send + 'static) -> Joi
     let world = run.world.clone();
     tokio::spawn(async move {
         for store in stores.iter().cycle().take(OPERATOR_TRIES) {
-            let at = world.unix_ms(Clock::Site(HOME));
+            let at = world.unix_ms(Clock::Controller(HOME));
             match store.propose_as::<Reply>(command(at), POLL_INTERVAL * 10).await {
                 Ok((_, Reply::Refused(why))) => return Err(format!("an operator is refused: {why}")),
                 Ok(_) => return Ok(()),
@@ -297,16 +302,16 @@ fn operator(run: &Run, command: impl Fn(u64) -> Command + Send + 'static) -> Joi
 }
 
 /// Checks that no controller and no switch has a metalink.
-async fn has_nothing(run: &mut Run) -> Result<(), String> {
+async fn check_no_metalink(run: &mut Run) -> Result<(), String> {
     run.settle().await?;
     for node in &run.nodes {
         let store = node.store().ok_or("a node is off")?;
-        let (left, promised) = store.read(|state| (metalinks(state), state.link_use(&access::key(HOME)).long));
-        if !left.is_empty() || promised != 0 {
-            return Err(format!("node {} has {left:?} and {promised} bit/s promised when all have left", store.id()));
+        let (left, leased) = store.read(|state| (metalinks(state), leased_rate(state)));
+        if !left.is_empty() || leased != 0 {
+            return Err(format!("node {} has {left:?} and {leased} bit/s promised when all have left", store.id()));
         }
     }
-    match run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) {
+    match run.world.switch(HOME).count_metalinks(ACCESS_PORT, access::endpoint_mac(HOME)) {
         Some(0) => Ok(()),
         other => Err(format!("the switch has metalinks of it: {other:?}")),
     }
@@ -317,16 +322,17 @@ async fn prepare(run: &Run) -> Result<(), String> {
     create_link_and_metanet(run, access::link(HOME, access::SHORT_LEASE_MS), access::metanet()).await
 }
 
-/// Plans the crash. `applied` tells whether a state has the effect of the request. The result resolves at the crash.
-fn plan_crash(run: &Run, crash: Crash, applied: impl Fn(&Model) -> bool + Send + 'static) -> oneshot::Receiver<()> {
+/// Plans the crash. `has_effect` tells whether a state has the effect of the request. The result resolves at the crash.
+fn plan_crash(run: &Run, crash: Crash, has_effect: impl Fn(&Model) -> bool + Send + 'static) -> oneshot::Receiver<()> {
     let Crash { request, point, victim } = crash;
     let by_operator = request.is_operators();
-    run.world.crash_points.plan(PlannedCrash { point, home: HOME, victim, by_operator, applied: Box::new(applied) })
+    let planned = PlannedCrash { point, home: HOME, victim, by_operator, has_effect: Box::new(has_effect) };
+    run.world.crash_points.schedule(planned)
 }
 
 /// Waits until a controller reaches the crash point, then cuts its power for a while. Returns the metalink that the
 /// other controllers had at that time.
-async fn await_crash(
+async fn crash_and_restart(
     run: &mut Run,
     crash: Crash,
     mut crashed: oneshot::Receiver<()>,
@@ -337,7 +343,7 @@ async fn await_crash(
     if !matches!(waited, Ok(Ok(()))) {
         return Err("this point is never reached".into());
     }
-    run.perform(Fault::Crash(crash.victim)).await?;
+    run.perform(Fault::CrashController(crash.victim)).await?;
     run.world.crash_points.finish_crash(crash.victim);
 
     let mut first = None;
@@ -346,7 +352,7 @@ async fn await_crash(
         first = first.or_else(|| only_metalink(run).ok());
     }
 
-    run.perform(Fault::Boot(crash.victim)).await?;
+    run.perform(Fault::StartController(crash.victim)).await?;
     if crash.request == Request::ConnectByOperator {
         run.nodes[crash.victim].connect_metanet_owner();
     }
@@ -372,26 +378,24 @@ async fn until(run: &mut Run, what: &str, mut holds: impl FnMut(&Run) -> bool) -
 }
 
 async fn wait_for_metalink(run: &mut Run, endpoint: &Endpoint) -> Result<ActiveMetalink, String> {
-    until(run, "the endpoint has a metalink", |_| endpoint.view().held.is_some()).await?;
-    endpoint.view().held.ok_or("it lost its metalink".into())
+    until(run, "the endpoint has a metalink", |_| endpoint.view().metalink.is_some()).await?;
+    endpoint.view().metalink.ok_or("it lost its metalink".into())
 }
 
 /// Checks that the cluster, all controllers and the switch have the endpoint's metalink and no other.
-async fn has_exactly(run: &mut Run, held: &ActiveMetalink) -> Result<(), String> {
+async fn check_only_metalink_is(run: &mut Run, held: &ActiveMetalink) -> Result<(), String> {
     // The endpoint may have got its answer before the crashed controller was back.
     run.settle().await?;
     for node in &run.nodes {
         let store = node.store().ok_or("a node is off")?;
-        let (all, promised) = store.read(|state| (metalinks(state), state.link_use(&access::key(HOME)).long));
-        let same = |m: &Metalink| m.mli.0 == held.mli && m.rate == held.rate && m.endpoint.mac == access::mac(HOME);
-        if all.len() != 1 || !all.iter().all(same) || promised != held.rate {
-            return Err(format!(
-                "node {} has {all:?} and {promised} bit/s promised; the endpoint {held:?}",
-                store.id()
-            ));
+        let (all, leased) = store.read(|state| (metalinks(state), leased_rate(state)));
+        let same =
+            |m: &Metalink| m.mli.0 == held.mli && m.rate == held.rate && m.endpoint.mac == access::endpoint_mac(HOME);
+        if all.len() != 1 || !all.iter().all(same) || leased != held.rate {
+            return Err(format!("node {} has {all:?} and {leased} bit/s promised; the endpoint {held:?}", store.id()));
         }
     }
-    match run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) {
+    match run.world.switch(HOME).count_metalinks(ACCESS_PORT, access::endpoint_mac(HOME)) {
         Some(1) => Ok(()),
         other => Err(format!("the switch has {other:?} metalinks of the endpoint")),
     }

@@ -13,7 +13,7 @@ use dmux_controller::internal::model::{Command, Gateway, Level, Reply};
 use crate::node::Node;
 use crate::outages::wait_for_format_16;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_with, site_of_seed, wait, with_log};
+use crate::scenarios::{SITES, attach_log, command, settled_cluster, settled_cluster_with, site_of_seed, wait};
 use crate::setup::Setup;
 use crate::topology::{Site, gateway};
 
@@ -28,9 +28,9 @@ const OBSERVATION_S: u32 = 15;
 pub async fn a_gateway_id_is_copied(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let site = site_of_seed(seed);
-    let mut copy = run.nodes[site].copy(SITES as u64 + 1);
+    let mut copy = run.nodes[site].copy_with_id(SITES as u64 + 1);
     let outcome = join_and_hand_over(&mut run, site, &mut copy).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String> {
@@ -41,7 +41,7 @@ async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Resul
     copy.start().await?;
     for _ in 0..OBSERVATION_S {
         wait(run, Duration::from_secs(1)).await?;
-        if copy.has_epoch() {
+        if copy.may_write_switch() {
             return Err(format!("node {} has taken gateway {}", copy.id(), gateway(site)));
         }
     }
@@ -61,7 +61,7 @@ async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Resul
         std::mem::swap(&mut run.nodes[site], copy);
         run.settle().await?;
         check_owner(run, site, to)?;
-        if copy.has_epoch() {
+        if copy.may_write_switch() {
             return Err(format!("node {from} goes on as gateway {}", gateway(site)));
         }
     }
@@ -78,7 +78,7 @@ pub async fn a_gateway_is_taken_back(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster_with(seed, Setup { upgrade: Some(Level::V15), ..Setup::PLAIN }).await?;
     let site = site_of_seed(seed);
     let outcome = take_over(&mut run, site).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn take_over(run: &mut Run, site: Site) -> Result<(), String> {

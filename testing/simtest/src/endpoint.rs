@@ -23,13 +23,13 @@ use crate::world::{Clock, World};
 #[derive(Debug, Clone, Default)]
 pub struct EndpointView {
     /// Its metalink.
-    pub held: Option<ActiveMetalink>,
+    pub metalink: Option<ActiveMetalink>,
     /// All events so far.
     pub events: Vec<Event>,
     /// The endpoint has released everything, or has timed out doing so.
     pub stopped: bool,
     /// It has had a metalink since its start.
-    was_held: bool,
+    has_had_metalink: bool,
 }
 
 /// The machine of an endpoint.
@@ -61,12 +61,12 @@ impl Endpoint {
 
     /// Whether it has its metalink.
     pub fn has_metalink(&self) -> bool {
-        self.view.lock().held.is_some()
+        self.view.lock().metalink.is_some()
     }
 
     /// Whether it has had a metalink since its start.
     pub fn has_had_metalink(&self) -> bool {
-        self.view.lock().was_held
+        self.view.lock().has_had_metalink
     }
 
     /// Whether the endpoint runs and is not leaving.
@@ -92,7 +92,7 @@ impl Endpoint {
             ..RetryPolicy::default()
         };
         let config = EndpointConfig { mac: self.mac, wanted: vec![wanted], timers };
-        let core = EndpointCore::new(config, None, self.world.net.bytes());
+        let core = EndpointCore::new(config, None, self.world.net.random_bytes());
 
         let (inbox, frames) = mpsc::unbounded_channel();
         self.world.join_lan(self.site, self.mac, inbox);
@@ -115,7 +115,7 @@ impl Endpoint {
     pub fn power_off(&mut self) {
         if let Some(Running { task, .. }) = self.running.take() {
             task.abort();
-            self.view.lock().held = None;
+            self.view.lock().metalink = None;
         }
     }
 }
@@ -158,7 +158,7 @@ impl Process {
 
     /// Endpoints have no wall clocks of their own, and read that of router 0.
     fn now(&self) -> Now {
-        Now { mono: self.world.now(), unix: self.world.wall(Clock::Router(0)) }
+        Now { mono: self.world.now(), unix: self.world.unix_time(Clock::Host(0)) }
     }
 
     fn perform(&mut self, actions: Vec<Action>) {
@@ -173,9 +173,10 @@ impl Process {
         }
 
         let mut view = self.view.lock();
-        view.held = self.core.held(0).copied();
-        if view.held.is_some() {
-            view.was_held = true;
+        // The argument is the place in the list of requested metalinks, which has only one.
+        view.metalink = self.core.held(0).copied();
+        if view.metalink.is_some() {
+            view.has_had_metalink = true;
         }
     }
 }

@@ -21,73 +21,100 @@ use crate::topology::Site;
 use crate::topology::{CLUSTER_SITES, SERVERS};
 use crate::world::Clock;
 
-/// A fault, or its end. A `usize` is the number of a router, an endpoint, a cluster or a server. Unless a variant says
-/// otherwise, `true` or `Some` begins the fault, and `false` or `None` ends it.
+/// A fault, or its repair. Routers, servers and clusters are named by their numbers.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
-    /// Drops all traffic from the first site to the second of each pair (`true`), or ends that.
-    Cut(Vec<(Site, Site)>, bool),
     /// A controller loses power.
-    Crash(Site),
-    /// A controller starts.
-    Boot(Site),
+    CrashController(Site),
+    /// A controller starts, unless it runs.
+    StartController(Site),
+    /// A controller loses its power and its disk.
+    WipeController(Site),
     /// A controller is permanently partitioned from the others, but not from its switch, and another one replaces it.
-    Replace(Site),
+    ReplaceController(Site),
+    /// A controller hangs with open connections.
+    HangController(Site),
+    /// A hung controller goes on.
+    ResumeController(Site),
+    /// A wall clock is ahead by this number of seconds, or behind if that is negative. 0 corrects it.
+    SetClockError { clock: Clock, seconds: i64 },
+    /// A controller's disk is slow.
+    SlowDisk { site: Site, max_sync_time: Duration },
+    /// A slow disk is fast again.
+    EndSlowDisk(Site),
+    /// A controller's disk is full.
+    FillDisk(Site),
+    /// A full disk has room again.
+    FreeDisk(Site),
+
+    /// Drops all traffic from the first site to the second of each pair.
+    CutLinks(Vec<(Site, Site)>),
+    /// Ends `CutLinks`.
+    RestoreLinks(Vec<(Site, Site)>),
+    /// Changes loss, duplication and jitter of all datagrams.
+    SetDatagramFaults(DatagramFaults),
+    /// Cuts a controller's connections to all other controllers. Datagrams still pass.
+    CutRaft(Site),
+    /// Ends `CutRaft`.
+    RestoreRaft(Site),
+    /// A firewall drops the calls to a controller, but not its own calls and their answers.
+    CloseRaftPort(Site),
+    /// Ends `CloseRaftPort`.
+    OpenRaftPort(Site),
+    /// A controller's calls to the others are delayed.
+    DelayCalls { site: Site, max_delay: Duration },
+    /// Ends `DelayCalls`.
+    EndCallDelay(Site),
+    /// Cuts the connections between a cluster and the other clusters.
+    CutPeering { cluster: usize },
+    /// Ends `CutPeering`.
+    RestorePeering { cluster: usize },
+
     /// A switch loses power.
     SwitchOff(Site),
     /// A switch starts with empty tables.
     SwitchOn(Site),
-    /// A wall clock is wrong by this number of seconds.
-    Clock(Clock, i64),
-    /// Changes loss, duplication and jitter of datagrams.
-    Weather(DatagramFaults),
-    /// A disk is slow: each sync takes up to this long.
-    Disk(Site, Option<Duration>),
-    /// A router stops, with a deregistration (`true`) or without.
-    RouterStop(usize, bool),
-    /// A router starts.
-    RouterStart(usize),
+    /// A switch refuses its next updates.
+    RefuseUpdates { site: Site, count: u32 },
+    /// A switch accepts its next updates without storing them.
+    ForgetUpdates { site: Site, count: u32 },
+
+    /// A router starts, unless it runs.
+    StartRouter(usize),
+    /// A router deregisters and exits, or loses its power.
+    StopRouter { router: usize, deregisters: bool },
     /// Anycast routes a router's datagrams to another site.
-    RouterMove(usize, Site),
-    /// A switch refuses this many updates.
-    Refuse(Site, u32),
-    /// A switch accepts this many updates without storing them.
-    Forget(Site, u32),
-    /// Cuts the Raft connections of a controller, and nothing else, or restores them.
-    Sever(Site, bool),
-    /// A controller hangs with open connections, or resumes.
-    Hang(Site, bool),
-    /// A controller's calls to the others are delayed by up to this long.
-    Stall(Site, Option<Duration>),
-    /// A router asks to drain, which is to keep its clients and get no new ones.
-    RouterDrain(usize, bool),
-    /// An operator drains a router.
-    Drain(usize, bool),
-    /// An endpoint stops, with a release of its metalinks (`true`) or without.
-    EndpointStop(usize, bool),
-    /// An endpoint starts.
-    EndpointStart(usize),
-    /// Revokes a router's key, or with `true` its provider's.
-    Revoke(usize, bool),
-    /// A controller loses its power and its disk.
-    Wipe(Site),
-    /// A firewall drops the calls to a controller, but not its own calls and their answers (`true`), or ends that.
-    ClosePort(Site, bool),
-    /// A controller's disk is full, or has room again.
-    FillDisk(Site, bool),
-    /// Cuts the connections between a cluster and its peers, or restores them.
-    Isolate(usize, bool),
-    /// A server of the group runs and joins at this site from now on, or loses its power.
-    Server(usize, Option<Site>),
+    MoveRouter { router: usize, to: Site },
+    /// A router begins or ends to *drain*, which is to keep its clients and get no new ones.
+    DrainByRouter { router: usize, drains: bool },
+    /// The same by an operator's command.
+    DrainByOperator { router: usize, drains: bool },
+    /// Revokes a router's own key, or that of its provider, who has signed the router's certificate.
+    RevokeKey { router: usize, is_providers_key: bool },
+
+    /// A site's endpoint starts, unless it runs.
+    StartEndpoint(Site),
+    /// A site's endpoint releases its metalink and exits, or loses its power.
+    StopEndpoint { site: Site, releases: bool },
+
+    /// A server of the group runs, and joins at this site from now on.
+    StartOrMoveServer { server: usize, site: Site },
+    /// A server of the group loses power.
+    PowerOffServer(usize),
 }
 
 impl Fault {
     /// Whether this fault may rightly give the `n`th router a penalty for *flapping*, which is coming and going.
     pub fn may_be_a_flap_of(&self, n: usize) -> bool {
         match self {
-            Self::RouterStop(router, _) | Self::RouterMove(router, _) | Self::RouterDrain(router, _) => *router == n,
+            Self::StopRouter { router, .. } | Self::MoveRouter { router, .. } | Self::DrainByRouter { router, .. } => {
+                *router == n
+            }
             // One router's keepalives may be lost or refused while those of others arrive.
-            Self::Weather(_) | Self::Clock(..) | Self::Refuse(..) | Self::Forget(..) => true,
+            Self::SetDatagramFaults(_)
+            | Self::SetClockError { .. }
+            | Self::RefuseUpdates { .. }
+            | Self::ForgetUpdates { .. } => true,
             _ => false,
         }
     }
@@ -160,6 +187,7 @@ pub fn draw(
     from: Duration,
     to: Duration,
 ) -> Vec<(Duration, Fault)> {
+    // The constant is arbitrary. It makes these draws independent of the others from the same seed.
     let mut random = StdRng::seed_from_u64(seed ^ 0xfa17);
     let kinds = draw_kinds(&mut random, setup);
 
@@ -213,14 +241,14 @@ impl Episode<'_> {
     fn draw(&mut self, kind: Kind) {
         let Self { site, router, begin, end, .. } = *self;
         match kind {
-            Kind::Crash => self.for_a_while(Fault::Crash(site), Fault::Boot(site)),
-            Kind::Hang => self.for_a_while(Fault::Hang(site, true), Fault::Hang(site, false)),
-            Kind::Replacement => self.add(begin, Fault::Replace(site)),
+            Kind::Crash => self.for_a_while(Fault::CrashController(site), Fault::StartController(site)),
+            Kind::Hang => self.for_a_while(Fault::HangController(site), Fault::ResumeController(site)),
+            Kind::Replacement => self.add(begin, Fault::ReplaceController(site)),
             Kind::Blackout => self.blackout(),
-            Kind::FullDisk => self.for_a_while(Fault::FillDisk(site, true), Fault::FillDisk(site, false)),
+            Kind::FullDisk => self.for_a_while(Fault::FillDisk(site), Fault::FreeDisk(site)),
             Kind::SlowDisk => {
-                let sync_time = self.millis(20..800);
-                self.for_a_while(Fault::Disk(site, Some(sync_time)), Fault::Disk(site, None));
+                let max_sync_time = self.millis(20..800);
+                self.for_a_while(Fault::SlowDisk { site, max_sync_time }, Fault::EndSlowDisk(site));
             }
             Kind::WrongClock => self.wrong_clock(),
 
@@ -232,31 +260,33 @@ impl Episode<'_> {
                 let other = self.other_site();
                 self.cut(vec![(site, other)]);
             }
-            Kind::ClosedPort => self.for_a_while(Fault::ClosePort(site, true), Fault::ClosePort(site, false)),
+            Kind::ClosedPort => self.for_a_while(Fault::CloseRaftPort(site), Fault::OpenRaftPort(site)),
             Kind::BadDatagrams => self.bad_datagrams(),
 
             Kind::SwitchRestart => self.for_a_while(Fault::SwitchOff(site), Fault::SwitchOn(site)),
             Kind::FaultySwitch => {
-                let updates = self.random.random_range(1..20);
+                let count = self.random.random_range(1..20);
                 let refuses = self.random.random_bool(0.5);
-                self.add(begin, if refuses { Fault::Refuse(site, updates) } else { Fault::Forget(site, updates) });
+                let fault =
+                    if refuses { Fault::RefuseUpdates { site, count } } else { Fault::ForgetUpdates { site, count } };
+                self.add(begin, fault);
             }
 
             Kind::RouterStop => {
                 let deregisters = self.random.random_bool(0.5);
-                self.maybe_for_ever(Fault::RouterStop(router, deregisters), 0.7, Fault::RouterStart(router));
+                self.maybe_for_ever(Fault::StopRouter { router, deregisters }, 0.7, Fault::StartRouter(router));
             }
             Kind::RouterMove => {
-                self.add(begin, Fault::RouterMove(router, site));
+                self.add(begin, Fault::MoveRouter { router, to: site });
                 if self.random.random_bool(0.5) {
                     let next = self.random.random_range(0..self.sites);
-                    self.add(end, Fault::RouterMove(router, next));
+                    self.add(end, Fault::MoveRouter { router, to: next });
                 }
             }
             Kind::DeathAfterMove => {
                 let death = begin + self.millis(300..1_800);
-                self.add(begin, Fault::RouterMove(router, site));
-                self.add(death, Fault::RouterStop(router, false));
+                self.add(begin, Fault::MoveRouter { router, to: site });
+                self.add(death, Fault::StopRouter { router, deregisters: false });
             }
             Kind::Flap => self.flap(),
             Kind::MoveFromPartition => self.move_from_partition(),
@@ -264,17 +294,23 @@ impl Episode<'_> {
             Kind::Drain => {
                 // Either the router or an operator drains, because an operator's end of draining also overrides the
                 // router.
-                let drain = if router.is_multiple_of(2) { Fault::RouterDrain } else { Fault::Drain };
-                self.maybe_for_ever(drain(router, true), 0.5, drain(router, false));
+                let drain = |drains| {
+                    if router.is_multiple_of(2) {
+                        Fault::DrainByRouter { router, drains }
+                    } else {
+                        Fault::DrainByOperator { router, drains }
+                    }
+                };
+                self.maybe_for_ever(drain(true), 0.5, drain(false));
             }
             Kind::Revoke => {
                 let is_providers_key = self.random.random_bool(0.5);
-                self.add(begin, Fault::Revoke(router, is_providers_key));
+                self.add(begin, Fault::RevokeKey { router, is_providers_key });
             }
 
             Kind::EndpointStop => {
                 let releases = self.random.random_bool(0.5);
-                self.maybe_for_ever(Fault::EndpointStop(site, releases), 0.7, Fault::EndpointStart(site));
+                self.maybe_for_ever(Fault::StopEndpoint { site, releases }, 0.7, Fault::StartEndpoint(site));
             }
         }
     }
@@ -304,27 +340,27 @@ impl Episode<'_> {
     }
 
     fn cut(&mut self, pairs: Vec<(Site, Site)>) {
-        self.for_a_while(Fault::Cut(pairs.clone(), true), Fault::Cut(pairs, false));
+        self.for_a_while(Fault::CutLinks(pairs.clone()), Fault::RestoreLinks(pairs));
     }
 
     fn blackout(&mut self) {
         for site in 0..self.sites {
             let boot_at = self.end + self.millis(0..1_000);
-            self.add(self.begin, Fault::Crash(site));
-            self.add(boot_at, Fault::Boot(site));
+            self.add(self.begin, Fault::CrashController(site));
+            self.add(boot_at, Fault::StartController(site));
         }
     }
 
     fn wrong_clock(&mut self) {
-        let whose = if self.random.random_bool(0.7) { Clock::Site(self.site) } else { Clock::Router(self.router) };
+        let clock = if self.random.random_bool(0.7) { Clock::Controller(self.site) } else { Clock::Host(self.router) };
 
         // A router whose clock was ahead may be refused after a restart until true time reaches its last accepted
         // sequence number, and a gateway whose clock is ahead suppresses flapping routers for longer. So the error must
         // be small in these cases.
-        let max_seconds = if matches!(whose, Clock::Site(_)) && !self.setup.dampening { 600 } else { 15 };
+        let max_seconds = if matches!(clock, Clock::Controller(_)) && !self.setup.dampening { 600 } else { 15 };
         let seconds = self.random.random_range(1..=max_seconds);
         let error = if self.random.random_bool(0.5) { seconds } else { -seconds };
-        self.for_a_while(Fault::Clock(whose, error), Fault::Clock(whose, 0));
+        self.for_a_while(Fault::SetClockError { clock, seconds: error }, Fault::SetClockError { clock, seconds: 0 });
     }
 
     fn bad_datagrams(&mut self) {
@@ -334,16 +370,16 @@ impl Episode<'_> {
             jitter: self.millis(1..500),
             ..DatagramFaults::NORMAL
         };
-        self.for_a_while(Fault::Weather(faults), Fault::Weather(DatagramFaults::NORMAL));
+        self.for_a_while(Fault::SetDatagramFaults(faults), Fault::SetDatagramFaults(DatagramFaults::NORMAL));
     }
 
     fn flap(&mut self) {
         let mut at = self.begin;
         while at < self.end {
             let deregisters = self.random.random_bool(0.5);
-            self.add(at, Fault::RouterStop(self.router, deregisters));
+            self.add(at, Fault::StopRouter { router: self.router, deregisters });
             at += self.millis(50..900);
-            self.add(at, Fault::RouterStart(self.router));
+            self.add(at, Fault::StartRouter(self.router));
             at += self.millis(50..900);
         }
     }
@@ -355,11 +391,11 @@ impl Episode<'_> {
         let move_at = begin + self.millis(1_200..2_500);
         let rejoin_at = move_at + self.millis(500..3_000);
 
-        self.add(begin, Fault::Sever(site, true));
-        self.add(begin, Fault::RouterStart(router));
-        self.add(begin, Fault::RouterMove(router, site));
-        self.add(move_at, Fault::RouterMove(router, next));
-        self.add(rejoin_at, Fault::Sever(site, false));
+        self.add(begin, Fault::CutRaft(site));
+        self.add(begin, Fault::StartRouter(router));
+        self.add(begin, Fault::MoveRouter { router, to: site });
+        self.add(move_at, Fault::MoveRouter { router, to: next });
+        self.add(rejoin_at, Fault::RestoreRaft(site));
     }
 
     /// The router is silent, and returns while its expiry is being proposed.
@@ -369,10 +405,10 @@ impl Episode<'_> {
         let max_delay = self.millis(500..12_000);
         let stall_end = begin + self.millis(3_000..6_000);
 
-        self.add(begin, Fault::RouterStop(router, false));
-        self.add(return_at, Fault::RouterStart(router));
-        self.add(begin + Duration::from_secs(2), Fault::Stall(site, Some(max_delay)));
-        self.add(stall_end, Fault::Stall(site, None));
+        self.add(begin, Fault::StopRouter { router, deregisters: false });
+        self.add(return_at, Fault::StartRouter(router));
+        self.add(begin + Duration::from_secs(2), Fault::DelayCalls { site, max_delay });
+        self.add(stall_end, Fault::EndCallDelay(site));
     }
 }
 
@@ -380,15 +416,21 @@ impl Episode<'_> {
 /// `max_pause` apart.
 pub fn draw_server_events(seed: u64, time: Range<Duration>, max_pause: Duration) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed ^ 0x5e4);
-    let mut drawn: Vec<_> =
-        SERVERS.map(|n| (time.start, Fault::Server(n, Some(random.random_range(0..CLUSTER_SITES))))).collect();
+    let mut drawn: Vec<_> = SERVERS
+        .map(|n| (time.start, Fault::StartOrMoveServer { server: n, site: random.random_range(0..CLUSTER_SITES) }))
+        .collect();
 
     let mut at = time.start;
     while at < time.end {
         at += max_pause.mul_f64(random.random_range(0.0..1.0));
         let runs = random.random_bool(0.4);
         let site = if runs { Some(random.random_range(0..CLUSTER_SITES)) } else { None };
-        drawn.push((at, Fault::Server(random.random_range(SERVERS), site)));
+        let server = random.random_range(SERVERS);
+        let fault = match site {
+            Some(site) => Fault::StartOrMoveServer { server, site },
+            None => Fault::PowerOffServer(server),
+        };
+        drawn.push((at, fault));
     }
     drawn
 }

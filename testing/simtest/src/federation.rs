@@ -7,7 +7,7 @@
 //! as a *guest*.
 //!
 //! A *site* is one gateway: a switch with its controller. Sites are numbered through all clusters, so the second
-//! cluster begins at site 3.
+//! cluster begins at site 3. A cluster is *settled* when its controllers agree and all its switches are in sync.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ use crate::check::{PlanDestinations, routers_of_new_clients};
 use crate::faults::Fault;
 use crate::router::Router;
 use crate::run::{Failure, Report, Run, ScheduledEvent};
-use crate::scenarios::{command, poll_until, wait, with_log};
+use crate::scenarios::{attach_log, command, poll_until, wait};
 use crate::setup::Setup;
 use crate::topology::{self, CLUSTER_SITES, PROTOCOLS, Site};
 use crate::world::World;
 
-/// Time for the clusters to elect leaders and to publish their listeners.
+/// Time for the clusters to elect leaders, and to store the addresses at which peers can connect to them.
 const STARTED_AFTER: Duration = Duration::from_secs(4);
 
 /// Interval at which scenarios look at the switches.
@@ -63,7 +63,7 @@ async fn change(run: &Run, site: Site, change: PeeringChange) -> Result<(), Stri
 
 /// Reads the state that a site's controller knows.
 fn read<T>(run: &Run, site: Site, read: impl FnOnce(&Model) -> T) -> Result<T, String> {
-    run.nodes[site].read_known(read).ok_or_else(|| format!("site {site} is off"))
+    run.nodes[site].read_serving_state(read).ok_or_else(|| format!("site {site} is off"))
 }
 
 /// Starts the clusters, and lets each pair share all routers.
@@ -126,6 +126,7 @@ fn failure_at_start(seed: u64, world: &World, what: String) -> Failure {
 /// The violated condition.
 pub async fn run_federation(seed: u64, prints_log: bool) -> Result<Report, Failure> {
     let clusters = if seed.is_multiple_of(2) { 2 } else { 3 };
+    // These runs are about the routers, which the clusters share, so the other services are off.
     let setup = Setup { clusters, endpoints: false, group: None, upgrade: None, buckets: 16, ..Setup::draw(seed) };
     let world = World::new(seed, clusters * CLUSTER_SITES, setup, prints_log);
     world.log(|| format!("{:?}", world.setup()));
@@ -140,6 +141,7 @@ pub async fn run_federation(seed: u64, prints_log: bool) -> Result<Report, Failu
 
 /// Schedules up to three episodes in which a whole cluster is dead, or is cut off from its peers.
 fn schedule_cluster_faults(run: &mut Run, seed: u64) {
+    // The constant is arbitrary. It makes these draws independent of the others from the same seed.
     let mut random = StdRng::seed_from_u64(seed ^ 0xfed);
     for _ in 0..random.random_range(0..4) {
         let cluster = random.random_range(0..run.world.setup().clusters);
@@ -149,11 +151,11 @@ fn schedule_cluster_faults(run: &mut Run, seed: u64) {
         let mut faults = Vec::new();
         if random.random_bool(0.3) {
             for site in cluster * CLUSTER_SITES..(cluster + 1) * CLUSTER_SITES {
-                faults.push((Fault::Crash(site), Fault::Boot(site)));
+                faults.push((Fault::CrashController(site), Fault::StartController(site)));
                 faults.push((Fault::SwitchOff(site), Fault::SwitchOn(site)));
             }
         } else {
-            faults.push((Fault::Isolate(cluster, true), Fault::Isolate(cluster, false)));
+            faults.push((Fault::CutPeering { cluster }, Fault::RestorePeering { cluster }));
         }
 
         for (fault, repair) in faults {
@@ -170,7 +172,7 @@ async fn two_clusters(seed: u64) -> Result<Run, Failure> {
     let mut run = peered(&world).await.map_err(|what| failure_at_start(seed, &world, what))?;
     for Placed { router: n, site } in [FAR, NEAR] {
         run.routers.push(Router::new(world.clone(), n, site));
-        run.schedule(world.now(), ScheduledEvent::Fault(Fault::RouterStart(n)));
+        run.schedule(world.now(), ScheduledEvent::Fault(Fault::StartRouter(n)));
     }
 
     let settled = async {
@@ -184,10 +186,11 @@ async fn two_clusters(seed: u64) -> Result<Run, Failure> {
         }
     };
     let outcome = settled.await;
-    with_log(seed, &run, outcome).await.map(|()| run)
+    attach_log(seed, &run, outcome).await.map(|()| run)
 }
 
-/// Whether the switch of site 0 sends its clients to a router.
+/// Whether the switch of site 0 sends all new clients to the `n`th router. Tables name a router by an index, which its
+/// registration has.
 fn site_0_uses(run: &Run, n: usize) -> bool {
     let index = read(run, 0, |model| model.registration(&topology::router_key(n)).map(|known| known.router.0));
     let used = routers_of_new_clients(run.world.switch(0).tables(), Destination::any(topology::protocol(n)));
@@ -218,14 +221,17 @@ async fn holds_throughout(
 pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
     let steps = async {
-        // With `false`, the router stops without deregistering.
-        for fault in [Fault::RouterStop(NEAR.router, false), Fault::Crash(NEAR.site), Fault::SwitchOff(NEAR.site)] {
+        for fault in [
+            Fault::StopRouter { router: NEAR.router, deregisters: false },
+            Fault::CrashController(NEAR.site),
+            Fault::SwitchOff(NEAR.site),
+        ] {
             run.perform(fault).await?;
         }
         until(&mut run, FAILOVER_WITHIN, "the own router is used", |run| site_0_uses(run, FAR.router)).await
     };
     let outcome = steps.await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// Only the peering breaks. The imports are suspect at once, stay in use, expire, and return with the peering.
@@ -235,7 +241,7 @@ pub async fn a_site_of_a_peer_dies(seed: u64) -> Result<(), Failure> {
 pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
     let mut run = two_clusters(seed).await?;
     let steps = async {
-        run.perform(Fault::Isolate(1, true)).await?;
+        run.perform(Fault::CutPeering { cluster: 1 }).await?;
         let is_lost = |run: &Run| read(run, 0, |model| model.peers().all(|peer| peer.lost.is_some())) == Ok(true);
         until(&mut run, Duration::from_secs(4), "the peer is suspect", is_lost).await?;
 
@@ -250,7 +256,7 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
         until(&mut run, Duration::from_secs(20), "the peer's router is used again", is_used).await
     };
     let outcome = steps.await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// Both clusters lose their quorums for longer than imports last. The gateway goes on with the peer's router, and
@@ -263,15 +269,15 @@ pub async fn imports_outlast_the_quorum(seed: u64) -> Result<(), Failure> {
     let steps = async {
         // No controller can be called any more, so Raft stops. Switches and routers still reach each other.
         for site in 0..run.nodes.len() {
-            run.perform(Fault::ClosePort(site, true)).await?;
+            run.perform(Fault::CloseRaftPort(site)).await?;
         }
         holds_throughout(&mut run, 2 * EXPIRE_AFTER, "the peer's router is used", |run| site_0_uses(run, NEAR.router))
             .await?;
-        run.perform(Fault::RouterStop(NEAR.router, false)).await?;
+        run.perform(Fault::StopRouter { router: NEAR.router, deregisters: false }).await?;
         until(&mut run, Duration::from_secs(5), "the own router is used", |run| site_0_uses(run, FAR.router)).await
     };
     let outcome = steps.await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// Anycast moves a router to the other operator, where no switch ever lacks it. Its own operator then revokes it.
@@ -284,7 +290,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
         let key = topology::router_key(NEAR.router);
         let holders = |run: &Run| switches_accepting(run, NEAR.router);
         // Site 2 is in the first cluster, like site 0.
-        run.perform(Fault::RouterMove(NEAR.router, 2)).await?;
+        run.perform(Fault::MoveRouter { router: NEAR.router, to: 2 }).await?;
         holds_throughout(&mut run, Duration::from_secs(6), "all switches have the router", |run| {
             holders(run) == run.nodes.len()
         })
@@ -295,21 +301,24 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
         if !is_at_new_cluster || is_at_old_cluster {
             return Err("the router has not moved".into());
         }
-        // Routers get penalties for coming and going. The time 0 does not affect whether there is one.
-        if read(&run, NEAR.site, |model| model.penalty(&key, 0))?.is_some() {
+        // Routers get penalties for coming and going. The time affects only a penalty's height.
+        let any_time = 0;
+        if read(&run, NEAR.site, |model| model.penalty(&key, any_time))?.is_some() {
             return Err("its move has cost a penalty".into());
         }
 
+        // The router's own key is the first of its chain.
         let fingerprint = certs::router_keys(NEAR.router)[0];
         command(&run, NEAR.site, |at| Command::Revoke { at, fingerprint, note: String::new() }).await?;
         until(&mut run, REVOKED_WITHIN, "no switch has the router", |run| holders(run) == 0).await?;
         holds_throughout(&mut run, Duration::from_secs(15), "the router stays out", |run| holders(run) == 0).await
     };
     let outcome = steps.await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
-/// The number of switches that pass the packets of the `n`th router on to its clients.
+/// The number of switches that pass the packets of the `n`th router on to its clients. A switch does so only for the
+/// routers that its tables name as sources of answers.
 fn switches_accepting(run: &Run, n: usize) -> usize {
     let accepts = |site: &Site| {
         PlanDestinations::of(run.world.switch(*site).entries()).answer_sources.contains(&topology::address(n))

@@ -21,9 +21,9 @@ use dmux_tables::internal::{AnyEntry, GroupBucketAction, MemberKey};
 use crate::faults::Fault;
 use crate::net::DatagramFaults;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, wait, with_log};
-use crate::server::{Server, ServerOptions};
-use crate::topology::{self, MAX_ROUTERS, Site, address};
+use crate::scenarios::{SITES, attach_log, command, settled_cluster, wait};
+use crate::server::{Probes, Server, ServerOptions};
+use crate::topology::{self, FIRST_SERVER, HOST_PORT, Site, address};
 
 /// Time in which servers join, and distances are measured.
 const CONVERGENCE: Duration = Duration::from_secs(8);
@@ -98,28 +98,28 @@ struct Connections<'a> {
 pub async fn connections_survive_disturbances(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = disturb_all(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn disturb_all(run: &mut Run) -> Result<(), String> {
     let mut connections = Connections::open(run).await?;
     for _ in 0..DISTURBANCES_IN_A_RUN {
         let world = connections.run.world.clone();
-        let disturbance = DISTURBANCES[world.net.pick(0..DISTURBANCES.len() as u64) as usize];
-        let site = world.net.pick(0..SITES as u64) as Site;
-        let duration = Duration::from_millis(world.net.pick(0..MAX_DISTURBANCE_MS));
-        world.log(|| format!("{disturbance:?} at site {} for {duration:?}", site + 1));
+        let disturbance = DISTURBANCES[world.net.random_index(DISTURBANCES.len())];
+        let site = world.net.random_index(SITES);
+        let duration = Duration::from_millis(world.net.random_in(0..MAX_DISTURBANCE_MS));
+        world.log(|| format!("{disturbance:?} at site {site} for {duration:?}"));
 
         connections.disturb(disturbance, site, duration).await?;
-        connections.watch(Duration::from_millis(world.net.pick(0..MAX_REST_MS))).await?;
+        connections.watch(Duration::from_millis(world.net.random_in(0..MAX_REST_MS))).await?;
     }
     connections.watch(CONVERGENCE).await
 }
 
-/// The fault that cuts a site off from all others, or its end.
-fn cut(site: Site, is_cut: bool) -> Fault {
+/// The links between a site and all others, in both directions.
+fn links_of(site: Site) -> Vec<(Site, Site)> {
     let others = (0..SITES).filter(|other| *other != site);
-    Fault::Cut(others.flat_map(|other| [(site, other), (other, site)]).collect(), is_cut)
+    others.flat_map(|other| [(site, other), (other, site)]).collect()
 }
 
 impl<'a> Connections<'a> {
@@ -127,7 +127,7 @@ impl<'a> Connections<'a> {
     async fn open(run: &'a mut Run) -> Result<Self, String> {
         // The group has the servers' own port, because a member that answers clients directly must serve the group's
         // port.
-        let text = format!("198.51.100.20:{}/tcp", address(0).port());
+        let text = format!("198.51.100.20:{HOST_PORT}/tcp");
         let group: GroupAddress = text.parse().map_err(|error: NoGroupAddress| error.to_string())?;
         let policy = GroupPolicy { by: Policy::Weighted, margin_ms: 1000, ..GroupPolicy::default() };
         command(run, 0, |at| Command::PutGroup { at, group: Group { address: group, name: "g".into(), policy } })
@@ -135,9 +135,9 @@ impl<'a> Connections<'a> {
 
         let mut members = Vec::new();
         for site in 0..SITES {
-            let direct = run.world.net.pick(0..2) == 0;
-            let options = ServerOptions { direct, is_checked: true, ..ServerOptions::DEFAULT };
-            let server = Server::start_with(&run.world, MAX_ROUTERS + site, site, group, options)?;
+            let direct = run.world.net.random_in(0..2) == 0;
+            let options = ServerOptions { direct, probes: Probes::Answered, ..ServerOptions::DEFAULT };
+            let server = Server::start_with(&run.world, FIRST_SERVER + site, site, group, options)?;
             members.push(Member { server, options });
         }
         // A member that answers directly is at first reached by source NAT. This waits until that unused entry is gone.
@@ -158,23 +158,34 @@ impl<'a> Connections<'a> {
         match disturbance {
             Disturbance::Loss => {
                 let lossy = DatagramFaults { loss: 0.4, ..DatagramFaults::NORMAL };
-                self.watch_during(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::NORMAL))
-                    .await
+                self.watch_during(
+                    Fault::SetDatagramFaults(lossy),
+                    duration.min(MAX_LOSS),
+                    Fault::SetDatagramFaults(DatagramFaults::NORMAL),
+                )
+                .await
             }
-            Disturbance::Cut => self.watch_during(cut(site, true), duration, cut(site, false)).await,
+            Disturbance::Cut => {
+                self.watch_during(Fault::CutLinks(links_of(site)), duration, Fault::RestoreLinks(links_of(site))).await
+            }
             Disturbance::Flaps => {
                 for _ in 0..FLAPS {
-                    self.watch_during(cut(site, true), duration / (2 * FLAPS), cut(site, false)).await?;
+                    self.watch_during(
+                        Fault::CutLinks(links_of(site)),
+                        duration / (2 * FLAPS),
+                        Fault::RestoreLinks(links_of(site)),
+                    )
+                    .await?;
                     self.watch(duration / (2 * FLAPS)).await?;
                 }
                 Ok(())
             }
 
             Disturbance::PauseController => {
-                self.watch_during(Fault::Hang(site, true), duration, Fault::Hang(site, false)).await
+                self.watch_during(Fault::HangController(site), duration, Fault::ResumeController(site)).await
             }
             Disturbance::RestartController => {
-                self.watch_during(Fault::Crash(site), duration, Fault::Boot(site)).await?;
+                self.watch_during(Fault::CrashController(site), duration, Fault::StartController(site)).await?;
                 self.watch(CONVERGENCE).await
             }
             Disturbance::RestartSwitch => {
@@ -187,7 +198,7 @@ impl<'a> Connections<'a> {
                 self.drained(duration, |at, draining| Command::DrainGateway { at, gateway, draining }).await
             }
             Disturbance::DrainMember => {
-                let member = address(MAX_ROUTERS + site);
+                let member = address(FIRST_SERVER + site);
                 self.drained(duration, |at, draining| Command::DrainMember { at, group, member, draining }).await
             }
 
@@ -221,7 +232,7 @@ impl<'a> Connections<'a> {
         self.watch(after).await?;
         let Member { server, options } = &mut self.members[site];
         server.power_off();
-        *server = Server::start_with(&self.run.world, MAX_ROUTERS + site, site, self.group, *options)?;
+        *server = Server::start_with(&self.run.world, FIRST_SERVER + site, site, self.group, *options)?;
         Ok(())
     }
 
@@ -256,9 +267,7 @@ impl<'a> Connections<'a> {
             return Ok(());
         }
         match self.hops.iter().find(|(at, key)| *at == site && !known.contains(key)) {
-            Some((_, key)) => {
-                Err(format!("switch {} would give the connections of {key:?} to another member", site + 1))
-            }
+            Some((_, key)) => Err(format!("site {site} would give the connections of {key:?} to another member")),
             None => Ok(()),
         }
     }

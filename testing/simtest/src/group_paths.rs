@@ -9,6 +9,10 @@
 //!
 //! - a *check* is a TCP SYN or a UDP datagram to a member, directly or in a tunnel through the member's gateway;
 //! - a *query* is a tunnelled packet that the other gateway's switch itself returns if the group has a member there.
+//!   A gateway thereby learns whether the other one can still deliver flows, without that one's controller.
+//!
+//! A *site* is one gateway: a switch with its controller. A switch hashes each new flow to a *bucket*, and the bucket's
+//! entry names the target.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -20,7 +24,7 @@ use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction, Ipv6Addres
 use dmux_wire::ipv4::{Ipv4Packet, TCP, UDP};
 use dmux_wire::{Ethernet, Ipv4, PuntReason};
 
-use crate::topology::{Site, address, unicast};
+use crate::topology::{HOST_PORT, Site, gateway_address};
 use crate::world::World;
 
 /// The protocol number of IPv4 in IPv4.
@@ -80,6 +84,7 @@ fn buckets_of_group(entry: &AnyEntry, arrival: Arrival) -> Option<RangeInclusive
         {
             Some(first_proxied..=first_proxied + proxied_mask)
         }
+        // `ToCopies` is the action of a group whose packets are copied to several members.
         GroupAction::ToMembersBy { mask, .. } | GroupAction::ToCopies { mask, .. } => Some(0..=mask),
         _ => None,
     }
@@ -97,11 +102,12 @@ pub fn serves_ipv6(world: &World, site: Site, twin: Ipv4Addr, from: Site) -> boo
             AnyEntry::Ipv6Address(_, Ipv6AddressAction::ToTwin { twin: to, .. }) if *to == twin => addresses += 1,
             AnyEntry::Ipv6Source(key, _) if key.twin == twin => sources += 1,
             AnyEntry::Ipv6Route(..) => routes += 1,
-            AnyEntry::Ipv6Peer(key, _) if key.src == unicast(from) => peers += 1,
+            AnyEntry::Ipv6Peer(key, _) if key.src == gateway_address(from) => peers += 1,
             _ => {}
         }
     }
 
+    // A switch needs a peer's entry only to accept what another gateway tunnels to it.
     let expected_peers = if from == site { 0 } else { 1 };
     addresses == 1 && sources == 1 && routes == IPV6_ROUTES && peers == expected_peers
 }
@@ -111,8 +117,7 @@ pub fn site_of_live_server(world: &World, server: Ipv4Addr) -> Option<Site> {
     if !world.answering_servers.lock().contains(&server) {
         return None;
     }
-    // All servers have the same port.
-    let uplink = world.uplink(SocketAddrV4::new(server, address(0).port()))?;
+    let uplink = world.uplink(SocketAddrV4::new(server, HOST_PORT))?;
     Some(uplink.home)
 }
 
@@ -151,10 +156,10 @@ impl World {
         // Another gateway passes the probe to its first member, and never on to a third gateway.
         let mut path = vec![site];
         let mut server = outer.header.dst;
-        if let Some(gateway) = self.site_of(server) {
+        if let Some(gateway) = self.site_of_gateway(server) {
             path.push(gateway);
             server = targets(self, gateway, Arrival::InTunnel).pop_first()?;
-            if self.site_of(server).is_some() {
+            if self.site_of_gateway(server).is_some() {
                 return None;
             }
         }
@@ -171,10 +176,11 @@ impl World {
     /// The time of a datagram along a path and back. `None` if it is lost.
     fn round_trip(&self, path: &[Site]) -> Option<Duration> {
         let mut time = Duration::ZERO;
-        // There is one latency for each copy of a datagram that arrives. Duplicates are ignored here.
+        // The network gives no latency for a lost datagram, and two for a duplicated one, of which one is enough here.
+        let latency = |from, to| self.net.datagram_latencies(from, to).pop();
         for hop in path.windows(2) {
-            time += self.net.datagram_latencies(hop[0], hop[1]).pop()?;
-            time += self.net.datagram_latencies(hop[1], hop[0]).pop()?;
+            time += latency(hop[0], hop[1])?;
+            time += latency(hop[1], hop[0])?;
         }
         Some(time)
     }

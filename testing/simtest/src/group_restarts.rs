@@ -3,7 +3,7 @@
 //! which a server stays a *member* of the group, end a flow.
 //!
 //! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is
-//! none.
+//! none. A *site* is one gateway: a switch with its controller. Each server joins at the site near it.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupA
 
 use crate::faults::Fault;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, wait, with_log};
-use crate::server::{Server, ServerOptions};
-use crate::topology::{MAX_ROUTERS, Site, address};
+use crate::scenarios::{SITES, attach_log, command, settled_cluster, wait};
+use crate::server::{Probes, Server, ServerOptions};
+use crate::topology::{FIRST_SERVER, HOST_PORT, Site, address};
 
 /// Time in which servers join, checks fail, and distances are measured.
 const CONVERGENCE: Duration = Duration::from_secs(8);
@@ -45,26 +45,28 @@ struct Member {
 pub async fn restarts_change_no_decision(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = restart_all(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// A seeded choice.
 fn pick<T: Copy>(run: &Run, choices: &[T]) -> T {
-    choices[run.world.net.pick(0..choices.len() as u64) as usize]
+    choices[run.world.net.random_index(choices.len())]
 }
 
 /// Seeded: true in one of so many cases.
 fn one_in(run: &Run, cases: u64) -> bool {
-    run.world.net.pick(0..cases) == 0
+    run.world.net.random_in(0..cases) == 0
 }
 
 /// Creates a group with a random transport and policy.
 async fn create_group(run: &Run) -> Result<GroupAddress, String> {
     let is_udp = one_in(run, 2);
     // The group has the servers' own port, because a member that answers clients directly must serve the group's port.
-    let text = format!("198.51.100.20:{}/{}", address(0).port(), if is_udp { "udp" } else { "tcp" });
+    let text = format!("198.51.100.20:{HOST_PORT}/{}", if is_udp { "udp" } else { "tcp" });
     let group: GroupAddress = text.parse().map_err(|e: NoGroupAddress| e.to_string())?;
 
+    // The policy selects members by the distances of their gateways and by their weights. Its values only serve to
+    // vary the tables. Packets may be copied to several members only with UDP.
     let by = pick(run, &[Policy::Closest, Policy::Weighted]);
     let policy = GroupPolicy {
         by,
@@ -81,15 +83,14 @@ async fn create_group(run: &Run) -> Result<GroupAddress, String> {
 
 /// Starts the server with the number `n`, with random options and sometimes with an operator's settings.
 async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, String> {
-    let home = run.world.net.pick(0..SITES as u64) as Site;
+    let home = run.world.net.random_index(SITES);
     let options = ServerOptions {
         weight: pick(run, &[1, 1, 5, 95]),
         backup: one_in(run, 3),
         direct: one_in(run, 3),
         close_on_failure: pick(run, &[None, Some(true), Some(false)]),
         is_failing: one_in(run, 5),
-        is_unreachable: one_in(run, 5),
-        is_checked: false,
+        probes: if one_in(run, 5) { Probes::Unanswered } else { Probes::NotRequested },
     };
 
     let member = address(n);
@@ -115,10 +116,10 @@ fn take_updates(run: &Run) -> Vec<(Site, Update)> {
 /// Restarts a controller, and checks that no switch gets an update until `watched` after its start.
 async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Result<(), String> {
     take_updates(run);
-    let absence = Duration::from_millis(run.world.net.pick(0..MAX_ABSENCE_MS));
-    run.perform(Fault::Crash(site)).await?;
+    let absence = Duration::from_millis(run.world.net.random_in(0..MAX_ABSENCE_MS));
+    run.perform(Fault::CrashController(site)).await?;
     wait(run, absence).await?;
-    run.perform(Fault::Boot(site)).await?;
+    run.perform(Fault::StartController(site)).await?;
     wait(run, watched).await?;
 
     match take_updates(run).first() {
@@ -132,14 +133,15 @@ async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Res
 /// Restarts `dmux member` on all servers, and checks that no switch ends the flows of a healthy one.
 async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Member]) -> Result<(), String> {
     members.iter().for_each(|member| member.server.stop());
-    wait(run, Duration::from_millis(run.world.net.pick(1000..MAX_ABSENCE_MS))).await?;
+    wait(run, Duration::from_millis(run.world.net.random_in(1000..MAX_ABSENCE_MS))).await?;
     for member in members.iter_mut() {
         member.server = Server::start_with(&run.world, member.n, member.home, group, member.options)?;
     }
     wait(run, Duration::from_secs(2)).await?;
 
     // The flows of a failing member may have stayed only for lack of a better one.
-    let healthy = members.iter().filter(|member| !member.options.is_failing && !member.options.is_unreachable);
+    let healthy =
+        members.iter().filter(|member| !member.options.is_failing && member.options.probes != Probes::Unanswered);
     let healthy: Vec<_> = healthy.map(|member| *address(member.n).ip()).collect();
     // A flow stays at its member only while the switch has that member's entry.
     for (at, update) in take_updates(run) {
@@ -153,8 +155,8 @@ async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Memb
 async fn restart_all(run: &mut Run) -> Result<(), String> {
     let group = create_group(run).await?;
     let mut members = Vec::new();
-    // Servers and routers share one series of addresses, in which the routers come first.
-    for n in (MAX_ROUTERS..).take(run.world.net.pick(1..MAX_SERVERS + 1) as usize) {
+    let servers = run.world.net.random_in(1..MAX_SERVERS + 1) as usize;
+    for n in (FIRST_SERVER..).take(servers) {
         members.push(add_member(run, group, n).await?);
     }
     wait(run, CONVERGENCE).await?;
@@ -162,7 +164,7 @@ async fn restart_all(run: &mut Run) -> Result<(), String> {
         return Err("no server has joined".into());
     }
 
-    restart_controller(run, run.world.net.pick(0..SITES as u64) as Site, CONFIRMATION).await?;
+    restart_controller(run, run.world.net.random_index(SITES), CONFIRMATION).await?;
     restart_members(run, group, &mut members).await?;
 
     // The last restart meets a member that is silent or stopping, and in some runs a gateway that has failed.

@@ -22,7 +22,7 @@ use crate::group_paths::{self, Arrival};
 use crate::run::{Failure, Run};
 use crate::scenarios::{command, settled_cluster, wait};
 use crate::server::Server;
-use crate::topology::{Site, address, unicast};
+use crate::topology::{Site, address, gateway_address};
 
 /// Poll interval of the switches.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -94,7 +94,7 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
     let mut first = Server::start(&run.world, SERVERS[0], 1, group)?;
     let second = Server::start(&run.world, SERVERS[1], 1, group)?;
     until_flows_go_to(run, 1, &[server_address(0), server_address(1)]).await?;
-    until_flows_go_to(run, CLIENT, &[unicast(1)]).await?;
+    until_flows_go_to(run, CLIENT, &[gateway_address(1)]).await?;
     wait(run, Duration::from_secs(5)).await?;
 
     first.power_off();
@@ -103,18 +103,18 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
     let rendezvous_proxy = fail_gateway_without_members(run, group).await?;
 
     // A client that is routed to another gateway is served at once.
-    let ingress_proxy = until_flows_go_to(run, 2, &[unicast(1)]).await?;
+    let ingress_proxy = until_flows_go_to(run, 2, &[gateway_address(1)]).await?;
 
     // The first member returns at site 2, so two gateways have members. The one that the client's gateway uses fails.
     let first = Server::start(&run.world, SERVERS[0], 2, group)?;
     until_flows_go_to(run, 2, &[server_address(0)]).await?;
     wait(run, Duration::from_secs(5)).await?;
-    let uses_site_1 = targets(run, CLIENT) == [unicast(1)].into();
+    let uses_site_1 = targets(run, CLIENT) == [gateway_address(1)].into();
     let (failing, its_member, remaining) = if uses_site_1 { (1, second, 2) } else { (2, first, 1) };
     run.perform(Fault::SwitchOff(failing)).await?;
-    run.perform(Fault::Crash(failing)).await?;
+    run.perform(Fault::CrashController(failing)).await?;
     let failed_at = run.world.now();
-    let join_proxy = until_flows_go_to(run, CLIENT, &[unicast(remaining)]).await?;
+    let join_proxy = until_flows_go_to(run, CLIENT, &[gateway_address(remaining)]).await?;
 
     // Anycast routes its member to the remaining gateway.
     its_member.route_to(remaining);
@@ -125,10 +125,10 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
 /// Site 2, which has no members, fails and returns. Returns the time in which a new member gets flows meanwhile.
 async fn fail_gateway_without_members(run: &mut Run, group: GroupAddress) -> Result<Duration, String> {
     run.perform(Fault::SwitchOff(2)).await?;
-    run.perform(Fault::Crash(2)).await?;
+    run.perform(Fault::CrashController(2)).await?;
     for _ in 0..100 {
         wait(run, POLL_INTERVAL).await?;
-        if targets(run, CLIENT) != [unicast(1)].into() {
+        if targets(run, CLIENT) != [gateway_address(1)].into() {
             return Err("new flows changed their gateway when one without members failed".into());
         }
     }
@@ -136,10 +136,10 @@ async fn fail_gateway_without_members(run: &mut Run, group: GroupAddress) -> Res
     let mut third = Server::start(&run.world, SERVERS[2], CLIENT, group)?;
     let joined_after = until_flows_go_to(run, CLIENT, &[server_address(2)]).await?;
     third.power_off();
-    until_flows_go_to(run, CLIENT, &[unicast(1)]).await?;
+    until_flows_go_to(run, CLIENT, &[gateway_address(1)]).await?;
 
     run.perform(Fault::SwitchOn(2)).await?;
-    run.perform(Fault::Boot(2)).await?;
+    run.perform(Fault::StartController(2)).await?;
     run.settle().await?;
     Ok(joined_after)
 }

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Group, GroupPolicy};
+use dmux_controller::model::{Command, Group, GroupPolicy, Transport};
 use dmux_tables::internal::AnyEntry;
 
 use crate::faults::Fault;
 use crate::net::DatagramFaults;
 use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, switches_with_router, wait, with_log};
-use crate::server::{Server, ServerOptions};
-use crate::topology::{self, MAX_ROUTERS, Site, address};
+use crate::scenarios::{SITES, attach_log, command, settled_cluster, switches_with_router, wait};
+use crate::server::{Probes, Server, ServerOptions};
+use crate::topology::{self, FIRST_SERVER, Site, address};
 
 /// Longer than a gateway keeps a silent router, or a silent member of a UDP group.
 const HARDSHIP_DURATION: Duration = Duration::from_secs(20);
@@ -38,9 +38,9 @@ struct Hardship {
 impl Hardship {
     fn of_datagrams(datagram_faults: DatagramFaults) -> Self {
         Self {
-            begin: Fault::Weather(datagram_faults),
+            begin: Fault::SetDatagramFaults(datagram_faults),
             duration: HARDSHIP_DURATION,
-            end: Fault::Weather(DatagramFaults::NORMAL),
+            end: Fault::SetDatagramFaults(DatagramFaults::NORMAL),
         }
     }
 
@@ -49,7 +49,7 @@ impl Hardship {
     }
 
     fn pause(site: Site) -> Self {
-        Self { begin: Fault::Hang(site, true), duration: PAUSE, end: Fault::Hang(site, false) }
+        Self { begin: Fault::HangController(site), duration: PAUSE, end: Fault::ResumeController(site) }
     }
 }
 
@@ -60,7 +60,7 @@ impl Hardship {
 pub async fn the_slow_are_not_given_up(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = endure_all(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn endure_all(run: &mut Run) -> Result<(), String> {
@@ -73,25 +73,25 @@ async fn endure_all(run: &mut Run) -> Result<(), String> {
         Hardship::of_datagrams(DatagramFaults { loss: 0.05, ..DatagramFaults::NORMAL }),
         // A buffer that fills and empties.
         Hardship::of_datagrams(DatagramFaults { jitter: Duration::from_millis(500), ..DatagramFaults::NORMAL }),
-        Hardship::pause(net.pick(0..SITES as u64) as Site),
+        Hardship::pause(net.random_index(SITES)),
     ];
 
     while !hardships.is_empty() {
-        let hardship = hardships.swap_remove(net.pick(0..hardships.len() as u64) as usize);
+        let hardship = hardships.swap_remove(net.random_index(hardships.len()));
         endure(run, &hardship).await.map_err(|why| format!("under {:?}: {why}", hardship.begin))?;
     }
     Ok(())
 }
 
 async fn start_servers(run: &mut Run) -> Result<Vec<Server>, String> {
-    let address = topology::group(false);
+    let address = topology::group(Transport::Udp);
     let group = Group { address, name: "g".into(), policy: GroupPolicy::default() };
     command(run, 0, |at| Command::PutGroup { at, group }).await?;
 
-    let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
+    let options = ServerOptions { probes: Probes::Answered, ..ServerOptions::DEFAULT };
     let mut servers = Vec::new();
     for site in 0..SITES {
-        servers.push(Server::start_with(&run.world, MAX_ROUTERS + site, site, address, options)?);
+        servers.push(Server::start_with(&run.world, FIRST_SERVER + site, site, address, options)?);
     }
     wait(run, CONVERGENCE).await?;
     Ok(servers)
@@ -127,16 +127,16 @@ async fn watch(run: &mut Run, duration: Duration) -> Result<(), String> {
 fn check_router(run: &Run, site: Site) -> Result<(), String> {
     let store = run.nodes[site].store().ok_or("a controller is off")?;
     if store.read(|model| model.registration(&topology::router_key(site)).is_none()) {
-        return Err(format!("the router of site {} is not registered", site + 1));
+        return Err(format!("the router of site {site} is not registered"));
     }
     Ok(())
 }
 
 fn check_member(run: &Run, site: Site) -> Result<(), String> {
-    let server = *address(MAX_ROUTERS + site).ip();
+    let server = *address(FIRST_SERVER + site).ip();
     let is_of_server = |entry: &AnyEntry| matches!(entry, AnyEntry::Member(key, _) if key.dst == server);
     if !run.world.switch(site).entries().any(is_of_server) {
-        return Err(format!("the server of site {} is no member", site + 1));
+        return Err(format!("the server of site {site} is no member"));
     }
     Ok(())
 }

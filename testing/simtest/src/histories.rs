@@ -100,11 +100,7 @@ impl AppliedStates {
         let checksum = crc32fast::hash(&model.snapshot().unwrap_or_default());
         let first = *seen.digests.entry(index).or_insert(Digest { checksum, site });
         if first.checksum != checksum {
-            seen.violate(format!(
-                "at log index {index} node {} has another state than node {} had",
-                site + 1,
-                first.site + 1
-            ));
+            seen.violate(format!("at log index {index} site {site} has another state than site {} had", first.site));
         }
 
         let version = model.config().version;
@@ -116,7 +112,7 @@ impl AppliedStates {
     }
 
     /// Records an acknowledged configuration.
-    pub fn acknowledged(&self, version: u64, marker: u8) {
+    pub fn note_acknowledged(&self, version: u64, marker: u8) {
         let mut seen = self.seen();
         if *seen.acknowledged.entry(version).or_insert(marker) != marker {
             seen.violate(format!("two different configurations {version} were acknowledged"));
@@ -125,7 +121,7 @@ impl AppliedStates {
     }
 
     /// Records a node's term, which must never decrease.
-    pub fn in_term(&self, node: u64, term: u64) {
+    pub fn note_term(&self, node: u64, term: u64) {
         let mut seen = self.seen();
         let before = seen.terms.get(&node).copied().unwrap_or(0);
         if before > term {
@@ -135,22 +131,22 @@ impl AppliedStates {
     }
 
     /// Records that a node has lost its disk, and must not take part under its old id.
-    pub fn wiped(&self, node: u64) {
+    pub fn note_wiped(&self, node: u64) {
         self.seen().terms.remove(&node);
     }
 
     /// Records the registrations that only a crashed controller had.
-    pub fn lose_provisional(&self, keys: BTreeSet<RegistrationKey>, now: Duration) {
+    pub fn note_lost_provisional(&self, keys: BTreeSet<RegistrationKey>, now: Duration) {
         self.seen().lost.extend(keys.into_iter().map(|key| (key, now)));
     }
 
     /// When a crash has last lost a provisional registration.
-    pub fn lost_at(&self, key: &RegistrationKey) -> Option<Duration> {
+    pub fn provisional_lost_at(&self, key: &RegistrationKey) -> Option<Duration> {
         self.seen().lost.get(key).copied()
     }
 
     /// The keys of a router's certificate chain, its own first; empty if it was never registered.
-    pub fn chain(&self, key: &RegistrationKey) -> Vec<Fingerprint> {
+    pub fn certificate_keys(&self, key: &RegistrationKey) -> Vec<Fingerprint> {
         self.seen().chains.get(key).cloned().unwrap_or_default()
     }
 

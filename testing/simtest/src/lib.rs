@@ -69,7 +69,7 @@ pub use cluster::{
     a_replaced_controller_returns, a_snapshot_is_interrupted, continents_agree, leadership_is_handed_over,
     the_quorum_is_lost,
 };
-pub use crash_points::FaultPoint;
+pub use crash_points::CrashPoint;
 pub use crashes::{Crash, Request, a_metalink_outlasts_the_quorum, an_endpoint_dies, nothing_leaks};
 pub use duplicate_gateway_id::{a_gateway_id_is_copied, a_gateway_is_taken_back};
 pub use federation::{

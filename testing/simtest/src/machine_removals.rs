@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::faults::Fault;
 use crate::machines::{Machines, set_up_gateway};
 use crate::run::{Failure, Run, ScheduledEvent};
-use crate::scenarios::{SITES, command, wait, with_log};
+use crate::scenarios::{SITES, attach_log, command, wait};
 use crate::setup::{PREVIOUS_FORMAT, Setup};
 use crate::world::World;
 
@@ -26,7 +26,7 @@ pub async fn removed_machines_stay_out(seed: u64) -> Result<(), Failure> {
     let setup = Setup { upgrade, quorum_loss: seed % 3 == 2, buckets: 16, ..Setup::PLAIN };
     let mut run = Run::new(&World::new(seed, SITES, setup, false));
     let outcome = with_machines(&mut run, seed).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn with_machines(run: &mut Run, seed: u64) -> Result<(), String> {
@@ -45,8 +45,8 @@ async fn with_machines(run: &mut Run, seed: u64) -> Result<(), String> {
 
     // Each controller restarts, so the removals must have survived on its disk. The restarts also complete an upgrade.
     for site in 0..SITES {
-        run.perform(Fault::Crash(site)).await?;
-        run.perform(Fault::Boot(site)).await?;
+        run.perform(Fault::CrashController(site)).await?;
+        run.perform(Fault::StartController(site)).await?;
         wait(run, SETTLING_TIME).await?;
     }
 

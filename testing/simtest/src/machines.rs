@@ -191,7 +191,7 @@ impl Machines {
 
     /// `None` while the controller is off.
     fn controller<'a>(&self, nodes: &'a [Node], site: Site) -> Option<Controller<'a>> {
-        Some(Controller { site, store: nodes[site].store()?, now: self.world.wall(Clock::Site(site)) })
+        Some(Controller { site, store: nodes[site].store()?, now: self.world.unix_time(Clock::Controller(site)) })
     }
 
     /// An operator gives one command, and all machines ask one controller. Then the invariant is checked.
@@ -281,10 +281,7 @@ impl Machines {
                 if index <= due
                     && let Err(fault) = controller.check_refuses(machine)
                 {
-                    return Err(format!(
-                        "machine {number} was removed at index {index}, and node {} {fault}",
-                        site + 1
-                    ));
+                    return Err(format!("machine {number} was removed at index {index}, and site {site} {fault}"));
                 }
             }
         }

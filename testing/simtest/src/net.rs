@@ -9,12 +9,12 @@
 //!
 //! | fault | datagrams | Raft's calls | streams to other clusters |
 //! | --- | --- | --- | --- |
-//! | `cut`, for one direction between two sites | lost | blocked | blocked |
-//! | `sever`, for one site | pass | blocked | blocked |
-//! | `close_port`, for one site | pass | none to it; its own pass | no new ones to it |
-//! | `isolate`, for one cluster | pass | pass | blocked |
-//! | `stall`, for one site | pass | delayed from it | delayed from it |
-//! | `hang`, for one site | pass | wait | wait |
+//! | links cut, for one direction between two sites | lost | blocked | blocked |
+//! | Raft cut, for one site | pass | blocked | blocked |
+//! | port closed, for one site | pass | none to it; its own pass | no new ones to it |
+//! | peering cut, for one cluster | pass | pass | blocked |
+//! | call delay, for one site | pass | delayed from it | delayed from it |
+//! | hung, for one site | pass | wait | wait |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +27,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 
-use crate::crash_points::{CrashPoints, FaultPoint};
+use crate::crash_points::{CrashPoint, CrashPoints};
 use crate::topology::{self, Site};
 
 /// Timeout for a connection to a peer that does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this much silence, the store's transport replaces a connection (HTTP/2 pings over TCP).
 const DEAD_AFTER: Duration = Duration::from_secs(3);
+/// The time that the loss of a segment costs a stream.
+const RETRANSMISSION_DELAY: Duration = Duration::from_millis(250);
 
 /// Loss, duplication and jitter of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -62,13 +64,13 @@ struct State {
     /// One-way latency between sites.
     latencies: BTreeMap<(Site, Site), Duration>,
     /// Pairs of sites: traffic from the first to the second is dropped.
-    cut: BTreeSet<(Site, Site)>,
+    cut_links: BTreeSet<(Site, Site)>,
     /// Sites whose Raft connections are cut, while datagrams are not affected.
-    severed: BTreeSet<Site>,
+    raft_cut: BTreeSet<Site>,
     /// Sites whose Raft port is closed, while their own calls pass.
-    closed: BTreeSet<Site>,
+    closed_ports: BTreeSet<Site>,
     /// Maximum additional latency of calls from a site: stalled connections.
-    stalls: BTreeMap<Site, Duration>,
+    call_delays: BTreeMap<Site, Duration>,
     /// Sites whose controller neither sends nor reads, while its connections stay open.
     hung: watch::Sender<BTreeSet<Site>>,
     datagram_faults: DatagramFaults,
@@ -77,16 +79,16 @@ struct State {
     /// The running members of Raft, by their addresses.
     members: BTreeMap<String, Member>,
     /// Clusters whose connections to their peers are cut.
-    isolated: BTreeSet<usize>,
+    peering_cut: BTreeSet<usize>,
     /// The listeners for peers.
     listeners: BTreeMap<Site, PeerListener>,
 }
 
-/// A running member of Raft. `boot` counts its starts, so that calls to an earlier process can be told apart.
+/// A running member of Raft. `start_number` counts its starts, so that calls to an earlier process can be told apart.
 #[derive(Clone)]
 struct Member {
     site: Site,
-    boot: u64,
+    start_number: u64,
     server: Server,
 }
 
@@ -113,10 +115,11 @@ impl State {
     }
 
     fn blocks_streams(&self, from: Site, to: Site) -> bool {
-        let is_severed = from != to && (self.severed.contains(&from) || self.severed.contains(&to));
+        let is_raft_cut = from != to && (self.raft_cut.contains(&from) || self.raft_cut.contains(&to));
         let clusters = [from, to].map(topology::cluster);
-        let is_isolated = clusters[0] != clusters[1] && clusters.iter().any(|cluster| self.isolated.contains(cluster));
-        is_severed || is_isolated || self.cut.contains(&(from, to))
+        let is_peering_cut =
+            clusters[0] != clusters[1] && clusters.iter().any(|cluster| self.peering_cut.contains(cluster));
+        is_raft_cut || is_peering_cut || self.cut_links.contains(&(from, to))
     }
 
     fn latency(&self, from: Site, to: Site) -> Duration {
@@ -139,15 +142,15 @@ impl Net {
         Arc::new(Self(Mutex::new(State {
             random,
             latencies,
-            cut: BTreeSet::new(),
-            severed: BTreeSet::new(),
-            closed: BTreeSet::new(),
-            stalls: BTreeMap::new(),
+            cut_links: BTreeSet::new(),
+            raft_cut: BTreeSet::new(),
+            closed_ports: BTreeSet::new(),
+            call_delays: BTreeMap::new(),
             hung: watch::Sender::default(),
             datagram_faults: DatagramFaults::NORMAL,
             slow_disks: BTreeMap::new(),
             members: BTreeMap::new(),
-            isolated: BTreeSet::new(),
+            peering_cut: BTreeSet::new(),
             listeners: BTreeMap::new(),
         })))
     }
@@ -164,34 +167,41 @@ impl Net {
         }
     }
 
-    /// A random number from a range.
-    pub fn pick(&self, range: std::ops::Range<u64>) -> u64 {
+    /// A seeded random number from a range.
+    pub fn random_in(&self, range: std::ops::Range<u64>) -> u64 {
         if range.is_empty() { range.start } else { self.state().random.random_range(range) }
     }
 
-    /// Random bytes.
-    pub fn bytes(&self) -> [u8; 32] {
+    /// A seeded random index into a list of this length.
+    pub fn random_index(&self, length: usize) -> usize {
+        self.random_in(0..length as u64) as usize
+    }
+
+    /// Seeded random bytes.
+    pub fn random_bytes(&self) -> [u8; 32] {
         self.state().random.random()
     }
 
-    /// Drops all traffic from one site to another, or ends that.
-    pub fn cut(&self, from: Site, to: Site, is_cut: bool) {
-        set_contained(&mut self.state().cut, (from, to), is_cut);
+    /// Drops all traffic from the first site to the second of each pair, or ends that.
+    pub fn set_links_cut(&self, links: Vec<(Site, Site)>, is_cut: bool) {
+        for link in links {
+            set_contained(&mut self.state().cut_links, link, is_cut);
+        }
     }
 
     /// Cuts the Raft connections of a site, or restores them. Routers and probes are not affected.
-    pub fn sever(&self, site: Site, is_severed: bool) {
-        set_contained(&mut self.state().severed, site, is_severed);
+    pub fn set_raft_cut(&self, site: Site, is_raft_cut: bool) {
+        set_contained(&mut self.state().raft_cut, site, is_raft_cut);
     }
 
     /// Closes a site's Raft port, or opens it.
-    pub fn close_port(&self, site: Site, is_closed: bool) {
-        set_contained(&mut self.state().closed, site, is_closed);
+    pub fn set_port_closed(&self, site: Site, is_closed: bool) {
+        set_contained(&mut self.state().closed_ports, site, is_closed);
     }
 
     /// Cuts the connections between a cluster and its peers, or restores them. Datagrams are not affected.
-    pub fn isolate(&self, cluster: usize, is_isolated: bool) {
-        set_contained(&mut self.state().isolated, cluster, is_isolated);
+    pub fn set_peering_cut(&self, cluster: usize, is_peering_cut: bool) {
+        set_contained(&mut self.state().peering_cut, cluster, is_peering_cut);
     }
 
     /// Sets the listener that accepts the connections of peers at a site.
@@ -202,29 +212,31 @@ impl Net {
     /// The listener for peers at a site, unless its port is closed.
     pub fn peer_listener(&self, site: Site) -> Option<PeerListener> {
         let state = self.state();
-        if state.closed.contains(&site) {
+        if state.closed_ports.contains(&site) {
             return None;
         }
         state.listeners.get(&site).cloned()
     }
 
     /// Whether datagrams pass between two sites in both directions, without loss.
-    pub fn connects(&self, a: Site, b: Site) -> bool {
+    pub fn is_lossless(&self, a: Site, b: Site) -> bool {
         let state = self.state();
-        state.datagram_faults == DatagramFaults::NORMAL && !state.cut.contains(&(a, b)) && !state.cut.contains(&(b, a))
+        state.datagram_faults == DatagramFaults::NORMAL
+            && !state.cut_links.contains(&(a, b))
+            && !state.cut_links.contains(&(b, a))
     }
 
     /// Sets the maximum additional latency of a site's future calls.
-    pub fn stall(&self, site: Site, time: Option<Duration>) {
+    pub fn set_call_delay(&self, site: Site, time: Option<Duration>) {
         let mut state = self.state();
         match time {
-            Some(time) => state.stalls.insert(site, time),
-            None => state.stalls.remove(&site),
+            Some(time) => state.call_delays.insert(site, time),
+            None => state.call_delays.remove(&site),
         };
     }
 
     /// Suspends or resumes the controller of a site.
-    pub fn hang(&self, site: Site, is_hung: bool) {
+    pub fn set_hung(&self, site: Site, is_hung: bool) {
         self.state().hung.send_modify(|sites| set_contained(sites, site, is_hung));
     }
 
@@ -241,7 +253,7 @@ impl Net {
     }
 
     /// Sets the maximum duration of a site's disk syncs.
-    pub fn slow_disk(&self, site: Site, time: Option<Duration>) {
+    pub fn set_slow_disk(&self, site: Site, time: Option<Duration>) {
         let mut state = self.state();
         match time {
             Some(time) => state.slow_disks.insert(site, time),
@@ -252,11 +264,11 @@ impl Net {
     /// Ends all network and disk faults.
     pub fn heal(&self) {
         let mut state = self.state();
-        state.cut.clear();
-        state.severed.clear();
-        state.closed.clear();
-        state.isolated.clear();
-        state.stalls.clear();
+        state.cut_links.clear();
+        state.raft_cut.clear();
+        state.closed_ports.clear();
+        state.peering_cut.clear();
+        state.call_delays.clear();
         state.hung.send_replace(BTreeSet::new());
         state.datagram_faults = DatagramFaults::NORMAL;
         state.slow_disks.clear();
@@ -272,7 +284,7 @@ impl Net {
     /// Latency of each copy of a datagram between two sites, or within one if `from == to`. Empty if it is lost.
     pub fn datagram_latencies(&self, from: Site, to: Site) -> Vec<Duration> {
         let mut state = self.state();
-        if state.cut.contains(&(from, to)) {
+        if state.cut_links.contains(&(from, to)) {
             return Vec::new();
         }
 
@@ -291,26 +303,25 @@ impl Net {
             return None;
         }
 
-        let stall = match state.stalls.get(&from).copied() {
+        let call_delay = match state.call_delays.get(&from).copied() {
             Some(most) => state.up_to(most),
             None => Duration::ZERO,
         };
         let faults = state.datagram_faults;
         let jitter = state.up_to(faults.jitter);
-        let retransmission =
-            if state.random.random_bool(faults.loss) { Duration::from_millis(250) } else { Duration::ZERO };
-        Some(state.latency(from, to) + jitter + retransmission + stall)
+        let retransmission = if state.random.random_bool(faults.loss) { RETRANSMISSION_DELAY } else { Duration::ZERO };
+        Some(state.latency(from, to) + jitter + retransmission + call_delay)
     }
 
     /// The member that accepts calls at an address.
     fn member(&self, addr: &str) -> Option<Member> {
         let state = self.state();
-        state.members.get(addr).filter(|member| !state.closed.contains(&member.site)).cloned()
+        state.members.get(addr).filter(|member| !state.closed_ports.contains(&member.site)).cloned()
     }
 
     /// Whether the process with this number of starts still runs at an address.
-    fn is_current(&self, addr: &str, boot: u64) -> bool {
-        self.state().members.get(addr).is_some_and(|m| m.boot == boot)
+    fn is_current(&self, addr: &str, start_number: u64) -> bool {
+        self.state().members.get(addr).is_some_and(|m| m.start_number == start_number)
     }
 
     /// Removes a member whose process has stopped.
@@ -326,16 +337,16 @@ pub struct MemberTransport {
     /// The member's site.
     pub site: Site,
     /// Number of the process's start.
-    pub boot: u64,
+    pub start_number: u64,
     /// The member's address.
     pub addr: String,
-    /// Crash points.
+    /// A scenario may have planned a crash for the moment at which this member calls another one.
     pub crash_points: Arc<CrashPoints>,
 }
 
 impl Transport for MemberTransport {
     fn listen(&self, addr: &str, server: Server) {
-        let member = Member { site: self.site, boot: self.boot, server };
+        let member = Member { site: self.site, start_number: self.start_number, server };
         self.net.state().members.insert(addr.to_owned(), member);
     }
 
@@ -347,7 +358,7 @@ impl Transport for MemberTransport {
 impl MemberTransport {
     /// Whether this member's process still runs, and is connected.
     fn is_current(&self) -> bool {
-        self.net.is_current(&self.addr, self.boot)
+        self.net.is_current(&self.addr, self.start_number)
     }
 
     /// Carries a call to the member at an address, and its answer back.
@@ -367,7 +378,7 @@ impl MemberTransport {
             async move {
                 tokio::time::sleep(latency).await;
                 net.wait_while_hung(target.site).await;
-                if net.is_current(&addr, target.boot) { Some(target.server.answer(call).await) } else { None }
+                if net.is_current(&addr, target.start_number) { Some(target.server.answer(call).await) } else { None }
             }
         });
         if latency > DEAD_AFTER {
@@ -377,7 +388,7 @@ impl MemberTransport {
 
         let latency_back = self.net.stream_latency(target.site, self.site);
         match latency_back {
-            Some(latency) if self.net.is_current(&addr, target.boot) => {
+            Some(latency) if self.net.is_current(&addr, target.start_number) => {
                 if latency > DEAD_AFTER {
                     return Err(broken_after(DEAD_AFTER).await);
                 }
@@ -392,9 +403,9 @@ impl MemberTransport {
 
     /// The member at an address, and the latency to it. `None` if either machine is off, or the way is blocked.
     fn connect(&self, addr: &str) -> Option<(Member, Duration)> {
-        let has_crashed = self.crash_points.reached(self.site, FaultPoint::Proposed);
+        let has_crashed = self.crash_points.crashes_at(self.site, CrashPoint::Proposed);
         let target = self.net.member(addr)?;
-        if has_crashed || !self.is_current() || self.crash_points.is_dead(target.site) {
+        if has_crashed || !self.is_current() || self.crash_points.has_crashed(target.site) {
             return None;
         }
         let latency = self.net.stream_latency(self.site, target.site)?;

@@ -31,7 +31,7 @@ use crate::net::{MemberTransport, PeerListener};
 use crate::peer_network::PeerNetwork;
 use crate::switch::ControllerProcess;
 use crate::switch_session::{Session, ToSwitch};
-use crate::topology::{self, ACCESS_LINK, ACCESS_PORT, Site, unicast};
+use crate::topology::{self, ACCESS_LINK, ACCESS_PORT, Site, gateway_address};
 use crate::world::World;
 use crate::{access, certs};
 
@@ -53,7 +53,7 @@ pub struct Node {
     /// Node id of the member that it replaces.
     replaces: Option<u64>,
     /// Number of starts.
-    boot: u64,
+    start_number: u64,
     /// Newest format version that its release supports; `None` for the latest.
     format_limit: Option<Level>,
     disk: CrashEngine,
@@ -81,7 +81,7 @@ fn config(world: &World, site: Site, id: u64) -> Result<ConfigFile, String> {
     let own_mac = MacAddr([2, 0, 0, 0, 1, number as u8]);
     let upstream_mac = MacAddr([2, 0, 0, 0, 0xff, 1]);
 
-    let mut draft = ConfigBuilder::new(topology::gateway(site).0, &format!("site-{number}"), unicast(site))
+    let mut draft = ConfigBuilder::new(topology::gateway(site).0, &format!("site-{number}"), gateway_address(site))
         .listen(address(id), unused, unused)
         .set("node", id as i64)
         .set("timers.audit_s", world.audit_interval() as i64)
@@ -108,7 +108,7 @@ impl Node {
             id,
             joins: false,
             replaces: None,
-            boot: 0,
+            start_number: 0,
             format_limit,
             disk,
             is_disk_full: false,
@@ -117,13 +117,13 @@ impl Node {
     }
 
     /// Another machine with the same configuration except for a new node id.
-    pub fn copy(&self, id: u64) -> Self {
+    pub fn copy_with_id(&self, id: u64) -> Self {
         Self { id, joins: true, format_limit: None, ..Self::new(self.world.clone(), self.history.clone(), self.site) }
     }
 
     /// The same, and it replaces this node.
     pub fn successor(&self, id: u64) -> Self {
-        Self { replaces: Some(self.id), ..self.copy(id) }
+        Self { replaces: Some(self.id), ..self.copy_with_id(id) }
     }
 
     /// The site whose switch it controls.
@@ -136,9 +136,9 @@ impl Node {
         self.id
     }
 
-    /// Node id and number of starts.
+    /// Identifies its current or last process.
     pub fn process(&self) -> ControllerProcess {
-        (self.id, self.boot)
+        ControllerProcess { node: self.id, start_number: self.start_number }
     }
 
     /// Whether a state names this node as the controller of its site's gateway.
@@ -150,7 +150,7 @@ impl Node {
     /// Erases the disk. Call it while the machine is off.
     pub fn wipe(&mut self) {
         self.disk = CrashEngine::new();
-        self.history.wiped(self.id);
+        self.history.note_wiped(self.id);
     }
 
     /// Fills the disk, or frees it. If a write has failed meanwhile, freeing it restarts the controller, as a real one
@@ -167,7 +167,7 @@ impl Node {
 
     /// Reads the state from which its gateway serves: its replica, and provisional registrations. `None` while it is
     /// off.
-    pub fn read_known<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
+    pub fn read_serving_state<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
         self.running.as_ref().map(|running| running.controller.read_known_state(read))
     }
 
@@ -175,7 +175,7 @@ impl Node {
     /// replica therefore lacks.
     pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
         let in_replica = self.store().map(|store| store.read(|state| sequence_numbers(state))).unwrap_or_default();
-        let known = self.read_known(sequence_numbers).unwrap_or_default();
+        let known = self.read_serving_state(sequence_numbers).unwrap_or_default();
         known.difference(&in_replica).map(|(key, _)| *key).collect()
     }
 
@@ -202,8 +202,8 @@ impl Node {
         }
     }
 
-    /// Whether the cluster has granted the controller an *epoch*, the number with which it may write its switch.
-    pub fn has_epoch(&self) -> bool {
+    /// Whether the cluster has granted the controller an *epoch*, the number that it needs to write its switch.
+    pub fn may_write_switch(&self) -> bool {
         self.running.as_ref().is_some_and(|r| r.controller.epoch().borrow().is_some())
     }
 
@@ -213,7 +213,7 @@ impl Node {
     }
 
     /// The causes for which its `dmux status` reports failing clients of its gateway.
-    pub async fn failing_clients(&self) -> Option<Vec<String>> {
+    pub async fn critical_causes(&self) -> Option<Vec<String>> {
         self.running.as_ref()?.controller.failing_clients(self.world.now().as_millis() as u64).await
     }
 
@@ -222,8 +222,8 @@ impl Node {
         if self.running.is_some() {
             return Ok(());
         }
-        self.boot += 1;
-        self.world.net.hang(self.site, false);
+        self.start_number += 1;
+        self.world.net.set_hung(self.site, false);
 
         let store = match self.open_store().await {
             Ok(store) => store,
@@ -274,7 +274,7 @@ impl Node {
         let transport = MemberTransport {
             net: net.clone(),
             site,
-            boot: self.boot,
+            start_number: self.start_number,
             addr: address(self.id).to_string(),
             crash_points: self.world.crash_points.clone(),
         };
@@ -295,8 +295,8 @@ impl Node {
             config: config.controller,
             store: store.clone(),
             authorities: certs::authorities(topology::cluster(site))?,
-            secret: world.net.bytes(),
-            wall: world.wall_of(site),
+            secret: world.net.random_bytes(),
+            wall: world.controller_clock(site),
             frames: Arc::new(ToSwitch { world: world.clone(), site, connected: connected.clone() }),
         };
         let (controller, actions) = SimulatedController::spawn_with(parts, config.routing, |_| ());
@@ -319,7 +319,7 @@ impl Node {
         self.world.net.listen_for_peers(self.site, PeerListener { chain: chain.clone(), accepted });
 
         let network = PeerNetwork { net: self.world.net.clone(), site: self.site, chain };
-        let peering = Peering::new(store.clone(), self.world.wall_of(self.site), Arc::new(network));
+        let peering = Peering::new(store.clone(), self.world.controller_clock(self.site), Arc::new(network));
         let running = peering.clone().run(topology::gateway(self.site), watch::channel(Some(listener)).1, incoming);
         tasks.push(tokio::spawn(running).abort_handle());
         Ok(peering)
@@ -337,12 +337,12 @@ impl Node {
 
     /// Cuts the power: unsynced data may be lost, and all tasks stop.
     pub fn crash(&mut self) {
-        self.history.lose_provisional(self.provisional(), self.world.now());
+        self.history.note_lost_provisional(self.provisional(), self.world.now());
         let Some(running) = self.running.take() else { return };
         self.cut_off_from_raft();
         // A term that a full disk has not stored has had no effect either.
         if !self.is_disk_full && running.store.failure().is_none() {
-            self.history.in_term(self.id, running.store.status().term);
+            self.history.note_term(self.id, running.store.status().term);
         }
 
         for task in running.tasks {
@@ -354,10 +354,11 @@ impl Node {
         // The seed selects one of the states in which a loss of power may leave the disk. The old process writes no
         // more.
         let mut outcomes = self.disk.after_crash();
-        let chosen = self.world.net.pick(0..outcomes.len() as u64);
-        let surviving = outcomes.swap_remove(usize::try_from(chosen).unwrap_or(0));
+        let chosen = self.world.net.random_index(outcomes.len());
+        let surviving = outcomes.swap_remove(chosen);
         let dead = std::mem::replace(&mut self.disk, surviving);
-        dead.cut_after(0);
+        let remaining_operations = 0;
+        dead.cut_after(remaining_operations);
         // Its tasks end in the background, disconnected from the cluster.
         tokio::spawn(async move { running.store.shutdown().await });
     }
@@ -374,7 +375,7 @@ async fn record_first_term(store: Store<Replicated>, history: Arc<AppliedStates>
     if let Some(status) = status
         && store.failure().is_none()
     {
-        history.in_term(id, status.term);
+        history.note_term(id, status.term);
     }
 }
 
@@ -383,7 +384,7 @@ async fn record_applied_states(world: Arc<World>, store: Store<Replicated>, hist
     let mut changed = store.changed();
     loop {
         history.note(&world, site, &store);
-        store.read(|state| world.crash_points.applied(site, state));
+        store.read(|state| world.crash_points.note_applied(site, state));
         if changed.changed().await.is_err() {
             return;
         }

@@ -2,6 +2,9 @@
 //!
 //! A router *flaps* when its registration ends and begins again. Each flap adds to its *penalty*, and a router with a
 //! high penalty gets no clients (flap dampening).
+//!
+//! A *site* is one gateway: a switch with its controller. Router `n` is registered at site `n`, and stays so by regular
+//! keepalives. All outages here are those of site 0.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use dmux_controller::internal::model::{Command, Level, Reply};
 
 use crate::faults::Fault;
 use crate::run::{Failure, Run};
-use crate::scenarios::{LATE_ROUTER, SITES, command, settled_cluster_with, wait, with_log};
+use crate::scenarios::{LATE_ROUTER, SITES, attach_log, command, settled_cluster_with, wait};
 use crate::setup::Setup;
 use crate::topology;
 
@@ -28,14 +31,14 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn outages_are_not_counted_as_flaps(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster_with(seed, Setup { dampening: true, ..Setup::PLAIN }).await?;
     let outcome = fail_gateway_then_router(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn fail_gateway_then_router(run: &mut Run) -> Result<(), String> {
     wait_for_format_16(run).await?;
     // Two routers at the first site, because a gateway needs a second one to distinguish a failure of the path from
     // that of a router.
-    run.perform(Fault::RouterStart(LATE_ROUTER)).await?;
+    run.perform(Fault::StartRouter(LATE_ROUTER)).await?;
     run.settle().await?;
 
     for duration in [OUTAGES; TIMES].concat() {
@@ -47,9 +50,9 @@ async fn fail_gateway_then_router(run: &mut Run) -> Result<(), String> {
 
     // Now the first router really flaps.
     for _ in 0..TIMES {
-        run.perform(Fault::RouterStop(0, false)).await?;
+        run.perform(Fault::StopRouter { router: 0, deregisters: false }).await?;
         wait(run, OUTAGES[1]).await?;
-        run.perform(Fault::RouterStart(0)).await?;
+        run.perform(Fault::StartRouter(0)).await?;
         wait(run, Duration::from_millis(500)).await?;
     }
     clear_penalty(run).await
@@ -60,9 +63,13 @@ async fn fail_each_part(run: &mut Run, duration: Duration) -> Result<(), String>
     let within_site = vec![(0, 0)];
     for (part, faults, repairs) in [
         ("switch", vec![Fault::SwitchOff(0)], vec![Fault::SwitchOn(0)]),
-        ("controller", vec![Fault::Crash(0)], vec![Fault::Boot(0)]),
-        ("way to its routers", vec![Fault::Cut(within_site.clone(), true)], vec![Fault::Cut(within_site, false)]),
-        ("quorum", vec![Fault::Crash(1), Fault::Crash(2)], vec![Fault::Boot(1), Fault::Boot(2)]),
+        ("controller", vec![Fault::CrashController(0)], vec![Fault::StartController(0)]),
+        ("way to its routers", vec![Fault::CutLinks(within_site.clone())], vec![Fault::RestoreLinks(within_site)]),
+        (
+            "quorum",
+            vec![Fault::CrashController(1), Fault::CrashController(2)],
+            vec![Fault::StartController(1), Fault::StartController(2)],
+        ),
     ] {
         outage(run, &faults, duration, &repairs).await?;
         no_router_has_a_penalty(run).map_err(|why| format!("the {part} was away for {duration:?}: {why}"))?;
@@ -72,8 +79,18 @@ async fn fail_each_part(run: &mut Run, duration: Duration) -> Result<(), String>
 
 /// The first site fails, and anycast leads its routers to the second until it returns.
 async fn fail_whole_site(run: &mut Run) -> Result<(), String> {
-    let faults = [Fault::Crash(0), Fault::SwitchOff(0), Fault::RouterMove(0, 1), Fault::RouterMove(LATE_ROUTER, 1)];
-    let repairs = [Fault::SwitchOn(0), Fault::Boot(0), Fault::RouterMove(0, 0), Fault::RouterMove(LATE_ROUTER, 0)];
+    let faults = [
+        Fault::CrashController(0),
+        Fault::SwitchOff(0),
+        Fault::MoveRouter { router: 0, to: 1 },
+        Fault::MoveRouter { router: LATE_ROUTER, to: 1 },
+    ];
+    let repairs = [
+        Fault::SwitchOn(0),
+        Fault::StartController(0),
+        Fault::MoveRouter { router: 0, to: 0 },
+        Fault::MoveRouter { router: LATE_ROUTER, to: 0 },
+    ];
     outage(run, &faults, OUTAGES[1], &repairs).await?;
     no_router_has_a_penalty(run).map_err(|why| format!("a site was away, and anycast led to another: {why}"))
 }
@@ -112,7 +129,9 @@ pub(crate) async fn wait_for_format_16(run: &mut Run) -> Result<(), String> {
 
 /// Number of recorded flaps of a router.
 fn flaps(run: &Run, n: usize) -> Option<u32> {
-    run.nodes[0].store()?.read(|state| state.penalty(&topology::router_key(n), 0)).map(|penalty| penalty.flaps)
+    // The time affects only a penalty's height, which decays.
+    let any_time = 0;
+    run.nodes[0].store()?.read(|state| state.penalty(&topology::router_key(n), any_time)).map(|penalty| penalty.flaps)
 }
 
 fn no_router_has_a_penalty(run: &Run) -> Result<(), String> {

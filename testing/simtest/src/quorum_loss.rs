@@ -1,6 +1,8 @@
 //! The faults of a long loss of Raft's quorum. Gateways must go on serving clients without a quorum, also while
 //! controllers, switches and routers restart, and routers die and move. [`draw`] generates the loss and these events.
 //! Runs and scenarios schedule them, and restore the quorum themselves afterwards.
+//!
+//! A *site* is one gateway: a switch with its controller. Routers register at the site to which anycast leads them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -23,6 +25,7 @@ pub(crate) fn draw(
     time: Range<Duration>,
     max_pause: Duration,
 ) -> Vec<(Duration, Fault)> {
+    // The constant is arbitrary. It makes these draws independent of the others from the same seed.
     let mut random = StdRng::seed_from_u64(seed ^ 0x1055);
     let site = random.random_range(0..sites);
     let loss = loss_of_quorum(seed, sites, site);
@@ -32,18 +35,21 @@ pub(crate) fn draw(
         let any: Site = random.random_range(0..sites);
 
         // A controller whose crash has cost the quorum must stay off.
-        let running = if loss.contains(&Fault::Crash(any)) { site } else { any };
+        let running = if loss.contains(&Fault::CrashController(any)) { site } else { any };
         let router = random.random_range(0..routers);
         let restart_at = at + Duration::from_millis(random.random_range(RESTART_MS));
-        let stop = Fault::RouterStop(router, random.random_bool(0.3));
+        let stop = Fault::StopRouter { router, deregisters: random.random_bool(0.3) };
 
+        // Restarts of a controller are twice as likely as each other event.
         match random.random_range(0..7) {
-            0 | 1 => drawn.extend([(at, Fault::Crash(running)), (restart_at, Fault::Boot(running))]),
+            0 | 1 => {
+                drawn.extend([(at, Fault::CrashController(running)), (restart_at, Fault::StartController(running))])
+            }
             2 => drawn.extend([(at, Fault::SwitchOff(running)), (restart_at, Fault::SwitchOn(running))]),
-            3 => drawn.extend([(at, stop), (restart_at, Fault::RouterStart(router))]),
+            3 => drawn.extend([(at, stop), (restart_at, Fault::StartRouter(router))]),
             4 => drawn.push((at, stop)),
-            5 => drawn.push((at, Fault::RouterStart(router))),
-            _ => drawn.push((at, Fault::RouterMove(router, any))),
+            5 => drawn.push((at, Fault::StartRouter(router))),
+            _ => drawn.push((at, Fault::MoveRouter { router, to: any })),
         }
         at += max_pause.mul_f64(random.random_range(0.0..1.0));
     }
@@ -54,11 +60,11 @@ pub(crate) fn draw(
 fn loss_of_quorum(seed: u64, sites: usize, site: Site) -> Vec<Fault> {
     let others = (0..sites).filter(|other| *other != site);
     match seed % 5 {
-        0 => others.map(Fault::Crash).collect(),
-        1 => others.map(|other| Fault::Sever(other, true)).collect(),
-        2 => others.map(|other| Fault::FillDisk(other, true)).collect(),
-        3 => (0..sites).map(|any| Fault::ClosePort(any, true)).collect(),
+        0 => others.map(Fault::CrashController).collect(),
+        1 => others.map(Fault::CutRaft).collect(),
+        2 => others.map(Fault::FillDisk).collect(),
+        3 => (0..sites).map(Fault::CloseRaftPort).collect(),
         // The others keep their quorum.
-        _ => vec![Fault::Sever(site, true)],
+        _ => vec![Fault::CutRaft(site)],
     }
 }

@@ -103,7 +103,7 @@ impl Router {
             },
         };
         let credentials = certs::router(self.n, self.world.setup().cluster_of_router(self.n))?;
-        let core = RouterCore::new(config, credentials, self.world.net.bytes());
+        let core = RouterCore::new(config, credentials, self.world.net.random_bytes());
         let (inbox, datagrams) = mpsc::unbounded_channel();
         if let Some(uplink) = self.world.uplink(address(self.n)) {
             self.world.set_uplink(address(self.n), Uplink { inbox: Some(inbox), ..uplink });
@@ -199,7 +199,7 @@ impl Daemon {
     }
 
     fn now(&self) -> Now {
-        Now { mono: self.world.now(), unix: self.world.wall(Clock::Router(self.n)) }
+        Now { mono: self.world.now(), unix: self.world.unix_time(Clock::Host(self.n)) }
     }
 
     fn perform(&mut self, actions: Vec<Action>) {

@@ -33,7 +33,7 @@ use crate::machines::Machines;
 use crate::node::Node;
 use crate::quorum_loss;
 use crate::router::Router;
-use crate::server::{Server, ServerOptions};
+use crate::server::{Probes, Server, ServerOptions};
 use crate::setup::Setup;
 use crate::topology::{self, CLUSTER_SITES, MAX_ROUTERS, Site};
 use crate::world::{Clock, World};
@@ -169,7 +169,7 @@ impl Run {
         for (site, node) in self.nodes.iter().enumerate() {
             let switch = node.inspect(|actor| (actor.reconciler.status(), actor.registrar.silent().clone())).await;
             let store = node.store().map(|store| (store.status().role, store.read(|state| state.applied())));
-            story.push(format!("node {}: {store:?}, switch and silent routers: {switch:?}", site + 1));
+            story.push(format!("site {site}: {store:?}, switch and silent routers: {switch:?}"));
         }
         Failure { seed, what, story }
     }
@@ -197,19 +197,19 @@ impl Run {
 
     /// Adds machines, and schedules their starts. Returns the number of routers.
     fn add_routers_and_endpoints(&mut self, begin: Duration) -> usize {
-        let routers = usize::try_from(self.world.net.pick(2..MAX_ROUTERS as u64 + 1)).unwrap_or(2);
+        let routers = usize::try_from(self.world.net.random_in(2..MAX_ROUTERS as u64 + 1)).unwrap_or(2);
         for n in 0..routers {
             let home = self.random_site();
             self.routers.push(Router::new(self.world.clone(), n, home));
-            let at = Duration::from_millis(self.world.net.pick(500..3_500));
-            self.schedule(begin + at, ScheduledEvent::Fault(Fault::RouterStart(n)));
+            let at = Duration::from_millis(self.world.net.random_in(500..3_500));
+            self.schedule(begin + at, ScheduledEvent::Fault(Fault::StartRouter(n)));
         }
 
         if self.world.setup().endpoints {
             for site in 0..self.nodes.len() {
-                self.endpoints.push(Endpoint::new(self.world.clone(), site, access::mac(site)));
-                let at = Duration::from_millis(self.world.net.pick(500..3_500));
-                self.schedule(at, ScheduledEvent::Fault(Fault::EndpointStart(site)));
+                self.endpoints.push(Endpoint::new(self.world.clone(), site, access::endpoint_mac(site)));
+                let at = Duration::from_millis(self.world.net.random_in(500..3_500));
+                self.schedule(at, ScheduledEvent::Fault(Fault::StartEndpoint(site)));
             }
         }
         routers
@@ -223,7 +223,7 @@ impl Run {
 
         let mut drawn = faults::draw(seed, setup, sites, routers, FAULTS_FROM, FAULTS_UNTIL);
         if setup.quorum_loss {
-            let lost_at = FAULTS_FROM + Duration::from_millis(self.world.net.pick(0..16_000));
+            let lost_at = FAULTS_FROM + Duration::from_millis(self.world.net.random_in(0..16_000));
             drawn.extend(quorum_loss::draw(seed, sites, routers, lost_at..end, MAX_PAUSE));
         }
         if setup.group.is_some() {
@@ -231,7 +231,7 @@ impl Run {
         }
 
         // Only an audit, in which a controller reads its switch back, finds the updates that the switch has forgotten.
-        if drawn.iter().any(|(_, fault)| matches!(fault, Fault::Forget(..))) {
+        if drawn.iter().any(|(_, fault)| matches!(fault, Fault::ForgetUpdates { .. })) {
             self.world.set_audit_interval(4);
         }
         for (at, fault) in drawn {
@@ -250,7 +250,7 @@ impl Run {
     }
 
     fn random_site(&self) -> Site {
-        usize::try_from(self.world.net.pick(0..self.nodes.len() as u64)).unwrap_or(0)
+        self.world.net.random_index(self.nodes.len())
     }
 
     /// Schedules an event.
@@ -284,7 +284,7 @@ impl Run {
             }
             ScheduledEvent::ChangeConfiguration => {
                 self.change_configuration();
-                let pause = Duration::from_millis(self.world.net.pick(300..1_500));
+                let pause = Duration::from_millis(self.world.net.random_in(300..1_500));
                 self.schedule(at + pause, ScheduledEvent::ChangeConfiguration);
             }
             ScheduledEvent::Machines => {
@@ -306,53 +306,61 @@ impl Run {
     pub async fn perform(&mut self, fault: Fault) -> Result<(), String> {
         for (n, router) in self.routers.iter_mut().enumerate() {
             router.may_have_flapped |= fault.may_be_a_flap_of(n);
-            router.may_be_refused |= matches!(fault, Fault::Clock(whose, _) if whose == Clock::Router(n));
+            router.may_be_refused |= matches!(fault, Fault::SetClockError { clock, .. } if clock == Clock::Host(n));
         }
 
         let world = &self.world;
         match fault {
-            Fault::Crash(site) => self.nodes[site].crash(),
-            Fault::Boot(site) => self.nodes[site].start().await?,
-            Fault::Hang(site, is_hung) => world.net.hang(site, is_hung),
-            Fault::Replace(site) => self.replace_controller(site).await?,
-            Fault::Clock(whose, error) => world.set_clock_error(whose, error),
-            Fault::Disk(site, time) => world.net.slow_disk(site, time),
-            Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
-            Fault::Wipe(site) => {
+            Fault::CrashController(site) => self.nodes[site].crash(),
+            Fault::StartController(site) => self.nodes[site].start().await?,
+            Fault::WipeController(site) => {
                 self.nodes[site].crash();
                 self.nodes[site].wipe();
             }
+            Fault::ReplaceController(site) => self.replace_controller(site).await?,
+            Fault::HangController(site) => world.net.set_hung(site, true),
+            Fault::ResumeController(site) => world.net.set_hung(site, false),
+            Fault::SetClockError { clock, seconds } => world.set_clock_error(clock, seconds),
+            Fault::SlowDisk { site, max_sync_time } => world.net.set_slow_disk(site, Some(max_sync_time)),
+            Fault::EndSlowDisk(site) => world.net.set_slow_disk(site, None),
+            Fault::FillDisk(site) => self.nodes[site].set_disk_full(true).await?,
+            Fault::FreeDisk(site) => self.nodes[site].set_disk_full(false).await?,
 
-            Fault::Cut(pairs, is_cut) => pairs.into_iter().for_each(|(from, to)| world.net.cut(from, to, is_cut)),
-            Fault::Weather(faults) => world.net.set_datagram_faults(faults),
-            Fault::Sever(site, is_severed) => world.net.sever(site, is_severed),
-            Fault::Stall(site, time) => world.net.stall(site, time),
-            Fault::ClosePort(site, is_closed) => world.net.close_port(site, is_closed),
-            Fault::Isolate(cluster, is_isolated) => world.net.isolate(cluster, is_isolated),
+            Fault::CutLinks(pairs) => world.net.set_links_cut(pairs, true),
+            Fault::RestoreLinks(pairs) => world.net.set_links_cut(pairs, false),
+            Fault::SetDatagramFaults(faults) => world.net.set_datagram_faults(faults),
+            Fault::CutRaft(site) => world.net.set_raft_cut(site, true),
+            Fault::RestoreRaft(site) => world.net.set_raft_cut(site, false),
+            Fault::CloseRaftPort(site) => world.net.set_port_closed(site, true),
+            Fault::OpenRaftPort(site) => world.net.set_port_closed(site, false),
+            Fault::DelayCalls { site, max_delay } => world.net.set_call_delay(site, Some(max_delay)),
+            Fault::EndCallDelay(site) => world.net.set_call_delay(site, None),
+            Fault::CutPeering { cluster } => world.net.set_peering_cut(cluster, true),
+            Fault::RestorePeering { cluster } => world.net.set_peering_cut(cluster, false),
 
             Fault::SwitchOff(site) => {
                 world.switch(site).stop();
                 world.notify_sessions(site);
             }
             Fault::SwitchOn(site) => self.switch_on(site),
-            Fault::Refuse(site, updates) => world.switch(site).updates_to_refuse += updates,
-            Fault::Forget(site, updates) => world.switch(site).updates_to_forget += updates,
+            Fault::RefuseUpdates { site, count } => world.switch(site).updates_to_refuse += count,
+            Fault::ForgetUpdates { site, count } => world.switch(site).updates_to_forget += count,
 
-            Fault::RouterStop(n, deregisters) => self.routers[n].stop(deregisters),
-            Fault::RouterStart(n) => self.routers[n].start()?,
-            Fault::RouterMove(n, site) => self.routers[n].route_to(site),
-            Fault::RouterDrain(n, drains) => self.routers[n].drain(drains),
-            Fault::Drain(n, draining) => {
-                self.propose(|at| Command::Drain { at, key: topology::router_key(n), draining })
+            Fault::StartRouter(router) => self.routers[router].start()?,
+            Fault::StopRouter { router, deregisters } => self.routers[router].stop(deregisters),
+            Fault::MoveRouter { router, to } => self.routers[router].route_to(to),
+            Fault::DrainByRouter { router, drains } => self.routers[router].drain(drains),
+            Fault::DrainByOperator { router, drains } => {
+                self.propose(|at| Command::Drain { at, key: topology::router_key(router), draining: drains })
             }
-            Fault::Revoke(n, is_providers_key) => self.revoke(n, is_providers_key),
+            Fault::RevokeKey { router, is_providers_key } => self.revoke(router, is_providers_key),
 
-            Fault::EndpointStart(n) => self.endpoints[n].start(access::wanted(Lease::Short)),
-            Fault::EndpointStop(n, true) => self.endpoints[n].leave(),
-            Fault::EndpointStop(n, false) => self.endpoints[n].power_off(),
+            Fault::StartEndpoint(site) => self.endpoints[site].start(access::metalink_request(Lease::Short)),
+            Fault::StopEndpoint { site, releases: true } => self.endpoints[site].leave(),
+            Fault::StopEndpoint { site, releases: false } => self.endpoints[site].power_off(),
 
-            Fault::Server(n, Some(site)) => self.start_or_move_server(n, site)?,
-            Fault::Server(n, None) => {
+            Fault::StartOrMoveServer { server, site } => self.start_or_move_server(server, site)?,
+            Fault::PowerOffServer(n) => {
                 if let Some(mut server) = self.servers.remove(&n) {
                     server.power_off();
                 }
@@ -377,7 +385,7 @@ impl Run {
     /// The router's own operator revokes its key or its provider's, so that this holds in all clusters.
     fn revoke(&self, n: usize, is_providers_key: bool) {
         let first_site = self.world.setup().cluster_of_router(n) * CLUSTER_SITES;
-        let chain = self.nodes[first_site].history().chain(&topology::router_key(n));
+        let chain = self.nodes[first_site].history().certificate_keys(&topology::router_key(n));
         let place_in_chain = if is_providers_key { 1 } else { 0 };
         // A router without any registration has no recorded key.
         let Some(&fingerprint) = chain.get(place_in_chain) else { return };
@@ -392,7 +400,7 @@ impl Run {
             return Ok(());
         }
         let group = self.world.setup().group.ok_or("the run has no group")?;
-        let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
+        let options = ServerOptions { probes: Probes::Answered, ..ServerOptions::DEFAULT };
         self.servers.insert(n, Server::start_with(&self.world, n, site, group, options)?);
         Ok(())
     }
@@ -435,10 +443,10 @@ impl Run {
     fn propose_at(&self, site: Site, command: impl FnOnce(u64) -> Command) {
         let Some(store) = self.nodes[site].store().cloned() else { return };
         let world = self.world.clone();
-        let command = command(world.unix_ms(Clock::Site(site)));
+        let command = command(world.unix_ms(Clock::Controller(site)));
         tokio::spawn(async move {
             let outcome = store.propose_as::<Reply>(command.clone(), COMMAND_TIMEOUT).await;
-            world.log(|| format!("{command:?} through node {}: {outcome:?}", site + 1));
+            world.log(|| format!("{command:?} through site {site}: {outcome:?}"));
         });
     }
 
@@ -472,9 +480,9 @@ impl Run {
             let version = config.version;
             let command = Command::PutConfig { at: 0, config };
             let outcome = store.propose_as::<Reply>(command, COMMAND_TIMEOUT).await;
-            world.log(|| format!("configuration {version} with {marker} through node {}: {outcome:?}", site + 1));
+            world.log(|| format!("configuration {version} with {marker} through site {site}: {outcome:?}"));
             if let Ok((_, Reply::Done)) = outcome {
-                history.acknowledged(version, marker);
+                history.note_acknowledged(version, marker);
             }
         });
     }

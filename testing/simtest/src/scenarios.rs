@@ -52,7 +52,7 @@ pub(crate) async fn settled_cluster_in(seed: u64, world: Arc<World>) -> Result<R
         run.routers.push(Router::new(world.clone(), n, n % SITES));
     }
     for n in 0..SITES {
-        run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
+        run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::StartRouter(n)));
     }
 
     let settled = async {
@@ -67,7 +67,7 @@ pub(crate) async fn settled_cluster_in(seed: u64, world: Arc<World>) -> Result<R
 }
 
 /// Adds the run's log and the state of its nodes to a condition that did not hold.
-pub(crate) async fn with_log(seed: u64, run: &Run, outcome: Result<(), String>) -> Result<(), Failure> {
+pub(crate) async fn attach_log(seed: u64, run: &Run, outcome: Result<(), String>) -> Result<(), Failure> {
     match outcome {
         Ok(()) => Ok(()),
         Err(what) => Err(run.failure(seed, what).await),
@@ -100,7 +100,7 @@ pub(crate) async fn poll_until(
 /// Proposes a command through a controller and waits for the result. `command` gets that controller's Unix time in ms.
 pub(crate) async fn command(run: &Run, through: Site, command: impl FnOnce(u64) -> Command) -> Result<Reply, String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
-    let at = run.world.unix_ms(Clock::Site(through));
+    let at = run.world.unix_ms(Clock::Controller(through));
     let (_, reply) = store.propose_as::<Reply>(command(at), Duration::from_secs(5)).await.map_err(|e| e.to_string())?;
     Ok(reply)
 }
@@ -121,7 +121,7 @@ pub(crate) async fn create_link_and_metanet(run: &Run, link: AccessLink, metanet
 pub(crate) fn switches_with_router(run: &Run, n: usize) -> Vec<Site> {
     let key = topology::router_key(n);
     let index = run.nodes.iter().find_map(|node| node.store()?.read(|state| Some(state.registration(&key)?.router)));
-    let holds = |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).has(&key, index);
+    let holds = |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).names_router(&key, index);
     (0..run.world.sites()).filter(holds).collect()
 }
 
@@ -139,7 +139,7 @@ fn registered_at(run: &Run, site: Site, n: usize) -> Option<u16> {
 pub async fn keys_are_revoked(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let outcome = revoke_and_restore(&mut run).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 /// The places of keys in a router's certificate chain.
@@ -153,7 +153,7 @@ async fn revoke(run: &mut Run, n: usize, place_in_chain: usize, through: Site) -
         return Err(format!("router {n} is in the switches of {sites:?} only"));
     }
 
-    let chain = run.nodes[0].history().chain(&topology::router_key(n));
+    let chain = run.nodes[0].history().certificate_keys(&topology::router_key(n));
     let fingerprint = *chain.get(place_in_chain).ok_or("a chain is too short")?;
     let note = format!("router {n}'s");
     let reply = command(run, through, |at| Command::Revoke { at, fingerprint, note }).await?;
@@ -174,9 +174,9 @@ async fn revoke_and_restore(run: &mut Run) -> Result<(), String> {
 
     // The routers continue to register, and a restarted controller must also refuse them.
     for site in 0..SITES {
-        run.perform(Fault::Crash(site)).await?;
+        run.perform(Fault::CrashController(site)).await?;
         wait(run, Duration::from_secs(1)).await?;
-        run.perform(Fault::Boot(site)).await?;
+        run.perform(Fault::StartController(site)).await?;
         wait(run, OBSERVATION).await?;
         for n in [0, 1] {
             if !switches_with_router(run, n).is_empty() || registered_at(run, site, n).is_some() {
@@ -202,20 +202,20 @@ pub async fn a_controller_is_wiped(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let site = site_of_seed(seed);
     let outcome = wipe_and_replace(&mut run, site).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn wipe_and_replace(run: &mut Run, site: Site) -> Result<(), String> {
     let other = (site + 1) % SITES;
-    run.perform(Fault::Wipe(site)).await?;
+    run.perform(Fault::WipeController(site)).await?;
 
     // An operator's likely first attempt. Its error text does not matter here, only that nothing changes.
     let started = run.nodes[site].start().await;
     run.world.log(|| format!("under its old id: {started:?}"));
     for _ in 0..10 {
         wait(run, Duration::from_secs(1)).await?;
-        if run.nodes[site].has_epoch() || run.nodes[site].store().is_some_and(|store| store.is_leader()) {
-            return Err(format!("node {} lost its disk and takes part again under its old id", site + 1));
+        if run.nodes[site].may_write_switch() || run.nodes[site].store().is_some_and(|store| store.is_leader()) {
+            return Err(format!("site {site} lost its disk and takes part again under its old id"));
         }
     }
 
@@ -227,15 +227,15 @@ async fn wipe_and_replace(run: &mut Run, site: Site) -> Result<(), String> {
     }
 
     // They also accept new writes.
-    run.perform(Fault::RouterStart(LATE_ROUTER)).await?;
-    run.perform(Fault::RouterMove(LATE_ROUTER, other)).await?;
+    run.perform(Fault::StartRouter(LATE_ROUTER)).await?;
+    run.perform(Fault::MoveRouter { router: LATE_ROUTER, to: other }).await?;
     wait(run, OBSERVATION).await?;
     if registered_at(run, other, LATE_ROUTER) != Some(topology::gateway(other).0) {
         return Err("a router that came meanwhile is not registered".into());
     }
 
-    run.perform(Fault::Crash(site)).await?;
-    run.perform(Fault::Replace(site)).await?;
+    run.perform(Fault::CrashController(site)).await?;
+    run.perform(Fault::ReplaceController(site)).await?;
     run.settle().await?;
     if run.nodes[site].store().is_none_or(|store| !store.status().voters.contains_key(&store.id())) {
         return Err("the new node has no vote".into());
@@ -250,18 +250,18 @@ async fn wipe_and_replace(run: &mut Run, site: Site) -> Result<(), String> {
 /// The condition that did not hold.
 pub async fn a_clock_is_set(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
-    let minutes = i64::try_from(run.world.net.pick(2..11)).unwrap_or(2);
+    let minutes = i64::try_from(run.world.net.random_in(2..11)).unwrap_or(2);
     let skew = if seed.is_multiple_of(2) { minutes * 60 } else { -minutes * 60 };
     let outcome = register_with_wrong_clock(&mut run, skew).await;
-    with_log(seed, &run, outcome).await.map_err(|mut failure| {
+    attach_log(seed, &run, outcome).await.map_err(|mut failure| {
         failure.what = format!("with a clock {skew} s ahead: {}", failure.what);
         failure
     })
 }
 
 async fn register_with_wrong_clock(run: &mut Run, skew: i64) -> Result<(), String> {
-    run.perform(Fault::Clock(Clock::Site(0), skew)).await?;
-    run.perform(Fault::RouterStart(LATE_ROUTER)).await?;
+    run.perform(Fault::SetClockError { clock: Clock::Controller(0), seconds: skew }).await?;
+    run.perform(Fault::StartRouter(LATE_ROUTER)).await?;
     wait(run, OBSERVATION).await?;
 
     for _ in 0..10 {
@@ -272,7 +272,7 @@ async fn register_with_wrong_clock(run: &mut Run, skew: i64) -> Result<(), Strin
             for site in 0..SITES {
                 let got = registered_at(run, site, n);
                 if got != expected {
-                    return Err(format!("router {n} is registered at {got:?}, not {expected:?}, by node {}", site + 1));
+                    return Err(format!("router {n} is registered at {got:?}, not {expected:?}, by site {site}"));
                 }
             }
         }
@@ -280,7 +280,7 @@ async fn register_with_wrong_clock(run: &mut Run, skew: i64) -> Result<(), Strin
     run.settle().await?;
 
     // The correction of the clock is a jump, too.
-    run.perform(Fault::Clock(Clock::Site(0), 0)).await?;
+    run.perform(Fault::SetClockError { clock: Clock::Controller(0), seconds: 0 }).await?;
     run.settle().await?;
     wait(run, OBSERVATION).await?;
     run.settle().await.map(|_| ())

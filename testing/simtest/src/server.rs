@@ -1,6 +1,9 @@
-//! A server of an anycast group: the real state machine of `dmux member` on a simulated socket. It joins its group at
-//! the gateway to which anycast routes its datagrams, and renews that lease until it is stopped. Runs and scenarios own
+//! A server of an anycast group: the real state machine of `dmux member` on a simulated socket. Runs and scenarios own
 //! the [`Server`]s.
+//!
+//! An *anycast group* is one address whose flows the gateways spread over a set of servers, its *members*. A server
+//! joins at the gateway to which anycast routes its datagrams, and gets a *lease*: it is a member for that long, and
+//! renews the lease with the same request until it is stopped. It may also ask the gateway to probe its service.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -34,22 +37,26 @@ pub struct ServerOptions {
     pub close_on_failure: Option<bool>,
     /// Its own health checks fail.
     pub is_failing: bool,
-    /// It asks the gateway to probe its service, and answers no probe.
-    pub is_unreachable: bool,
-    /// It asks for these probes, and answers them.
-    pub is_checked: bool,
+    pub probes: Probes,
+}
+
+/// Whether a server asks its gateway to probe its service, and whether that service then answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Probes {
+    NotRequested,
+    Answered,
+    Unanswered,
 }
 
 impl ServerOptions {
-    /// A healthy server that asks for no checks.
+    /// A healthy server that asks for no probes.
     pub const DEFAULT: Self = Self {
         weight: 1,
         backup: false,
         direct: false,
         close_on_failure: None,
         is_failing: false,
-        is_unreachable: false,
-        is_checked: false,
+        probes: Probes::NotRequested,
     };
 }
 
@@ -86,13 +93,14 @@ impl Server {
             backup: options.backup,
         };
         let mut core = MemberCore::new(config, certs::server(n, group)?);
-        // A draining member keeps its flows, and gets new ones only if the group has no other member.
+        // A member whose own health checks fail asks to *drain*, which is to get new flows only if the group has no
+        // other member.
         core.set_draining(options.is_failing);
         core.set_close_on_failure(options.close_on_failure);
-        let wants_checks = options.is_unreachable || options.is_checked;
+        let wants_probes = options.probes != Probes::NotRequested;
         // The bytes are the payload of UDP probes. Simulated servers answer any.
-        core.set_check(if wants_checks { Some(b"?".to_vec()) } else { None });
-        if !options.is_unreachable {
+        core.set_check(if wants_probes { Some(b"?".to_vec()) } else { None });
+        if options.probes != Probes::Unanswered {
             world.answering_servers.lock().insert(*address(n).ip());
         }
 
@@ -159,6 +167,7 @@ impl Process {
                 if answer.is_some() {
                     direct.note_answered(&self.core);
                 }
+                // This selects the source of the next request, and returns what the answer means for the membership.
                 answer = direct.on_answer(answer);
             }
 
@@ -166,7 +175,8 @@ impl Process {
                 Some(Answer::Joined(_)) if is_last => return,
                 Some(Answer::Joined(lease)) => lease / RENEWALS,
                 Some(Answer::Refused { .. }) => Duration::from_secs(1),
-                // `Again` asks for a repetition at once, for example with the cookie that the gateway has just sent.
+                // `Again` asks for a repetition at once, for example with a cookie that the gateway has just sent to
+                // verify the source address.
                 Some(Answer::Again) | None => Duration::ZERO,
             };
             tokio::time::sleep(pause).await;
@@ -175,9 +185,8 @@ impl Process {
 
     /// Asks to join, or to renew the lease.
     fn send_request(&mut self) {
-        // Servers are numbered with the routers, and have the same kind of clock.
-        let now = self.world.wall(Clock::Router(self.n));
-        let nonce = self.world.net.pick(0..u64::MAX);
+        let now = self.world.unix_time(Clock::Host(self.n));
+        let nonce = self.world.net.random_in(0..u64::MAX);
         let mut source = address(self.n);
         let request = match &self.direct {
             Some(direct) => {
@@ -186,7 +195,11 @@ impl Process {
                 }
                 direct.ask(&mut self.core, now, nonce)
             }
-            None => self.core.ask(now, nonce, false),
+            None => {
+                // A server that stops does not leave, so that its flows survive a restart.
+                let leaves = false;
+                self.core.ask(now, nonce, leaves)
+            }
         };
         self.world.from_host(address(self.n), source, REGISTRATION, &request);
     }

@@ -3,7 +3,7 @@
 
 use dmux_controller::config::ConfigBuilder;
 use dmux_controller::model::GroupAddress;
-use dmux_controller::model::{Level, Policy};
+use dmux_controller::model::{Level, Policy, Transport};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -63,6 +63,7 @@ impl Setup {
 
     /// Enables each feature for some seeds.
     pub fn draw(seed: u64) -> Self {
+        // The constant is arbitrary. It makes these draws independent of the others from the same seed.
         let mut random = StdRng::seed_from_u64(seed ^ 0x5e7);
         let policies = [draw_policy(&mut random), draw_policy(&mut random)];
         Self {
@@ -76,7 +77,7 @@ impl Setup {
             buckets: if random.random_bool(0.2) { 256 } else { 16 },
             upgrade: if random.random_bool(0.2) { Some(PREVIOUS_FORMAT) } else { None },
             quorum_loss: random.random_bool(0.3),
-            group: if random.random_bool(0.5) { Some(group(random.random_bool(0.5))) } else { None },
+            group: if random.random_bool(0.5) { Some(group(draw_transport(&mut random))) } else { None },
             clusters: 1,
         }
     }
@@ -121,4 +122,8 @@ fn draw_policy(random: &mut StdRng) -> Policy {
     // The default is twice as likely as each other policy.
     let policies = [Policy::Closest, Policy::Closest, Policy::ClosestRouter, Policy::Weighted];
     policies.choose(random).copied().unwrap_or_default()
+}
+
+fn draw_transport(random: &mut StdRng) -> Transport {
+    if random.random_bool(0.5) { Transport::Tcp } else { Transport::Udp }
 }

@@ -28,7 +28,7 @@ const RESOURCE_EXHAUSTED: i32 = 8;
 #[derive(Debug, Default)]
 pub struct Switch {
     /// The number of the current start, from 1; 0 while it is off.
-    boot: u64,
+    start_number: u64,
     /// Number of starts, also while it is off.
     total_starts: u64,
     /// Whether a controller has loaded the P4 program.
@@ -54,8 +54,13 @@ pub struct Switch {
     pub updates_to_forget: u32,
 }
 
-/// A process of a controller: node id and number of starts.
-pub type ControllerProcess = (u64, u64);
+/// One process of a controller. A restart makes another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ControllerProcess {
+    /// The controller's id in the Raft cluster.
+    pub node: u64,
+    pub start_number: u64,
+}
 
 impl Switch {
     /// A switch that is on, with empty tables.
@@ -69,24 +74,24 @@ impl Switch {
     pub fn start(&mut self) {
         let total_starts = self.total_starts + 1;
         let writers = std::mem::take(&mut self.writers);
-        *self = Self { boot: total_starts, total_starts, writers, ..Self::default() };
+        *self = Self { start_number: total_starts, total_starts, writers, ..Self::default() };
     }
 
     /// Cuts the power.
     pub fn stop(&mut self) {
-        self.boot = 0;
+        self.start_number = 0;
         self.cpu = None;
         self.primary = None;
     }
 
     /// The number of the current start, by which callers notice a restart; 0 while it is off.
-    pub fn boot(&self) -> u64 {
-        self.boot
+    pub fn start_number(&self) -> u64 {
+        self.start_number
     }
 
     /// Whether it has no power.
     pub fn is_off(&self) -> bool {
-        self.boot == 0
+        self.start_number == 0
     }
 
     /// Arbitration (P4Runtime §5): the client with the highest election id is the primary. Returns the primary's id if
@@ -136,8 +141,7 @@ impl Switch {
             Action::Write(updates) => {
                 // The upper half of an election id is the epoch.
                 let epoch = (id.0 >> u64::BITS) as u64;
-                let (node, _) = who;
-                self.writers.entry(epoch).or_default().insert(node);
+                self.writers.entry(epoch).or_default().insert(who.node);
                 Event::Written(Ok(updates.iter().map(|update| self.write(update)).collect()))
             }
         };
@@ -222,7 +226,7 @@ impl Switch {
     }
 
     /// Whether tables, meters and static entities equal a plan.
-    pub fn holds(&self, plan: &Plan) -> bool {
+    pub fn equals_plan(&self, plan: &Plan) -> bool {
         !self.is_off()
             && self.entries == *plan.table_entries()
             && self.meters == *plan.meter_rates()
@@ -242,12 +246,12 @@ impl Switch {
     }
 
     /// Whether it is on, and stores all updates.
-    pub fn works(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         !self.is_off() && self.updates_to_refuse == 0 && self.updates_to_forget == 0
     }
 
     /// An epoch in which two controllers wrote, if there is one.
-    pub fn written_by_two(&self) -> Option<u64> {
+    pub fn epoch_with_two_writers(&self) -> Option<u64> {
         self.writers.iter().find(|(_, nodes)| nodes.len() > 1).map(|(epoch, _)| *epoch)
     }
 
@@ -278,7 +282,7 @@ impl Switch {
     }
 
     /// Whether a metalink identifier (MLI) is the one on which an endpoint talks to the controller.
-    pub fn is_control(&self, port: u16, mac: MacAddr, mli: u32) -> bool {
+    pub fn is_control_metalink(&self, port: u16, mac: MacAddr, mli: u32) -> bool {
         if self.is_off() {
             return false;
         }
@@ -291,8 +295,9 @@ impl Switch {
         })
     }
 
-    /// Number of an endpoint's metalinks; `None` if it differs between the two directions.
-    pub fn metalinks_of(&self, port: u16, mac: MacAddr) -> Option<usize> {
+    /// Number of an endpoint's metalinks. Each needs one entry to receive and one to send; `None` if the numbers of
+    /// these differ.
+    pub fn count_metalinks(&self, port: u16, mac: MacAddr) -> Option<usize> {
         let endpoint = self.endpoint(port, mac);
         let mut from_endpoint = 0;
         let mut to_endpoint = 0;

@@ -23,7 +23,7 @@ use dmux_tables::internal::{AnyEntry, MetalinkRxAction};
 use dmux_wire::{CONTROL_MLI, Ethernet, Substrate, ethernet};
 use tokio::sync::{mpsc, watch};
 
-use crate::crash_points::FaultPoint;
+use crate::crash_points::CrashPoint;
 use crate::switch::ControllerProcess;
 use crate::topology::Site;
 use crate::world::World;
@@ -48,20 +48,22 @@ impl PacketOutSink for ToSwitch {
 
         let is_to_endpoint = is_answer(&packet.payload);
         let crash_points = &self.world.crash_points;
-        if crash_points.is_dead(self.site) || (is_to_endpoint && crash_points.reached(self.site, FaultPoint::Answering))
+        if crash_points.has_crashed(self.site)
+            || (is_to_endpoint && crash_points.crashes_at(self.site, CrashPoint::Answering))
         {
             return Err("it is dead".into());
         }
 
         self.world.from_switch(self.site, &packet.payload);
         if is_to_endpoint {
-            crash_points.reached(self.site, FaultPoint::Answered);
+            crash_points.note_step(self.site, CrashPoint::Answered);
         }
         Ok(())
     }
 }
 
-/// Whether a frame answers an endpoint's request.
+/// Whether a frame answers an endpoint's request. Frames to endpoints have a *substrate* header, which names a metalink
+/// by its identifier (MLI). Requests and answers use a reserved one.
 fn is_answer(frame: &[u8]) -> bool {
     let Ok((header, rest)) = Ethernet::parse(frame) else { return false };
     let substrate = Substrate::parse(rest).map(|(substrate, _)| substrate);
@@ -99,8 +101,7 @@ impl Session {
         let mut generation = 0;
         loop {
             let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|e| *e) else { return };
-            let (node, _) = self.process;
-            let id = ElectionId::of_epoch(epoch.unwrap_or(0), node);
+            let id = ElectionId::of_epoch(epoch.unwrap_or(0), self.process.node);
             generation += 1;
             let Some(why) = self.serve(generation, id).await else { return };
 
@@ -108,7 +109,7 @@ impl Session {
             if !self.report(generation, Event::Disconnected { why }).await {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(self.world.net.pick(50..500))).await;
+            tokio::time::sleep(Duration::from_millis(self.world.net.random_in(50..500))).await;
         }
     }
 
@@ -121,8 +122,8 @@ impl Session {
     async fn serve(&mut self, generation: u64, id: ElectionId) -> Option<String> {
         let (cpu, mut packets) = mpsc::unbounded_channel();
         let mut switch_changes = self.world.session_notifications(self.site);
-        let boot = self.world.switch(self.site).boot();
-        if boot == 0 {
+        let start_number = self.world.switch(self.site).start_number();
+        if self.world.switch(self.site).is_off() {
             return Some("connection refused".into());
         }
         if let Err(primary) = self.world.switch(self.site).claim(id, self.process, cpu) {
@@ -137,7 +138,7 @@ impl Session {
             tokio::select! {
                 changed = switch_changes.changed() => {
                     let switch = self.world.switch(self.site);
-                    if changed.is_err() || switch.boot() != boot {
+                    if changed.is_err() || switch.start_number() != start_number {
                         return Some("the switch closed the stream".into());
                     }
                     if !switch.is_primary(id, self.process) {
@@ -154,7 +155,7 @@ impl Session {
                 action = self.actions.recv() => {
                     let action = action?;
                     if action.generation == generation {
-                        self.spawn_action(boot, id, action);
+                        self.spawn_action(start_number, id, action);
                     }
                 }
                 changed = self.epoch.changed() => {
@@ -166,24 +167,24 @@ impl Session {
     }
 
     /// Performs an action after a short latency, and reports its result after another. The action is lost if the switch
-    /// has restarted since `boot`, or if the controller crashes at this step.
-    fn spawn_action(&self, boot: u64, id: ElectionId, SwitchAction { generation, action, .. }: SwitchAction) {
+    /// has restarted since `start_number`, or if the controller crashes at this step.
+    fn spawn_action(&self, start_number: u64, id: ElectionId, SwitchAction { generation, action, .. }: SwitchAction) {
         let Self { site, process, .. } = *self;
         let world = self.world.clone();
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
-            let latency = || Duration::from_millis(world.net.pick(1..5));
-            let crashes_at = |point| writes_metalink(&action) && world.crash_points.reached(site, point);
+            let latency = || Duration::from_millis(world.net.random_in(1..5));
+            let crashes_at = |point| writes_metalink(&action) && world.crash_points.crashes_at(site, point);
 
             tokio::time::sleep(latency()).await;
-            if world.crash_points.is_dead(site) || crashes_at(FaultPoint::Writing) {
+            if world.crash_points.has_crashed(site) || crashes_at(CrashPoint::Writing) {
                 return;
             }
-            if world.switch(site).boot() != boot {
+            if world.switch(site).start_number() != start_number {
                 return;
             }
             let event = world.switch(site).perform(id, process, &action);
-            if crashes_at(FaultPoint::Written) {
+            if crashes_at(CrashPoint::Written) {
                 return;
             }
 

@@ -1,5 +1,5 @@
 //! The fixed addresses and ids of a simulation. Sites and routers are numbered from 0, and all else follows from the
-//! number.
+//! number. Logs and messages name sites by that number. Only the ids of gateways and of Raft's nodes begin at 1.
 //!
 //! A *site* has one gateway: a switch with its controller. Three sites form a cluster. A *router* registers at a
 //! gateway for one protocol, and belongs to one *provider*, the organisation that runs it. The servers of an anycast
@@ -17,6 +17,8 @@ pub type Site = usize;
 
 /// The anycast address at which routers register and servers join.
 pub const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), dmux_wire::DMUX_PORT);
+/// The switch port that leads to the Internet.
+pub const UPSTREAM_PORT: u16 = 1;
 /// The switch port of each site's own LAN, the *access link*, on which its endpoint is.
 pub const ACCESS_PORT: u16 = 2;
 /// The name of each access link.
@@ -39,16 +41,19 @@ pub fn gateway(site: Site) -> GatewayId {
 }
 
 /// A gateway's unicast address.
-pub fn unicast(site: Site) -> Ipv4Addr {
+pub fn gateway_address(site: Site) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, u8::try_from(site + 1).unwrap_or(u8::MAX))
 }
 
 /// Maximum number of routers.
 pub const MAX_ROUTERS: usize = 6;
 
+/// The port of all routers and servers.
+pub const HOST_PORT: u16 = 4000;
+
 /// Address and port of the `n`th router, or of the server with this number.
 pub fn address(n: usize) -> SocketAddrV4 {
-    SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 100 + u8::try_from(n).unwrap_or(0)), 4000)
+    SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 100 + u8::try_from(n).unwrap_or(0)), HOST_PORT)
 }
 
 /// The protocols that routers serve.
@@ -69,13 +74,13 @@ pub fn router_key(n: usize) -> RegistrationKey {
     RegistrationKey { protocol: protocol(n), router: address(n) }
 }
 
-/// Numbers of the servers of the group, for [`address`].
-pub const SERVERS: Range<usize> = MAX_ROUTERS..MAX_ROUTERS + 3;
+/// The number of the first server. Servers are numbered after the routers, so that their addresses differ.
+pub const FIRST_SERVER: usize = MAX_ROUTERS;
 
-/// The group of a run.
-pub fn group(is_tcp: bool) -> GroupAddress {
-    GroupAddress {
-        address: SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 10), 80),
-        transport: if is_tcp { Transport::Tcp } else { Transport::Udp },
-    }
+/// Numbers of the servers of the group, for [`address`].
+pub const SERVERS: Range<usize> = FIRST_SERVER..FIRST_SERVER + 3;
+
+/// The anycast group of a run.
+pub fn group(transport: Transport) -> GroupAddress {
+    GroupAddress { address: SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 10), 80), transport }
 }

@@ -3,6 +3,10 @@
 //!
 //! A release is simulated by the newest *format version* (`Level`) that its *store* supports, which is a controller's
 //! copy of the state that Raft replicates. A cluster uses the highest version that all its controllers support.
+//!
+//! This file checks the versions. Lost writes and differing states are found by the invariants that a [`Run`] checks
+//! whenever time passes. `Run::settle` waits until all controllers agree and all switches are in sync. A *site* is one
+//! switch with its controller, and *routers* register there, which adds writes to those of the operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use dmux_raft_store::ProposeError;
 use crate::faults::Fault;
 use crate::router::Router;
 use crate::run::{Failure, Run, ScheduledEvent};
-use crate::scenarios::{SITES, site_of_seed, wait, with_log};
+use crate::scenarios::{SITES, attach_log, site_of_seed, wait};
 use crate::setup::{PREVIOUS_FORMAT, Setup};
 use crate::topology::Site;
 use crate::world::World;
@@ -32,17 +36,17 @@ const RISES_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 /// The condition that did not hold.
 pub async fn a_cluster_is_upgraded(seed: u64) -> Result<(), Failure> {
-    // Half of the seeds begin with version 20, the last one that lacks the command of `answers_as`.
+    // Half of the seeds begin with version 20, the last one that lacks the command of `check_behaves_as`.
     let old = if seed.is_multiple_of(2) { PREVIOUS_FORMAT } else { Level::V20 };
     let world: Arc<World> = World::new(seed, SITES, Setup { upgrade: Some(old), ..Setup::PLAIN }, false);
     let mut run = Run::new(&world);
     // Router `n` restarts with the controller of site `n`. There is one more, which runs throughout.
     for n in 0..=SITES {
         run.routers.push(Router::new(world.clone(), n, n % SITES));
-        run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
+        run.schedule(Duration::from_secs(2), ScheduledEvent::Fault(Fault::StartRouter(n)));
     }
     let outcome = upgrade_and_downgrade(&mut run, old, site_of_seed(seed)).await;
-    with_log(seed, &run, outcome).await
+    attach_log(seed, &run, outcome).await
 }
 
 async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result<(), String> {
@@ -53,22 +57,21 @@ async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result
     // From now on, operators change the configuration about every second.
     run.schedule(run.world.now(), ScheduledEvent::ChangeConfiguration);
     for upgraded in 0..SITES {
-        has_level(run, old)?;
+        check_format_version(run, old)?;
         let site = (first + upgraded) % SITES;
-        answers_as(run, site, old).await?;
+        check_behaves_as(run, site, old).await?;
 
-        // A controller has the newest release after each restart. Its router restarts at the same time, and every
-        // second router deregisters first.
-        run.perform(Fault::Crash(site)).await?;
-        run.perform(Fault::RouterStop(site, upgraded % 2 == 0)).await?;
+        // A controller has the newest release after each restart. Its router restarts at the same time.
+        run.perform(Fault::CrashController(site)).await?;
+        run.perform(Fault::StopRouter { router: site, deregisters: upgraded % 2 == 0 }).await?;
         wait(run, RESTART).await?;
-        run.perform(Fault::Boot(site)).await?;
-        run.perform(Fault::RouterStart(site)).await?;
+        run.perform(Fault::StartController(site)).await?;
+        run.perform(Fault::StartRouter(site)).await?;
         wait(run, RISES_WITHIN).await?;
     }
 
-    has_level(run, Level::NEWEST)?;
-    answers_as(run, first, Level::NEWEST).await?;
+    check_format_version(run, Level::NEWEST)?;
+    check_behaves_as(run, first, Level::NEWEST).await?;
     run.settle().await?;
 
     downgrade_is_refused(run, first, old).await
@@ -76,7 +79,7 @@ async fn upgrade_and_downgrade(run: &mut Run, old: Level, first: Site) -> Result
 
 /// Starts a controller with the old release, which must refuse to run, and then with the newest one again.
 async fn downgrade_is_refused(run: &mut Run, site: Site, old: Level) -> Result<(), String> {
-    run.perform(Fault::Crash(site)).await?;
+    run.perform(Fault::CrashController(site)).await?;
     run.nodes[site].select_release(old);
     let started = run.nodes[site].start().await;
     wait(run, RISES_WITHIN).await?;
@@ -84,16 +87,16 @@ async fn downgrade_is_refused(run: &mut Run, site: Site, old: Level) -> Result<(
     let failure = run.nodes[site].store().and_then(|store| store.failure());
     let why = started.err().or(failure.map(|failure| failure.to_string())).unwrap_or_default();
     if !why.contains("start the release that the other members run") {
-        return Err(format!("node {} runs the old release again, and says {why:?}", site + 1));
+        return Err(format!("site {site} runs the old release again, and says {why:?}"));
     }
 
-    run.perform(Fault::Crash(site)).await?;
-    run.perform(Fault::Boot(site)).await?;
+    run.perform(Fault::CrashController(site)).await?;
+    run.perform(Fault::StartController(site)).await?;
     run.settle().await.map(|_| ())
 }
 
 /// Checks the format version of all running controllers.
-fn has_level(run: &Run, level: Level) -> Result<(), String> {
+fn check_format_version(run: &Run, level: Level) -> Result<(), String> {
     let levels: Vec<_> =
         run.nodes.iter().map(|node| node.store().map(|store| store.read(|state| state.level()))).collect();
     if levels.iter().all(|has| *has == Some(level)) { Ok(()) } else { Err(format!("levels {levels:?}, not {level}")) }
@@ -101,9 +104,10 @@ fn has_level(run: &Run, level: Level) -> Result<(), String> {
 
 /// Checks that the cluster behaves as this format version does. The test is a command about an unknown peer, which
 /// changes nothing: version 20 lacks the command, and 21 refuses it with another error than later versions.
-async fn answers_as(run: &Run, through: Site, level: Level) -> Result<(), String> {
+async fn check_behaves_as(run: &Run, through: Site, level: Level) -> Result<(), String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
-    let of_unknown_peer = PeeringChange::SetLost { peer: ClusterId(1), why: None }.at(0);
+    let unix_ms = 0;
+    let of_unknown_peer = PeeringChange::SetLost { peer: ClusterId(1), why: None }.at(unix_ms);
     match store.propose_as(of_unknown_peer, RISES_WITHIN).await {
         Err(ProposeError::NotYet(_)) if level == Level::V20 => Ok(()),
         Ok((_, Reply::Refused(Refusal::BadConfig(_)))) if level == Level::V21 => Ok(()),

@@ -34,11 +34,11 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::crash_points::{CrashPoints, FaultPoint};
+use crate::crash_points::{CrashPoint, CrashPoints};
 use crate::net::Net;
 use crate::setup::Setup;
 use crate::switch::Switch;
-use crate::topology::{ACCESS_PORT, REGISTRATION, Site, unicast};
+use crate::topology::{ACCESS_PORT, REGISTRATION, Site, UPSTREAM_PORT, gateway_address};
 
 /// The wall clock at the start: 2027-01-15, inside the certificates' validity.
 const UNIX_TIME_AT_START: Duration = Duration::from_secs(1_800_000_000);
@@ -59,7 +59,7 @@ pub struct Uplink {
 /// The shared state.
 pub struct World {
     pub net: Arc<Net>,
-    /// Crash points.
+    /// The crash that a scenario has planned for a certain step of a request.
     pub crash_points: Arc<CrashPoints>,
     /// The servers of groups that answer clients.
     pub answering_servers: Mutex<BTreeSet<Ipv4Addr>>,
@@ -81,11 +81,13 @@ pub struct World {
 /// A station on a site's access LAN.
 type LanStation = (Site, MacAddr);
 
-/// The owner of a wall clock: a site's controller, or the router or server with this number.
+/// The owner of a wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Clock {
-    Site(Site),
-    Router(usize),
+    /// The controller of this site.
+    Controller(Site),
+    /// The router or server with this number.
+    Host(usize),
 }
 
 impl World {
@@ -129,7 +131,7 @@ impl World {
     }
 
     /// The time that a wall clock shows.
-    pub fn wall(&self, whose: Clock) -> Duration {
+    pub fn unix_time(&self, whose: Clock) -> Duration {
         let error = self.clock_errors.lock().get(&whose).copied().unwrap_or(0);
         let ahead = Duration::from_secs(error.unsigned_abs());
         let time = UNIX_TIME_AT_START + self.now();
@@ -138,13 +140,13 @@ impl World {
 
     /// The same in ms, as commands carry it.
     pub fn unix_ms(&self, whose: Clock) -> u64 {
-        u64::try_from(self.wall(whose).as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.unix_time(whose).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// A controller's wall clock.
-    pub fn wall_of(self: &Arc<Self>, site: Site) -> WallClock {
+    pub fn controller_clock(self: &Arc<Self>, site: Site) -> WallClock {
         let world = self.clone();
-        WallClock::of(move || world.wall(Clock::Site(site)))
+        WallClock::of(move || world.unix_time(Clock::Controller(site)))
     }
 
     /// Sets the error of a wall clock, seconds; positive if ahead.
@@ -213,10 +215,10 @@ impl World {
 
     /// Whether datagrams pass between a site and a router without loss.
     pub fn reaches(&self, site: Site, router: SocketAddrV4) -> bool {
-        self.uplink(router).is_some_and(|uplink| self.net.connects(site, uplink.home))
+        self.uplink(router).is_some_and(|uplink| self.net.is_lossless(site, uplink.home))
     }
 
-    /// Sends a datagram from a router.
+    /// Sends a datagram from a router to a gateway.
     pub fn from_router(self: &Arc<Self>, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
         self.from_host(from, from, to, payload);
     }
@@ -224,7 +226,7 @@ impl World {
     /// The same with a source that may differ from the host's address.
     pub fn from_host(self: &Arc<Self>, host: SocketAddrV4, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
         let Some(uplink) = self.uplink(host) else { return };
-        let site = if to == REGISTRATION { Some(uplink.routed_to) } else { self.site_of(*to.ip()) };
+        let site = if to == REGISTRATION { Some(uplink.routed_to) } else { self.site_of_gateway(*to.ip()) };
         let frame = udp_frame(MacAddr::ZERO, MacAddr::ZERO, from, to, payload);
         if let (Some(site), Ok(frame)) = (site, frame) {
             self.travel(uplink.home, site, &frame);
@@ -236,6 +238,7 @@ impl World {
         if let Some(station) = self.station(site, frame) {
             return self.over_lan(station, frame);
         }
+        // A probe for an anycast group's server is answered in that server's place.
         if self.answer_probe(site, frame) {
             return;
         }
@@ -249,9 +252,9 @@ impl World {
                     let _ = inbox.send((from, payload));
                 }
             });
-        } else if let Some(to) = self.site_of(*udp.to.ip()) {
+        } else if let Some(to) = self.site_of_gateway(*udp.to.ip()) {
             // A switch writes the time into each probe that it sends.
-            let stamped = self.stamped(&udp, |probe, now| probe.t_out = now);
+            let stamped = self.with_changed_probe(&udp, |probe, now| probe.t_out = now);
             self.travel(site, to, stamped.as_deref().unwrap_or(frame));
         }
     }
@@ -275,8 +278,8 @@ impl World {
     }
 
     /// The site whose gateway has this unicast address.
-    pub fn site_of(&self, address: Ipv4Addr) -> Option<Site> {
-        (0..self.sites()).find(|&site| unicast(site) == address)
+    pub fn site_of_gateway(&self, address: Ipv4Addr) -> Option<Site> {
+        (0..self.sites()).find(|&site| gateway_address(site) == address)
     }
 
     /// Carries a frame to a site's gateway.
@@ -304,9 +307,9 @@ impl World {
 
     /// Returns the probe by which another gateway measures its distance. A switch does this without its controller.
     fn reflect(self: &Arc<Self>, site: Site, udp: UdpFrame<'_>) {
-        let Some(prober) = self.site_of(*udp.from.ip()) else { return };
+        let Some(prober) = self.site_of_gateway(*udp.from.ip()) else { return };
         let back = UdpFrame { from: udp.to, to: udp.from, ..udp };
-        let reply = self.stamped(&back, |probe, now| {
+        let reply = self.with_changed_probe(&back, |probe, now| {
             probe.probe_type = ProbeType::Reply;
             probe.t_reflect_in = now;
             probe.t_reflect_out = now;
@@ -321,7 +324,7 @@ impl World {
     }
 
     /// The frame with its probe changed; `None` if it contains none.
-    fn stamped(&self, udp: &UdpFrame<'_>, change: impl FnOnce(&mut Probe, u64)) -> Option<Vec<u8>> {
+    fn with_changed_probe(&self, udp: &UdpFrame<'_>, change: impl FnOnce(&mut Probe, u64)) -> Option<Vec<u8>> {
         let datagram = Datagram::parse(udp.payload).ok()?;
         if datagram.shim.kind != ShimKind::Probe {
             return None;
@@ -370,15 +373,15 @@ impl World {
         if substrate.mli == MLI_DISCOVERY {
             return self.punt_from(site, port, PuntReason::Discovery, frame);
         }
-        let known = self.switch(site).is_control(ACCESS_PORT, header.src, substrate.mli);
-        if known && !self.crash_points.reached(site, FaultPoint::Heard) {
+        let is_to_controller = self.switch(site).is_control_metalink(ACCESS_PORT, header.src, substrate.mli);
+        if is_to_controller && !self.crash_points.crashes_at(site, CrashPoint::Heard) {
             self.punt_from(site, port, PuntReason::MetalinkControl, frame);
         }
     }
 
     /// Sends a frame from the upstream port to a site's controller, if the switch has an entry for this reason.
     pub fn punt(&self, site: Site, reason: PuntReason, frame: Vec<u8>) {
-        self.punt_from(site, PortId::of::<1>(), reason, frame);
+        self.punt_from(site, PortId::of::<UPSTREAM_PORT>(), reason, frame);
     }
 
     fn punt_from(&self, site: Site, ingress_port: PortId, reason: PuntReason, frame: Vec<u8>) {

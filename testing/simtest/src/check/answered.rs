@@ -37,7 +37,7 @@ pub(super) fn unanswered_clients(
     nodes: &[Node],
     routers: &[Router],
 ) -> Vec<TemporaryViolation> {
-    if !world.switch(site).works() {
+    if !world.switch(site).is_healthy() {
         return Vec::new();
     }
 
@@ -72,14 +72,14 @@ impl SiteCheck<'_> {
     fn is_known(&self, n: usize) -> bool {
         let node = &self.nodes[self.site];
         let key = topology::router_key(n);
-        let chain = node.history().chain(&key);
+        let chain = node.history().certificate_keys(&key);
         let is_routed_here =
             self.world.uplink(topology::address(n)).is_some_and(|uplink| uplink.routed_to == self.site);
         let is_heard = is_routed_here && !self.routers[n].may_be_refused;
         // A guest is a router of another cluster's operator.
         let is_guest = self.world.setup().cluster_of_router(n) != topology::cluster(self.site);
 
-        let is_known = node.read_known(|model| {
+        let is_known = node.read_serving_state(|model| {
             let may_register = is_heard && model.revoked(&chain).is_none() && (!is_guest || admits_guest(model, n));
             node.owns_gateway(model) && (may_register || model.registration(&key).is_some())
         });
@@ -89,7 +89,7 @@ impl SiteCheck<'_> {
     /// A violation if the switch sends new clients of a destination nowhere, or to a router that does not answer. The
     /// router `usable` could answer them.
     fn unanswered(&self, usable: usize, destination: Destination) -> Option<TemporaryViolation> {
-        let used = tunnels(self.world, self.site, destination);
+        let used = tunnels_of_new_clients(self.world, self.site, destination);
         let router_at = |to| (0..self.routers.len()).find(|n| Some(topology::address(*n)) == to);
         let first_failing =
             used.iter().map(|to| router_at(*to)).find(|router| !router.is_some_and(|n| self.answers(n)));
@@ -103,28 +103,29 @@ impl SiteCheck<'_> {
 
         let text = format!(
             "site {} (starts {:?}) could use router {usable}, and sends clients of {destination:?} to {target}",
-            self.site + 1,
-            self.starts(self.site),
+            self.site,
+            self.restart_marker(self.site),
         );
         Some(TemporaryViolation::new(text, ANSWERED_WITHIN))
     }
 
     /// A router with its last stop and its gateway's starts. Each change of this text begins another violation.
     fn describe_router(&self, n: usize) -> String {
-        let gateway = self.nodes[self.site].read_known(|model| gateway_address(model, n)).flatten();
-        let starts = gateway.and_then(|address| self.world.site_of(address)).map(|site| self.starts(site));
+        let gateway = self.nodes[self.site].read_serving_state(|model| address_of_routers_gateway(model, n)).flatten();
+        let starts =
+            gateway.and_then(|address| self.world.site_of_gateway(address)).map(|site| self.restart_marker(site));
         format!("router {n} (stopped at {:?}, starts of its gateway {starts:?})", self.routers[n].stopped_at())
     }
 
     /// A value for the texts, which changes when a site's controller or switch restarts.
-    fn starts(&self, site: Site) -> impl Debug + use<> {
+    fn restart_marker(&self, site: Site) -> impl Debug + use<> {
         let node = &self.nodes[site];
-        (node.process(), node.has_epoch(), self.world.switch(site).boot())
+        (node.process(), node.may_write_switch(), self.world.switch(site).start_number())
     }
 }
 
 /// The address of the gateway at which a router is registered, in this cluster or in a peer.
-fn gateway_address(model: &Model, n: usize) -> Option<Ipv4Addr> {
+fn address_of_routers_gateway(model: &Model, n: usize) -> Option<Ipv4Addr> {
     let gateway = model.registration(&topology::router_key(n))?.registration.gateway;
     match model.gateway(gateway) {
         Some(own) => Some(own.unicast),
@@ -143,7 +144,7 @@ fn admits_guest(model: &Model, n: usize) -> bool {
 
 /// The addresses to which a switch tunnels new clients of a destination. `None` stands for a router for which the
 /// switch lacks the tunnel's entry, or the entry that admits its answers.
-pub(super) fn tunnels(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
+pub(super) fn tunnels_of_new_clients(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
     let switch = world.switch(site);
     let sources = switch.entries().filter(|entry| matches!(entry, Entry::ReturnSource(..)));
     let answering = PlanDestinations::of(sources).answer_sources;

@@ -109,9 +109,9 @@ impl GatewayView {
         });
         let actor = actor.await?;
 
-        let now = world.unix_ms(Clock::Site(node.site()));
+        let now = world.unix_ms(Clock::Controller(node.site()));
         let mut known = BTreeMap::new();
-        node.read_known(|model| {
+        node.read_serving_state(|model| {
             for key in (0..routers).map(topology::router_key) {
                 let Some(registered) = model.registration(&key) else { continue };
                 let registration = registered.registration.clone();
@@ -159,8 +159,8 @@ impl Checks {
             cluster[0].history().check()?;
         }
         for site in 0..world.sites() {
-            if let Some(epoch) = world.switch(site).written_by_two() {
-                return Err(format!("two controllers wrote the switch of site {} in epoch {epoch}", site + 1));
+            if let Some(epoch) = world.switch(site).epoch_with_two_writers() {
+                return Err(format!("two controllers wrote the switch of site {site} in epoch {epoch}"));
             }
         }
 
@@ -177,7 +177,7 @@ impl Checks {
         let sites = Sites::of(world, nodes);
         violations.extend(sites.unserved_groups());
         violations.extend(sites.dead_metalinks(endpoints));
-        violations.extend(self.status.false_verdicts(&sites, routers).await);
+        violations.extend(self.status.wrong_reports(&sites, routers).await);
         self.check_durations(world, violations)?;
 
         let has_format_16 = |store: &Store<Replicated>| store.read(|state| state.level() >= Level::V16);
@@ -230,7 +230,8 @@ impl Checks {
             let key = topology::router_key(n);
             let known = view.known.get(&key);
 
-            // This is allowed for a moment, because the registration may have just been committed.
+            // Only the owner tracks a router's messages. Another gateway may do so for a moment, because the
+            // registration may have just been committed.
             let owner = known.map(|known| known.registration.gateway);
             if view.actor.last_heard[n].is_some() && owner != Some(me) {
                 violate(
@@ -240,7 +241,7 @@ impl Checks {
             }
 
             let Some(known) = known else {
-                if view.actor.planned.has(&key, None) {
+                if view.actor.planned.names_router(&key, None) {
                     violate(format!("{me} plans for {}, which is not registered", key.router), MAX_REACTION);
                 }
                 self.receptions.remove(&(view.process, key));
@@ -316,12 +317,12 @@ impl Checks {
         }
 
         let key = topology::router_key(n);
-        let chain = history.chain(&key);
+        let chain = history.certificate_keys(&key);
         if newest.read(|state| state.registration(&key).is_some() || state.revoked(&chain).is_some()) {
             return Ok(());
         }
 
-        let is_lost = history.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
+        let is_lost = history.provisional_lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
         // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
         let was_cut_off =
             self.lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
@@ -334,9 +335,11 @@ impl Checks {
 
 /// No failure of a gateway, its switch or the cluster may cost a router a penalty.
 fn only_flapping_routers_have_penalties(nodes: &[Node], routers: &[Router]) -> Result<(), String> {
+    // The time affects only a penalty's height, which decays.
+    let any_time = 0;
     for store in nodes.iter().filter_map(Node::store) {
         for (n, _) in routers.iter().enumerate().filter(|(_, router)| !router.may_have_flapped) {
-            if let Some(penalty) = store.read(|state| state.penalty(&topology::router_key(n), 0)) {
+            if let Some(penalty) = store.read(|state| state.penalty(&topology::router_key(n), any_time)) {
                 return Err(format!("router {n} did not flap, and has the penalty {penalty:?}"));
             }
         }

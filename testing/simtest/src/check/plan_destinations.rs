@@ -53,7 +53,7 @@ impl PlanDestinations {
     }
 
     /// Whether any entry names a router, by its address in `key` or by its index.
-    pub fn has(&self, key: &RegistrationKey, index: Option<RouterIndex>) -> bool {
+    pub fn names_router(&self, key: &RegistrationKey, index: Option<RouterIndex>) -> bool {
         self.tunnels.contains(&key.router)
             || self.answer_sources.contains(&key.router)
             || index.is_some_and(|index| self.router_indices.contains(&index.0))

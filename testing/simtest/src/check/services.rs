@@ -39,7 +39,7 @@ pub(super) struct DeadEnd {
     pub target: Option<Ipv4Addr>,
     /// No controller can detect it. The target is a gateway without a controller, and a check from another gateway
     /// either finds a live member there, or is impossible because the group is for UDP.
-    pub is_hidden: bool,
+    pub is_undetectable: bool,
 }
 
 /// How many of the flows in a tunnel to another gateway reach a live member.
@@ -55,36 +55,38 @@ impl<'a> Sites<'a> {
     pub fn of(world: &'a World, nodes: &'a [Node]) -> Self {
         let mut operational = Vec::new();
         for (site, node) in nodes.iter().enumerate() {
-            let is_in_charge = node.read_known(|model| node.owns_gateway(model)) == Some(true) && node.has_epoch();
-            if is_in_charge && world.switch(site).works() {
+            let is_in_charge =
+                node.read_serving_state(|model| node.owns_gateway(model)) == Some(true) && node.may_write_switch();
+            if is_in_charge && world.switch(site).is_healthy() {
                 operational.push(site);
             }
         }
         Self { world, nodes, operational }
     }
 
-    /// A part of the violations' texts. It changes with each restart, which thereby begins another violation.
-    pub fn starts(&self) -> String {
-        let starts_of = |site: &Site| (self.nodes[*site].process(), self.world.switch(*site).boot());
+    /// A text that changes whenever a controller or switch restarts, or a server comes or goes. Violations are
+    /// identified by their texts, so with this in it, each such event begins the allowed time anew.
+    pub fn describe_restarts(&self) -> String {
+        let starts_of = |site: &Site| (self.nodes[*site].process(), self.world.switch(*site).start_number());
         let starts: Vec<_> = self.operational.iter().map(starts_of).collect();
         format!("starts {starts:?}, servers {:?}", self.world.answering_servers.lock())
     }
 
     /// The operational sites that have the group.
-    pub fn with_group(&self) -> impl Iterator<Item = Site> {
-        let has_group = |site: &Site| self.nodes[*site].read_known(|model| model.has_groups()) == Some(true);
+    pub fn operational_with_group(&self) -> impl Iterator<Item = Site> {
+        let has_group = |site: &Site| self.nodes[*site].read_serving_state(|model| model.has_groups()) == Some(true);
         self.operational.iter().copied().filter(has_group)
     }
 
     /// Whether a server answers, and is reachable from a site.
     fn answers(&self, site: Site, server: Ipv4Addr) -> bool {
-        site_of_live_server(self.world, server).is_some_and(|home| self.world.net.connects(site, home))
+        site_of_live_server(self.world, server).is_some_and(|home| self.world.net.is_lossless(site, home))
     }
 
     fn answered_through(&self, from: Site, to: Site) -> Answered {
         let members = targets(self.world, to, Arrival::InTunnel);
         let live = members.iter().filter(|member| self.answers(to, **member)).count();
-        if live == 0 || !self.world.net.connects(from, to) {
+        if live == 0 || !self.world.net.is_lossless(from, to) {
             Answered::None
         } else if live < members.len() {
             Answered::Some
@@ -97,20 +99,20 @@ impl<'a> Sites<'a> {
     pub fn dead_ends(&self, site: Site) -> Vec<DeadEnd> {
         let targets = targets(self.world, site, Arrival::FromClient);
         if targets.is_empty() {
-            return vec![DeadEnd { target: None, is_hidden: false }];
+            return vec![DeadEnd { target: None, is_undetectable: false }];
         }
 
         let is_udp = self.world.setup().group.is_some_and(|group| group.transport == Transport::Udp);
         let mut dead_ends = Vec::new();
         for target in targets {
-            if let Some(other) = self.world.site_of(target) {
+            if let Some(other) = self.world.site_of_gateway(target) {
                 let answered = self.answered_through(site, other);
                 if answered != Answered::All {
-                    let is_hidden = !self.operational.contains(&other) && (answered == Answered::Some || is_udp);
-                    dead_ends.push(DeadEnd { target: Some(target), is_hidden });
+                    let is_undetectable = !self.operational.contains(&other) && (answered == Answered::Some || is_udp);
+                    dead_ends.push(DeadEnd { target: Some(target), is_undetectable });
                 }
             } else if !self.answers(site, target) {
-                dead_ends.push(DeadEnd { target: Some(target), is_hidden: false });
+                dead_ends.push(DeadEnd { target: Some(target), is_undetectable: false });
             }
         }
         dead_ends
@@ -120,19 +122,18 @@ impl<'a> Sites<'a> {
     /// member.
     pub fn unserved_groups(&self) -> Vec<TemporaryViolation> {
         let mut texts = Vec::new();
-        for site in self.with_group() {
+        for site in self.operational_with_group() {
             if self.drops_ipv6_clients(site) {
-                texts.push(format!("site {} drops IPv6 clients ({})", site + 1, self.starts()));
+                texts.push(format!("site {site} drops IPv6 clients ({})", self.describe_restarts()));
             }
 
             let has_checked = self.can_use_checked_member(site);
             let has_unchecked = self.can_use_unchecked_gateway(site);
-            for DeadEnd { target, is_hidden } in self.dead_ends(site) {
-                if has_checked || (has_unchecked && !is_hidden) {
-                    let starts = self.starts();
+            for DeadEnd { target, is_undetectable } in self.dead_ends(site) {
+                if has_checked || (has_unchecked && !is_undetectable) {
+                    let restarts = self.describe_restarts();
                     texts.push(format!(
-                        "site {} could use a live member, and sends clients to {target:?} ({starts})",
-                        site + 1
+                        "site {site} could use a live member, and sends clients to {target:?} ({restarts})"
                     ));
                 }
             }
@@ -142,7 +143,7 @@ impl<'a> Sites<'a> {
 
     /// Whether a site's controller knows another gateway. That is assumed while the controller is off.
     fn knows(&self, site: Site, other: Site) -> bool {
-        self.nodes[site].read_known(|model| model.gateway(topology::gateway(other)).is_some()).unwrap_or(true)
+        self.nodes[site].read_serving_state(|model| model.gateway(topology::gateway(other)).is_some()).unwrap_or(true)
     }
 
     /// Whether a site can send flows to another one, or is that site.
@@ -150,12 +151,12 @@ impl<'a> Sites<'a> {
         if other == site {
             return true;
         }
-        self.knows(site, other) && self.knows(other, site) && self.world.net.connects(site, other)
+        self.knows(site, other) && self.knows(other, site) && self.world.net.is_lossless(site, other)
     }
 
     /// Whether the group has an IPv6 address, and a site's switch lacks an entry for that.
     fn drops_ipv6_clients(&self, site: Site) -> bool {
-        let ipv4_address = self.nodes[site].read_known(|model| Ipv6View(model).given().keys().next().copied());
+        let ipv4_address = self.nodes[site].read_serving_state(|model| Ipv6View(model).given().keys().next().copied());
         let Some(ipv4_address) = ipv4_address.flatten() else { return false };
         (0..self.nodes.len()).any(|from| self.knows(site, from) && !serves_ipv6(self.world, site, ipv4_address, from))
     }
@@ -164,7 +165,7 @@ impl<'a> Sites<'a> {
     fn can_use_checked_member(&self, site: Site) -> bool {
         SERVERS.map(topology::address).any(|server| {
             let Some(joins_at) = self.world.uplink(server).map(|uplink| uplink.routed_to) else { return false };
-            let is_checked = self.with_group().any(|other| other == joins_at);
+            let is_checked = self.operational_with_group().any(|other| other == joins_at);
             is_checked && self.can_tunnel(site, joins_at) && self.answers(joins_at, *server.ip())
         })
     }
@@ -181,12 +182,12 @@ impl<'a> Sites<'a> {
         let mut violations = Vec::new();
         for &site in &self.operational {
             let Some(endpoint) = endpoints.get(site) else { continue };
-            if endpoint.is_running() && self.world.net.connects(site, site) && self.is_metalink_broken(site, endpoint) {
-                let text = format!(
-                    "the metalink at site {} carries nothing (starts {:?})",
-                    site + 1,
-                    self.nodes[site].process()
-                );
+            if endpoint.is_running()
+                && self.world.net.is_lossless(site, site)
+                && self.is_metalink_broken(site, endpoint)
+            {
+                let text =
+                    format!("the metalink at site {site} carries nothing (starts {:?})", self.nodes[site].process());
                 violations.push(TemporaryViolation::new(text, ANSWERED_WITHIN));
             }
         }
@@ -195,12 +196,12 @@ impl<'a> Sites<'a> {
 
     fn is_metalink_broken(&self, site: Site, endpoint: &Endpoint) -> bool {
         if endpoint.has_metalink() {
-            return self.world.switch(site).metalinks_of(ACCESS_PORT, endpoint.mac()) != Some(1);
+            return self.world.switch(site).count_metalinks(ACCESS_PORT, endpoint.mac()) != Some(1);
         }
 
         // The endpoint must not give up a metalink that its gateway still has.
         let is_known =
-            self.nodes[site].read_known(|model| model.metalinks_of(topology::gateway(site)).next().is_some());
+            self.nodes[site].read_serving_state(|model| model.metalinks_of(topology::gateway(site)).next().is_some());
         endpoint.has_had_metalink() && is_known == Some(true)
     }
 }

@@ -55,19 +55,20 @@ fn common_state(nodes: &[Node]) -> Result<Model, String> {
     let mut models: Vec<Model> = Vec::new();
     for node in nodes {
         let site = node.site();
-        let store = node.store().ok_or(format!("node {} is off", site + 1))?;
-        if !node.has_epoch() {
-            return Err(format!("node {} does not own its switch yet: {:?}", site + 1, store.status()));
+        let store = node.store().ok_or(format!("the controller of site {site} is off"))?;
+        if !node.may_write_switch() {
+            return Err(format!("site {site} does not own its switch yet: {:?}", store.status()));
         }
         models.push(store.read(|state| state.0.clone()));
     }
 
     let model = models.first().ok_or("a cluster has no node")?;
-    for (site, other) in models.iter().enumerate() {
+    for (node, other) in nodes.iter().zip(&models) {
         if other != model {
             return Err(format!(
-                "nodes 1 and {} hold different states ({} and {})",
-                site + 1,
+                "sites {} and {} hold different states ({} and {})",
+                nodes[0].site(),
+                node.site(),
                 model.applied(),
                 other.applied()
             ));
@@ -84,7 +85,7 @@ async fn cluster_is_settled(
     all: &[Model],
     routers: &[Router],
 ) -> Result<(), String> {
-    let first_site = nodes[0].site() + 1;
+    let first_site = nodes[0].site();
     for peer in model.peers() {
         if let Some(lost) = &peer.lost {
             return Err(format!("peer {} of site {first_site} is lost: {}", peer.name, lost.why));
@@ -138,7 +139,7 @@ fn running_router_is_registered(
     router: &Router,
 ) -> Result<(), String> {
     let key = topology::router_key(n);
-    if model.suppressed_until(&key, world.unix_ms(Clock::Router(n))).is_some() {
+    if model.suppressed_until(&key, world.unix_ms(Clock::Host(n))).is_some() {
         return Err(format!("router {n} is still suppressed for flapping"));
     }
     let Some(registered) = model.registration(&key) else {
@@ -158,13 +159,13 @@ fn running_router_is_registered(
 fn has_its_metalink(world: &World, model: &Model, site: Site, endpoint: &Endpoint) -> Result<(), String> {
     let own = |m: &&Metalink| m.link.gateway == gateway(site) && m.endpoint.mac == endpoint.mac();
     let has = model.metalinks_from(Bound::Unbounded).find(own);
-    let held = endpoint.view().held;
+    let held = endpoint.view().metalink;
     if endpoint.is_running() {
         let same = has.zip(held).is_some_and(|(has, held)| (has.mli.0, has.rate) == (held.mli, held.rate));
         return if same { Ok(()) } else { Err(format!("endpoint {site} believes {held:?}; it has {has:?}")) };
     }
 
-    let now = world.unix_ms(Clock::Site(site));
+    let now = world.unix_ms(Clock::Controller(site));
     match has.filter(|has| has.until.saturating_add(MAX_STALE_REGISTRATION.as_millis() as u64) < now) {
         Some(has) => Err(format!("endpoint {site} is gone, and {has:?} has outlived its lease")),
         None => Ok(()),
@@ -197,7 +198,7 @@ async fn plan_and_switch_follow_state(
     model: &Model,
     alive: &[usize],
 ) -> Result<(), String> {
-    let number = node.site() + 1;
+    let site = node.site();
     let model = model.clone();
     let alive: Vec<_> = alive.iter().copied().map(topology::router_key).collect();
     let found = node.inspect(move |actor| PlanFindings {
@@ -206,20 +207,20 @@ async fn plan_and_switch_follow_state(
         plan: actor.planner.plan().clone(),
         switch_status: actor.reconciler.status(),
     });
-    let found = found.await.ok_or(format!("the actor of node {number} has ended"))?;
+    let found = found.await.ok_or(format!("the actor of site {site} has ended"))?;
 
     if !found.follows_from_state {
-        return Err(format!("the plan of gateway {number} does not follow from state and observations"));
+        return Err(format!("the plan of site {site} does not follow from state and observations"));
     }
     if let Some(unserved) = found.unserved {
-        return Err(format!("gateway {number} does not serve a living router: {unserved}"));
+        return Err(format!("site {site} does not serve a living router: {unserved}"));
     }
     let status = found.switch_status;
     if status.state != State::Synced {
-        return Err(format!("the switch of gateway {number} is {}: {}", status.state, status.detail));
+        return Err(format!("the switch of site {site} is {}: {}", status.state, status.detail));
     }
-    if !world.switch(node.site()).holds(&found.plan) {
-        return Err(format!("the switch of gateway {number} differs from the plan, and is reported as synced"));
+    if !world.switch(site).equals_plan(&found.plan) {
+        return Err(format!("the switch of site {site} differs from the plan, and is reported as synced"));
     }
     Ok(())
 }

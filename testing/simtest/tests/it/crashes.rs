@@ -2,13 +2,13 @@
 //! The everyday tier has one step and one controller for each request.
 
 use crate::common;
-use dmux_simtest::{Crash, FaultPoint, Request, an_endpoint_dies, nothing_leaks};
+use dmux_simtest::{Crash, CrashPoint, Request, an_endpoint_dies, nothing_leaks};
 
 /// The leader, and the disk's content after the crash, depend on the seed.
 const SEEDS: u64 = 3;
 
 fn at_every_point(request: Request) {
-    let points = FaultPoint::ALL.into_iter().filter(|&point| request.passes(point));
+    let points = CrashPoint::ALL.into_iter().filter(|&point| request.passes(point));
     for point in points.take(dmux_tiers::size(1, usize::MAX)) {
         for victim in 0..common::first(3).count() {
             let crash = Crash { request, point, victim };
